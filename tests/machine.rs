@@ -51,6 +51,8 @@ mod script;
 mod slots;
 #[path = "machine/snapshot.rs"]
 mod snapshot;
+#[path = "machine/stamps.rs"]
+mod stamps;
 #[path = "machine/strict.rs"]
 mod strict;
 #[path = "machine/talk.rs"]

@@ -167,6 +167,10 @@ pub const RESERVED_MS_MAX: u64 = 5_000;
 /// Values up to this size may be read from a shard's leader on another node although there is a replica here. For larger ones, the gateway
 /// waits until its own replica has caught up.
 pub const SMALL_VALUES_BYTES: u64 = 32 << 10;
+/// Keys whose values a gateway keeps for a moment after it has committed them. Batches with more keys keep none.
+pub const RECENT_KEYS_MAX: usize = 8192;
+/// Large values that wait for the thread that frees them. Further ones get threads of their own.
+pub const GARBAGE_QUEUE_MAX: usize = 1024;
 /// Scripts that a node runs at the same time. Others wait.
 pub const SCRIPTS_RUNNING_MAX: usize = 8;
 /// Memory of one script's interpreter.

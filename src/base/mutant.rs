@@ -115,6 +115,10 @@ mutants! {
     WritesKeepOldVersion "writes-keep-old-version" "P1" Logs;
     /// Transactions that are committed together don't see each other's writes.
     BatchForgetsWrites "batch-forgets-writes" "P1" Logs;
+    /// A commit gives a key the version of its prepare, although an earlier write in that log entry has it.
+    VersionUsedTwice "version-used-twice" "P1" Logs;
+    /// A gateway remembers the version that its batch has given a key, but not the value.
+    StampedValueLost "stamped-value-lost" "P1" Nodes;
     /// A strict transaction is applied although one of its commands has failed.
     StrictErrorsApplied "strict-errors-applied" "P3" Logs;
     /// The fencing tokens of a lock don't rise from log entry to log entry.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::rpc::sent::Sent;
@@ -61,6 +61,8 @@ pub struct Merged {
 pub struct Batches {
     /// A lane is here as long as its task runs.
     lanes: Mutex<BTreeMap<Lane, VecDeque<Queued>>>,
+    /// Notified when a transaction enters any lane.
+    entered: Notify,
     plain: Mutex<Plain>,
 }
 
@@ -85,7 +87,19 @@ impl Batches {
         let mut lanes = self.lanes.lock();
         let is_new = !lanes.contains_key(&lane);
         lanes.entry(lane).or_default().push_back(job);
+        self.entered.notify_waiters();
         is_new
+    }
+
+    /// Returns when a transaction waits in the lane.
+    pub async fn any_in(&self, lane: &Lane) {
+        loop {
+            let entered = self.entered.notified();
+            if self.lanes.lock().get(lane).is_some_and(|queue| !queue.is_empty()) {
+                return;
+            }
+            entered.await;
+        }
     }
 
     /// Takes the transactions for the lane's next batch. If there are none, the lane's task has to end.

@@ -21,6 +21,7 @@
 //! | `tracking` | invalidations for clients with caches |
 //! | `scripts` | cached and running scripts |
 //! | `batches` | transactions that wait to run at this gateway |
+//! | `recent` | values that its last transactions have written |
 //! | `commit` | two-phase commit: coordinators and recovery |
 //! | `upkeep` | work in the background |
 //! | `node` | a running node with the state of all of these |
@@ -44,6 +45,7 @@ mod map;
 mod memory;
 mod node;
 mod pubsub;
+mod recent;
 mod rpc;
 mod scripts;
 mod settings;

@@ -19,6 +19,8 @@ mod elsewhere;
 #[cfg(feature = "server")]
 pub mod files;
 #[cfg(feature = "server")]
+mod freeing;
+#[cfg(feature = "server")]
 mod memory;
 #[cfg(feature = "server")]
 mod names;
@@ -38,6 +40,8 @@ use std::{io, panic::AssertUnwindSafe, sync::Arc};
 pub use chance::{generator, is_simulated, random_u64, simulate};
 #[cfg(feature = "server")]
 pub use elsewhere::elsewhere;
+#[cfg(feature = "server")]
+pub use freeing::free;
 #[cfg(feature = "server")]
 pub use memory::{LookAtMemory, Room, system_memory};
 #[cfg(feature = "server")]
@@ -99,10 +103,14 @@ pub enum Urgency {
 
 #[cfg(feature = "server")]
 impl Urgency {
-    fn nice(self) -> i32 {
-        match self {
+    /// Lowers the priority of the current thread.
+    fn apply(self) {
+        let nice = match self {
             Urgency::Lower => 5,
             Urgency::Lowest => 15,
+        };
+        if let Err(e) = rustix::process::nice(nice) {
+            tracing::debug!("cannot lower the priority of background work: {e}");
         }
     }
 }
@@ -124,9 +132,7 @@ pub async fn background<T: Send + 'static>(
     let speaker = tracing::Span::current();
     std::thread::Builder::new().name(name.into()).spawn(move || {
         let _speaker = speaker.entered();
-        if let Err(e) = rustix::process::nice(urgency.nice()) {
-            tracing::debug!("cannot lower the priority of background work: {e}");
-        }
+        urgency.apply();
         // Fails if the caller has stopped waiting for the result.
         drop(done.send(work()));
     })?;

@@ -21,6 +21,7 @@ use super::keyspace::Object;
 use super::slots::SlotState;
 use super::users::Users;
 use super::{Libraries, Machine, Rules};
+use crate::base::Millis;
 use crate::base::codec::{self, CodecError};
 use crate::base::limits::DIGEST_REST_BYTES_MAX;
 
@@ -42,24 +43,30 @@ impl fmt::Display for Digest {
 
 /// A key's summand in the digest.
 pub(super) fn share(key: &[u8], object: &Object) -> u64 {
-    share_of(key, object, object.version(), object.value().hash())
+    share_of(key, object.expires(), object.version(), object.value().hash())
 }
 
 /// As [`share`], for an object that gets this version where it arrives.
 pub(super) fn share_at(key: &[u8], object: &Object, version: u64) -> u64 {
-    share_of(key, object, version, object.value().hash())
+    share_of(key, object.expires(), version, object.value().hash())
 }
 
 /// As [`share`], but computes the value's hash from its bytes instead of using the stored one.
 pub(super) fn share_by_bytes(key: &[u8], object: &Object) -> u64 {
-    share_of(key, object, object.version(), object.value().hash_by_bytes())
+    share_of(
+        key,
+        object.expires(),
+        object.version(),
+        object.value().hash_by_bytes(),
+    )
 }
 
-fn share_of(key: &[u8], object: &Object, version: u64, value: u64) -> u64 {
+/// As [`share`], from the parts of an object. `value` is the hash of its value.
+pub(super) fn share_of(key: &[u8], expires: Option<Millis>, version: u64, value: u64) -> u64 {
     // Odd constants (of SplitMix64) give versions and expiries different effects. No expiry is 0, so an expiry at time 0 is 1.
     const VERSION: u64 = 0xbf58_476d_1ce4_e5b9;
     const EXPIRY: u64 = 0x94d0_49bb_1331_11eb;
-    let expires = object.expires().map_or(0, |at| at.wrapping_add(1));
+    let expires = expires.map_or(0, |at| at.wrapping_add(1));
     let seed = value ^ version.wrapping_mul(VERSION) ^ expires.wrapping_mul(EXPIRY);
     xxh3_64_with_seed(key, seed)
 }

@@ -76,11 +76,15 @@ impl Garbage {
     }
 
     fn add(&mut self, old: Option<Object>) {
-        if let Some(old) = old
-            && old.value().kind().is_some()
-            && old.value().weight() >= GARBAGE_BYTES_MIN
-        {
-            self.0.push(old.into_value());
+        if let Some(old) = old {
+            self.add_value(old.into_value());
+        }
+    }
+
+    /// Keeps the value if it is a large collection.
+    pub fn add_value(&mut self, value: Value) {
+        if value.kind().is_some() && value.weight() >= GARBAGE_BYTES_MIN {
+            self.0.push(value);
         }
     }
 

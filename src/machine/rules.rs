@@ -37,10 +37,12 @@ impl Rules {
     /// Once a reply to a request was left out because it was too large, the request's further reads of large values don't run. Of the same
     /// release as [`Rules::REDIS_8`].
     pub const LARGE_READS_END: Rules = Rules::REDIS_8;
+    /// The writes of a transaction over shards get the version of its prepare, which [`Command::Stamp`] tells.
+    pub const STAMPS: Rules = Rules(3);
     /// The newest rules that this program knows.
-    pub const NEWEST: Rules = Rules::REDIS_8;
+    pub const NEWEST: Rules = Rules::STAMPS;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`): all nodes of a cluster know them.
-    pub const KNOWN_TO_ALL: Rules = Rules::NEWEST;
+    pub const KNOWN_TO_ALL: Rules = Rules::REDIS_8;
 
     /// As [`Rules::NEWEST`], or one more if this program pretends to be the next release.
     #[must_use]
@@ -93,20 +95,18 @@ impl Request {
             Body::Slots(_) => return Rules::MOVING_SLOTS,
             _ => return Rules::FIRST,
         };
-        if conditions
-            .iter()
-            .any(|condition| matches!(condition, Condition::Given(_)))
-        {
-            return Rules::MOVING_SLOTS;
-        }
+        let is_given = |condition: &Condition| matches!(condition, Condition::Given(_));
+        let given = conditions.iter().any(is_given).then_some(Rules::MOVING_SLOTS);
         let since = commands.iter().map(|command| since(command, LATER_COMMANDS));
-        since.max().unwrap_or(Rules::FIRST)
+        since.chain(given).max().unwrap_or(Rules::FIRST)
     }
 }
 
 fn since(command: &Command, later: &[(&str, Rules)]) -> Rules {
-    let (Command::Call(call) | Command::Page(call)) = command.plain() else {
-        return Rules::FIRST;
+    let call = match command.plain() {
+        Command::Call(call) | Command::Page(call) => call,
+        Command::Stamp { .. } => return Rules::STAMPS,
+        _ => return Rules::FIRST,
     };
     let found = later.iter().find(|(name, _)| *name == call.parts().0);
     found.map_or(Rules::FIRST, |(_, rules)| *rules)

@@ -14,7 +14,7 @@
 //!
 //! Submodules: `run` and `strict` execute commands, `first_phase` prepares transactions, `second_phase` commits and aborts them. `parked`,
 //! `finished` and `removals` are parts of the state. `eviction` also removes expired keys. `serving` is for blocking commands, `listing`
-//! for `TXN`. `slots` and `departing` move slots to other shards.
+//! for `TXN`. `slots` and `departing` move slots to other shards. `stamps` has the versions of commits.
 
 pub mod departing;
 pub mod eviction;
@@ -27,6 +27,7 @@ pub mod run;
 pub mod second_phase;
 pub mod serving;
 mod slots;
+pub mod stamps;
 pub mod strict;
 pub mod warming;
 
@@ -421,9 +422,14 @@ impl Shard {
     }
 
     pub(super) fn write(&mut self, writes: Writes, version: u64) {
+        self.write_as(writes, version, version);
+    }
+
+    /// Gives the keys `version`, which may be lower than that of the log entry, `now`.
+    fn write_as(&mut self, writes: Writes, version: u64, now: u64) {
         if !writes.is_empty() {
-            self.head.last_write = version;
-            self.head.removals.note(&writes, version);
+            self.head.last_write = now;
+            self.head.removals.note(&writes, now);
             writes.apply(&mut self.keyspace, version);
         }
     }

@@ -26,6 +26,7 @@ mod optimistic;
 mod plan;
 mod resolving;
 mod scratch;
+mod stamped;
 mod starting;
 mod telling;
 
@@ -35,3 +36,4 @@ pub use now::Now;
 pub use optimistic::Optimistic;
 pub use plan::{Gather, Plan, Work};
 pub use scratch::{Ran, Scratch};
+pub use stamped::{Stamped, Used};

@@ -95,11 +95,17 @@ impl Scratch {
 
     /// The commands to commit, and the keyspace events to publish afterwards. The shards publish the others.
     #[must_use]
-    pub fn commit(self) -> (Vec<Command>, Vec<Notice>) {
-        let (commands, repeated) = self.effects.commit(&self.keyspace);
-        let mut notices = self.notices;
+    pub fn commit(&mut self) -> (Vec<Command>, Vec<Notice>) {
+        let (commands, repeated) = std::mem::take(&mut self.effects).commit(&self.keyspace);
+        let mut notices = std::mem::take(&mut self.notices);
         notices.retain(|notice| repeated.binary_search(&notice.key).is_err());
         (commands, notices)
+    }
+
+    /// The values after all transactions.
+    #[must_use]
+    pub fn values(&self) -> &Keyspace {
+        &self.keyspace
     }
 }
 

@@ -139,3 +139,31 @@ fn workers_that_move_jobs_to_lists_of_their_own_all_get_their_share() {
         "a worker got nothing: {done:?}"
     );
 }
+
+/// A gateway runs the next script on the values that the last one has left behind. But of a large value only the commands are committed, and
+/// the shard runs them by its own clock: the gateway's copy has another expiry then.
+#[test]
+fn a_script_sees_the_expiry_that_the_shard_has_given_a_large_value() {
+    let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(1);
+    call(&mut client, &["RPUSH", "large", &"x".repeat(2000)]);
+    let count = "for i = 2, #KEYS do redis.call('incr', KEYS[i]) end";
+    let renew = format!("{count} redis.call('rpush', KEYS[1], 'x') redis.call('pexpire', KEYS[1], 100000)");
+    let look = format!("{count} return redis.call('pexpiretime', KEYS[1])");
+    for _ in 0..100 {
+        let [_, seen] = [&renew, &look]
+            .map(|script| call(&mut client, &["EVAL", script, "5", "large", "a", "b", "c", "d"]));
+        assert_eq!(seen, call(&mut client, &["PEXPIRETIME", "large"]));
+    }
+}
+
+#[test]
+fn a_script_sees_what_was_written_through_another_node_since_the_script_before_it() {
+    let nodes = Nodes::start(|text| text);
+    let (mut scripts, mut plain) = (nodes.client(1), nodes.client(2));
+    for round in 0..100 {
+        let n = call(&mut scripts, &["EVAL", COUNT, "1", "n"]);
+        assert_eq!(n, Reply::Int(11 * round + 1));
+        call(&mut plain, &["INCRBY", "n", "10"]);
+    }
+}

@@ -65,6 +65,12 @@ impl Contention {
         self.ends.lock().is_none_or(|ends| ends <= Instant::now())
     }
 
+    /// Whether any of these keys is contended.
+    #[must_use]
+    pub fn has_any(&self, keys: &[Bytes]) -> bool {
+        !self.is_over() && !groups(&self.keys.lock(), keys, Instant::now()).is_empty()
+    }
+
     /// The group whose turns a transaction on these keys has to wait for. `None`: none of them is contended.
     #[must_use]
     pub fn group_of(&self, keys: &[Bytes]) -> Option<Bytes> {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::fetching::Fresh;
 use super::moved::{Waits, is_moved};
 use super::reads::ReadOptions;
 use super::run::{Done, Run, Task};
@@ -145,7 +146,7 @@ impl Node {
             return Ok(moved);
         }
         let (values, libraries, known) = tokio::join!(
-            Values::read(self, keys, true, deadline),
+            Values::read(self, keys, Fresh::Newest, deadline),
             self.libraries_for(std::iter::once(request), deadline),
             self.recall(request, keys, deadline)
         );

@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::alone::{evals, killed};
+use super::fetching::Fresh;
 use super::moved::{Waits, is_moved};
 use super::run::{Done, Results, Run, Task};
 use super::values::Values;
@@ -33,7 +34,7 @@ use crate::cluster::pubsub::events;
 use crate::cluster::rpc::{sent, traces};
 use crate::host::random_u64;
 use crate::machine::{Command, Condition, Notice};
-use crate::txn::{self, Optimistic};
+use crate::txn::{self, Optimistic, Used};
 
 /// A lane doesn't wait longer for a batch before it begins the next one, for example because a shard has lost its leader.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -47,7 +48,10 @@ const TRIES_MAX: usize = 16;
 const TURN: Duration = Duration::from_millis(SCRIPT_MS_MAX + 1_000);
 
 /// How long a lane may keep its turn for further batches.
-const TURN_LASTS: Duration = Duration::from_millis(10);
+const TURN_LASTS: Duration = Duration::from_millis(20);
+/// How long a lane keeps its turn for the clients that it has just answered, if they sent several commands. Passing a turn on takes some
+/// rounds between the nodes, and a further batch only one.
+const TURN_WAITS: Duration = Duration::from_millis(1);
 
 /// A turn among the nodes whose transactions need the same keys. It ends when this is dropped.
 struct Turn {
@@ -114,15 +118,23 @@ impl Node {
 
     /// Runs the lane's batches until nobody waits.
     async fn run_lane(self, lane: Lane) {
-        let mut turn: Option<Turn> = None;
+        let (mut turn, mut answered): (Option<Turn>, usize) = (None, 0);
         loop {
             turn = turn.filter(|turn| Instant::now() < turn.ends);
+            if turn.is_some() && answered > 1 {
+                // If nobody comes, the lane ends below.
+                let _ = timeout(TURN_WAITS, self.batches().any_in(&lane)).await;
+            }
             // Lets tasks that are ready to run add their transactions.
             tokio::task::yield_now().await;
             let queued = self.batches().take(&lane);
             if queued.is_empty() {
                 return;
             }
+            answered = queued
+                .iter()
+                .map(|queued| queued.job.request.commands.len())
+                .sum();
             let batch = self.clone().run_batch(lane.clone(), queued, turn);
             let mut batch = Box::pin(sent::remembering(batch));
             turn = match timeout(PATIENCE, &mut batch).await {
@@ -144,13 +156,19 @@ impl Node {
             if queued.is_empty() {
                 return turn;
             }
+            let mut fresh = match (failed, &turn) {
+                (0, None) => Fresh::Likely,
+                (0, Some(_)) => Fresh::Turn,
+                _ => Fresh::Newest,
+            };
             if let (Lane::Contended(group), None) = (&lane, &turn) {
+                fresh = Fresh::Newest;
                 turn = Some(Turn {
                     client: self.take_turn(group, Instant::now() + TURN).await,
                     ends: Instant::now() + TURN_LASTS,
                 });
             }
-            match self.try_batch(&lane, &mut queued, failed > 0).await {
+            match self.try_batch(&lane, &mut queued, fresh).await {
                 Tried::Changed(touched, _) if !matches!(lane, Lane::Contended(_)) => {
                     // After the first run, the values may only have been too old.
                     self.learn_from(touched, (failed > 0).then_some(&mut queued))
@@ -176,7 +194,7 @@ impl Node {
     /// `queued`, the values may only have been too old, and are read from the leaders from now on.
     async fn learn_from(&self, touched: Vec<Condition>, queued: Option<&mut Vec<Queued>>) {
         let keys: Vec<Bytes> = touched.iter().filter_map(Condition::key).cloned().collect();
-        let Ok(now) = self.fetch(&keys, true, Instant::now() + READ).await else {
+        let Ok(now) = self.fetch(&keys, Fresh::Newest, Instant::now() + READ).await else {
             return;
         };
         let has_changed = |condition: &Condition| {
@@ -197,14 +215,14 @@ impl Node {
     }
 
     /// Runs and commits a batch. Those that had to wait for the next one stay in `queued`.
-    async fn try_batch(&self, lane: &Lane, queued: &mut Vec<Queued>, newest: bool) -> Tried {
+    async fn try_batch(&self, lane: &Lane, queued: &mut Vec<Queued>, fresh: Fresh) -> Tried {
         let keys: BTreeSet<&Bytes> = queued.iter().flat_map(|queued| &queued.job.keys).collect();
         let keys: Vec<Bytes> = keys.into_iter().cloned().collect();
         let began = Instant::now();
         let limit = began + READ;
         let requests = queued.iter().map(|queued| &queued.job.request);
         let (values, libraries) = tokio::join!(
-            Values::read(self, &keys, newest || matches!(lane, Lane::Contended(_)), limit),
+            Values::read(self, &keys, fresh, limit),
             self.libraries_for(requests, limit)
         );
         let (values, libraries) = match (values, libraries) {
@@ -235,9 +253,10 @@ impl Node {
             commands,
             notices,
             touched,
+            used,
             took,
         } = results;
-        let committed = self.commit_batch(commands, touched.clone()).await;
+        let committed = self.commit_batch(commands, &touched, used).await;
         let (count, whole) = (queued.len(), began.elapsed());
         tracing::debug!(?lane, count, ?took, ?whole, ?committed, "a batch has ended");
         if let Ok(false) = committed {
@@ -260,18 +279,34 @@ impl Node {
         Tried::Done
     }
 
-    /// Returns false if a condition doesn't hold.
-    async fn commit_batch(&self, commands: Vec<Command>, touched: Vec<Condition>) -> Result<bool> {
-        let conditions = Optimistic::conditions(&[], touched);
+    /// Returns false if a condition doesn't hold. Keeps the values for the next batch.
+    async fn commit_batch(
+        &self,
+        mut commands: Vec<Command>,
+        touched: &[Condition],
+        used: Used,
+    ) -> Result<bool> {
+        let conditions = Optimistic::conditions(&[], touched.to_vec());
         if conditions.is_empty() && commands.is_empty() {
             return Ok(true);
         }
+        let writes = commands.len();
+        commands.extend(used.ask());
         let request = Execution {
             commands,
             conditions,
             ..Execution::default()
         };
-        Ok(Box::pin(self.execute(request)).await? != Outcome::Conflict)
+        let outcome = Box::pin(self.execute(request)).await;
+        let recent = &self.node_state().recent;
+        match &outcome {
+            Ok(Outcome::Replies(replies)) if replies.len() > writes => {
+                recent.note(used.stamped(&replies[writes..]))
+            }
+            Ok(Outcome::Replies(_)) => recent.forget(used.written()),
+            _ => recent.forget(touched.iter().filter_map(Condition::key)),
+        }
+        Ok(outcome? != Outcome::Conflict)
     }
 
     async fn publish_for(&self, done: &[(Done, Vec<Bytes>)], notices: Vec<Notice>) {

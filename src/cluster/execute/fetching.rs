@@ -10,7 +10,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::base::limits::{REPLIES_BYTES_MAX, SMALL_VALUES_BYTES};
-use crate::base::{Error, GroupId, Result};
+use crate::base::{Error, GroupId, Millis, Result};
 use crate::cluster::node::Node;
 use crate::cluster::rpc::errors::{busy, unexpected};
 use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
@@ -18,15 +18,27 @@ use crate::cluster::rpc::router::RouteError;
 use crate::cluster::rpc::sent::{self, Sent};
 use crate::machine::{Body, Condition, Held, Read, ReadOutcome, Request, Seen};
 use crate::raft::Group;
+use crate::txn::Stamped;
 
 /// A key's value, and the condition that it has not changed since.
 pub(super) type Fetched = (Held, Condition);
 
+/// How likely it is that others have changed the keys lately.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fresh {
+    /// Very likely, so only the leaders' values will do.
+    Newest,
+    /// Those keys whose values at this node have been too old lately.
+    Likely,
+    /// As `Likely`, but no other gateway has had a turn since this one's last batch.
+    Turn,
+}
+
 impl Node {
     /// The values of `keys`, which may be older than those of the last acknowledged writes. So they only count if their conditions hold
-    /// when the result is committed. Those of the same shard are read at the same moment.
+    /// when the result is committed.
     ///
-    /// A follower's values are used if that has not failed lately for any of the shard's keys, or with `newest` never.
+    /// They are those that this gateway has just written, or those of a follower here, unless `fresh` speaks against that.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the values of one shard exceed [`REPLIES_BYTES_MAX`]; [`Error::is_moved`] if a shard doesn't have all of its keys
@@ -34,7 +46,7 @@ impl Node {
     pub(super) async fn fetch(
         &self,
         keys: &[Bytes],
-        newest: bool,
+        fresh: Fresh,
         deadline: Instant,
     ) -> Result<BTreeMap<Bytes, Fetched>> {
         let ring = self.ring();
@@ -42,11 +54,15 @@ impl Node {
         for key in keys {
             by_shard.entry(ring.shard_of(key)).or_default().push(key.clone());
         }
+        let mut fetched = BTreeMap::new();
+        by_shard.retain(|&shard, keys| {
+            self.take_recent(shard, keys, fresh, &mut fetched);
+            !keys.is_empty()
+        });
         let reads = by_shard.into_iter().map(|(shard, keys)| async move {
             let group = GroupId::Shard(shard);
             let suits = |group: &Group| {
-                group.is_leader()
-                    || !newest && !self.is_refilling() && self.lagging().group_of(&keys).is_none()
+                group.is_leader() || fresh != Fresh::Newest && !self.is_refilling() && !self.lags(&keys)
             };
             let here = self.group(group).filter(suits);
             if let Some(group) = &here {
@@ -58,11 +74,49 @@ impl Node {
             };
             Ok(keys.into_iter().zip(held.into_iter().zip(touched)))
         });
-        let mut fetched = BTreeMap::new();
         for read in join_all(reads).await {
             fetched.extend(read?);
         }
         Ok(fetched)
+    }
+
+    /// Whether others write any of these keys so often that a follower's values are too old.
+    fn lags(&self, keys: &[Bytes]) -> bool {
+        self.lagging().has_any(keys) || self.contention().has_any(keys)
+    }
+
+    /// Moves those of a shard's `keys` to `fetched` that this gateway's last batches have left behind, unless they seem to have changed.
+    pub(super) fn take_recent(
+        &self,
+        shard: u16,
+        keys: &mut Vec<Bytes>,
+        fresh: Fresh,
+        fetched: &mut BTreeMap<Bytes, Fetched>,
+    ) {
+        let recent = &self.node_state().recent;
+        if fresh == Fresh::Newest || recent.is_empty() {
+            return;
+        }
+        let group = self
+            .group(GroupId::Shard(shard))
+            .filter(|group| !group.is_occupied());
+        let sees_changes = fresh == Fresh::Turn || group.as_ref().is_some_and(Group::is_leader);
+        let now = self.now();
+        keys.retain(|key| {
+            let is_usable = |stamped: &Stamped| {
+                (sees_changes || !self.lags(std::slice::from_ref(key)))
+                    && soonest(&stamped.held).is_none_or(|at| at > now)
+                    && !group
+                        .as_ref()
+                        .is_some_and(|group| has_changed(group, key, stamped))
+            };
+            let Some(Stamped { held, version, .. }) = recent.get(key).filter(is_usable) else {
+                return true;
+            };
+            let key = key.clone();
+            fetched.insert(key.clone(), (held, Condition::Key { key, version }));
+            false
+        });
     }
 
     pub(super) async fn fetch_of(
@@ -131,4 +185,17 @@ pub(super) fn peek(group: &Group, keys: &[Bytes]) -> Option<(Vec<Held>, Vec<Cond
         ReadOutcome::Ready(Seen::Values { held, touched }) => Some((held, touched)),
         _ => None,
     }
+}
+
+fn has_changed(group: &Group, key: &[u8], stamped: &Stamped) -> bool {
+    group.peek(|machine| {
+        let shard = machine.as_shard();
+        shard.is_some_and(|shard| shard.has_changed(key, stamped.version, stamped.since))
+    })
+}
+
+/// When a key or the first field of its hash expires.
+pub(super) fn soonest(held: &Held) -> Option<Millis> {
+    let (value, expires) = held.as_ref()?;
+    value.next_expiry().into_iter().chain(*expires).min()
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::values::Values;
 use super::whole::Whole;
-use crate::base::limits::SCRIPT_MS_MAX;
+use crate::base::limits::{RECENT_KEYS_MAX, SCRIPT_MS_MAX};
 use crate::base::{Error, Reply, Result};
 use crate::cluster::node::Node;
 use crate::cluster::pubsub::events::Messages;
@@ -21,7 +21,7 @@ use crate::cluster::scripts::run_within;
 use crate::machine::overlay::Overlay;
 use crate::machine::{Command, Condition, Libraries, Notice, Rules};
 use crate::script::{self, Budget, Left, Random, RunContext};
-use crate::txn::{self, Scratch};
+use crate::txn::{self, Scratch, Used};
 
 /// Lua instructions of one transaction in a batch. They take some milliseconds. One that needs more runs alone.
 const INSTRUCTIONS_MAX: u64 = 1_000_000;
@@ -58,6 +58,8 @@ pub(super) struct Results {
     pub notices: Vec<Notice>,
     /// The conditions for the commit.
     pub touched: Vec<Condition>,
+    /// The keys as a batch has left them. Empty for a transaction that runs alone.
+    pub used: Used,
     /// How long the run took.
     pub took: Duration,
 }
@@ -142,12 +144,18 @@ impl Run {
             done.push((ran, values.take_found()));
         }
         let (commands, notices) = scratch.commit();
+        let ring = values.ring();
         touched.extend(values.into_touched());
+        let mut used = Used::default();
+        if shared && touched.len() <= RECENT_KEYS_MAX && rules >= Rules::STAMPS {
+            used = Used::new((&touched, &commands), scratch.values(), |key| ring.shard_of(key));
+        }
         Results {
             done,
             commands,
             notices,
             touched,
+            used,
             took: Duration::ZERO,
         }
     }

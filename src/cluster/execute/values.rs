@@ -3,16 +3,18 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::fetching::{Fetched, peek};
+use super::fetching::{Fetched, Fresh, peek, soonest};
 use crate::base::{GroupId, Millis, Result};
 use crate::cluster::node::Node;
 use crate::host::is_simulated;
 use crate::machine::{Condition, Held};
+use crate::ring::Ring;
 use crate::script::Outside;
 
 pub(super) struct Values {
@@ -32,12 +34,12 @@ pub(super) struct Values {
 }
 
 impl Values {
-    /// Reads the values of `keys`, with `newest` as for [`Node::fetch`]. Further ones can be read until `deadline`.
+    /// Reads the values of `keys`, with `fresh` as for [`Node::fetch`]. Further ones can be read until `deadline`.
     ///
     /// # Errors
     /// As for [`Node::fetch`].
-    pub async fn read(node: &Node, keys: &[Bytes], newest: bool, deadline: Instant) -> Result<Values> {
-        let ready = node.fetch(keys, newest, deadline).await?;
+    pub async fn read(node: &Node, keys: &[Bytes], fresh: Fresh, deadline: Instant) -> Result<Values> {
+        let ready = node.fetch(keys, fresh, deadline).await?;
         Ok(Values {
             now: moment(node.now(), ready.values().map(|(held, _)| held)),
             node: node.clone(),
@@ -48,6 +50,10 @@ impl Values {
             found: RefCell::default(),
             failed: Cell::default(),
         })
+    }
+
+    pub fn ring(&self) -> Arc<Ring> {
+        self.node.ring()
     }
 
     /// The keys that were found since the last call.
@@ -77,7 +83,12 @@ impl Values {
         for key in keys {
             by_shard.entry(ring.shard_of(&key)).or_default().push(key);
         }
-        for (shard, keys) in by_shard {
+        for (shard, mut keys) in by_shard {
+            self.node
+                .take_recent(shard, &mut keys, Fresh::Turn, &mut self.ready.borrow_mut());
+            if keys.is_empty() {
+                continue;
+            }
             let Some((held, touched)) = self.read_shard(GroupId::Shard(shard), &keys) else {
                 self.failed.set(true);
                 return None;
@@ -143,10 +154,4 @@ impl Outside for Values {
 fn moment<'a>(now: Millis, held: impl Iterator<Item = &'a Held>) -> Millis {
     let soonest = held.filter_map(soonest).min();
     soonest.map_or(now, |at| now.min(at.saturating_sub(1)))
-}
-
-/// When a key or the first field of its hash expires.
-fn soonest(held: &Held) -> Option<Millis> {
-    let (value, expires) = held.as_ref()?;
-    value.next_expiry().into_iter().chain(*expires).min()
 }

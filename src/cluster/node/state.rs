@@ -14,6 +14,7 @@ use crate::cluster::copies::Copies;
 use crate::cluster::memory::Memory;
 use crate::cluster::pubsub::PubSub;
 use crate::cluster::pubsub::events::{self, Missed};
+use crate::cluster::recent::Recent;
 use crate::cluster::rpc::known_map::KnownMap;
 use crate::cluster::rpc::known_users::KnownUsers;
 use crate::cluster::rpc::router::Router;
@@ -37,6 +38,8 @@ pub struct NodeState {
     pub contention: Arc<Contention>,
     /// Keys that were written so lately that the values of followers were too old.
     pub lagging: Arc<Contention>,
+    /// Values that this gateway's last batches have written.
+    pub recent: Arc<Recent>,
     /// Loaded scripts, and those that are running.
     pub scripts: Scripts,
     /// Subscriptions of this node's clients.
@@ -86,6 +89,7 @@ impl NodeState {
             blocked_clients: BlockedClients::new(clock),
             contention: Arc::default(),
             lagging: Arc::default(),
+            recent: Arc::default(),
             scripts: Scripts::default(),
             pubsub: PubSub::default(),
             sources: Sources::default(),
@@ -116,6 +120,7 @@ impl NodeState {
     pub fn run(&self, router: &Router) {
         tokio::spawn(self.leader_watch.clone().run(router.clone()));
         tokio::spawn(self.tracking.clone().run(router.clone(), router.me()));
+        tokio::spawn(Arc::clone(&self.recent).tidy());
         let (missed, pubsub) = (self.missed.clone(), self.pubsub.clone());
         tokio::spawn(missed.run(pubsub, router.clone(), self.settings.clone()));
         self.remember_slow_steps(router);

@@ -47,7 +47,7 @@ use crate::base::{GroupId, NodeId};
 use crate::cluster::rpc::payloads::{TrackReply, TrackRequest};
 use crate::cluster::rpc::router::Router;
 use crate::cluster::settings::Settings;
-use crate::host::{Urgency, background};
+use crate::host::free;
 use crate::ring::{Placement, Ring};
 
 /// How long `CLIENT TRACKING ON` waits until the sources know the client's prefixes. If they know them only
@@ -129,19 +129,6 @@ fn feeds(me: NodeId, placement: &Placement) -> Vec<Feed> {
         version: 0,
     };
     by_members.into_iter().map(feed).collect()
-}
-
-/// Frees a large value in a background thread. It may contain a million keys.
-fn free(garbage: impl Send + 'static) {
-    tokio::spawn(async move {
-        let freed = background("quorate-free", Urgency::Lowest, move || {
-            drop(garbage);
-            Ok(())
-        });
-        if let Err(e) = freed.await {
-            tracing::warn!("a table of tracked keys was not freed in the background: {e}");
-        }
-    });
 }
 
 impl Tracking {

@@ -139,7 +139,7 @@ fn read_keys<'a>(name: &str, args: &[Bytes], command: &'a Command) -> Vec<&'a By
             keys.truncate(1);
             true
         }
-        Command::Fetch { .. } | Command::RecordedReplies { .. } => false,
+        Command::Fetch { .. } | Command::RecordedReplies { .. } | Command::Stamp { .. } => false,
         _ => match name {
             "object" | "hgetex" => false,
             "bitfield" => !args

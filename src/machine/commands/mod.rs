@@ -186,6 +186,10 @@ pub enum Command {
         from: Bytes,
         to: Bytes,
     },
+    /// Internal: as the last command of a prepare, replies with a [`Stamp`](super::Stamp); otherwise with nil. `key` chooses the shard.
+    Stamp {
+        key: Bytes,
+    },
 }
 
 /// Which keys, and so which shards, a command needs.
@@ -218,6 +222,7 @@ impl Command {
             | C::Persist { key }
             | C::Put { key, .. }
             | C::RecordedReplies { key, .. }
+            | C::Stamp { key }
             | C::Set(SetCommand { key, .. })
             | C::Expire(ExpireCommand { key, .. }) => Touches::Keys(smallvec![key]),
             C::MGet { keys }
@@ -285,6 +290,7 @@ impl Command {
                 | C::DbSize
                 | C::Fetch { .. }
                 | C::RecordedReplies { .. }
+                | C::Stamp { .. }
         ) && !matches!(
             self,
             C::GetEx {
@@ -412,6 +418,7 @@ impl Command {
             }
             C::Fetch { .. } => Reply::err("ERR a command of an earlier version"),
             C::RecordedReplies { replies, .. } => Reply::Array(replies.clone()),
+            C::Stamp { .. } => Reply::Nil,
             C::Call(call) => flat(call.run_like_first_release(view)),
             C::Page(call) => flat(call.run(view)),
             C::Memcached(memcached) => flat(memcached.run(view)),

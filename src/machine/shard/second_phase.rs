@@ -87,7 +87,8 @@ impl Shard {
 
     /// Applies the writes of a prepared attempt, keeps its vote, and unlocks its keys.
     fn commit(&mut self, attempt: AttemptId, intent: Intent, applying: &mut Applying) {
-        self.write_for(attempt, intent.writes, applying.version);
+        let version = self.version_for(&intent, applying);
+        self.write_for(attempt, intent.writes, version, applying);
         let kept = Kept {
             coordinator: intent.coordinator,
             replies: intent.replies,
@@ -99,7 +100,7 @@ impl Shard {
     /// Drops the writes of a prepared attempt, and unlocks its keys.
     fn abort(&mut self, attempt: AttemptId, intent: Intent, applying: &mut Applying) {
         if mutant::is(Mutant::AbortAppliesIntent) {
-            self.write_for(attempt, intent.writes, applying.version);
+            self.write_for(attempt, intent.writes, applying.version, applying);
         }
         if mutant::is(Mutant::AbortKeepsLocks) {
             return;
@@ -107,9 +108,9 @@ impl Shard {
         self.unlock(attempt, &intent.scope, applying);
     }
 
-    fn write_for(&mut self, attempt: AttemptId, writes: Writes, version: u64) {
+    fn write_for(&mut self, attempt: AttemptId, writes: Writes, version: u64, applying: &Applying) {
         self.keyspace.interest.tracked.by(Some(attempt.txn));
-        self.write(writes, version);
+        self.write_as(writes, version, applying.version);
     }
 
     fn keep_vote(&mut self, attempt: AttemptId, kept: Kept) {

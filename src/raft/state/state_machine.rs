@@ -19,7 +19,7 @@ use super::shared::{Retry, Shared};
 use super::snapshot::{self, SnapshotHandle, Written, snapshot_name, thaw};
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{GroupId, codec};
-use crate::host::{Urgency, background, blocking, elsewhere};
+use crate::host::{Urgency, background, blocking, elsewhere, free};
 use crate::machine::Frozen;
 use crate::raft::{LogId, SnapshotMeta, StoredMembership, TypeConfig, delete_replica};
 use crate::storage::{Journal, Record, SnapshotWriter, Snapshots};
@@ -374,15 +374,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.shared.occupation.over().await;
         let garbage = self.shared.with(|state| state.machine.take_garbage());
         if !garbage.is_empty() {
-            tokio::spawn(async move {
-                let freed = background("quorate-free", Urgency::Lowest, move || {
-                    drop(garbage);
-                    Ok(())
-                });
-                if let Err(e) = freed.await {
-                    tracing::warn!("a large value was not freed in the background: {e}");
-                }
-            });
+            free(garbage);
         }
         Ok(())
     }
