@@ -170,7 +170,7 @@ fn trace() {
 /// Runs one seed, if the environment names it, or all. Returns how often each kind of event occurred, and the number of seeds.
 fn run_all(runs: &Runs) -> Option<(Stats, u64)> {
     trace();
-    #[cfg(feature = "mutants")]
+    #[cfg(any(feature = "mutants", debug_assertions))]
     if let Ok(name) = std::env::var("QUORATE_MUTANT") {
         quorate::base::mutant::activate(&name).expect("a mutant's name");
     }

@@ -34,14 +34,14 @@ fn number_from(name: &str) -> Option<u64> {
 }
 
 /// Activates the planted fault that `QUORATE_MUTANT` names.
-#[cfg(feature = "mutants")]
+#[cfg(any(feature = "mutants", debug_assertions))]
 fn plant() {
     if let Ok(name) = std::env::var("QUORATE_MUTANT") {
         quorate::base::mutant::activate(&name).expect("a mutant's name");
     }
 }
 
-#[cfg(not(feature = "mutants"))]
+#[cfg(not(any(feature = "mutants", debug_assertions)))]
 fn plant() {}
 
 #[test]

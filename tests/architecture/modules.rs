@@ -10,7 +10,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
         "cluster",
         &[
             "settings", "rpc", "copies", "joining", "memory", "pubsub", "blocking", "tracking", "scripts",
-            "batches", "commit", "upkeep", "node", "map", "execute", "status", "start", "fuzzing",
+            "batches", "recent", "commit", "upkeep", "node", "map", "execute", "status", "start", "fuzzing",
         ],
     ),
     (

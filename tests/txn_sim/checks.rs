@@ -15,6 +15,7 @@
 //! | retired | when a record is retired, no participant is still prepared |
 //! | time | replicated time is the largest time on any entry |
 //! | state | a shard holds exactly the keys and values that were committed |
+//! | versions | a key whose value changes gets a higher version |
 //! | slots | a move of slots can always be ended or called off |
 //! | bank | the total of all accounts never changes |
 //! | digests | the running digest of a shard's keys equals one computed from all keys |

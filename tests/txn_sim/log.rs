@@ -2,8 +2,10 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use quorate::base::codec::CodecError;
 use quorate::base::{GroupId, Millis};
+use quorate::machine::keyspace::Object;
 use quorate::machine::{Batch, Body, Digest, Machine, Origin, Request, Response, Thaw, Ticket, Vote};
 
 use super::checks::check;
@@ -64,6 +66,19 @@ impl Log {
     /// The time on the leader's clock.
     pub fn clock(&self, now: Millis) -> Millis {
         now + self.ahead
+    }
+
+    /// Checks that those of the keys whose values have changed have higher versions.
+    fn check_versions(&self, before: &[(Bytes, Object)]) {
+        for (key, old) in before {
+            let Some(new) = self.shard().keyspace().get(key) else {
+                continue;
+            };
+            let is_same = (new.value(), new.expires()) == (old.value(), old.expires());
+            check(is_same || new.version() > old.version(), "versions", || {
+                format!("{key:?} of {} was {old:?}, and is {new:?}", self.group)
+            });
+        }
     }
 
     /// The state as a replica restores it from a snapshot that arrives in pieces of this size.
@@ -153,7 +168,9 @@ impl World {
         for (at, waiter) in (0..).zip(waiters) {
             self.waiters.insert((group, Ticket { index, at }), waiter);
         }
+        let locked = self.locked_keys(group);
         let answers = self.log(group).machine.apply(index, batch);
+        self.log(group).check_versions(&locked);
         for (ticket, response) in answers {
             let waiter = self.waiters.remove(&(group, ticket));
             check(waiter.is_some(), "tickets", || {
@@ -163,6 +180,18 @@ impl World {
             self.respond(group, waiter.unwrap_or(Waiter::Nobody), response);
         }
         self.check_group(group);
+    }
+
+    /// The keys that a commit may write next, with their values and versions.
+    fn locked_keys(&self, group: GroupId) -> Vec<(Bytes, Object)> {
+        let GroupId::Shard(n) = group else {
+            return Vec::new();
+        };
+        let shard = self.shards[usize::from(n)].shard();
+        let keys = self.model.cells(usize::from(n)).keys();
+        keys.filter(|key| shard.locks().owner(key).is_some())
+            .filter_map(|key| Some((key.clone(), shard.keyspace().get(key)?.clone())))
+            .collect()
     }
 
     fn respond(&mut self, group: GroupId, waiter: Waiter, response: Response) {
