@@ -87,6 +87,40 @@ fn clients_are_sent_to_a_live_node_and_told_when_it_is_gone() {
 }
 
 #[test]
+fn clients_that_stayed_at_their_second_node_are_told_when_that_is_gone() {
+    let mut nodes = Nodes::start(|text| text);
+    let all_are_up = |nodes: &Nodes| {
+        let sees_all = |node: u64| {
+            let quorum = call(&mut nodes.client(node), &["SENTINEL", "CKQUORUM", "mymaster"]);
+            matches!(quorum, Reply::Simple(text) if text.starts_with("OK 3 "))
+        };
+        NODES.into_iter().all(sees_all).then_some(())
+    };
+    eventually("all nodes are up", READY, || all_are_up(&nodes));
+    let first = eventually("all nodes name the same one", READY, || agreed(&nodes, &NODES));
+    let others: Vec<u64> = NODES.into_iter().filter(|&node| node != first).collect();
+    let mut listeners = [others[0], others[1]].map(|node| nodes.client(node));
+    for listener in &mut listeners {
+        call(listener, &["SUBSCRIBE", "+switch-master"]);
+    }
+    nodes.kill(first);
+    for listener in &mut listeners {
+        listener.receive().expect("a message about the first node");
+    }
+    let second = eventually("the others name another one", READY, || agreed(&nodes, &others));
+    nodes.start_node(first);
+    eventually("all nodes are up again", READY, || all_are_up(&nodes));
+
+    nodes.kill(second);
+    let left = &mut listeners[usize::from(others[0] == second)];
+    let Reply::Array(told) = left.receive().expect("a message about the second node") else {
+        panic!("a message is a list")
+    };
+    let [from, to] = [second, first].map(|node| nodes.address(node).to_string().replace(':', " "));
+    assert_eq!(told[2].text(), Some(format!("mymaster {from} {to}")));
+}
+
+#[test]
 fn each_configured_name_means_the_cluster_and_others_are_unknown() {
     let nodes = Nodes::start(|text| {
         let shipped = "# sentinel_names = [\"mymaster\"]";

@@ -87,23 +87,18 @@ impl Masters {
         let first = self.0.iter().max_by_key(|(id, _)| rank(**id));
         first.map(|(&id, place)| (id, place))
     }
-
-    /// The message for a host's clients after a change of the nodes. `None`: their master is still there.
-    fn switched(&self, host: &str, name: &str, now: &Masters) -> Option<Bytes> {
-        let (old, from) = self.for_host(host)?;
-        if now.0.contains_key(&old) {
-            return None;
-        }
-        let (_, to) = now.for_host(host)?;
-        let message = format!("{name} {} {} {} {}", from.host, from.port, to.host, to.port);
-        Some(message.into())
-    }
 }
 
 /// Tells this node's subscribers when their master is gone, or leaves the cluster.
+///
+/// When a node joins or comes back, it becomes the master of some hosts. Their clients aren't told, since they would close connections that
+/// work. So a client may use any node that was its master since it was last told, and has to hear of the loss of each: some clients, such as
+/// Jedis, never ask again by themselves.
 #[derive(Debug, Default)]
 pub struct Switches {
     last: Masters,
+    /// The earlier masters that a client may still use, by the id of its connection.
+    earlier: BTreeMap<u64, BTreeSet<NodeId>>,
 }
 
 impl Switches {
@@ -112,19 +107,47 @@ impl Switches {
         let mut alive = shared.alive.look(&node.connected(), Instant::now());
         alive.insert(node.id());
         let now = Masters::of(&node.known_map(), &alive);
-        let before = std::mem::replace(&mut self.last, now);
-        if before.0.keys().all(|id| self.last.0.contains_key(id)) {
+        if now == self.last {
             return;
         }
-        let clients = shared.clients.addresses();
-        for name in &node.config().cluster.sentinel_names {
-            let message_for = |client: u64| {
-                let host = host_of(clients.get(&client)?);
-                before.switched(&host, name, &self.last)
-            };
-            let channel = Bytes::from_static(CHANNEL);
-            node.pubsub().tell_each(&channel, message_for);
+        let switches = self.change(now, &shared.clients.addresses());
+        if switches.is_empty() {
+            return;
         }
+        for name in &node.config().cluster.sentinel_names {
+            let message_for = |client: u64| Some(format!("{name} {}", switches.get(&client)?).into());
+            node.pubsub().tell_each(&Bytes::from_static(CHANNEL), message_for);
+        }
+    }
+
+    /// Notes that the masters are these `now`. Returns the old and the new place for each of the `clients` that may have lost its master.
+    /// Both maps are by the ids of connections; `clients` has their addresses.
+    fn change(&mut self, now: Masters, clients: &BTreeMap<u64, String>) -> BTreeMap<u64, String> {
+        let mut switches = BTreeMap::new();
+        // There is no node to send clients to. They are told of their loss when there is one again.
+        if now.0.is_empty() {
+            return switches;
+        }
+        let before = std::mem::replace(&mut self.last, now);
+        let mut earlier = std::mem::take(&mut self.earlier);
+        for (&client, address) in clients {
+            let host = host_of(address);
+            let (Some((old, _)), Some((new, to))) = (before.for_host(&host), self.last.for_host(&host))
+            else {
+                continue;
+            };
+            let mut used = earlier.remove(&client).unwrap_or_default();
+            used.insert(old);
+            used.remove(&new);
+            let lost = used.iter().find(|id| !self.last.0.contains_key(id));
+            if let Some(from) = lost.and_then(|id| before.0.get(id)) {
+                let places = format!("{} {} {} {}", from.host, from.port, to.host, to.port);
+                switches.insert(client, places);
+            } else if !used.is_empty() {
+                self.earlier.insert(client, used);
+            }
+        }
+        switches
     }
 }
 
@@ -170,21 +193,71 @@ mod tests {
         assert_eq!(host_of("[::ffff:192.0.2.7]:50001"), "192.0.2.7");
     }
 
+    /// Follows changes of the live nodes for a client whose master is node 1, or else node 2. Returns its message after each.
+    fn told(changes: &[&[NodeId]]) -> Vec<String> {
+        let masters = |alive: &[NodeId]| Masters::of(&map(), &alive.iter().copied().collect());
+        let named = |host: &str, alive: &[NodeId]| masters(alive).for_host(host).map(|(id, _)| id);
+        let fits = |host: &String| named(host, &[1, 2, 3]) == Some(1) && named(host, &[2, 3]) == Some(2);
+        let host = (0..240).map(|n| format!("10.0.0.{n}")).find(fits);
+        let clients = BTreeMap::from([(7, host.expect("one of six hosts fits"))]);
+        let mut switches = Switches::default();
+        let message = |alive: &&[NodeId]| switches.change(masters(alive), &clients).remove(&7);
+        changes
+            .iter()
+            .map(message)
+            .map(Option::unwrap_or_default)
+            .collect()
+    }
+
+    #[test]
+    fn a_client_hears_of_the_loss_of_each_node_that_it_may_still_use() {
+        let all: &[NodeId] = &[1, 2, 3];
+        assert_eq!(
+            told(&[all, &[2, 3], all, &[1, 3], all, &[1, 3]]),
+            ["", "db1 7001 db2 7001", "", "db2 7001 db1 7001", "", ""],
+            "it stays at node 2 when node 1 is back, and leaves it once"
+        );
+        assert_eq!(
+            told(&[&[2, 3], all, &[1, 2], all, &[1, 3]]),
+            ["", "", "", "", "db2 7001 db1 7001"],
+            "node 1 comes later, and node 3 was never its master"
+        );
+    }
+
+    #[test]
+    fn a_loss_while_there_are_no_masters_is_told_afterwards() {
+        assert_eq!(told(&[&[1, 2, 3], &[3], &[2, 3]]), ["", "", "db1 7001 db2 7001"]);
+    }
+
+    #[test]
+    fn closed_connections_are_forgotten() {
+        let masters = |alive: &[NodeId]| Masters::of(&map(), &alive.iter().copied().collect());
+        let clients = (0..240).map(|n| (n, format!("10.0.0.{n}"))).collect();
+        let mut switches = Switches::default();
+        switches.change(masters(&[2, 3]), &clients);
+        switches.change(masters(&[1, 2, 3]), &clients);
+        assert!(!switches.earlier.is_empty());
+        switches.change(masters(&[1, 2]), &BTreeMap::new());
+        assert!(switches.earlier.is_empty());
+    }
+
     #[test]
     fn hosts_are_spread_and_move_only_if_their_node_is_gone() {
         let (mut map, all) = (map(), BTreeSet::from([1, 2, 3]));
         let before = Masters::of(&map, &all);
         let after = Masters::of(&map, &BTreeSet::from([1, 3]));
         let hosts: Vec<String> = (0..240).map(|n| format!("10.0.0.{n}")).collect();
-        let mut counts = BTreeMap::new();
-        for host in &hosts {
+        let (mut switches, mut counts) = (Switches::default(), BTreeMap::new());
+        let clients: BTreeMap<u64, String> = (0..).zip(hosts).collect();
+        assert_eq!(switches.change(before.clone(), &clients), BTreeMap::new());
+        let mut told = switches.change(after.clone(), &clients);
+        for (client, host) in &clients {
             let (old, _) = before.for_host(host).expect("there are nodes");
             let (new, to) = after.for_host(host).expect("there are nodes");
             *counts.entry(old).or_insert(0) += 1;
-            let message = before.switched(host, "mymaster", &after);
+            let message = told.remove(client);
             if old == 2 {
-                let text = format!("mymaster db2 7001 {} 7001", to.host);
-                assert_eq!(message, Some(text.into()));
+                assert_eq!(message, Some(format!("db2 7001 {} 7001", to.host)));
             } else {
                 assert_eq!((new, message), (old, None));
             }
