@@ -101,8 +101,8 @@ impl Node {
     /// What clients in cluster mode are told of the cluster.
     #[must_use]
     pub fn topology(&self) -> Topology {
-        let map = self.router().map().get();
-        let masters = self.masters(&map);
+        let (map, ring) = (self.router().map().get(), self.ring());
+        let masters = self.masters(&map, &ring);
         let linked = self.connected();
         // The map may not have this node's addresses yet.
         let own = self.config().node(self.id()).ok().map(member_of);
@@ -128,7 +128,7 @@ impl Node {
         Topology {
             epoch: map.epoch,
             nodes,
-            ranges: ranges(&self.ring(), &masters),
+            ranges: ranges(&ring, &masters),
             masters,
         }
     }
@@ -155,7 +155,7 @@ impl Node {
     }
 
     /// The master of each shard.
-    fn masters(&self, map: &ClusterMap) -> Vec<NodeId> {
+    fn masters(&self, map: &ClusterMap, ring: &Ring) -> Vec<NodeId> {
         let is_open = |id: &NodeId| {
             let node = map.nodes.get(id);
             node.is_some_and(|node| node.redis_cluster.is_some())
@@ -163,9 +163,9 @@ impl Node {
         let mut open: Vec<NodeId> = self.connected().into_iter().filter(is_open).collect();
         open.push(self.id());
         open.sort_unstable();
-        let shards = (0..self.ring().shards()).map(GroupId::Shard);
+        let shards = (0..ring.shards()).map(GroupId::Shard);
         let leaders: Vec<Option<NodeId>> = shards.map(|shard| self.newest_leader(shard)).collect();
-        masters(map, &leaders, &open)
+        only_with_slots(masters(map, &leaders, &open), ring)
     }
 
     /// The leader that the replica here knows, since that hears of a new one at once. Without a replica, the one that was confirmed last.
@@ -189,6 +189,19 @@ fn masters(map: &ClusterMap, leaders: &[Option<NodeId>], open: &[NodeId]) -> Vec
     };
     let leaders = leaders.iter().copied();
     (0..).zip(leaders).filter_map(master).collect()
+}
+
+/// Gives the shards without slots to the master of slot 0. `CLUSTER SLOTS` can show neither a master without slots nor its replicas, so
+/// clients would forget these nodes, and might know none to ask when another one is lost.
+fn only_with_slots(mut masters: Vec<NodeId>, ring: &Ring) -> Vec<NodeId> {
+    if let Some(&first) = masters.get(usize::from(ring.shard_of_slot(0))) {
+        for (shard, master) in (0..).zip(&mut masters) {
+            if ring.slots_of(shard) == 0 {
+                *master = first;
+            }
+        }
+    }
+    masters
 }
 
 /// For each of the `nodes` that is no master, the master of which it is shown as a replica: one with the fewest replicas so far, since
@@ -247,6 +260,7 @@ fn split(address: &str) -> Option<(&str, u16)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::map::Slots;
 
     /// Five nodes. Nodes 1 to 3 have shards 0 and 1, nodes 3 to 5 have shard 2.
     fn map() -> ClusterMap {
@@ -288,6 +302,20 @@ mod tests {
         );
         // Node 3 has replicas of all shards, and node 2 already has one of node 1's.
         assert_eq!(of(&[1, 1, 4], &[2, 3]), [(2, 1), (3, 4)]);
+    }
+
+    #[test]
+    fn a_node_that_leads_only_shards_without_slots_is_a_replica() {
+        let founding = Ring::new(1, 3, 64);
+        assert_eq!(only_with_slots(vec![1, 2, 3], &founding), [1, 2, 3]);
+        let slots = Slots {
+            owners: (0..SLOTS).map(|slot| 1 + slot % 2).collect(),
+            ..Slots::default()
+        };
+        let masters = only_with_slots(vec![1, 2, 3], &Ring::from_map(&founding, &slots));
+        assert_eq!(masters, [2, 2, 3]);
+        let replicas = masters_of_replicas(&map(), &masters, &[1, 2, 3]);
+        assert_eq!(replicas, [(1, 2)].into());
     }
 
     #[test]
