@@ -133,7 +133,8 @@ impl Session {
         counted.map_err(|refused| {
             // The commands that were sent with it would run all the same, without their number or one by one.
             let is_followed = numbered::is_once(request)
-                || refused == Refused::Unsure && request[0].eq_ignore_ascii_case(b"multi");
+                || (refused == Refused::Unsure || self.next_number.is_some())
+                    && request[0].eq_ignore_ascii_case(b"multi");
             self.closing |= refused.is_last() || is_followed;
             refused.reply()
         })
