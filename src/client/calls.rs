@@ -7,11 +7,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
 use super::cache::{Writes, key_of};
+use super::contended::is_conflict;
 use super::link::{Answer, Lost};
 use super::nodes::Nodes;
 use super::numbers::Numbered;
 use super::reply::error_of;
 use super::request::Kind;
+use super::transaction::Backoff;
 use super::{Client, FromReply, PAUSE, Request, Value};
 use crate::base::{Error, Result};
 
@@ -185,8 +187,12 @@ impl Client {
     pub(super) async fn ask(&self, request: (&Request, usize), is_write: bool) -> Result<Value> {
         request.0.check_size()?;
         let mut now = Instant::now();
-        let mut tries = Tries::new(self, now, is_write);
         let nodes = self.nodes();
+        if is_write && nodes.lines.has_one_for(request.0) {
+            let deadline = now + self.inner.options.timeout;
+            return Box::pin(nodes.lines.run(self, request.0, deadline)).await;
+        }
+        let mut tries = Tries::new(self, now, is_write);
         loop {
             if is_write && nodes.lacks_call(now) {
                 // Under the same number, since a copy may have been sent before.
@@ -201,10 +207,16 @@ impl Client {
             if matches!(&answer, Ok(Value::Error(text)) if text.starts_with(b"CLUSTERDOWN")) {
                 nodes.leave_home();
             }
-            if let Some(result) = tries.judge(answer).await {
-                return result;
+            match tries.judge(answer).await {
+                Some(Err(error))
+                    if is_write && is_conflict(&error) && self.inner.options.conflict_tries > 1 =>
+                {
+                    tries.number = None;
+                    return Box::pin(nodes.lines.run(self, request.0, tries.deadline)).await;
+                }
+                Some(result) => return result,
+                None => now = Instant::now(),
             }
-            now = Instant::now();
         }
     }
 
@@ -236,7 +248,17 @@ impl Client {
             .await
     }
 
+    /// As [`Client::send`] for a write whose time has begun earlier.
+    pub(super) async fn write_until(&self, requests: &[&Request], deadline: Instant) -> Result<Value> {
+        let tries = Tries {
+            deadline,
+            ..Tries::new(self, Instant::now(), true)
+        };
+        self.send_alone(requests, tries).await
+    }
+
     async fn send_alone(&self, requests: &[&Request], mut tries: Tries<'_>) -> Result<Value> {
+        let (mut backoff, mut conflicts) = (Backoff::default(), 0);
         loop {
             let answer = match self.open(tries.deadline).await {
                 Ok(mut connection) => {
@@ -262,8 +284,21 @@ impl Client {
                 }
                 Err(error) => Err(Lost::Nobody(error)),
             };
-            if let Some(result) = tries.judge(answer).await {
-                return result;
+            match tries.judge(answer).await {
+                Some(Err(error)) if is_conflict(&error) && tries.number.is_some() => {
+                    conflicts += 1;
+                    if conflicts >= self.inner.options.conflict_tries {
+                        return Err(error);
+                    }
+                    backoff.wait(self, conflicts).await;
+                    if tries.is_last() {
+                        return Err(error);
+                    }
+                    // No copy can happen under the old number any more.
+                    (tries.number, tries.sent) = (Some(self.number()), false);
+                }
+                Some(result) => return result,
+                None => {}
             }
         }
     }

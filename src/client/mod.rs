@@ -79,6 +79,7 @@ mod calls;
 mod commands;
 mod connection;
 mod consumer;
+mod contended;
 mod credentials;
 mod decode;
 mod each;
@@ -139,7 +140,7 @@ pub use redis_protocol::resp3::types::BytesFrame as Frame;
 pub struct Options {
     /// Time limit for one command, for one read inside a transaction, or for one commit, including all retries; 15 s by default.
     pub timeout: Duration,
-    /// How often a transaction runs at most before a conflict becomes an [`Error::Aborted`]; 64 by default.
+    /// How often a transaction or a script runs at most before a conflict becomes an [`Error::Aborted`]; 64 by default.
     pub conflict_tries: u32,
 }
 

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::{Connection, Reach};
+use super::contended::Lines;
 use super::link::{Answer, Link, Lost};
 use super::numbers::Stamp;
 use super::request::Kind;
@@ -94,6 +95,7 @@ type Routes = (u64, Vec<(u64, String, u16)>, Vec<(u16, u16, u64)>);
 /// The nodes as the tasks of one runtime use them. Each runtime has links of its own, since a link's task runs only while its runtime does.
 pub(super) struct Nodes {
     pub runtime: runtime::Id,
+    pub lines: Arc<Lines>,
     reach: Arc<Reach>,
     begun: Instant,
     table: RwLock<Table>,
@@ -121,6 +123,7 @@ impl Nodes {
     pub fn new(runtime: runtime::Id, reach: Arc<Reach>, addresses: &[String]) -> Nodes {
         Nodes {
             runtime,
+            lines: Arc::default(),
             reach,
             begun: Instant::now(),
             table: RwLock::new(Table {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::calls::may_retry;
@@ -20,6 +21,28 @@ use crate::host::random_u64;
 const TURN_AFTER: u32 = 3;
 /// The longest wait for a turn. A transaction inside another one would otherwise wait for it for ever.
 const TURN: Duration = Duration::from_secs(1);
+
+/// Keeps what has had conflicts apart from what it conflicts with.
+#[derive(Default)]
+pub(super) struct Backoff<'a> {
+    turn: Option<MutexGuard<'a, ()>>,
+}
+
+impl<'a> Backoff<'a> {
+    /// Waits before the next try, after so many have failed.
+    pub async fn wait(&mut self, client: &'a Client, failed: u32) {
+        // Random, so that conflicting clients don't retry in lockstep. Whoever has the turn doesn't wait for long.
+        let most = if self.turn.is_some() {
+            2
+        } else {
+            1 << failed.min(6)
+        };
+        sleep(Duration::from_millis(random_u64() % most)).await;
+        if failed == TURN_AFTER {
+            self.turn = timeout(TURN, client.inner.turn.lock()).await.ok();
+        }
+    }
+}
 
 /// Reads keys and buffers writes during one run of a [`Client::transaction`].
 ///
@@ -333,15 +356,10 @@ impl Client {
         R: Future<Output = Result<Committed<T>>>,
     {
         let conflict = || Error::Aborted("its keys kept changing".into());
-        let (mut turn, mut last) = (None, conflict());
+        let (mut backoff, mut last) = (Backoff::default(), conflict());
         for tries in 0..self.inner.options.conflict_tries.max(1) {
             if tries > 0 {
-                // Random, so that conflicting clients don't retry in lockstep. Whoever has the turn doesn't wait for long.
-                let most = if turn.is_some() { 2 } else { 1 << tries.min(6) };
-                sleep(Duration::from_millis(random_u64() % most)).await;
-            }
-            if tries == TURN_AFTER {
-                turn = timeout(TURN, self.inner.turn.lock()).await.ok();
+                backoff.wait(self, tries).await;
             }
             let connection = self.open(Instant::now() + self.inner.options.timeout).await?;
             let mut transaction = Transaction::new(self.clone(), connection);
