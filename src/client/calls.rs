@@ -115,6 +115,11 @@ impl<'a> Tries<'a> {
     }
 }
 
+/// Whether a reply says that its node reaches no majority. Another node may.
+pub(super) fn is_cut_off(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with(b"CLUSTERDOWN"))
+}
+
 fn broken(why: &str) -> Error {
     Error::Unavailable(format!("the connection broke: {why}"))
 }
@@ -204,7 +209,7 @@ impl Client {
                 nodes.note_refused_call();
                 continue;
             }
-            if matches!(&answer, Ok(Value::Error(text)) if text.starts_with(b"CLUSTERDOWN")) {
+            if answer.as_ref().is_ok_and(is_cut_off) {
                 nodes.leave_home();
             }
             match tries.judge(answer).await {
@@ -221,7 +226,7 @@ impl Client {
     }
 
     /// The links of the present runtime.
-    fn nodes(&self) -> Arc<Nodes> {
+    pub(super) fn nodes(&self) -> Arc<Nodes> {
         let runtime = Handle::current().id();
         let is_mine = |nodes: &&Arc<Nodes>| nodes.runtime == runtime;
         if let Some(nodes) = self.inner.nodes.read().iter().find(is_mine) {
@@ -272,14 +277,17 @@ impl Client {
                     }
                     match timeout_at(tries.deadline, connection.ask(&all)).await {
                         Ok(Ok(reply)) => {
-                            self.give_back(connection);
+                            self.give_back_after(connection, &reply);
                             Ok(reply)
                         }
                         Ok(Err(e)) => {
-                            self.fail_over();
+                            self.fail_over(&connection);
                             Err(Lost::Sent(e.to_string().into()))
                         }
-                        Err(_) => Err(Lost::Late),
+                        Err(_) => {
+                            self.fail_over(&connection);
+                            Err(Lost::Late)
+                        }
                     }
                 }
                 Err(error) => Err(Lost::Nobody(error)),
@@ -307,19 +315,21 @@ impl Client {
     async fn wait(&self, request: &Request) -> Result<Value> {
         request.check_size()?;
         let time = self.inner.options.timeout;
-        let deadline = Instant::now() + time;
+        let mut end = None;
+        // The time for retries begins with the first error, since the wait may have taken longer than all of it.
+        let mut has_time = || Instant::now() + PAUSE < *end.get_or_insert_with(|| Instant::now() + time);
         loop {
-            let mut connection = self.open(Instant::now() + time).await?;
+            let mut connection = self.open_any(Instant::now() + time).await?;
             match connection.ask(&[request]).await {
                 Ok(reply) => {
-                    self.give_back(connection);
+                    self.give_back_after(connection, &reply);
                     match Value::from_reply(reply) {
-                        Err(error) if may_retry(&error) && Instant::now() + PAUSE < deadline => {}
+                        Err(error) if may_retry(&error) && has_time() => {}
                         result => return result,
                     }
                 }
                 Err(e) => {
-                    self.fail_over();
+                    self.fail_over(&connection);
                     if request.kind() == Kind::WaitingWrite {
                         let name = request.name();
                         return Err(Error::Stopped(format!(

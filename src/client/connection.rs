@@ -1,10 +1,11 @@
 //! A connection that one caller at a time has for itself: for transactions, for commands that wait, and for any command whose effect on a
 //! connection isn't known.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -14,6 +15,7 @@ use tokio::time::timeout;
 
 use super::cache::Cache;
 use super::decode::Decoder;
+use super::silence::{Checks, hangs};
 use super::{Credentials, Request, Value};
 use crate::host::{Network, Stream};
 
@@ -24,6 +26,7 @@ pub(super) struct Reach {
     pub database: u16,
     /// The cache, if the client keeps copies of what it reads.
     pub cache: Option<Cache>,
+    pub checks: Checks,
 }
 
 impl Reach {
@@ -33,6 +36,7 @@ impl Reach {
             credentials,
             database: 0,
             cache: None,
+            checks: Checks::default(),
         }
     }
 
@@ -43,6 +47,7 @@ impl Reach {
             credentials: self.credentials.clone(),
             database,
             cache: (cache_bytes > 0).then(|| Cache::new(cache_bytes)),
+            checks: Checks::default(),
         }
     }
 
@@ -59,24 +64,14 @@ pub(super) struct Connection {
     owed: usize,
     /// The runtime that waits for its data. In another one, replies might never come.
     pub runtime: runtime::Id,
+    /// Where it leads, once it is logged in.
+    node: Option<(Arc<Reach>, Arc<str>)>,
 }
 
 /// Usual space to read into.
 const READ_BYTES: usize = 16 << 10;
 /// Time for connecting to one node and logging in. A process that has stopped still accepts connections.
 const CONNECTING: Duration = Duration::from_secs(3);
-/// Time for a node to say anything at all.
-const PROOF_OF_LIFE: Duration = Duration::from_secs(2);
-
-/// Whether a node answers anything at all.
-pub(super) async fn answers(reach: Arc<Reach>, address: Arc<str>) -> bool {
-    let asking = async {
-        let mut stream = reach.network.connect(&address).await?;
-        stream.write_all(b"PING\r\n").await?;
-        stream.read(&mut [0; 1]).await
-    };
-    matches!(timeout(PROOF_OF_LIFE, asking).await, Ok(Ok(1)))
-}
 
 impl Connection {
     /// A connection on which nothing was said yet. Must be called in a runtime.
@@ -87,16 +82,24 @@ impl Connection {
             decoder: Decoder::default(),
             owed: 0,
             runtime: Handle::current().id(),
+            node: None,
         }
+    }
+
+    /// The address of its node.
+    pub fn address(&self) -> Option<&Arc<str>> {
+        self.node.as_ref().map(|(_, address)| address)
     }
 
     /// Connects, logs in, switches the connection to RESP3 and selects the database.
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidInput`] if the user, the password or the database is wrong, so that no other node would accept it.
-    pub async fn open(reach: &Reach, address: &str) -> io::Result<Connection> {
+    pub async fn open(reach: &Arc<Reach>, address: &str) -> io::Result<Connection> {
         let opened = timeout(CONNECTING, Connection::log_in(reach, address)).await;
-        opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+        let mut connection = opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        connection.node = Some((Arc::clone(reach), address.into()));
+        Ok(connection)
     }
 
     async fn log_in(reach: &Reach, address: &str) -> io::Result<Connection> {
@@ -170,8 +173,23 @@ impl Connection {
     /// `QUORATE ONCE`, the node closes the connection instead of running the rest.
     ///
     /// # Errors
-    /// The connection broke. The requests may have been executed.
+    /// The connection broke, or the node hangs. The requests may have been executed.
     pub async fn ask(&mut self, requests: &[&Request]) -> io::Result<Value> {
+        let Some((reach, address)) = self.node.clone() else {
+            return self.exchange(requests).await;
+        };
+        let (mut exchange, mut hangs) = (pin!(self.exchange(requests)), pin!(hangs(&reach, &address)));
+        poll_fn(|cx| match exchange.as_mut().poll(cx) {
+            Poll::Pending => {
+                let silent = |()| Err(io::Error::other("the node doesn't answer"));
+                hangs.as_mut().poll(cx).map(silent)
+            }
+            done @ Poll::Ready(_) => done,
+        })
+        .await
+    }
+
+    async fn exchange(&mut self, requests: &[&Request]) -> io::Result<Value> {
         let mut out = Vec::with_capacity(requests.iter().map(|request| request.size()).sum());
         for request in requests {
             request.encode(&mut out);

@@ -76,7 +76,7 @@ impl Messages {
     async fn connect(&mut self) -> Result<()> {
         let deadline = Instant::now() + self.client.inner.options.timeout;
         loop {
-            let mut connection = self.client.open(deadline).await?;
+            let mut connection = self.client.open_any(deadline).await?;
             match timeout_at(deadline, connection.ask(&[&self.subscribe])).await {
                 Ok(Ok(Value::Error(text))) => return Err(super::reply::error_of(&text)),
                 Ok(Ok(_)) => {
@@ -84,15 +84,16 @@ impl Messages {
                     self.is_asked = false;
                     return Ok(());
                 }
-                Ok(Err(_)) => self.client.fail_over(),
+                Ok(Err(_)) => self.client.fail_over(&connection),
                 Err(_) => return Err(Error::Unavailable("no answer in time".into())),
             }
         }
     }
 
     fn lose_connection(&mut self) {
-        self.connection = None;
-        self.client.fail_over();
+        if let Some(connection) = self.connection.take() {
+            self.client.fail_over(&connection);
+        }
     }
 
     /// Waits for the next message. May be dropped and called again without missing any.

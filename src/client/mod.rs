@@ -90,21 +90,22 @@ mod lock;
 mod messages;
 mod nodes;
 mod numbers;
+mod pool;
 mod pops;
 mod reply;
 mod request;
 mod secured;
+mod silence;
 mod snapshot;
 mod transaction;
 mod value;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::runtime::Handle;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 pub use crate::base::Error;
 use crate::base::{RequestId, Result};
@@ -153,8 +154,6 @@ impl Default for Options {
     }
 }
 
-/// Idle connections that are kept for later calls.
-const IDLE_MAX: usize = 64;
 /// Delay before a retry.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -182,8 +181,8 @@ struct Inner {
     addresses: Vec<String>,
     /// Links that all tasks of a runtime share, for each runtime.
     nodes: RwLock<Vec<Arc<Nodes>>>,
-    /// Index (modulo their number) of the address that new connections of the pool go to first.
-    current: AtomicU64,
+    /// Index (modulo their number) among [`Nodes::addresses`] of the one that the pool connects to first.
+    current: AtomicUsize,
     idle: Mutex<Vec<Connection>>,
     numbers: Mutex<Numbers>,
     /// Held by transactions that conflicts have stopped several times.
@@ -254,7 +253,7 @@ impl Client {
             reach: Arc::new(reach),
             addresses,
             nodes: RwLock::new(Vec::new()),
-            current: AtomicU64::new(0),
+            current: AtomicUsize::new(0),
             idle: Mutex::new(Vec::new()),
             numbers: Mutex::new(Numbers::default()),
             turn: tokio::sync::Mutex::new(()),
@@ -273,73 +272,6 @@ impl Client {
         let connection = client.open(Instant::now() + client.inner.options.timeout).await?;
         client.give_back(connection);
         Ok(client)
-    }
-
-    /// Takes an idle connection, or opens one: it tries all addresses in turn until one answers or the deadline passes.
-    async fn open(&self, deadline: Instant) -> Result<Connection> {
-        if let Some(connection) = self.take_idle() {
-            return Ok(connection);
-        }
-        let mut last = String::new();
-        loop {
-            for _ in 0..self.inner.addresses.len() {
-                let current = self.inner.current.load(Ordering::Relaxed);
-                let at = usize::try_from(current).unwrap_or(0) % self.inner.addresses.len();
-                // The limit for one node leaves time for the others, if it hangs.
-                let time = deadline.saturating_duration_since(Instant::now()) / 2;
-                let opening = Connection::open(&self.inner.reach, &self.inner.addresses[at]);
-                match timeout(time, opening).await {
-                    Ok(Ok(connection)) => return Ok(connection),
-                    // No other node would accept the user or the database either.
-                    Ok(Err(e)) if e.kind() == std::io::ErrorKind::InvalidInput => {
-                        return Err(Error::Invalid(e.to_string()));
-                    }
-                    Ok(Err(e)) => last = format!("{}: {e}", self.inner.addresses[at]),
-                    Err(_) => last = format!("{}: no answer in time", self.inner.addresses[at]),
-                }
-                self.inner.current.store(current + 1, Ordering::Relaxed);
-            }
-            if Instant::now() + PAUSE >= deadline {
-                return Err(Error::Unavailable(format!("no node answers; {last}")));
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-    }
-
-    /// Takes a connection of this runtime from the pool.
-    fn take_idle(&self) -> Option<Connection> {
-        let runtime = Handle::current().id();
-        let mut idle = self.inner.idle.lock();
-        loop {
-            let mine = idle.iter().rposition(|idle| idle.runtime == runtime)?;
-            let mut connection = idle.swap_remove(mine);
-            if connection.is_open() {
-                return Some(connection);
-            }
-        }
-    }
-
-    /// Returns a connection to the pool. One with unread replies is closed.
-    fn give_back(&self, connection: Connection) {
-        if !connection.is_clean() {
-            return;
-        }
-        let mut idle = self.inner.idle.lock();
-        // Those of other runtimes make room, since these may have ended.
-        if idle.len() >= IDLE_MAX
-            && let Some(other) = idle.iter().position(|idle| idle.runtime != connection.runtime)
-        {
-            idle.swap_remove(other);
-        }
-        if idle.len() < IDLE_MAX {
-            idle.push(connection);
-        }
-    }
-
-    /// Moves on to the next address after a connection broke, and closes the idle connections: most of them lead to the failed node.
-    fn fail_over(&self) {
-        self.inner.current.fetch_add(1, Ordering::Relaxed);
-        self.inner.idle.lock().clear();
     }
 
     fn number(&self) -> Numbered<'_> {

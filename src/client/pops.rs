@@ -8,7 +8,7 @@ use futures_core::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::calls::may_retry;
+use super::calls::{is_cut_off, may_retry};
 use super::connection::Connection;
 use super::each::each;
 use super::{Client, FromReply, PAUSE, Request, ToArgs, Value};
@@ -71,7 +71,7 @@ impl Patient {
             none => {
                 request.check_size()?;
                 let deadline = Instant::now() + self.client.inner.options.timeout;
-                let opened = self.client.open(deadline).await?;
+                let opened = self.client.open_any(deadline).await?;
                 self.due = None;
                 none.insert(opened)
             }
@@ -95,11 +95,15 @@ impl Patient {
         match timeout_at(due.max(Instant::now() + PAUSE), talking).await {
             Ok(Ok(reply)) => {
                 self.due = None;
+                if is_cut_off(&reply) {
+                    self.client.fail_over(connection);
+                    self.connection = None;
+                }
                 Ok(Some(reply))
             }
             Ok(Err(_)) | Err(_) => {
+                self.client.fail_over(connection);
                 self.connection = None;
-                self.client.fail_over();
                 Ok(None)
             }
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::calls::may_retry;
+use super::calls::{is_cut_off, may_retry};
 use super::connection::Connection;
 use super::numbers::Numbered;
 use super::reply::error_of;
@@ -82,14 +82,19 @@ impl Transaction {
     async fn ask(&mut self, requests: &[&Request]) -> Result<Value> {
         let time = self.client.inner.options.timeout;
         match timeout(time, self.connection.ask(requests)).await {
-            Ok(Ok(reply)) => Value::from_reply(reply),
+            Ok(Ok(reply)) => {
+                if is_cut_off(&reply) {
+                    self.client.fail_over(&self.connection);
+                }
+                Value::from_reply(reply)
+            }
             Ok(Err(e)) => {
-                self.client.fail_over();
+                self.client.fail_over(&self.connection);
                 // Only reads go through here, so nothing has been written.
                 Err(Error::Unavailable(format!("the connection broke: {e}")))
             }
             Err(_) => {
-                self.client.fail_over();
+                self.client.fail_over(&self.connection);
                 Err(Error::Retry("no answer in time".into()))
             }
         }
@@ -255,7 +260,7 @@ impl<T> Committed<T> {
         let deadline = Instant::now() + client.inner.options.timeout;
         match timeout_at(deadline, connection.ask(&requests)).await {
             Ok(Ok(reply)) => {
-                client.give_back(connection);
+                client.give_back_after(connection, &reply);
                 match reply {
                     Value::Nil => return Ok(Settled::Conflict),
                     Value::Error(text) => {
@@ -272,7 +277,7 @@ impl<T> Committed<T> {
                     _ => return Ok(Settled::Done(value)),
                 }
             }
-            Ok(Err(_)) | Err(_) => client.fail_over(),
+            Ok(Err(_)) | Err(_) => client.fail_over(&connection),
         }
         let committed = client.settle_unknown(&mut number, deadline).await?;
         Ok(if committed {
@@ -361,7 +366,7 @@ impl Client {
             if tries > 0 {
                 backoff.wait(self, tries).await;
             }
-            let connection = self.open(Instant::now() + self.inner.options.timeout).await?;
+            let connection = self.open_any(Instant::now() + self.inner.options.timeout).await?;
             let mut transaction = Transaction::new(self.clone(), connection);
             if let Some((key, keep)) = marker {
                 match transaction.get(key).await {

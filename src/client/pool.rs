@@ -1,0 +1,115 @@
+//! The connections that calls have for themselves, and the choice of their node.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout};
+
+use super::calls::is_cut_off;
+use super::connection::Connection;
+use super::{Client, PAUSE, Value};
+use crate::base::{Error, Result};
+
+/// Idle connections that are kept for later calls.
+const IDLE_MAX: usize = 64;
+
+impl Client {
+    /// Takes an idle connection, or opens one: it tries all addresses in turn until one answers or the deadline passes.
+    pub(super) async fn open(&self, deadline: Instant) -> Result<Connection> {
+        if let Some(connection) = self.take_idle() {
+            return Ok(connection);
+        }
+        let mut last = String::new();
+        loop {
+            let addresses = self.nodes().addresses();
+            for _ in 0..addresses.len() {
+                let address = &addresses[self.inner.current.load(Ordering::Relaxed) % addresses.len()];
+                // The limit for one node leaves time for the others, if it hangs.
+                let time = deadline.saturating_duration_since(Instant::now()) / 2;
+                let opening = Connection::open(&self.inner.reach, address);
+                match timeout(time, opening).await {
+                    Ok(Ok(connection)) => return Ok(connection),
+                    // No other node would accept the user or the database either.
+                    Ok(Err(e)) if e.kind() == std::io::ErrorKind::InvalidInput => {
+                        return Err(Error::Invalid(e.to_string()));
+                    }
+                    Ok(Err(e)) => last = format!("{address}: {e}"),
+                    Err(_) => last = format!("{address}: no answer in time"),
+                }
+                self.leave(address);
+            }
+            if Instant::now() + PAUSE >= deadline {
+                return Err(Error::Unavailable(format!("no node answers; {last}")));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// As [`Client::open`], for work that may go on at any node. Finds out which others there are, if no call has done so.
+    pub(super) async fn open_any(&self, deadline: Instant) -> Result<Connection> {
+        self.nodes().look_once();
+        self.open(deadline).await
+    }
+
+    /// Takes a connection of this runtime from the pool.
+    fn take_idle(&self) -> Option<Connection> {
+        let runtime = Handle::current().id();
+        let mut idle = self.inner.idle.lock();
+        loop {
+            let mine = idle.iter().rposition(|idle| idle.runtime == runtime)?;
+            let mut connection = idle.swap_remove(mine);
+            if connection.is_open() {
+                return Some(connection);
+            }
+        }
+    }
+
+    /// Returns a connection to the pool. One with unread replies is closed.
+    pub(super) fn give_back(&self, connection: Connection) {
+        if !connection.is_clean() {
+            return;
+        }
+        let mut idle = self.inner.idle.lock();
+        // Those of other runtimes make room, since these may have ended.
+        if idle.len() >= IDLE_MAX
+            && let Some(other) = idle.iter().position(|idle| idle.runtime != connection.runtime)
+        {
+            idle.swap_remove(other);
+        }
+        if idle.len() < IDLE_MAX {
+            idle.push(connection);
+        }
+    }
+
+    /// As [`Client::give_back`], unless the last reply says that another node would do better.
+    pub(super) fn give_back_after(&self, connection: Connection, reply: &Value) {
+        if is_cut_off(reply) {
+            self.fail_over(&connection);
+        } else {
+            self.give_back(connection);
+        }
+    }
+
+    /// Leaves the node of a connection that has broken, or whose node is cut off from the others, and closes the idle connections to it.
+    pub(super) fn fail_over(&self, from: &Connection) {
+        if let Some(address) = from.address() {
+            self.leave(address);
+        }
+    }
+
+    /// Many calls may notice the same failure. If each of them moved on, they could end at the failed node again.
+    fn leave(&self, address: &Arc<str>) {
+        let addresses = self.nodes().addresses();
+        let next = |current: usize| (addresses[current % addresses.len()] == *address).then_some(current + 1);
+        // Fails if another call has moved on.
+        let _ = self
+            .inner
+            .current
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        self.inner
+            .idle
+            .lock()
+            .retain(|idle| idle.address() != Some(address));
+    }
+}
