@@ -1,5 +1,6 @@
 //! Sends requests until they are answered, and says what became of those that aren't.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
@@ -157,7 +158,11 @@ impl Client {
         match request.kind() {
             Kind::Read => self.read(request).instrument(span).await,
             Kind::Write => self.ask((request, 0), true).instrument(span).await,
-            Kind::WaitingRead | Kind::WaitingWrite => Box::pin(self.wait(request)).instrument(span).await,
+            Kind::Lease => self.ask((request, 0), false).instrument(span).await,
+            Kind::WaitingRead | Kind::WaitingWrite => {
+                request.check_size()?;
+                Box::pin(self.wait_with(|| request)).instrument(span).await
+            }
         }
     }
 
@@ -311,15 +316,16 @@ impl Client {
         }
     }
 
-    /// Runs a command that may wait for as long as it says itself.
-    async fn wait(&self, request: &Request) -> Result<Value> {
-        request.check_size()?;
+    /// Runs a command that may wait for as long as it says itself. `request` makes it for each try.
+    pub(super) async fn wait_with<R: Borrow<Request>>(&self, request: impl Fn() -> R) -> Result<Value> {
         let time = self.inner.options.timeout;
         let mut end = None;
         // The time for retries begins with the first error, since the wait may have taken longer than all of it.
         let mut has_time = || Instant::now() + PAUSE < *end.get_or_insert_with(|| Instant::now() + time);
         loop {
             let mut connection = self.open_any(Instant::now() + time).await?;
+            let request = request();
+            let request = request.borrow();
             match connection.ask(&[request]).await {
                 Ok(reply) => {
                     self.give_back_after(connection, &reply);

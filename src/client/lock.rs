@@ -7,8 +7,9 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
+use tracing::Instrument;
 
-use super::{Client, Error, Frame};
+use super::{Client, Error, FromReply, Request};
 use crate::base::Result;
 use crate::host::random_u64;
 
@@ -17,9 +18,8 @@ const LEASE_MIN: Duration = Duration::from_millis(10);
 const LEASE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// A lock is renewed each time that this part of its lease has passed.
 const RENEWALS: u32 = 3;
-/// The longest wait in one request. It is reduced if [`Options::timeout`](super::Options::timeout) is shorter.
-const WAIT: Duration = Duration::from_secs(10);
-const WAIT_MIN: Duration = Duration::from_millis(200);
+/// The longest wait with a limit in one request.
+const WAIT_MAX: Duration = LEASE_MAX;
 
 impl Client {
     /// A lock with this name, to be taken with [`Lock::acquire`]. Only one client at a time holds it.
@@ -71,8 +71,8 @@ impl Lock {
         Lock { lease, ..self }
     }
 
-    /// Takes the lock, and waits for it if somebody else holds it. Clients get it in the order in which they began to wait; one that waits
-    /// for more than 10 s queues anew every 10 s.
+    /// Takes the lock, and waits for it if somebody else holds it. Clients get it in the order in which they began to wait. One whose
+    /// node fails goes to the end of the line.
     ///
     /// # Errors
     /// Those of [`Client::command`]. [`Error::Invalid`] if the key holds no string.
@@ -102,32 +102,24 @@ impl Lock {
             may_hold: true,
             runtime: Handle::current(),
         };
-        let mut step = WAIT;
         loop {
             let sent = Instant::now();
-            let left = until.map(|until| until.saturating_duration_since(sent));
-            let wait = left.map_or(step, |left| left.min(step));
-            match holder.lock(self.lease, wait).await {
-                Ok(Some(token)) if sent.elapsed() < self.lease / 2 => {
+            match holder.lock(self.lease, until).await? {
+                Some(token) if sent.elapsed() < self.lease / 2 => {
                     return Ok(Some(LockGuard::new(holder, token, self.lease, sent)));
                 }
                 // The lease began at an unknown moment during the wait. A renewal tells until when it lasts.
-                Ok(Some(_)) => {
+                Some(_) => {
                     let sent = Instant::now();
                     if let Some(token) = holder.renew(self.lease).await? {
                         return Ok(Some(LockGuard::new(holder, token, self.lease, sent)));
                     }
                 }
-                Ok(None) if until.is_some_and(|until| until <= Instant::now()) => {
+                None if until.is_some_and(|until| until <= Instant::now()) => {
                     holder.may_hold = false;
                     return Ok(None);
                 }
-                Ok(None) => {}
-                // The client has given up before the wait was over.
-                Err(Error::Unavailable(_)) if sent.elapsed() < wait && step > WAIT_MIN => {
-                    step = (sent.elapsed() / 2).max(WAIT_MIN);
-                }
-                Err(error) => return Err(error),
+                None => {}
             }
         }
     }
@@ -143,43 +135,43 @@ struct Holder {
     runtime: Handle,
 }
 
-fn millis(span: Duration) -> Bytes {
-    span.as_millis().max(1).to_string().into()
-}
-
-fn token(reply: &Frame) -> Result<Option<u64>> {
-    match reply {
-        Frame::Null => Ok(None),
-        Frame::Number { data, .. } => Ok(u64::try_from(*data).ok()),
-        other => Err(Error::Invalid(format!("the server answered {other:?}"))),
-    }
-}
-
 impl Holder {
-    fn command(&self, name: &'static str) -> Vec<Bytes> {
-        vec![
-            Bytes::from_static(name.as_bytes()),
-            self.name.clone(),
-            self.owner.clone(),
-        ]
+    fn request(&self, kind: fn(&'static str) -> Request, name: &'static str) -> Request {
+        kind(name).key(&self.name).arg(&self.owner)
     }
 
-    /// Returns the token; `None` if somebody else has held the lock for the whole `wait`. The request has no number, or it wouldn't wait.
-    /// Sent again, it returns the same token.
-    async fn lock(&self, lease: Duration, wait: Duration) -> Result<Option<u64>> {
-        let mut command = self.command("LOCK");
-        command.push(millis(lease));
-        if wait.as_millis() > 0 {
-            command.extend([Bytes::from_static(b"WAIT"), millis(wait)]);
-        }
-        token(&self.client.command(&command, false).await?)
+    /// Returns the token; `None` if somebody else has held the lock until that time. It is one request for the whole wait, since another
+    /// would go to the end of the line. It has no number, or it wouldn't wait. Sent again, it returns the same token.
+    async fn lock(&self, lease: Duration, until: Option<Instant>) -> Result<Option<u64>> {
+        let request = || {
+            let left = until.map(|until| until.saturating_duration_since(Instant::now()).min(WAIT_MAX));
+            let wait = match left.map(|left| left.as_millis()) {
+                None => Some(("WAIT", 0)),
+                Some(0) => None,
+                Some(millis) => Some(("WAIT", millis)),
+            };
+            self.request(Request::waiting_read, "LOCK")
+                .arg((lease.as_millis(), wait))
+        };
+        let first = request();
+        first.check_size()?;
+        let _writes = self.client.note_writes([&first]);
+        let span = tracing::debug_span!("quorate", command = "LOCK");
+        let waiting = self.client.wait_with(request).instrument(span);
+        let reply = match until.and_then(|until| until.checked_add(self.client.inner.options.timeout)) {
+            Some(deadline) => {
+                let late = |_| Error::Unavailable("no answer in time".into());
+                timeout_at(deadline, waiting).await.map_err(late)?
+            }
+            None => waiting.await,
+        };
+        FromReply::from_reply(reply?)
     }
 
     /// Returns the token; `None` if the lock is lost.
     async fn renew(&self, lease: Duration) -> Result<Option<u64>> {
-        let mut command = self.command("LOCKRENEW");
-        command.push(millis(lease));
-        token(&self.client.command(&command, false).await?)
+        let request = self.request(Request::lease, "LOCKRENEW");
+        self.client.call(request.arg(lease.as_millis())).await
     }
 }
 
@@ -188,10 +180,9 @@ impl Drop for Holder {
         if !self.may_hold {
             return;
         }
-        let (client, command) = (self.client.clone(), self.command("UNLOCK"));
+        let (client, unlock) = (self.client.clone(), self.request(Request::lease, "UNLOCK"));
         // If this fails, or the runtime has ended, the lock ends with its lease.
-        self.runtime
-            .spawn(async move { client.command(&command, true).await });
+        self.runtime.spawn(async move { client.call::<()>(unlock).await });
     }
 }
 
@@ -276,9 +267,12 @@ impl LockGuard {
             renewal, mut holder, ..
         } = self;
         drop(renewal);
-        let reply = holder.client.command(&holder.command("UNLOCK"), true).await?;
+        let was_held = holder
+            .client
+            .call(holder.request(Request::write, "UNLOCK"))
+            .await?;
         holder.may_hold = false;
-        Ok(token(&reply)? == Some(1))
+        Ok(was_held)
     }
 }
 

@@ -159,7 +159,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// A client of one cluster. Clones are cheap and share their connections.
 ///
-/// The calls of all tasks share a few connections: two to each node that leads a shard. A call that is dropped disturbs no others; if it is
+/// The calls of all tasks share a few connections: up to three to each node that leads a shard. A call that is dropped disturbs no others; if it is
 /// a write, it may still happen. [`Client::command`], transactions and commands that wait have connections of their own, from a pool. Use
 /// `command` for what takes a node long, too, such as `KEYS` in a large database: on a shared connection, others would wait behind it. For
 /// another database, see [`Client::select`].

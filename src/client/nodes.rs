@@ -42,18 +42,22 @@ const PLACES_MAX: usize = 1 << 10;
 const NOWHERE: u16 = u16::MAX;
 
 /// Reads and writes have links of their own, because a node reads no further requests of a connection while it runs some, and writes wait
-/// for disks.
+/// for disks. So have the renewals of locks: behind a slow script, they would come too late.
 #[derive(Debug, Clone, Copy)]
 enum Lane {
     Reads,
     Writes,
+    Leases,
 }
+
+const LANES: usize = 3;
 
 impl Lane {
     fn of(request: &Request) -> Lane {
         match request.kind() {
             Kind::Read | Kind::WaitingRead => Lane::Reads,
             Kind::Write | Kind::WaitingWrite => Lane::Writes,
+            Kind::Lease => Lane::Leases,
         }
     }
 }
@@ -62,17 +66,17 @@ struct Place {
     /// `host:port`.
     address: Arc<str>,
     /// By [`Lane`].
-    links: [Option<Link>; 2],
+    links: [Option<Link>; LANES],
     /// When to try to connect again, by [`Lane`]; in milliseconds since [`Nodes::begun`].
-    next_try: [AtomicU64; 2],
+    next_try: [AtomicU64; LANES],
 }
 
 impl Place {
     fn new(address: &str) -> Place {
         Place {
             address: address.into(),
-            links: [None, None],
-            next_try: [AtomicU64::new(0), AtomicU64::new(0)],
+            links: Default::default(),
+            next_try: Default::default(),
         }
     }
 
@@ -84,7 +88,7 @@ impl Place {
 struct Table {
     places: Vec<Place>,
     /// Index of the home, by [`Lane`].
-    home: [usize; 2],
+    home: [usize; LANES],
     /// For each slot the index of its leader, or [`NOWHERE`]. Empty until a node has told.
     leaders: Vec<u16>,
 }
@@ -128,7 +132,7 @@ impl Nodes {
             begun: Instant::now(),
             table: RwLock::new(Table {
                 places: addresses.iter().map(|address| Place::new(address)).collect(),
-                home: [0, 0],
+                home: [0; LANES],
                 leaders: Vec::new(),
             }),
             looking: tokio::sync::Mutex::new(()),
@@ -327,7 +331,7 @@ impl Nodes {
         }
         let mut table = self.table.write();
         let count = table.places.len();
-        for lane in [Lane::Reads, Lane::Writes] {
+        for lane in [Lane::Reads, Lane::Writes, Lane::Leases] {
             let home = table.home[lane as usize];
             let others = (home + 1..home + count).map(|at| at % count);
             let is_open = |at: &usize| table.places[*at].link(lane).is_some_and(Link::is_open);

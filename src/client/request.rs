@@ -18,6 +18,8 @@ pub(super) enum Kind {
     WaitingRead,
     /// Waits on a connection of its own, and changes something. It can't have a number.
     WaitingWrite,
+    /// Renews or ends a lease. Can be sent again at any time, and must not wait behind other writes.
+    Lease,
 }
 
 /// A command with its arguments, for [`Client::call`](super::Client::call) and the like. The clients' own methods make theirs.
@@ -88,6 +90,10 @@ impl Request {
     /// it has taken something.
     pub fn waiting_write(name: &'static str) -> Request {
         Request::new(name, Kind::WaitingWrite)
+    }
+
+    pub(super) fn lease(name: &'static str) -> Request {
+        Request::new(name, Kind::Lease)
     }
 
     /// A command whose words the caller chooses at runtime.

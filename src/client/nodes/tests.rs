@@ -20,7 +20,7 @@ async fn a_home_is_left_for_a_node_that_is_linked() {
         nodes.leave_home();
         assert_eq!(
             nodes.table.read().home,
-            [0, 2],
+            [0, 2, 0],
             "the second error is of the same trouble"
         );
     }
