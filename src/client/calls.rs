@@ -254,8 +254,9 @@ impl Client {
     pub(super) async fn send(&self, requests: &[&Request], is_write: bool) -> Result<Value> {
         let _writes = self.note_writes(requests.iter().copied().filter(|_| is_write));
         requests.iter().try_for_each(|request| request.check_size())?;
-        self.send_alone(requests, Tries::new(self, Instant::now(), is_write))
-            .await
+        let span = tracing::debug_span!("quorate", command = requests.last().map(|last| last.name()));
+        let tries = Tries::new(self, Instant::now(), is_write);
+        self.send_alone(requests, tries).instrument(span).await
     }
 
     /// As [`Client::send`] for a write whose time has begun earlier.

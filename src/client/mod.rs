@@ -68,7 +68,8 @@
 //! | reads from the program's own memory | [`Client::with_cache`] |
 //! | programs without tokio | [`blocking`] |
 //!
-//! Each call is a `tracing` span of level debug with the command's name. Keys and values are never logged.
+//! Each call is a `tracing` span of level debug with the command's name; for those without one it is `transaction`, `snapshot` or
+//! `command`. Keys and values are never logged.
 
 mod args;
 #[cfg(feature = "server")]

@@ -1,5 +1,7 @@
 //! Several reads at one moment.
 
+use tracing::Instrument;
+
 use super::{Client, FromReply, Request};
 use crate::base::{Error, Result};
 
@@ -55,10 +57,15 @@ impl Client {
                 "{name} doesn't only read, so it can't be part of a snapshot"
             )));
         }
+        reads.requests.iter().try_for_each(Request::check_size)?;
         let multi = Request::read("MULTI");
         // Together on a shared connection, so that no other request gets between them.
         let exec = Request::read("EXEC").after([&multi].into_iter().chain(&reads.requests));
-        let reply = self.ask((&exec, 1 + reads.requests.len()), false).await?;
+        let span = tracing::debug_span!("quorate", command = "snapshot");
+        let reply = self
+            .ask((&exec, 1 + reads.requests.len()), false)
+            .instrument(span)
+            .await?;
         R::from_reply(reply)
     }
 }

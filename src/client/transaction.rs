@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::Instrument;
 
 use super::calls::{is_cut_off, may_retry};
 use super::connection::Connection;
@@ -230,6 +231,11 @@ impl Transaction {
     }
 }
 
+/// Covers all runs of a transaction.
+fn span() -> tracing::Span {
+    tracing::debug_span!("quorate", command = "transaction")
+}
+
 /// The outcome of a commit.
 enum Settled<T> {
     Done(T),
@@ -308,7 +314,7 @@ impl Client {
         F: FnMut(Transaction) -> R,
         R: Future<Output = Result<Committed<T>>>,
     {
-        let value = self.repeat(None, body).await?;
+        let value = self.repeat(None, body).instrument(span()).await?;
         // Without a marker, a transaction never ends without a value.
         value.ok_or_else(|| Error::Aborted("it was done before".into()))
     }
@@ -352,7 +358,9 @@ impl Client {
         F: FnMut(Transaction) -> R,
         R: Future<Output = Result<Committed<T>>>,
     {
-        self.repeat(Some((marker.as_ref(), keep)), body).await
+        self.repeat(Some((marker.as_ref(), keep)), body)
+            .instrument(span())
+            .await
     }
 
     async fn repeat<T, F, R>(&self, marker: Option<(&[u8], Duration)>, mut body: F) -> Result<Option<T>>
