@@ -2,6 +2,8 @@
 //! equal replicas.
 #![expect(clippy::panic, reason = "a test fails by panicking")]
 
+#[path = "client/contended.rs"]
+mod contended;
 #[path = "client/typed.rs"]
 mod typed;
 #[path = "client/waiting.rs"]

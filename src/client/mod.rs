@@ -98,6 +98,8 @@ mod request;
 mod secured;
 mod silence;
 mod snapshot;
+#[cfg(test)]
+mod tests;
 mod transaction;
 mod value;
 

@@ -11,7 +11,7 @@ use quorate::testing::Cluster;
 
 use crate::{run, until};
 
-static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| Cluster::start(3, 4).expect("the cluster starts"));
+pub static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| Cluster::start(3, 4).expect("the cluster starts"));
 
 async fn connect() -> Client {
     Client::connect(&CLUSTER.addrs()).await.expect("connects")
@@ -298,6 +298,31 @@ fn a_write_that_gets_no_number_does_not_happen() {
             "{refused:?}"
         );
         assert_eq!(client.exists(&["unnumbered"]).await, Ok(0));
+    });
+}
+
+/// Fails if the commands behind a refused `MULTI` run one by one.
+#[test]
+fn a_transaction_without_the_right_to_multi_writes_nothing() {
+    run(async {
+        let client = connect().await;
+        let user: Vec<&str> = "ACL SETUSER single on >pw ~* +@all -multi".split(' ').collect();
+        client.command(&user, false).await.expect("creates the user");
+        let user = Credentials::new("single", "pw");
+        let single = Client::connect_as(&CLUSTER.addrs(), user, Options::default())
+            .await
+            .expect("logs in");
+        let refused = single.transaction(|mut tx| async move {
+            tx.incr("single:a");
+            tx.incr("single:b");
+            tx.commit(())
+        });
+        let refused = refused.await;
+        assert!(
+            matches!(&refused, Err(Error::Invalid(why)) if why.starts_with("NOPERM")),
+            "{refused:?}"
+        );
+        assert_eq!(client.exists(&["single:a", "single:b"]).await, Ok(0));
     });
 }
 

@@ -1,0 +1,166 @@
+//! The client against nodes that are only played, with time that passes as soon as all wait.
+
+use std::io;
+use std::net::SocketAddr;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::sleep;
+
+use super::*;
+use crate::host::{BoxFuture, Listener, Stream};
+
+/// The reply of the node with this address to a request; `None` if it gives none.
+type Play = fn(&str, &str) -> Option<&'static str>;
+
+/// Nodes that reply to `HELLO` by themselves, and note all requests.
+#[derive(Clone)]
+struct Played {
+    play: Play,
+    /// Each with the address in front.
+    heard: Arc<Mutex<Vec<String>>>,
+}
+
+impl Played {
+    async fn connect(addresses: &[&str], play: Play) -> (Client, Played) {
+        let heard = Arc::default();
+        let nodes = Played { play, heard };
+        let client = Client::connect_over(Arc::new(nodes.clone()), addresses, Options::default());
+        (client.await.expect("connects"), nodes)
+    }
+
+    fn count(&self, part: &str) -> usize {
+        self.heard
+            .lock()
+            .iter()
+            .filter(|line| line.contains(part))
+            .count()
+    }
+
+    async fn serve(self, address: String, mut connection: Connection) -> io::Result<()> {
+        connection.stream.read_buf(&mut connection.input).await?;
+        // The check whether a node answers is the only request that is no array.
+        if connection.input.starts_with(b"PING") {
+            connection.input = "*1\r\n$4\r\nPING\r\n".into();
+        }
+        loop {
+            let words = Vec::<String>::from_reply(connection.read().await?);
+            let request = words.expect("requests are words").join(" ");
+            self.heard.lock().push(format!("{address} {request}"));
+            let reply = match &*request {
+                "HELLO 3" => Some("%0\r\n"),
+                request => (self.play)(&address, request),
+            };
+            if let Some(reply) = reply {
+                connection.stream.write_all(reply.as_bytes()).await?;
+            }
+        }
+    }
+}
+
+impl Network for Played {
+    fn bind(&self, _address: SocketAddr) -> BoxFuture<'_, io::Result<Listener>> {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
+
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async move {
+            let (ours, theirs) = tokio::io::duplex(64 << 10);
+            let theirs = Connection::over(Stream::Simulated(Box::new(theirs)));
+            tokio::spawn(self.clone().serve(address.into(), theirs));
+            Ok(Stream::Simulated(Box::new(ours)))
+        })
+    }
+}
+
+const ONE: Option<&str> = Some(":1\r\n");
+
+fn first_hangs(address: &str, _request: &str) -> Option<&'static str> {
+    ONE.filter(|_| address != "a:1")
+}
+
+async fn read_in_transaction(client: &Client) -> Result<i64> {
+    let read = client.transaction(|mut tx| async move {
+        let length = tx.llen("k").await?;
+        tx.commit(length)
+    });
+    read.await
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_with_connections_of_their_own_leave_a_node_that_hangs() {
+    let connect = async || Played::connect(&["a:1", "b:1"], first_hangs).await.0;
+    assert!(connect().await.command(&["INCR", "k"], true).await.is_ok());
+    assert_eq!(read_in_transaction(&connect().await).await, Ok(1));
+    let guard = connect().await.lock("k").acquire().await;
+    assert_eq!(guard.map(|guard| guard.token()), Ok(1));
+    let popped = connect().await.blpop::<Value>("k", 1).await;
+    assert!(matches!(popped, Err(Error::Stopped(_))), "{popped:?}");
+}
+
+/// Fails if each call that notices the failure moves on by one address, so that they end at the failed one.
+#[tokio::test(start_paused = true)]
+async fn calls_that_notice_the_same_failure_move_on_once() {
+    let (client, nodes) = Played::connect(&["a:1", "b:1"], first_hangs).await;
+    let deadline = Instant::now() + client.inner.options.timeout;
+    for connection in [client.open(deadline).await, client.open(deadline).await] {
+        client.fail_over(&connection.expect("connects"));
+    }
+    assert!(client.command(&["GET", "k"], false).await.is_ok());
+    assert_eq!(nodes.count("a:1 GET"), 0);
+}
+
+/// The program has named only the node that is cut off.
+#[tokio::test(start_paused = true)]
+async fn transactions_go_on_at_nodes_that_the_cluster_has_told_of() {
+    let (client, _) = Played::connect(&["a:1"], |address, request| match (address, request) {
+        (_, "QUORATE ROUTES") => Some("*3\r\n:1\r\n*1\r\n*3\r\n:2\r\n$1\r\nb\r\n:1\r\n*0\r\n"),
+        ("a:1", _) => Some("-CLUSTERDOWN no quorum\r\n"),
+        _ => ONE,
+    })
+    .await;
+    assert_eq!(read_in_transaction(&client).await, Ok(1));
+}
+
+/// Fails if a waiter asks anew, which puts it at the end of the line, or if each one checks the node for itself.
+#[tokio::test(start_paused = true)]
+async fn those_who_wait_for_a_lock_ask_once() {
+    let held = |_: &str, request: &str| ONE.filter(|_| !request.starts_with("LOCK "));
+    let (client, nodes) = Played::connect(&["a:1"], held).await;
+    for _ in 0..20 {
+        tokio::spawn(client.lock("k").acquire());
+    }
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(nodes.count(" LOCK k "), 20);
+    assert!(nodes.count("PING") <= 30);
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_share_a_connection_and_wait_for_no_write() {
+    let slow_writes = |_: &str, request: &str| ONE.filter(|_| !request.starts_with("QUORATE CALL"));
+    let (client, nodes) = Played::connect(&["a:1"], slow_writes).await;
+    let mut guards = Vec::new();
+    for name in 0..100 {
+        let guard = client.lock(name.to_string()).acquire().await;
+        guards.push(guard.expect("it is free"));
+    }
+    assert!(client.incr("k").await.is_err(), "it takes longer than a lease");
+    assert!(!guards.iter().any(LockGuard::is_lost));
+    assert!(nodes.count("HELLO") < 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_script_that_always_conflicts_is_given_up() {
+    let (client, nodes) = Played::connect(&["a:1"], |_, request| {
+        if request.contains("EVAL") {
+            return Some("-ABORTED its keys changed while it ran\r\n");
+        }
+        ONE
+    })
+    .await;
+    let ended = client.eval::<()>("return 1", "k", ()).await;
+    assert!(matches!(ended, Err(Error::Aborted(_))), "{ended:?}");
+    let heard = nodes.heard.lock();
+    let numbers = heard.iter().filter(|line| line.contains("QUORATE ONCE"));
+    let numbers: std::collections::BTreeSet<_> = numbers.collect();
+    assert_eq!(numbers.len(), 64, "each try has a number of its own");
+}
