@@ -1,5 +1,9 @@
 //! Sends requests until they are answered, and says what became of those that aren't.
 
+pub(super) mod contended;
+#[cfg(test)]
+mod tests;
+
 use std::borrow::Borrow;
 use std::sync::Arc;
 
@@ -7,8 +11,8 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
+use self::contended::is_conflict;
 use super::cache::{Writes, key_of};
-use super::contended::is_conflict;
 use super::link::{Answer, Lost};
 use super::nodes::Nodes;
 use super::numbers::Numbered;

@@ -1,6 +1,9 @@
 //! A connection that one caller at a time has for itself: for transactions, for commands that wait, and for any command whose effect on a
 //! connection isn't known.
 
+mod pool;
+pub(super) mod silence;
+
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
@@ -13,9 +16,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::{self, Handle};
 use tokio::time::timeout;
 
+use self::silence::{Checks, hangs};
 use super::cache::Cache;
 use super::decode::Decoder;
-use super::silence::{Checks, hangs};
 use super::{Credentials, Request, Value};
 use crate::host::{Network, Stream};
 

@@ -22,9 +22,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::Value;
+use super::connection::silence::answers;
 use super::connection::{Connection, Reach};
 use super::decode::Decoder;
-use super::silence::answers;
 use crate::base::Error;
 use crate::host::{BoxFuture, Stream};
 

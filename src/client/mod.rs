@@ -80,7 +80,6 @@ mod calls;
 mod commands;
 mod connection;
 mod consumer;
-mod contended;
 mod credentials;
 mod decode;
 mod each;
@@ -91,15 +90,11 @@ mod lock;
 mod messages;
 mod nodes;
 mod numbers;
-mod pool;
 mod pops;
 mod reply;
 mod request;
 mod secured;
-mod silence;
 mod snapshot;
-#[cfg(test)]
-mod tests;
 mod transaction;
 mod value;
 

@@ -15,8 +15,8 @@ use tokio::runtime;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::calls::contended::Lines;
 use super::connection::{Connection, Reach};
-use super::contended::Lines;
 use super::link::{Answer, Link, Lost};
 use super::numbers::Stamp;
 use super::request::Kind;

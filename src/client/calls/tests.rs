@@ -2,12 +2,17 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::*;
-use crate::host::{BoxFuture, Listener, Stream};
+use crate::base::{Error, Result};
+use crate::client::connection::Connection;
+use crate::client::{Client, FromReply, LockGuard, Options, Value};
+use crate::host::{BoxFuture, Listener, Network, Stream};
 
 /// The reply of the node with this address to a request; `None` if it gives none.
 type Play = fn(&str, &str) -> Option<&'static str>;

@@ -6,17 +6,17 @@ use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
-use super::calls::is_cut_off;
-use super::connection::Connection;
-use super::{Client, PAUSE, Value};
+use super::Connection;
 use crate::base::{Error, Result};
+use crate::client::calls::is_cut_off;
+use crate::client::{Client, PAUSE, Value};
 
 /// Idle connections that are kept for later calls.
 const IDLE_MAX: usize = 64;
 
 impl Client {
     /// Takes an idle connection, or opens one: it tries all addresses in turn until one answers or the deadline passes.
-    pub(super) async fn open(&self, deadline: Instant) -> Result<Connection> {
+    pub(in crate::client) async fn open(&self, deadline: Instant) -> Result<Connection> {
         if let Some(connection) = self.take_idle() {
             return Ok(connection);
         }
@@ -47,7 +47,7 @@ impl Client {
     }
 
     /// As [`Client::open`], for work that may go on at any node. Finds out which others there are, if no call has done so.
-    pub(super) async fn open_any(&self, deadline: Instant) -> Result<Connection> {
+    pub(in crate::client) async fn open_any(&self, deadline: Instant) -> Result<Connection> {
         self.nodes().look_once();
         self.open(deadline).await
     }
@@ -66,7 +66,7 @@ impl Client {
     }
 
     /// Returns a connection to the pool. One with unread replies is closed.
-    pub(super) fn give_back(&self, connection: Connection) {
+    pub(in crate::client) fn give_back(&self, connection: Connection) {
         if !connection.is_clean() {
             return;
         }
@@ -83,7 +83,7 @@ impl Client {
     }
 
     /// As [`Client::give_back`], unless the last reply says that another node would do better.
-    pub(super) fn give_back_after(&self, connection: Connection, reply: &Value) {
+    pub(in crate::client) fn give_back_after(&self, connection: Connection, reply: &Value) {
         if is_cut_off(reply) {
             self.fail_over(&connection);
         } else {
@@ -92,7 +92,7 @@ impl Client {
     }
 
     /// Leaves the node of a connection that has broken, or whose node is cut off from the others, and closes the idle connections to it.
-    pub(super) fn fail_over(&self, from: &Connection) {
+    pub(in crate::client) fn fail_over(&self, from: &Connection) {
         if let Some(address) = from.address() {
             self.leave(address);
         }

@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::{Client, FromReply, Request, Value};
 use crate::base::{Error, Result};
+use crate::client::{Client, FromReply, Request, Value};
 
 /// Most calls in one transaction, and the bytes from which it takes no more.
 const TOGETHER_MAX: usize = 100;
@@ -33,7 +33,7 @@ const LINGER: Duration = Duration::from_millis(20);
 
 /// Whether a node has rolled a numbered write back because of other writes. It may then succeed under a new number. The texts are compared
 /// because a script that has written may end with any error of its own.
-pub(super) fn is_conflict(error: &Error) -> bool {
+pub(in crate::client) fn is_conflict(error: &Error) -> bool {
     matches!(error, Error::Aborted(why) if why == "its keys changed while it ran"
         || why == "its keys kept changing while it ran"
         || why.starts_with("the request was aborted under this number before"))
@@ -47,7 +47,7 @@ struct Call {
 
 /// The lines of one runtime, by [`Request::subject`].
 #[derive(Default)]
-pub(super) struct Lines {
+pub(in crate::client) struct Lines {
     /// Spares other writes the lock.
     has_any: AtomicBool,
     lines: Mutex<BTreeMap<Vec<u8>, mpsc::Sender<Call>>>,
