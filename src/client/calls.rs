@@ -1,5 +1,6 @@
 //! Sends requests until they are answered, and says what became of those that aren't.
 
+pub(super) mod backoff;
 pub(super) mod contended;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
+use self::backoff::Backoff;
 use self::contended::is_conflict;
 use super::cache::{Writes, key_of};
 use super::link::{Answer, Lost};
@@ -18,7 +20,6 @@ use super::nodes::Nodes;
 use super::numbers::Numbered;
 use super::reply::error_of;
 use super::request::Kind;
-use super::transaction::Backoff;
 use super::{Client, FromReply, PAUSE, Request, Value};
 use crate::base::{Error, Result};
 
@@ -273,7 +274,7 @@ impl Client {
     }
 
     async fn send_alone(&self, requests: &[&Request], mut tries: Tries<'_>) -> Result<Value> {
-        let (mut backoff, mut conflicts) = (Backoff::default(), 0);
+        let (mut backoff, mut conflicts) = (Backoff::new(&self.inner.turn), 0);
         loop {
             let answer = match self.open(tries.deadline).await {
                 Ok(mut connection) => {
@@ -308,7 +309,7 @@ impl Client {
                     if conflicts >= self.inner.options.conflict_tries {
                         return Err(error);
                     }
-                    backoff.wait(self, conflicts).await;
+                    backoff.wait(conflicts, tries.deadline).await;
                     if tries.is_last() {
                         return Err(error);
                     }

@@ -109,6 +109,7 @@ pub use crate::base::Error;
 use crate::base::{RequestId, Result};
 use crate::host::Network;
 pub use args::{Args, ToArgs};
+use calls::backoff::Turn;
 #[doc(hidden)]
 pub use commands::COMMANDS;
 use connection::{Connection, Reach};
@@ -184,7 +185,7 @@ struct Inner {
     idle: Mutex<Vec<Connection>>,
     numbers: Mutex<Numbers>,
     /// Held by transactions that conflicts have stopped several times.
-    turn: tokio::sync::Mutex<()>,
+    turn: Turn,
     options: Options,
 }
 
@@ -254,7 +255,7 @@ impl Client {
             current: AtomicUsize::new(0),
             idle: Mutex::new(Vec::new()),
             numbers: Mutex::new(Numbers::default()),
-            turn: tokio::sync::Mutex::new(()),
+            turn: Turn::default(),
             options,
         };
         Client {

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Instrument;
 
+use super::calls::backoff::Backoff;
 use super::calls::{is_cut_off, may_retry};
 use super::connection::Connection;
 use super::numbers::Numbered;
@@ -16,34 +16,6 @@ use super::reply::error_of;
 use super::request::Kind;
 use super::{Client, FromReply, PAUSE, Request, Value};
 use crate::base::{Error, Result};
-use crate::host::random_u64;
-
-/// Conflicts after which a transaction waits for its turn: those of one client that have failed so often run one after another.
-const TURN_AFTER: u32 = 3;
-/// The longest wait for a turn. A transaction inside another one would otherwise wait for it for ever.
-const TURN: Duration = Duration::from_secs(1);
-
-/// Keeps what has had conflicts apart from what it conflicts with.
-#[derive(Default)]
-pub(super) struct Backoff<'a> {
-    turn: Option<MutexGuard<'a, ()>>,
-}
-
-impl<'a> Backoff<'a> {
-    /// Waits before the next try, after so many have failed.
-    pub async fn wait(&mut self, client: &'a Client, failed: u32) {
-        // Random, so that conflicting clients don't retry in lockstep. Whoever has the turn doesn't wait for long.
-        let most = if self.turn.is_some() {
-            2
-        } else {
-            1 << failed.min(6)
-        };
-        sleep(Duration::from_millis(random_u64() % most)).await;
-        if failed == TURN_AFTER {
-            self.turn = timeout(TURN, client.inner.turn.lock()).await.ok();
-        }
-    }
-}
 
 /// Reads keys and buffers writes during one run of a [`Client::transaction`].
 ///
@@ -369,10 +341,12 @@ impl Client {
         R: Future<Output = Result<Committed<T>>>,
     {
         let conflict = || Error::Aborted("its keys kept changing".into());
-        let (mut backoff, mut last) = (Backoff::default(), conflict());
+        let (mut backoff, mut last) = (Backoff::new(&self.inner.turn), conflict());
         for tries in 0..self.inner.options.conflict_tries.max(1) {
             if tries > 0 {
-                backoff.wait(self, tries).await;
+                backoff
+                    .wait(tries, Instant::now() + self.inner.options.timeout)
+                    .await;
             }
             let connection = self.open_any(Instant::now() + self.inner.options.timeout).await?;
             let mut transaction = Transaction::new(self.clone(), connection);
