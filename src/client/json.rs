@@ -89,6 +89,10 @@ impl<T: DeserializeOwned> FromReply for Fields<T> {
             .map(Fields)
             .map_err(|e: serde_json::Error| Error::Invalid(format!("the hash has other fields: {e}")))
     }
+
+    fn is_absent(reply: &Value) -> bool {
+        matches!(reply, Value::Nil) || matches!(reply, Value::Map(fields) if fields.is_empty())
+    }
 }
 
 /// The text of a field, which becomes what the struct wants.
@@ -222,6 +226,14 @@ mod tests {
         email: Option<String>,
         phone: Option<String>,
         tags: Vec<String>,
+    }
+
+    #[test]
+    fn a_hash_that_does_not_exist_is_none() {
+        assert_eq!(
+            Option::<Fields<User>>::from_reply(Value::Map(Vec::new())),
+            Ok(None)
+        );
     }
 
     #[test]

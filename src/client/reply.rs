@@ -33,10 +33,16 @@ pub trait FromReply: Sized {
     /// [`Error::Invalid`] if the reply is of another type; for an error reply, the error for its code.
     fn from_reply(reply: Value) -> Result<Self>;
 
-    /// Turns a reply into several values. Only bytes differ: a string is several of them.
+    /// Turns a reply into several values. Only bytes and tuples differ: a string is several bytes, a flat array several tuples.
     #[doc(hidden)]
     fn all_from_reply(reply: Value) -> Result<Vec<Self>> {
         items(reply)?.into_iter().map(Self::from_reply).collect()
+    }
+
+    /// Whether a reply says that there is no such value. Only hashes differ: one that doesn't exist is an empty map.
+    #[doc(hidden)]
+    fn is_absent(reply: &Value) -> bool {
+        matches!(reply, Value::Nil)
     }
 }
 
@@ -219,10 +225,10 @@ impl FromReply for String {
 
 impl<T: FromReply> FromReply for Option<T> {
     fn from_reply(reply: Value) -> Result<Option<T>> {
-        match reply {
-            Value::Nil => Ok(None),
-            other => T::from_reply(other).map(Some),
+        if T::is_absent(&reply) {
+            return Ok(None);
         }
+        T::from_reply(reply).map(Some)
     }
 }
 
@@ -260,6 +266,19 @@ impl<K: FromReply + Eq + Hash, V: FromReply, S: BuildHasher + Default> FromReply
     }
 }
 
+/// The items of an array of arrays. One without arrays, as `HSCAN` and `ZSCAN` send it, is cut into rows of this width.
+fn rows(reply: Value, width: usize) -> Result<Vec<Value>> {
+    let items = items(reply)?;
+    let is_row = |item: &Value| matches!(item, Value::Array(_) | Value::Set(_) | Value::Map(_));
+    if items.iter().any(is_row) {
+        return Ok(items);
+    }
+    Ok(items
+        .chunks(width)
+        .map(|row| Value::Array(row.to_vec()))
+        .collect())
+}
+
 macro_rules! tuples {
     ($($count:literal ($($name:ident)*))*) => {
         $(impl<$($name: FromReply),*> FromReply for ($($name,)*) {
@@ -271,6 +290,10 @@ macro_rules! tuples {
                 }
                 let mut items = items.into_iter();
                 Ok(($($name::from_reply(items.next().unwrap_or(Value::Nil))?,)*))
+            }
+
+            fn all_from_reply(reply: Value) -> Result<Vec<Self>> {
+                rows(reply, $count)?.into_iter().map(Self::from_reply).collect()
             }
         })*
     };
@@ -317,6 +340,16 @@ mod tests {
         assert!(BTreeMap::<String, i64>::from_reply(Value::Array(vec![text("a")])).is_err());
         let pairs = Vec::<(String, f64)>::from_reply(Value::Array(nested.to_vec()));
         assert_eq!(pairs, Ok(vec![("a".into(), 1.0), ("b".into(), 2.0)]));
+    }
+
+    #[test]
+    fn tuples_are_read_from_flat_arrays() {
+        let read = |words: &[&'static str]| {
+            Vec::<(String, f64)>::from_reply(Value::Array(words.iter().copied().map(text).collect()))
+        };
+        let both = vec![("a".into(), 1.0), ("b".into(), 2.5)];
+        assert_eq!(read(&["a", "1", "b", "2.5"]), Ok(both));
+        assert!(read(&["a", "1", "b"]).is_err());
     }
 
     #[test]
