@@ -13,6 +13,7 @@ mod client_state;
 mod control;
 mod debug;
 mod exec;
+mod input;
 mod leases;
 mod login;
 mod monitor;

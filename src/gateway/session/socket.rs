@@ -12,11 +12,12 @@ use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 
 use super::blocking::Blocking;
+use super::input::{BUFFER_BYTES, Input};
 use super::multi::Multi;
 use super::requests::Session;
 use super::subscriptions::shown;
 use crate::base::Reply;
-use crate::base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, LARGE_BYTES, LONG_WORK_ITEMS};
+use crate::base::limits::{LARGE_BYTES, LONG_WORK_ITEMS};
 use crate::cluster::{Listener, Message, run_for_client, sent};
 use crate::gateway::burst::{self, Item};
 use crate::gateway::catalogue::errors::text;
@@ -26,17 +27,10 @@ use crate::gateway::connections::signal::Signal;
 use crate::gateway::connections::tracking_options::ToRemember;
 use crate::host::{Stream, elsewhere};
 use crate::machine::Command;
-use crate::resp::RequestReader;
 
 /// Bytes in the output buffer from which on no pub/sub messages are added. They stay in the subscriber's queue, whose limits decide when
 /// a client is too slow.
 const WRITE_BYTES: usize = 256 << 10;
-
-/// Usual size of a connection's read buffer.
-const BUFFER_BYTES: usize = 16 << 10;
-
-/// Number of requests for which a connection keeps memory while it is idle.
-const REQUESTS_KEPT: usize = 32;
 
 /// Bytes to read from a client while its command blocks. If it has sent more, its disconnection is noticed late.
 const AHEAD_BYTES: usize = 64 << 10;
@@ -44,37 +38,6 @@ const AHEAD_BYTES: usize = 64 << 10;
 const SHORT_WAIT: Duration = Duration::from_secs(1);
 
 type Requests = VecDeque<Vec<Bytes>>;
-
-/// What has come from the socket.
-struct Input {
-    reader: RequestReader,
-    buffer: BytesMut,
-    ticket: Option<Ticket>,
-    had_ticket: bool,
-}
-
-impl Input {
-    /// Moves complete requests to `requests`, up to the size of a burst. Returns the error if the next one is malformed.
-    fn take(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<String> {
-        requests.shrink_to(REQUESTS_KEPT);
-        let mut taken = 0;
-        while requests.len() < BURST_COMMANDS_MAX && taken < BURST_BYTES_MAX {
-            match self.reader.next(&mut self.buffer) {
-                Ok(Some(request)) => {
-                    taken += request.iter().map(Bytes::len).sum::<usize>();
-                    requests.push_back(request);
-                }
-                Ok(None) => break,
-                Err(error) => return Some(error.to_string()),
-            }
-        }
-        if !requests.is_empty() {
-            // The ticket was for the first of these requests. If another large one has begun behind it, that needs its own.
-            self.had_ticket |= self.ticket.take().is_some();
-        }
-        None
-    }
-}
 
 /// Why no further requests are run for now.
 pub enum Stop {
@@ -99,12 +62,7 @@ impl Session {
     /// # Errors
     /// Errors of the socket.
     pub async fn serve(mut self, mut stream: Stream) -> io::Result<()> {
-        let mut input = Input {
-            reader: RequestReader::default(),
-            buffer: BytesMut::with_capacity(BUFFER_BYTES),
-            ticket: None,
-            had_ticket: false,
-        };
+        let mut input = Input::new();
         let mut requests = VecDeque::new();
         loop {
             // The requests of a killed client are not run, nor new ones while the node stops. A client that sends without a pause never
@@ -218,7 +176,7 @@ impl Session {
         if self.overreaches(input.reader.unfinished()) {
             return Ok(false);
         }
-        input.buffer.reserve(input.reader.missing(&input.buffer));
+        input.make_room();
         let buffers = &self.client.buffers;
         buffers.note_requests(&input.buffer, input.reader.unfinished());
         let hears = self.hears();
@@ -240,6 +198,7 @@ impl Session {
         match read.transpose()? {
             Some(Exchanged::Read(0)) => return Ok(false),
             Some(Exchanged::Read(read)) => {
+                input.note_read(read);
                 self.shared.stats.bytes_in.add(read);
                 self.shared.stats.reads.add(1);
             }
