@@ -7,6 +7,10 @@
 //!
 //! The driver is one task. It sleeps while there is nothing to do, and the first request wakes it; those that follow only join the queue. A
 //! task that stops waiting leaves its place in the order, so the others still get their own replies.
+//!
+//! A node reads no further requests of a connection while it runs some. Writes that were sent meanwhile would begin as soon as those are
+//! answered, just before the answered tasks call again, and two groups of tasks would take turns at the disks for ever. So a link for
+//! writes holds them back until the answered tasks have run, and sends both groups together.
 
 use std::collections::VecDeque;
 use std::io;
@@ -36,6 +40,10 @@ const UNSENT_BYTES_MAX: usize = 64 << 20;
 const KEPT_BYTES: usize = 256 << 10;
 /// Bytes to read at once, unless a longer string has begun.
 const READ_BYTES: usize = 64 << 10;
+/// The longest time for which writes are held back, and the numbers of writes and bytes that are worth a round of their own.
+const HOLD: Duration = Duration::from_millis(5);
+const HELD_MAX: usize = 128;
+const HELD_BYTES_MAX: usize = 64 << 10;
 /// Precision of time limits.
 const TICK: Duration = Duration::from_millis(50);
 /// Ticks without data, while a reply is due, after which the link checks whether the node still answers: 2 s.
@@ -80,10 +88,67 @@ struct Queue {
     tick: u64,
     /// The driver, while it sleeps.
     sleeper: Option<Waker>,
+    /// Requests are held back until the callers of the last round have their replies.
+    gathers: bool,
+    /// How often the driver has taken requests.
+    round: u64,
+    /// Callers that still wait: those whose requests are in `unsent`, and those of the last round.
+    next_callers: usize,
+    last_callers: usize,
+    /// The driver does so now, and needn't be woken for a few more.
+    is_held: bool,
     /// The link was dropped, so no request will follow.
     is_left: bool,
     /// Why the connection has ended.
     ended: Option<Arc<str>>,
+}
+
+impl Queue {
+    fn should_hold(&self) -> bool {
+        self.last_callers > 0 && self.waiting.len() < HELD_MAX && self.unsent.len() < HELD_BYTES_MAX
+    }
+
+    /// The driver, if it sleeps and has something to send.
+    fn wanted_driver(&mut self) -> Option<Waker> {
+        let is_wanted = !(self.unsent.is_empty() || self.is_held && self.should_hold());
+        self.sleeper.take_if(|_| is_wanted)
+    }
+}
+
+/// The reply to a request.
+pub(super) struct Awaited {
+    answer: oneshot::Receiver<Answer>,
+    /// The queue of a link that gathers, and the round in which the request is sent.
+    counted: Option<(Arc<Mutex<Queue>>, u64)>,
+}
+
+impl Future for Awaited {
+    type Output = Answer;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Answer> {
+        // The driver answers all, also when it ends.
+        let answer = Pin::new(&mut self.answer).poll(cx);
+        answer.map(|answer| answer.unwrap_or(Err(Lost::Late)))
+    }
+}
+
+impl Drop for Awaited {
+    fn drop(&mut self) {
+        let Some((queue, round)) = &self.counted else {
+            return;
+        };
+        let mut queue = queue.lock();
+        match queue.round - round {
+            0 => queue.next_callers -= 1,
+            1 => queue.last_callers -= 1,
+            _ => return,
+        }
+        let sleeper = queue.wanted_driver();
+        drop(queue);
+        if let Some(sleeper) = sleeper {
+            sleeper.wake();
+        }
+    }
 }
 
 /// Sends requests to one node. Dropping it closes the connection as soon as all replies have come.
@@ -116,6 +181,8 @@ impl Link {
             input: connection.input,
             decoder: connection.decoder,
             has_let_others_go: false,
+            hold: Box::pin(sleep(HOLD)),
+            sent_at: Instant::now(),
             clock: Box::pin(sleep(TICK)),
             silent: 0,
             quiet: 0,
@@ -125,6 +192,11 @@ impl Link {
         };
         tokio::spawn(driver);
         Link { queue }
+    }
+
+    /// From now on, holds requests back until the callers of those before have their replies.
+    pub fn gather(&self) {
+        self.queue.lock().gathers = true;
     }
 
     /// Whether requests can still be sent.
@@ -140,7 +212,7 @@ impl Link {
         &self,
         (time, skips): (Duration, usize),
         encode: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<oneshot::Receiver<Answer>, Lost> {
+    ) -> Result<Awaited, Lost> {
         let (caller, answer) = oneshot::channel();
         let mut queue = self.queue.lock();
         if let Some(why) = &queue.ended {
@@ -158,12 +230,14 @@ impl Link {
             until,
             caller: Some(caller),
         });
-        let sleeper = queue.sleeper.take();
+        queue.next_callers += usize::from(queue.gathers);
+        let counted = queue.gathers.then(|| (Arc::clone(&self.queue), queue.round));
+        let sleeper = queue.wanted_driver();
         drop(queue);
         if let Some(sleeper) = sleeper {
             sleeper.wake();
         }
-        Ok(answer)
+        Ok(Awaited { answer, counted })
     }
 }
 
@@ -179,6 +253,9 @@ struct Driver {
     decoder: Decoder,
     /// Other tasks have had the opportunity to add their requests.
     has_let_others_go: bool,
+    /// Ends the holding back of requests, which counts from when the last ones were sent.
+    hold: Pin<Box<Sleep>>,
+    sent_at: Instant,
     clock: Pin<Box<Sleep>>,
     /// Ticks since the node has last sent something, while it should.
     silent: u32,
@@ -192,27 +269,45 @@ struct Driver {
 }
 
 impl Driver {
-    /// Takes the queued requests. Returns whether there are any.
-    fn take(&mut self) -> bool {
-        self.writing.clear();
-        self.writing.shrink_to(KEPT_BYTES);
-        self.written = 0;
+    /// Takes the queued requests. Those before them must have been written.
+    fn take(&mut self) {
         let mut queue = self.queue.lock();
         std::mem::swap(&mut self.writing, &mut queue.unsent);
         self.waiting.extend(queue.waiting.drain(..));
         queue.under_way = self.waiting.len();
-        !self.writing.is_empty()
+        if queue.gathers {
+            queue.round += 1;
+            queue.last_callers = std::mem::take(&mut queue.next_callers);
+            self.sent_at = Instant::now();
+        }
     }
 
-    /// Writes as much as the connection takes.
+    /// Whether the queued requests have to wait for the callers of the last round. If so, the driver is woken when that ends.
+    fn holds_back(&mut self, cx: &mut Context<'_>) -> bool {
+        let queue = self.queue.lock();
+        if queue.unsent.is_empty() || !queue.should_hold() {
+            return false;
+        }
+        drop(queue);
+        let until = self.sent_at + HOLD;
+        if self.hold.deadline() != until {
+            self.hold.as_mut().reset(until);
+        }
+        self.hold.as_mut().poll(cx).is_pending()
+    }
+
+    /// Writes as much of the requests that were taken as the connection takes.
     fn write(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        while self.written < self.writing.len() || self.take() {
+        while self.written < self.writing.len() {
             match Pin::new(&mut self.stream).poll_write(cx, &self.writing[self.written..]) {
                 Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(written) => self.written += written?,
                 Poll::Pending => return Ok(()),
             }
         }
+        self.writing.clear();
+        self.writing.shrink_to(KEPT_BYTES);
+        self.written = 0;
         Ok(())
     }
 
@@ -318,11 +413,12 @@ impl Driver {
     }
 
     /// Goes to sleep until a request comes. Returns false if there is one already.
-    fn sleep(&mut self, cx: &mut Context<'_>) -> bool {
+    fn sleep(&mut self, cx: &mut Context<'_>, is_held: bool) -> bool {
         let mut queue = self.queue.lock();
         queue.under_way = self.waiting.len();
+        queue.is_held = is_held && queue.should_hold();
         // While the connection takes nothing, requests wait for it, not for the driver.
-        if !queue.unsent.is_empty() && self.written == self.writing.len() {
+        if !queue.unsent.is_empty() && self.writing.is_empty() && !queue.is_held {
             return false;
         }
         queue.sleeper = Some(cx.waker().clone());
@@ -332,7 +428,8 @@ impl Driver {
     fn drive(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
         loop {
             self.read(cx)?;
-            let is_new = self.written == self.writing.len() && !self.queue.lock().unsent.is_empty();
+            let is_held = self.holds_back(cx);
+            let is_new = !is_held && self.writing.is_empty() && !self.queue.lock().unsent.is_empty();
             if is_new && !self.has_let_others_go {
                 // Lets tasks that are ready to run add their requests first, so that one write takes all of them.
                 self.has_let_others_go = true;
@@ -340,12 +437,15 @@ impl Driver {
                 return Ok(Poll::Pending);
             }
             self.has_let_others_go = false;
+            if is_new {
+                self.take();
+            }
             self.write(cx)?;
             self.watch(cx)?;
             if self.waiting.is_empty() && self.queue.lock().is_left {
                 return Ok(Poll::Ready(()));
             }
-            if self.sleep(cx) {
+            if self.sleep(cx, is_held) {
                 return Ok(Poll::Pending);
             }
         }
@@ -391,108 +491,4 @@ impl Drop for Driver {
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncWriteExt, DuplexStream};
-
-    use super::*;
-    use crate::client::Request;
-    use crate::client::connection::tests::reach;
-
-    /// A link, and the other end of its connection.
-    fn linked() -> (Link, DuplexStream) {
-        linked_to(reach(false))
-    }
-
-    fn linked_to(reach: Arc<Reach>) -> (Link, DuplexStream) {
-        let (ours, node) = tokio::io::duplex(1 << 10);
-        let connection = Connection::over(Stream::Simulated(Box::new(ours)));
-        (Link::begin(connection, reach, "nowhere:1"), node)
-    }
-
-    fn send(link: &Link, word: &str) -> oneshot::Receiver<Answer> {
-        let request = Request::read("ECHO").arg(word);
-        let sent = link.send((Duration::from_secs(60), 0), |out| request.encode(out));
-        sent.expect("the link is open")
-    }
-
-    async fn expect(node: &mut DuplexStream, words: &[&str]) {
-        let mut expected = Vec::new();
-        for word in words {
-            Request::read("ECHO").arg(*word).encode(&mut expected);
-        }
-        let mut got = vec![0; expected.len()];
-        node.read_exact(&mut got).await.expect("requests come");
-        assert_eq!(got, expected);
-    }
-
-    /// Fails if a call gets the reply to an earlier one that was dropped.
-    #[tokio::test]
-    async fn a_dropped_call_leaves_the_replies_in_order() {
-        let (link, mut node) = linked();
-        let first = send(&link, "a");
-        drop(send(&link, "b"));
-        let third = send(&link, "c");
-        expect(&mut node, &["a", "b", "c"]).await;
-        node.write_all(b"$1\r\na\r\n$1\r\nb\r\n$1\r\nc\r\n")
-            .await
-            .expect("replies");
-        assert_eq!(first.await, Ok(Ok(Value::Text("a".into()))));
-        assert_eq!(third.await, Ok(Ok(Value::Text("c".into()))));
-    }
-
-    #[tokio::test]
-    async fn a_request_that_is_larger_than_the_connection_takes_is_sent_in_parts() {
-        let (link, mut node) = linked();
-        let large = "x".repeat(100_000);
-        let answer = send(&link, &large);
-        expect(&mut node, &[&large]).await;
-        node.write_all(b"+OK\r\n").await.expect("replies");
-        assert_eq!(answer.await, Ok(Ok(Value::Status("OK".into()))));
-    }
-
-    #[tokio::test]
-    async fn those_who_wait_hear_that_the_connection_has_ended() {
-        let (link, mut node) = linked();
-        let answer = send(&link, "a");
-        expect(&mut node, &["a"]).await;
-        drop(node);
-        assert!(matches!(answer.await, Ok(Err(Lost::Sent(_)))));
-        let later = link.send((TICK, 0), |_| {});
-        assert!(matches!(later, Err(Lost::Unsent(_))) && !link.is_open());
-    }
-
-    #[tokio::test]
-    async fn nobody_waits_for_longer_than_the_time_limit() {
-        let (link, _node) = linked();
-        let answer = link.send((TICK, 0), |out| out.extend_from_slice(b"x"));
-        assert_eq!(answer.expect("the link is open").await, Ok(Err(Lost::Late)));
-        assert!(link.is_open(), "others may still get their replies");
-    }
-
-    /// A firewall may forget a connection. Requests on it must not fail until TCP notices.
-    #[tokio::test(start_paused = true)]
-    async fn a_link_on_which_nothing_comes_is_given_up_though_the_node_lives() {
-        let (link, _node) = linked_to(reach(true));
-        let wait = |seconds| link.send((Duration::from_secs(seconds), 0), |out| out.push(b'x'));
-        let (first, second) = (wait(6).expect("it is open"), wait(60).expect("it is open"));
-        assert_eq!(first.await, Ok(Err(Lost::Late)));
-        assert!(matches!(second.await, Ok(Err(Lost::Sent(_)))));
-    }
-
-    #[tokio::test]
-    async fn the_last_of_several_replies_counts_unless_one_before_is_an_error() {
-        let (link, mut node) = linked();
-        for (replies, expected) in [
-            (
-                "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n",
-                Value::Array(vec![Value::Int(1)]),
-            ),
-            ("+OK\r\n-ERR no\r\n-EXECABORT\r\n", Value::Error("ERR no".into())),
-        ] {
-            let answer = link.send((Duration::from_secs(60), 2), |out| out.push(b'x'));
-            node.read_exact(&mut [0; 1]).await.expect("a request comes");
-            node.write_all(replies.as_bytes()).await.expect("replies");
-            assert_eq!(answer.expect("the link is open").await, Ok(Ok(expected)));
-        }
-    }
-}
+mod tests;

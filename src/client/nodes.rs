@@ -12,12 +12,11 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tokio::runtime;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::calls::contended::Lines;
 use super::connection::{Connection, Reach};
-use super::link::{Answer, Link, Lost};
+use super::link::{Answer, Awaited, Link, Lost};
 use super::numbers::Stamp;
 use super::request::Kind;
 use super::{FromReply, PAUSE, Request};
@@ -198,8 +197,7 @@ impl Nodes {
             let time = deadline.saturating_duration_since(now);
             if let Some(sent) = self.send((lane, slot), now, (time, skips), encode) {
                 let answer = match sent {
-                    // The link's task answers all, also when it ends.
-                    Ok(answer) => answer.await.unwrap_or(Err(Lost::Late)),
+                    Ok(answer) => answer.await,
                     Err(lost) => Err(lost),
                 };
                 if answer.is_err() {
@@ -221,7 +219,7 @@ impl Nodes {
         now: Instant,
         expected: (Duration, usize),
         encode: impl Fn(&mut Vec<u8>) + Copy,
-    ) -> Option<Result<oneshot::Receiver<Answer>, Lost>> {
+    ) -> Option<Result<Awaited, Lost>> {
         let millis = self.millis(now);
         if millis >= self.next_look.load(Ordering::Relaxed) {
             self.look(millis);
@@ -265,6 +263,9 @@ impl Nodes {
             opened.track().await?;
         }
         let link = Link::begin(opened, Arc::clone(&self.reach), address);
+        if matches!(lane, Lane::Writes) {
+            link.gather();
+        }
         let mut table = self.table.write();
         if let Some(place) = table.places.iter_mut().find(|place| *place.address == *address) {
             place.links[lane as usize] = Some(link);
@@ -370,7 +371,7 @@ impl Nodes {
                 // Without a link for reads, only writers need the routes.
                 return nodes.look_by_itself(&request).await;
             };
-            if let Ok(Ok(routes)) = answer.await {
+            if let Ok(routes) = answer.await {
                 nodes.adopt(routes);
             }
         });
@@ -382,7 +383,7 @@ impl Nodes {
         if Box::pin(self.find_home(Lane::Reads, now)).await.is_ok()
             && let Some(Ok(answer)) =
                 self.send((Lane::Reads, None), now, (TELLING, 0), |out| request.encode(out))
-            && let Ok(Ok(routes)) = answer.await
+            && let Ok(routes) = answer.await
         {
             self.adopt(routes);
         }
