@@ -163,7 +163,8 @@ impl Client {
     }
 
     /// Listens to all channels whose names match patterns. `__keyevent@0__:expired` and the like tell of keys, if the setting
-    /// `notify-keyspace-events` asks for them.
+    /// `notify-keyspace-events` asks for them. Events that a dying leader hasn't sent yet are lost without [`Heard::Missed`], unless that
+    /// is the node of this subscription.
     ///
     /// # Errors
     /// As all methods of [`Client`].
