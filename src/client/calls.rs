@@ -274,6 +274,7 @@ impl Client {
     }
 
     async fn send_alone(&self, requests: &[&Request], mut tries: Tries<'_>) -> Result<Value> {
+        let is_multi = requests.first().is_some_and(|first| first.name() == "MULTI");
         let (mut backoff, mut conflicts) = (Backoff::new(&self.inner.turn), 0);
         loop {
             let answer = match self.open(tries.deadline).await {
@@ -282,7 +283,6 @@ impl Client {
                     let mut all = requests.to_vec();
                     if let Some(once) = &once {
                         // Before MULTI, which would queue it, it numbers the EXEC.
-                        let is_multi = requests.first().is_some_and(|first| first.name() == "MULTI");
                         let last = requests.len().saturating_sub(1);
                         all.insert(if is_multi { 0 } else { last }, once);
                     }
@@ -315,6 +315,10 @@ impl Client {
                     }
                     // No copy can happen under the old number any more.
                     (tries.number, tries.sent) = (Some(self.number()), false);
+                }
+                // That this copy was refused says nothing of an earlier one, unless the number is aborted.
+                Some(Err(error)) if is_multi && !matches!(error, Error::Aborted(_)) => {
+                    return Err(tries.last_error(error));
                 }
                 Some(result) => return result,
                 None => {}

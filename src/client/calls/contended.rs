@@ -156,9 +156,9 @@ async fn send_together(client: &Client, calls: Vec<Call>) {
             Err(error) => error,
         };
         if !failed.is_definite() {
-            calls
-                .into_iter()
-                .for_each(|call| call.answer(Err(failed.clone())));
+            for call in calls {
+                call.answer(Err(failed.clone()));
+            }
             return;
         }
     }

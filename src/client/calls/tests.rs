@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -11,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::base::{Error, Result};
 use crate::client::connection::Connection;
-use crate::client::{Client, FromReply, LockGuard, Options, Value};
+use crate::client::{Client, FromReply, LockGuard, Options, Request, Value};
 use crate::host::{BoxFuture, Listener, Network, Stream};
 
 /// The reply of the node with this address to a request; `None` if it gives none.
@@ -168,4 +169,20 @@ async fn a_script_that_always_conflicts_is_given_up() {
     let numbers = heard.iter().filter(|line| line.contains("QUORATE ONCE"));
     let numbers: std::collections::BTreeSet<_> = numbers.collect();
     assert_eq!(numbers.len(), 64, "each try has a number of its own");
+}
+
+/// Fails if scripts that may have been committed together count as refused: they would be sent again one by one.
+#[tokio::test(start_paused = true)]
+async fn a_refused_copy_leaves_the_outcome_of_the_first_one_unknown() {
+    static WAS_SENT: AtomicBool = AtomicBool::new(false);
+    let (client, _) = Played::connect(&["a:1"], |_, request| match request {
+        "EXEC" if WAS_SENT.swap(true, Ordering::Relaxed) => Some("-NOPERM not any more\r\n"),
+        "EXEC" => Some("-UNKNOWN 000000000000000000000000000000aa-7 no leader\r\n"),
+        _ => ONE,
+    })
+    .await;
+    let (multi, exec) = (Request::read("MULTI"), Request::read("EXEC"));
+    let deadline = Instant::now() + client.inner.options.timeout;
+    let ended = client.write_until(&[&multi, &exec], deadline).await;
+    assert!(matches!(ended, Err(Error::Unknown { .. })), "{ended:?}");
 }
