@@ -1,11 +1,19 @@
 //! Sends requests until they are answered, and says what became of those that aren't.
 
+pub(super) mod backoff;
+pub(super) mod contended;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Borrow;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
+use self::backoff::Backoff;
+use self::contended::is_conflict;
 use super::cache::{Writes, key_of};
 use super::link::{Answer, Lost};
 use super::nodes::Nodes;
@@ -113,6 +121,11 @@ impl<'a> Tries<'a> {
     }
 }
 
+/// Whether a reply says that its node reaches no majority. Another node may.
+pub(super) fn is_cut_off(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with(b"CLUSTERDOWN"))
+}
+
 fn broken(why: &str) -> Error {
     Error::Unavailable(format!("the connection broke: {why}"))
 }
@@ -150,7 +163,11 @@ impl Client {
         match request.kind() {
             Kind::Read => self.read(request).instrument(span).await,
             Kind::Write => self.ask((request, 0), true).instrument(span).await,
-            Kind::WaitingRead | Kind::WaitingWrite => Box::pin(self.wait(request)).instrument(span).await,
+            Kind::Lease => self.ask((request, 0), false).instrument(span).await,
+            Kind::WaitingRead | Kind::WaitingWrite => {
+                request.check_size()?;
+                Box::pin(self.wait_with(|| request)).instrument(span).await
+            }
         }
     }
 
@@ -185,8 +202,12 @@ impl Client {
     pub(super) async fn ask(&self, request: (&Request, usize), is_write: bool) -> Result<Value> {
         request.0.check_size()?;
         let mut now = Instant::now();
-        let mut tries = Tries::new(self, now, is_write);
         let nodes = self.nodes();
+        if is_write && nodes.lines.has_one_for(request.0) {
+            let deadline = now + self.inner.options.timeout;
+            return Box::pin(nodes.lines.run(self, request.0, deadline)).await;
+        }
+        let mut tries = Tries::new(self, now, is_write);
         loop {
             if is_write && nodes.lacks_call(now) {
                 // Under the same number, since a copy may have been sent before.
@@ -198,18 +219,24 @@ impl Client {
                 nodes.note_refused_call();
                 continue;
             }
-            if matches!(&answer, Ok(Value::Error(text)) if text.starts_with(b"CLUSTERDOWN")) {
+            if answer.as_ref().is_ok_and(is_cut_off) {
                 nodes.leave_home();
             }
-            if let Some(result) = tries.judge(answer).await {
-                return result;
+            match tries.judge(answer).await {
+                Some(Err(error))
+                    if is_write && is_conflict(&error) && self.inner.options.conflict_tries > 1 =>
+                {
+                    tries.number = None;
+                    return Box::pin(nodes.lines.run(self, request.0, tries.deadline)).await;
+                }
+                Some(result) => return result,
+                None => now = Instant::now(),
             }
-            now = Instant::now();
         }
     }
 
     /// The links of the present runtime.
-    fn nodes(&self) -> Arc<Nodes> {
+    pub(super) fn nodes(&self) -> Arc<Nodes> {
         let runtime = Handle::current().id();
         let is_mine = |nodes: &&Arc<Nodes>| nodes.runtime == runtime;
         if let Some(nodes) = self.inner.nodes.read().iter().find(is_mine) {
@@ -232,11 +259,23 @@ impl Client {
     pub(super) async fn send(&self, requests: &[&Request], is_write: bool) -> Result<Value> {
         let _writes = self.note_writes(requests.iter().copied().filter(|_| is_write));
         requests.iter().try_for_each(|request| request.check_size())?;
-        self.send_alone(requests, Tries::new(self, Instant::now(), is_write))
-            .await
+        let span = tracing::debug_span!("quorate", command = requests.last().map(|last| last.name()));
+        let tries = Tries::new(self, Instant::now(), is_write);
+        self.send_alone(requests, tries).instrument(span).await
+    }
+
+    /// As [`Client::send`] for a write whose time has begun earlier.
+    pub(super) async fn write_until(&self, requests: &[&Request], deadline: Instant) -> Result<Value> {
+        let tries = Tries {
+            deadline,
+            ..Tries::new(self, Instant::now(), true)
+        };
+        self.send_alone(requests, tries).await
     }
 
     async fn send_alone(&self, requests: &[&Request], mut tries: Tries<'_>) -> Result<Value> {
+        let is_multi = requests.first().is_some_and(|first| first.name() == "MULTI");
+        let (mut backoff, mut conflicts) = (Backoff::new(&self.inner.turn), 0);
         loop {
             let answer = match self.open(tries.deadline).await {
                 Ok(mut connection) => {
@@ -244,47 +283,69 @@ impl Client {
                     let mut all = requests.to_vec();
                     if let Some(once) = &once {
                         // Before MULTI, which would queue it, it numbers the EXEC.
-                        let is_multi = requests.first().is_some_and(|first| first.name() == "MULTI");
                         let last = requests.len().saturating_sub(1);
                         all.insert(if is_multi { 0 } else { last }, once);
                     }
                     match timeout_at(tries.deadline, connection.ask(&all)).await {
                         Ok(Ok(reply)) => {
-                            self.give_back(connection);
+                            self.give_back_after(connection, &reply);
                             Ok(reply)
                         }
                         Ok(Err(e)) => {
-                            self.fail_over();
+                            self.fail_over(&connection);
                             Err(Lost::Sent(e.to_string().into()))
                         }
-                        Err(_) => Err(Lost::Late),
+                        Err(_) => {
+                            self.fail_over(&connection);
+                            Err(Lost::Late)
+                        }
                     }
                 }
                 Err(error) => Err(Lost::Nobody(error)),
             };
-            if let Some(result) = tries.judge(answer).await {
-                return result;
+            match tries.judge(answer).await {
+                Some(Err(error)) if is_conflict(&error) && tries.number.is_some() => {
+                    conflicts += 1;
+                    if conflicts >= self.inner.options.conflict_tries {
+                        return Err(error);
+                    }
+                    backoff.wait(conflicts, tries.deadline).await;
+                    if tries.is_last() {
+                        return Err(error);
+                    }
+                    // No copy can happen under the old number any more.
+                    (tries.number, tries.sent) = (Some(self.number()), false);
+                }
+                // That this copy was refused says nothing of an earlier one, unless the number is aborted.
+                Some(Err(error)) if is_multi && !matches!(error, Error::Aborted(_)) => {
+                    return Err(tries.last_error(error));
+                }
+                Some(result) => return result,
+                None => {}
             }
         }
     }
 
-    /// Runs a command that may wait for as long as it says itself.
-    async fn wait(&self, request: &Request) -> Result<Value> {
-        request.check_size()?;
+    /// Runs a command that may wait for as long as it says itself. `request` makes it for each try.
+    pub(super) async fn wait_with<R: Borrow<Request>>(&self, request: impl Fn() -> R) -> Result<Value> {
         let time = self.inner.options.timeout;
-        let deadline = Instant::now() + time;
+        let mut end = None;
+        // The time for retries begins with the first error, since the wait may have taken longer than all of it.
+        let mut has_time = || Instant::now() + PAUSE < *end.get_or_insert_with(|| Instant::now() + time);
         loop {
-            let mut connection = self.open(Instant::now() + time).await?;
+            let mut connection = self.open_any(Instant::now() + time).await?;
+            let request = request();
+            let request = request.borrow();
             match connection.ask(&[request]).await {
                 Ok(reply) => {
-                    self.give_back(connection);
+                    self.give_back_after(connection, &reply);
                     match Value::from_reply(reply) {
-                        Err(error) if may_retry(&error) && Instant::now() + PAUSE < deadline => {}
+                        Err(error) if may_retry(&error) && has_time() => {}
                         result => return result,
                     }
                 }
                 Err(e) => {
-                    self.fail_over();
+                    self.fail_over(&connection);
                     if request.kind() == Kind::WaitingWrite {
                         let name = request.name();
                         return Err(Error::Stopped(format!(

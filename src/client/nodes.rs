@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tokio::runtime;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::calls::contended::Lines;
 use super::connection::{Connection, Reach};
-use super::link::{Answer, Link, Lost};
+use super::link::{Answer, Awaited, Link, Lost};
 use super::numbers::Stamp;
 use super::request::Kind;
 use super::{FromReply, PAUSE, Request};
@@ -41,18 +41,22 @@ const PLACES_MAX: usize = 1 << 10;
 const NOWHERE: u16 = u16::MAX;
 
 /// Reads and writes have links of their own, because a node reads no further requests of a connection while it runs some, and writes wait
-/// for disks.
+/// for disks. So have the renewals of locks: behind a slow script, they would come too late.
 #[derive(Debug, Clone, Copy)]
 enum Lane {
     Reads,
     Writes,
+    Leases,
 }
+
+const LANES: usize = 3;
 
 impl Lane {
     fn of(request: &Request) -> Lane {
         match request.kind() {
             Kind::Read | Kind::WaitingRead => Lane::Reads,
             Kind::Write | Kind::WaitingWrite => Lane::Writes,
+            Kind::Lease => Lane::Leases,
         }
     }
 }
@@ -61,17 +65,17 @@ struct Place {
     /// `host:port`.
     address: Arc<str>,
     /// By [`Lane`].
-    links: [Option<Link>; 2],
+    links: [Option<Link>; LANES],
     /// When to try to connect again, by [`Lane`]; in milliseconds since [`Nodes::begun`].
-    next_try: [AtomicU64; 2],
+    next_try: [AtomicU64; LANES],
 }
 
 impl Place {
     fn new(address: &str) -> Place {
         Place {
             address: address.into(),
-            links: [None, None],
-            next_try: [AtomicU64::new(0), AtomicU64::new(0)],
+            links: Default::default(),
+            next_try: Default::default(),
         }
     }
 
@@ -83,7 +87,7 @@ impl Place {
 struct Table {
     places: Vec<Place>,
     /// Index of the home, by [`Lane`].
-    home: [usize; 2],
+    home: [usize; LANES],
     /// For each slot the index of its leader, or [`NOWHERE`]. Empty until a node has told.
     leaders: Vec<u16>,
 }
@@ -94,6 +98,7 @@ type Routes = (u64, Vec<(u64, String, u16)>, Vec<(u16, u16, u64)>);
 /// The nodes as the tasks of one runtime use them. Each runtime has links of its own, since a link's task runs only while its runtime does.
 pub(super) struct Nodes {
     pub runtime: runtime::Id,
+    pub lines: Arc<Lines>,
     reach: Arc<Reach>,
     begun: Instant,
     table: RwLock<Table>,
@@ -121,11 +126,12 @@ impl Nodes {
     pub fn new(runtime: runtime::Id, reach: Arc<Reach>, addresses: &[String]) -> Nodes {
         Nodes {
             runtime,
+            lines: Arc::default(),
             reach,
             begun: Instant::now(),
             table: RwLock::new(Table {
                 places: addresses.iter().map(|address| Place::new(address)).collect(),
-                home: [0, 0],
+                home: [0; LANES],
                 leaders: Vec::new(),
             }),
             looking: tokio::sync::Mutex::new(()),
@@ -141,6 +147,23 @@ impl Nodes {
         let table = self.table.read();
         let mut links = table.places.iter().flat_map(|place| place.links.iter().flatten());
         links.any(Link::is_open)
+    }
+
+    /// The addresses that the program has named, and then those that nodes have told.
+    pub fn addresses(&self) -> Vec<Arc<str>> {
+        let table = self.table.read();
+        table
+            .places
+            .iter()
+            .map(|place| Arc::clone(&place.address))
+            .collect()
+    }
+
+    /// Asks for the other nodes in the background, unless one has told of them.
+    pub fn look_once(self: &Arc<Self>) {
+        if self.table.read().leaders.is_empty() {
+            self.look(self.millis(Instant::now()));
+        }
     }
 
     fn millis(&self, now: Instant) -> u64 {
@@ -174,8 +197,7 @@ impl Nodes {
             let time = deadline.saturating_duration_since(now);
             if let Some(sent) = self.send((lane, slot), now, (time, skips), encode) {
                 let answer = match sent {
-                    // The link's task answers all, also when it ends.
-                    Ok(answer) => answer.await.unwrap_or(Err(Lost::Late)),
+                    Ok(answer) => answer.await,
                     Err(lost) => Err(lost),
                 };
                 if answer.is_err() {
@@ -197,7 +219,7 @@ impl Nodes {
         now: Instant,
         expected: (Duration, usize),
         encode: impl Fn(&mut Vec<u8>) + Copy,
-    ) -> Option<Result<oneshot::Receiver<Answer>, Lost>> {
+    ) -> Option<Result<Awaited, Lost>> {
         let millis = self.millis(now);
         if millis >= self.next_look.load(Ordering::Relaxed) {
             self.look(millis);
@@ -241,6 +263,9 @@ impl Nodes {
             opened.track().await?;
         }
         let link = Link::begin(opened, Arc::clone(&self.reach), address);
+        if matches!(lane, Lane::Writes) {
+            link.gather();
+        }
         let mut table = self.table.write();
         if let Some(place) = table.places.iter_mut().find(|place| *place.address == *address) {
             place.links[lane as usize] = Some(link);
@@ -256,11 +281,13 @@ impl Nodes {
         }
         let mut last = String::new();
         loop {
-            let (home, places) = {
+            let home = {
                 let table = self.table.read();
-                let places = table.places.iter().map(|place| Arc::clone(&place.address));
-                (table.home[lane as usize], places.collect::<Vec<_>>())
+                let home = table.home[lane as usize];
+                // A home whose link has ended comes last: if it hangs, connecting to it takes seconds.
+                home + usize::from(table.places[home].link(lane).is_some())
             };
+            let places = self.addresses();
             for step in 0..places.len() {
                 let at = (home + step) % places.len();
                 match self.connect(&places[at], lane).await {
@@ -305,7 +332,7 @@ impl Nodes {
         }
         let mut table = self.table.write();
         let count = table.places.len();
-        for lane in [Lane::Reads, Lane::Writes] {
+        for lane in [Lane::Reads, Lane::Writes, Lane::Leases] {
             let home = table.home[lane as usize];
             let others = (home + 1..home + count).map(|at| at % count);
             let is_open = |at: &usize| table.places[*at].link(lane).is_some_and(Link::is_open);
@@ -344,7 +371,7 @@ impl Nodes {
                 // Without a link for reads, only writers need the routes.
                 return nodes.look_by_itself(&request).await;
             };
-            if let Ok(Ok(routes)) = answer.await {
+            if let Ok(routes) = answer.await {
                 nodes.adopt(routes);
             }
         });
@@ -356,7 +383,7 @@ impl Nodes {
         if Box::pin(self.find_home(Lane::Reads, now)).await.is_ok()
             && let Some(Ok(answer)) =
                 self.send((Lane::Reads, None), now, (TELLING, 0), |out| request.encode(out))
-            && let Ok(Ok(routes)) = answer.await
+            && let Ok(routes) = answer.await
         {
             self.adopt(routes);
         }
@@ -405,60 +432,4 @@ fn is_turn(next: &AtomicU64, now: u64, pause: u64) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::client::Value;
-    use crate::client::connection::tests::reach;
-    use crate::host::Stream;
-
-    fn nodes(addresses: &[&str]) -> Nodes {
-        let addresses: Vec<String> = addresses.iter().map(|address| (*address).to_owned()).collect();
-        Nodes::new(runtime::Handle::current().id(), reach(false), &addresses)
-    }
-
-    /// Fails if a client whose node is cut off keeps to it, because it has no link to the next one.
-    #[tokio::test]
-    async fn a_home_is_left_for_a_node_that_is_linked() {
-        let nodes = Arc::new(nodes(&["db1:7001", "db2:7001", "db3:7001"]));
-        let (ours, _node) = tokio::io::duplex(1 << 10);
-        let connection = Connection::over(Stream::Simulated(Box::new(ours)));
-        let link = Link::begin(connection, reach(false), "db3:7001");
-        nodes.table.write().places[2].links[Lane::Writes as usize] = Some(link);
-        for _ in 0..2 {
-            nodes.leave_home();
-            assert_eq!(
-                nodes.table.read().home,
-                [0, 2],
-                "the second error is of the same trouble"
-            );
-        }
-    }
-
-    #[tokio::test]
-    async fn leaders_are_found_by_slot() {
-        let nodes = nodes(&["db1:7001"]);
-        let node = |id: i64, host: &'static str| {
-            Value::Array(vec![Value::Int(id), Value::Text(host.into()), Value::Int(7001)])
-        };
-        let range = |first, last, leader| Value::Array([first, last, leader].map(Value::Int).into());
-        let told = vec![
-            Value::Int(3),
-            Value::Array(vec![node(1, ""), node(2, "2001:db8::2")]),
-            Value::Array(vec![range(0, 99, 2), range(200, 16383, 1), range(100, 120, 9)]),
-        ];
-        nodes.adopt(Value::Array(told));
-        let table = nodes.table.read();
-        let places: Vec<&str> = table.places.iter().map(|place| &*place.address).collect();
-        assert_eq!(places, ["db1:7001", "[2001:db8::2]:7001"]);
-        let leaders = [0, 99, 100, 199, 200, 16383].map(|slot| table.leaders[slot]);
-        assert_eq!(leaders, [1, 1, NOWHERE, NOWHERE, 0, 0]);
-    }
-
-    #[tokio::test]
-    async fn wrong_routes_change_nothing() {
-        let nodes = nodes(&["db1:7001"]);
-        nodes.adopt(Value::Error("ERR unknown subcommand".into()));
-        nodes.adopt(Value::Array(vec![Value::Int(1)]));
-        assert!(nodes.table.read().leaders.is_empty());
-    }
-}
+mod tests;

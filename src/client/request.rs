@@ -18,6 +18,8 @@ pub(super) enum Kind {
     WaitingRead,
     /// Waits on a connection of its own, and changes something. It can't have a number.
     WaitingWrite,
+    /// Renews or ends a lease. Can be sent again at any time, and must not wait behind other writes.
+    Lease,
 }
 
 /// A command with its arguments, for [`Client::call`](super::Client::call) and the like. The clients' own methods make theirs.
@@ -88,6 +90,10 @@ impl Request {
     /// it has taken something.
     pub fn waiting_write(name: &'static str) -> Request {
         Request::new(name, Kind::WaitingWrite)
+    }
+
+    pub(super) fn lease(name: &'static str) -> Request {
+        Request::new(name, Kind::Lease)
     }
 
     /// A command whose words the caller chooses at runtime.
@@ -186,6 +192,13 @@ impl Request {
         let (first, end) = self.keys.unwrap_or_default();
         let words = Words(&self.args.encoded).skip(first).take(end - first);
         words.step_by(self.step)
+    }
+
+    /// Its first two words: the command with its script, its function or its first key.
+    pub(super) fn subject(&self) -> &[u8] {
+        let mut words = Words(&self.args.encoded);
+        words.nth(1);
+        &self.args.encoded[..self.args.encoded.len() - words.0.len()]
     }
 
     /// The command with its arguments, which no other command has.

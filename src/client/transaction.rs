@@ -6,20 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::Instrument;
 
-use super::calls::may_retry;
+use super::calls::backoff::Backoff;
+use super::calls::{is_cut_off, may_retry};
 use super::connection::Connection;
 use super::numbers::Numbered;
 use super::reply::error_of;
 use super::request::Kind;
 use super::{Client, FromReply, PAUSE, Request, Value};
 use crate::base::{Error, Result};
-use crate::host::random_u64;
-
-/// Conflicts after which a transaction waits for its turn: those of one client that have failed so often run one after another.
-const TURN_AFTER: u32 = 3;
-/// The longest wait for a turn. A transaction inside another one would otherwise wait for it for ever.
-const TURN: Duration = Duration::from_secs(1);
 
 /// Reads keys and buffers writes during one run of a [`Client::transaction`].
 ///
@@ -59,14 +55,19 @@ impl Transaction {
     async fn ask(&mut self, requests: &[&Request]) -> Result<Value> {
         let time = self.client.inner.options.timeout;
         match timeout(time, self.connection.ask(requests)).await {
-            Ok(Ok(reply)) => Value::from_reply(reply),
+            Ok(Ok(reply)) => {
+                if is_cut_off(&reply) {
+                    self.client.fail_over(&self.connection);
+                }
+                Value::from_reply(reply)
+            }
             Ok(Err(e)) => {
-                self.client.fail_over();
+                self.client.fail_over(&self.connection);
                 // Only reads go through here, so nothing has been written.
                 Err(Error::Unavailable(format!("the connection broke: {e}")))
             }
             Err(_) => {
-                self.client.fail_over();
+                self.client.fail_over(&self.connection);
                 Err(Error::Retry("no answer in time".into()))
             }
         }
@@ -202,6 +203,11 @@ impl Transaction {
     }
 }
 
+/// Covers all runs of a transaction.
+fn span() -> tracing::Span {
+    tracing::debug_span!("quorate", command = "transaction")
+}
+
 /// The outcome of a commit.
 enum Settled<T> {
     Done(T),
@@ -232,7 +238,7 @@ impl<T> Committed<T> {
         let deadline = Instant::now() + client.inner.options.timeout;
         match timeout_at(deadline, connection.ask(&requests)).await {
             Ok(Ok(reply)) => {
-                client.give_back(connection);
+                client.give_back_after(connection, &reply);
                 match reply {
                     Value::Nil => return Ok(Settled::Conflict),
                     Value::Error(text) => {
@@ -249,7 +255,7 @@ impl<T> Committed<T> {
                     _ => return Ok(Settled::Done(value)),
                 }
             }
-            Ok(Err(_)) | Err(_) => client.fail_over(),
+            Ok(Err(_)) | Err(_) => client.fail_over(&connection),
         }
         let committed = client.settle_unknown(&mut number, deadline).await?;
         Ok(if committed {
@@ -280,7 +286,7 @@ impl Client {
         F: FnMut(Transaction) -> R,
         R: Future<Output = Result<Committed<T>>>,
     {
-        let value = self.repeat(None, body).await?;
+        let value = self.repeat(None, body).instrument(span()).await?;
         // Without a marker, a transaction never ends without a value.
         value.ok_or_else(|| Error::Aborted("it was done before".into()))
     }
@@ -324,7 +330,9 @@ impl Client {
         F: FnMut(Transaction) -> R,
         R: Future<Output = Result<Committed<T>>>,
     {
-        self.repeat(Some((marker.as_ref(), keep)), body).await
+        self.repeat(Some((marker.as_ref(), keep)), body)
+            .instrument(span())
+            .await
     }
 
     async fn repeat<T, F, R>(&self, marker: Option<(&[u8], Duration)>, mut body: F) -> Result<Option<T>>
@@ -333,17 +341,14 @@ impl Client {
         R: Future<Output = Result<Committed<T>>>,
     {
         let conflict = || Error::Aborted("its keys kept changing".into());
-        let (mut turn, mut last) = (None, conflict());
+        let (mut backoff, mut last) = (Backoff::new(&self.inner.turn), conflict());
         for tries in 0..self.inner.options.conflict_tries.max(1) {
             if tries > 0 {
-                // Random, so that conflicting clients don't retry in lockstep. Whoever has the turn doesn't wait for long.
-                let most = if turn.is_some() { 2 } else { 1 << tries.min(6) };
-                sleep(Duration::from_millis(random_u64() % most)).await;
+                backoff
+                    .wait(tries, Instant::now() + self.inner.options.timeout)
+                    .await;
             }
-            if tries == TURN_AFTER {
-                turn = timeout(TURN, self.inner.turn.lock()).await.ok();
-            }
-            let connection = self.open(Instant::now() + self.inner.options.timeout).await?;
+            let connection = self.open_any(Instant::now() + self.inner.options.timeout).await?;
             let mut transaction = Transaction::new(self.clone(), connection);
             if let Some((key, keep)) = marker {
                 match transaction.get(key).await {
