@@ -55,3 +55,6 @@ pub type Millis = u64;
 
 /// The Redis version whose behaviour this server follows, as reported to clients and scripts.
 pub const REDIS_VERSION: &str = "7.0.15";
+
+/// The channel on which a node tells its subscribers that they may have missed messages or keyspace events. Patterns don't match it.
+pub const MISSED_CHANNEL: &[u8] = b"__quorate__:missed";

@@ -21,7 +21,8 @@ use super::numbers::Numbered;
 use super::reply::error_of;
 use super::request::Kind;
 use super::{Client, FromReply, PAUSE, Request, Value};
-use crate::base::{Error, Result};
+use crate::base::{Error, RequestId, Result};
+use crate::host::BoxFuture;
 
 /// The state of one call, which may take several tries.
 struct Tries<'a> {
@@ -52,10 +53,13 @@ impl<'a> Tries<'a> {
         Instant::now() + PAUSE >= self.deadline
     }
 
-    /// Takes the outcome of a try. Returns the result, or `None` if there is to be another try.
-    async fn judge(&mut self, answer: Answer) -> Option<Result<Value>> {
+    /// Takes the outcome of a try, and its last request. Returns the result, or `None` if there is to be another try.
+    async fn judge(&mut self, last: Option<&Request>, answer: Answer) -> Option<Result<Value>> {
         let lost = match answer {
-            Ok(Value::Error(text)) => return self.judge_error(error_of(&text)).await,
+            Ok(Value::Error(text)) if last.is_some_and(Request::runs_script) => {
+                return self.judge_script(&text).await;
+            }
+            Ok(Value::Error(text)) => return self.judge_error(error_of(&text), true).await,
             Ok(reply) => return Some(Ok(reply)),
             Err(lost) => lost,
         };
@@ -82,7 +86,21 @@ impl<'a> Tries<'a> {
         is_last.then(|| Err(self.last_error(error)))
     }
 
-    async fn judge_error(&mut self, error: Error) -> Option<Result<Value>> {
+    /// A script that has written may end with an error of its own that asks for a retry. Under a new number it would run again.
+    async fn judge_script(&mut self, text: &[u8]) -> Option<Result<Value>> {
+        let error = error_of(text);
+        let Some(number) = self.number.as_ref().filter(|_| may_retry(&error) && !self.sent) else {
+            return self.judge_error(error, true).await;
+        };
+        let status = timeout_at(self.deadline, status_of(self.client, number.stamp.id)).await;
+        match status.ok().and_then(Result::ok).as_deref() {
+            Some("committed") => Some(Err(Error::Invalid(String::from_utf8_lossy(text).into_owned()))),
+            status => self.judge_error(error, status == Some("aborted")).await,
+        }
+    }
+
+    /// `is_refusal`: the error is known to come from the node, and not from a script.
+    async fn judge_error(&mut self, error: Error, is_refusal: bool) -> Option<Result<Value>> {
         let is_unknown = matches!(error, Error::Unknown { .. }) && self.number.is_some();
         if !is_unknown && !may_retry(&error) {
             return Some(Err(error));
@@ -93,7 +111,7 @@ impl<'a> Tries<'a> {
         if is_unknown {
             // The node doesn't know the outcome. Sent again under the same id, the write returns its first reply.
             self.sent = true;
-        } else if !self.sent && self.number.is_some() {
+        } else if is_refusal && !self.sent && self.number.is_some() {
             // This try had no effect. If the reply to an earlier one was lost, that one may still execute, so the retry keeps the id; else
             // it takes a new one.
             self.number = Some(self.client.number());
@@ -119,6 +137,11 @@ impl<'a> Tries<'a> {
             _ => error,
         }
     }
+}
+
+/// Boxed, because asking is a call itself.
+fn status_of(client: &Client, id: RequestId) -> BoxFuture<'_, Result<String>> {
+    Box::pin(client.transaction_status(id))
 }
 
 /// Whether a reply says that its node reaches no majority. Another node may.
@@ -222,7 +245,7 @@ impl Client {
             if answer.as_ref().is_ok_and(is_cut_off) {
                 nodes.leave_home();
             }
-            match tries.judge(answer).await {
+            match tries.judge(Some(request.0), answer).await {
                 Some(Err(error))
                     if is_write && is_conflict(&error) && self.inner.options.conflict_tries > 1 =>
                 {
@@ -303,7 +326,7 @@ impl Client {
                 }
                 Err(error) => Err(Lost::Nobody(error)),
             };
-            match tries.judge(answer).await {
+            match tries.judge(requests.last().copied(), answer).await {
                 Some(Err(error)) if is_conflict(&error) && tries.number.is_some() => {
                     conflicts += 1;
                     if conflicts >= self.inner.options.conflict_tries {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::connection::Connection;
 use super::each::each;
 use super::{Client, Request, ToArgs, Value};
-use crate::base::{Error, Result};
+use crate::base::{Error, MISSED_CHANNEL, Result};
 
 /// After so long without a message, the node is asked whether it is still there. If it doesn't answer in the same time, another one is
 /// used.
@@ -24,7 +24,7 @@ pub enum Heard {
         channel: Bytes,
         text: Bytes,
     },
-    /// The connection was lost for a moment, and messages may have been missed. From now on, all are heard again.
+    /// Messages may have been missed: the connection was lost for a moment, or a link between its node and another one has ended or begun.
     Missed,
 }
 
@@ -49,16 +49,20 @@ fn message(reply: &Value) -> Option<Heard> {
         [kind, _pattern, channel, text] if &kind[..] == b"pmessage" => (channel, text),
         _ => return None,
     };
+    if channel == MISSED_CHANNEL {
+        return Some(Heard::Missed);
+    }
     Some(Heard::Message {
         channel: channel.clone(),
         text: text.clone(),
     })
 }
 
-async fn ask_whether_there(connection: &mut Connection) -> std::io::Result<()> {
-    let mut ping = Vec::new();
-    Request::read("PING").encode(&mut ping);
-    connection.stream.write_all(&ping).await
+/// Sends a request whose reply doesn't matter.
+async fn say(connection: &mut Connection, request: &Request) -> std::io::Result<()> {
+    let mut bytes = Vec::new();
+    request.encode(&mut bytes);
+    connection.stream.write_all(&bytes).await
 }
 
 impl Messages {
@@ -80,6 +84,8 @@ impl Messages {
             match timeout_at(deadline, connection.ask(&[&self.subscribe])).await {
                 Ok(Ok(Value::Error(text))) => return Err(super::reply::error_of(&text)),
                 Ok(Ok(_)) => {
+                    // A user may lack the right to this channel. If the connection has broken, the next read finds out.
+                    let _ = say(&mut connection, &Request::read("SUBSCRIBE").arg(MISSED_CHANNEL)).await;
                     self.connection = Some(connection);
                     self.is_asked = false;
                     return Ok(());
@@ -116,7 +122,7 @@ impl Messages {
                 }
                 Err(_) if !self.is_asked => {
                     self.is_asked = true;
-                    if ask_whether_there(connection).await.is_err() {
+                    if say(connection, &Request::read("PING")).await.is_err() {
                         self.lose_connection();
                     }
                 }
@@ -163,8 +169,7 @@ impl Client {
     }
 
     /// Listens to all channels whose names match patterns. `__keyevent@0__:expired` and the like tell of keys, if the setting
-    /// `notify-keyspace-events` asks for them. Events that a dying leader hasn't sent yet are lost without [`Heard::Missed`], unless that
-    /// is the node of this subscription.
+    /// `notify-keyspace-events` asks for them.
     ///
     /// # Errors
     /// As all methods of [`Client`].

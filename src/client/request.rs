@@ -194,6 +194,14 @@ impl Request {
         words.step_by(self.step)
     }
 
+    /// Whether it runs a script or a function, which may reply with any error.
+    pub(super) fn runs_script(&self) -> bool {
+        let name = Words(&self.args.encoded).next().unwrap_or_default();
+        [&b"EVAL"[..], b"EVALSHA", b"FCALL"]
+            .iter()
+            .any(|known| name.eq_ignore_ascii_case(known))
+    }
+
     /// Its first two words: the command with its script, its function or its first key.
     pub(super) fn subject(&self) -> &[u8] {
         let mut words = Words(&self.args.encoded);

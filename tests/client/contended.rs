@@ -84,3 +84,32 @@ fn scripts_that_are_sent_together_get_their_own_replies() {
         assert_eq!(client.get_as("contended:runs").await, Ok(TASKS * CALLS));
     });
 }
+
+#[test]
+fn a_script_whose_own_error_asks_for_a_retry_runs_once() {
+    const LATER: &str = "redis.call('INCR', KEYS[1]) return redis.error_reply(ARGV[1])";
+    run(async {
+        let client = Client::connect(&CLUSTER.addrs()).await.expect("connects");
+        for error in ["TRYAGAIN later", "CLUSTERDOWN of another system"] {
+            let ended = client.eval::<()>(LATER, error, error).await;
+            assert_eq!(ended, Err(Error::Invalid(error.into())));
+            assert_eq!(client.get_as(error).await, Ok(1));
+        }
+    });
+}
+
+/// A numbered script has one run for each number. Fails if the nodes don't hold the plain writes back for the next one.
+#[test]
+fn plain_writes_to_a_key_do_not_starve_scripts() {
+    const SLOW: &str = "local n = redis.call('INCR', KEYS[1]) for i = 1, 3e5 do end return n";
+    run(async {
+        let client = Client::connect(&CLUSTER.addrs()).await.expect("connects");
+        let plain = Client::connect(&CLUSTER.addrs()).await.expect("connects");
+        let writes = tokio::spawn(async move { while plain.incr_by("contended:busy", 0).await.is_ok() {} });
+        for n in 1..=10 {
+            assert_eq!(client.eval(SLOW, "contended:busy", ()).await, Ok(n));
+        }
+        assert!(!writes.is_finished(), "a plain write has failed");
+        writes.abort();
+    });
+}

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate::client::{Client, Delivered, Heard, Popped};
+use quorate::client::{Client, Delivered, Heard, Messages, Popped};
 use quorate::testing::Cluster;
 use tokio::time::timeout;
 
@@ -16,6 +16,34 @@ fn check_entry(next: Result<Delivered, quorate::client::Error>, number: i64) {
         panic!("not an entry: {next:?}");
     };
     assert_eq!(entry.fields(), Ok(BTreeMap::from([("n".to_string(), number)])));
+}
+
+/// Each link between nodes that ends or begins counts as a gap, so their number isn't known.
+async fn next_message(messages: &mut Messages) -> Result<Heard, quorate::client::Error> {
+    loop {
+        match messages.next().await {
+            Ok(Heard::Missed) => {}
+            other => return other,
+        }
+    }
+}
+
+#[test]
+fn a_subscriber_hears_of_a_gap_when_another_node_is_lost() {
+    let mut cluster = Cluster::start(3, 1).expect("the cluster starts");
+    run(async {
+        let client = Client::connect(&cluster.addrs()[..1]).await.expect("connects");
+        let far = Client::connect(&cluster.addrs()[2..]).await.expect("connects");
+        let mut all = client.psubscribe("*").await.expect("subscribes");
+        // The pattern doesn't match the channel for gaps, so this waits for the subscription to it.
+        while far.publish("__quorate__:missed", "a test").await != Ok(1) {}
+        far.publish("news", "linked").await.expect("publishes");
+        let first = next_message(&mut all).await;
+        assert!(matches!(first, Ok(Heard::Message { text, .. }) if text == "linked"));
+        cluster.kill_node(3);
+        let next = timeout(Duration::from_secs(30), all.next()).await;
+        assert_eq!(next, Ok(Ok(Heard::Missed)));
+    });
 }
 
 #[test]
@@ -44,7 +72,7 @@ fn those_who_wait_go_on_when_their_node_is_lost() {
         let mut orders = client.consumer("orders", "packers", "ann");
 
         others.publish("news", "one").await.expect("publishes");
-        assert_eq!(news.next().await, heard("news", "one"));
+        assert_eq!(next_message(&mut news).await, heard("news", "one"));
         assert!(timeout(soon, jobs.next()).await.is_err(), "there are no jobs");
         others.rpush("jobs", "one").await.expect("adds");
         assert_eq!(jobs.next().await, popped("one"), "for the call that was dropped");
@@ -58,7 +86,7 @@ fn those_who_wait_go_on_when_their_node_is_lost() {
         assert_eq!(news.next().await, Ok(Heard::Missed));
         assert_eq!(jobs.next().await, Ok(Popped::Missed));
         others.publish("more", "two").await.expect("publishes");
-        assert_eq!(news.next().await, heard("more", "two"));
+        assert_eq!(next_message(&mut news).await, heard("more", "two"));
         others.rpush("jobs", "two").await.expect("adds");
         assert_eq!(jobs.next().await, popped("two"));
         let added = others.xadd::<String>("orders", "*", ("n", 2)).await;

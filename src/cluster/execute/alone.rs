@@ -29,6 +29,9 @@ use crate::machine::{Command, Condition, Libraries};
 use crate::script::Left;
 use crate::txn::Optimistic;
 
+/// The longest wait for a turn before the first run.
+const TURN: Duration = Duration::from_secs(1);
+
 /// What a run has led to.
 enum Here {
     /// The transaction to commit, the messages to publish after the commit, the conditions, and how long the run took.
@@ -97,6 +100,14 @@ impl Node {
     async fn try_alone(&self, job: &Job) -> Result<Outcome> {
         let (mut keys, mut needs_all) = (job.keys.clone(), false);
         let (mut tries, mut turn) = (0, None);
+        // A numbered request has only one try.
+        let is_numbered = job.request.id.is_some();
+        if is_numbered && let Some(group) = self.contention().group_of(&keys) {
+            turn = Some(
+                self.take_turn(&group, job.deadline.min(Instant::now() + TURN))
+                    .await,
+            );
+        }
         while tries < OPTIMISTIC_TRIES_MAX {
             let (mut run, messages, touched, took) = match self.look_and_run(job, &keys, needs_all).await? {
                 Here::Ran(run, messages, touched, took) => (run, messages, touched, took),
@@ -121,12 +132,17 @@ impl Node {
                 return Ok(outcome);
             }
             tries += 1;
-            if Instant::now() >= job.deadline {
-                break;
-            }
             // The others on these keys have to wait for their turn, too, or they would win again.
             let used: Vec<Bytes> = touched.iter().filter_map(Condition::key).cloned().collect();
             self.note_contention(used.clone());
+            if is_numbered {
+                // For the next try, which the client sends under a new number.
+                self.reserve(&touched, took).await;
+                return Err(Error::Aborted("its keys changed while it ran".into()));
+            }
+            if Instant::now() >= job.deadline {
+                break;
+            }
             if turn.is_none()
                 && let Some(group) = self.contention().group_of(&used)
             {
@@ -254,7 +270,7 @@ impl Node {
         match (outcome, failed) {
             (Outcome::Replies(replies), _) => Ok(Some(Outcome::Replies(Optimistic::replies(replies)))),
             (Outcome::Failed(..), Some((at, reply))) => Ok(Some(Outcome::Failed(at, reply))),
-            _ if request.id.is_some() => Err(Error::Aborted("its keys changed while it ran".into())),
+            _ if request.id.is_some() => Ok(None),
             _ if !self.hold(&request.conditions).await? => Ok(Some(Outcome::Conflict)),
             _ => Ok(None),
         }

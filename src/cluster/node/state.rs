@@ -12,8 +12,8 @@ use crate::cluster::commit::drivers::Drivers;
 use crate::cluster::commit::outcomes::Outcomes;
 use crate::cluster::copies::Copies;
 use crate::cluster::memory::Memory;
-use crate::cluster::pubsub::PubSub;
 use crate::cluster::pubsub::events::{self, Missed};
+use crate::cluster::pubsub::{PubSub, gaps};
 use crate::cluster::recent::Recent;
 use crate::cluster::rpc::known_map::KnownMap;
 use crate::cluster::rpc::known_users::KnownUsers;
@@ -121,6 +121,7 @@ impl NodeState {
         tokio::spawn(self.leader_watch.clone().run(router.clone()));
         tokio::spawn(self.tracking.clone().run(router.clone(), router.me()));
         tokio::spawn(Arc::clone(&self.recent).tidy());
+        tokio::spawn(gaps::run(self.pubsub.clone(), router.clone()));
         let (missed, pubsub) = (self.missed.clone(), self.pubsub.clone());
         tokio::spawn(missed.run(pubsub, router.clone(), self.settings.clone()));
         self.remember_slow_steps(router);

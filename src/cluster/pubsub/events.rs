@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::PubSub;
+use crate::base::MISSED_CHANNEL;
 use crate::base::database::{name_of, split};
 use crate::base::events::Events;
 use crate::base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
@@ -44,10 +45,12 @@ pub async fn run(pubsub: PubSub, router: Router, settings: Settings, group: Grou
         group.wait_until_free().await;
         let taken = group.interest(|interest, _| interest.notices.take());
         let (notices, lost) = taken.unwrap_or_default();
+        let mut messages = messages(&settings, notices);
         if lost > 0 {
             tracing::warn!(group = %group.id(), lost, "keyspace events are lost: they come faster than they can be published");
+            messages.push((MISSED_CHANNEL.into(), "overflow".into()));
         }
-        pubsub.publish_all(messages(&settings, notices), &router).await;
+        pubsub.publish_all(messages, &router).await;
     }
 }
 

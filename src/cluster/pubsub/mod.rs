@@ -3,6 +3,7 @@
 //! publisher reach each subscriber in order.
 
 pub mod events;
+pub mod gaps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use tokio::time::Instant;
 
 use self::events::Messages;
 use crate::base::limits::{LISTENED_BYTES_MAX, LISTENED_COST, PUSHES_BYTES_MAX, PUSHES_MAX};
-use crate::base::{GroupId, NodeId};
+use crate::base::{GroupId, MISSED_CHANNEL, NodeId};
 use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
 use crate::cluster::rpc::payloads::{Kind, PubSubReply, PubSubRequest};
 use crate::cluster::rpc::router::Router;
@@ -176,7 +177,7 @@ impl State {
     fn subscribers(&self, kind: Kind, channel: &Bytes) -> Vec<(u64, Option<Bytes>)> {
         let exact = self.names.get(&(kind, channel.clone())).into_iter().flatten();
         let mut all: Vec<(u64, Option<Bytes>)> = exact.map(|&id| (id, None)).collect();
-        if kind == Kind::Channel {
+        if kind == Kind::Channel && channel != MISSED_CHANNEL {
             let patterns = self.names.range((Kind::Pattern, Bytes::new())..);
             for ((_, pattern), ids) in patterns.take_while(|((kind, _), _)| *kind == Kind::Pattern) {
                 if matches(pattern, channel) {
