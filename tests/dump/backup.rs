@@ -149,6 +149,19 @@ fn a_backup_under_load_is_of_one_moment_and_fills_another_cluster() {
     assert_eq!(verified.status.code(), Some(1));
 }
 
+#[test]
+fn backups_right_after_each_other_are_all_kept() {
+    const BACKUPS: usize = 3;
+    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    let cluster = Cluster::start(1, 1).expect("a cluster");
+    for _ in 0..BACKUPS {
+        succeed(&["backup"], folder.path(), Some(cluster.addrs()[0]));
+    }
+    let entries = std::fs::read_dir(folder.path()).expect("a folder");
+    let paths = entries.map(|entry| entry.expect("an entry").path());
+    assert_eq!(paths.filter(|path| path.is_dir()).count(), BACKUPS);
+}
+
 /// Changes a byte in the largest file of a backup.
 fn damage(folder: &Path) {
     let backup = std::fs::read_dir(folder)

@@ -19,10 +19,12 @@ mod verify;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate::host::{Urgency, background};
+use tempfile::TempDir;
 
 use self::manifest::Manifest;
 use self::shelf::Shelf;
@@ -113,12 +115,22 @@ pub fn run(options: &BackupOptions) -> ExitCode {
     }
 }
 
-async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Result<(), String> {
+/// Writes the files of a backup into a new folder.
+async fn fetch(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Result<(TempDir, Manifest), String> {
     let unfinished = shelf.begin().map_err(|e| e.to_string())?;
     let bar = bar("{spinner} {bytes} in {elapsed} ({bytes_per_sec}), {msg}");
     let taken = take::take(&options.nodes, nodes, !options.no_users, unfinished.path(), &bar).await;
     bar.finish_and_clear();
-    let manifest = taken?;
+    Ok((unfinished, taken?))
+}
+
+async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Result<(), String> {
+    let (mut unfinished, mut manifest) = fetch(options, nodes, shelf).await?;
+    if shelf.has(&manifest.name()) {
+        // Names tell only the second, and the backup before is of the same one.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        (unfinished, manifest) = fetch(options, nodes, shelf).await?;
+    }
     let unkept = |e: io::Error| format!("the backup can't be kept: {e}");
     manifest.save(unfinished.path()).map_err(unkept)?;
     for refused in manifest.files.iter().flat_map(|file| &file.contents.refused) {

@@ -86,10 +86,23 @@ impl Shelf {
         builder.tempdir_in(&self.folder)
     }
 
-    /// Gives a backup, whose files are on disk, its name.
+    /// Whether a backup has this name already.
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        self.folder.join(name).join(manifest::NAME).exists()
+    }
+
+    /// Gives a backup, whose files are on disk, its name. It never replaces another one.
     pub fn finish(&self, unfinished: TempDir, name: &str) -> io::Result<PathBuf> {
-        File::open(unfinished.path())?.sync_all()?;
         let path = self.folder.join(name);
+        if self.has(name) {
+            let why = format!(
+                "{} is a backup of the same second. Rename it, or name another directory",
+                path.display()
+            );
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+        }
+        File::open(unfinished.path())?.sync_all()?;
         fs::rename(unfinished.path(), &path)?;
         // The folder has moved, so the temporary path needn't be deleted.
         drop(unfinished.keep());
@@ -145,6 +158,17 @@ mod tests {
 
         let shelf = Shelf::open(dir.path()).expect("nobody uses it");
         assert!(!left.exists());
+        assert_eq!(days(&shelf), [1]);
+    }
+
+    #[test]
+    fn a_backup_of_the_same_second_is_refused_by_name() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let shelf = Shelf::open(dir.path()).expect("it is new");
+        add(&shelf, 1);
+        let name = "2026-03-01T03-00-01Z";
+        let refused = shelf.finish(shelf.begin().expect("a folder"), name);
+        assert!(refused.is_err_and(|why| why.to_string().contains(name)));
         assert_eq!(days(&shelf), [1]);
     }
 
