@@ -129,6 +129,7 @@ impl<'a> Follower<'a> {
         };
         self.transact(&[], mark).await?;
         self.holds = false;
+        self.job.show.say("giving the keys their true expiry");
         let mut release = Release::new(self.mark.held);
         while !release.page(self.job, &mut self.old).await? {
             // Applies only the changes that are here by now, since a busy server always sends more.

@@ -174,6 +174,7 @@ fn a_redis_that_is_written_to_moves_without_a_lost_or_doubled_change() {
         import.wait_for("going on with it");
         import.wait_for("caught up");
         import.interrupt();
+        import.wait_for("true expiry");
         import.wait_for("ready for the switch");
         stop.store(true, Ordering::Relaxed);
         writer.join().expect("the writer's calls succeed");
