@@ -17,6 +17,7 @@ use super::rdb::{Entry, Item};
 use super::target::{bytes, command, number};
 use crate::base::Millis;
 use crate::client::Frame;
+use crate::machine::commands::hll_registers;
 use crate::machine::rdb;
 use crate::machine::values::list::{self, End};
 use crate::machine::values::stream::{self, Id, Stream};
@@ -80,14 +81,18 @@ fn joined(parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// What a payload of `DUMP` holds, in an order that doesn't depend on the encoding. Without what differs by nature, such as when a
-/// consumer was last seen.
+/// consumer was last seen, or the estimate that Redis caches in a HyperLogLog.
 fn items(payload: &[u8], now: Millis) -> Vec<Vec<u8>> {
     let Ok(mut value) = rdb::load(payload) else {
         return vec![b"a value that can't be read".to_vec(), payload.to_vec()];
     };
     value.drop_expired(now);
     if let Some(string) = value.as_str() {
-        return vec![string.to_vec()];
+        let string = string.to_vec();
+        return match hll_registers(&string) {
+            Some(registers) => vec![b"HyperLogLog".to_vec(), registers],
+            None => vec![string],
+        };
     }
     let mut items: Vec<Vec<u8>> = match value.kind() {
         Some(Kind::List) => return list::iter(&value, End::Left).map(|item| item.to_vec()).collect(),

@@ -201,3 +201,32 @@ fn a_redis_that_is_written_to_moves_without_a_lost_or_doubled_change() {
     Import::start(&file, &cluster, &folder, &["--replace"]).end();
     assert_equal(redis, quorate);
 }
+
+/// Redis caches the estimate in the string, and the cluster doesn't. The comparison took that for a difference, and ended the import.
+#[test]
+fn hyperloglogs_that_are_used_meanwhile_compare_as_equal() {
+    let Some(server) = Server::start() else {
+        eprintln!("skipped: there is no redis-server 7.0 here");
+        return;
+    };
+    let cluster = Cluster::start(1, 1).expect("a cluster");
+    let folder = tempfile::tempdir().expect("a folder");
+    let from = format!("redis://{}", server.addr);
+    let redis = &mut Connection::open(server.addr, Protocol::Resp3);
+    call(redis, "PFADD counted a b c");
+    call(redis, "PFADD growing a b c");
+
+    let mut import = Import::start(&from, &cluster, &folder.path().join("import"), &["--follow"]);
+    import.wait_for("caught up");
+    for line in ["PFCOUNT counted", "PFCOUNT growing", "PFADD growing d"] {
+        call(redis, line);
+    }
+    import.interrupt();
+    import.wait_for("compared 2 of 2 keys");
+    import.wait_for("ready for the switch");
+    import.interrupt();
+    import.wait_for("database 0");
+    assert!(import.child.wait().expect("it was started").success());
+    let quorate = &mut Connection::open(cluster.addrs()[0], Protocol::Resp3);
+    assert_eq!(render(&call(quorate, "PFCOUNT growing")), "(integer) 4");
+}

@@ -52,6 +52,7 @@ pub use script::{Eval, Guard};
 pub use split::SplitCommand;
 pub(in crate::machine) use streams::added_up_to;
 pub use streams::has_block_option;
+pub use strings::hll::hll_registers;
 pub use strings::{SetCommand, SetCondition, SetReply};
 pub use table::{
     COMMANDS, Flag, Movable, Spec, Subcommands, Where, check_arity, find, key_places, parse, parse_in,

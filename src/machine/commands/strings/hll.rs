@@ -61,6 +61,12 @@ fn decode(bytes: &[u8]) -> Result<(Registers, bool), Reply> {
     Ok(((0..REGISTERS).map(register).collect(), true))
 }
 
+/// The registers of a string, if it is a HyperLogLog. Strings with equal ones can differ in their encoding and their cached estimate.
+#[must_use]
+pub fn hll_registers(bytes: &[u8]) -> Option<Vec<u8>> {
+    decode(bytes).ok().map(|(registers, _)| registers)
+}
+
 /// Decodes runs of equal registers: `00zzzzzz` and `01zzzzzz zzzzzzzz` are runs of zeros, `1vvvvvrr` is a run of
 /// another value. Lengths and values are stored minus one.
 fn decode_sparse(mut body: &[u8]) -> Result<Registers, Reply> {
