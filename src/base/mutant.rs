@@ -266,6 +266,8 @@ mutants! {
     LearnerConfirmsReads "learner-confirms-reads" "P1" Members;
     /// A replica that was removed from a node and comes back may vote a second time in a term.
     VoteForgottenOnRemoval "vote-forgotten-on-removal" "P2" Members;
+    /// A node that joins gets the id of one that was removed.
+    IdUsedAgain "id-used-again" "P2" Members;
     /// One replica loses the writes of some entries.
     OneReplicaDiffers "one-replica-differs" "P8" Nodes;
     /// One node uses another ring than the others to find a key's shard.

@@ -29,6 +29,8 @@ pub struct History {
     pub numbered: RefCell<Vec<(u64, Known)>>,
     /// Nodes that have crashed at least once.
     pub crashed: RefCell<BTreeSet<u64>>,
+    /// Nodes whose disks are gone for good. Nobody may get their ids.
+    pub retired: RefCell<BTreeSet<u64>>,
     /// Keys that were set once, with a time to live.
     pub expiring: RefCell<Vec<String>>,
     /// When a read first found an expiring key gone.

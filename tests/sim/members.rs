@@ -138,6 +138,8 @@ impl World<'_> {
 
     /// Puts an empty machine without a program in the place of a host.
     pub fn clear(&mut self, host: usize) {
+        let node = self.kept(host).map(|kept| kept.node);
+        self.history.retired.borrow_mut().extend(node);
         let replaced = &mut self.hosts[host];
         replaced.runs.set(Runs::Nothing);
         replaced.removed.set(false);

@@ -93,6 +93,8 @@ impl Process {
         };
         let (host, node) = (self.host, joined.node);
         self.history.tell(|| format!("host {host} runs node {node}"));
+        let is_retired = self.history.retired.borrow().contains(&node);
+        assert!(!is_retired, "the id {node} is used again, on host {host}");
         self.serve(Arc::new(joined.config(&file)), node, ready).await
     }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterMap, Member, Move, SlotMove};
 use crate::base::limits::SHARDS_MAX;
+use crate::base::mutant::{self, Mutant};
 use crate::base::{GroupId, NodeId};
 use crate::machine::slots::SlotSet;
 
@@ -93,6 +94,11 @@ impl ClusterMap {
     /// The map is unchanged.
     pub fn change(&mut self, change: MapChange) -> Result<(), MapRefusal> {
         let before = self.clone();
+        if mutant::is(Mutant::IdUsedAgain)
+            && let MapChange::Node(id, _) = &change
+        {
+            self.removed.remove(id);
+        }
         let changed = self.try_change(change);
         if changed.is_err() {
             *self = before;

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 pub use changes::{MapChange, MapRefusal};
 pub use slots::{SlotMove, Slots};
 
+use crate::base::mutant::{self, Mutant};
 use crate::base::{GroupId, Millis, NodeId};
 
 /// A node of the cluster, as others reach it.
@@ -113,6 +114,9 @@ impl ClusterMap {
     /// The id for the next node.
     #[must_use]
     pub fn next_node(&self) -> NodeId {
+        if mutant::is(Mutant::IdUsedAgain) {
+            return self.nodes.keys().max().map_or(1, |last| last + 1);
+        }
         let last = self.nodes.keys().chain(&self.removed).max();
         last.map_or(1, |last| last + 1)
     }
