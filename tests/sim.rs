@@ -1,7 +1,7 @@
 //! Simulates whole clusters, each in one thread: three real nodes (gateway, drivers, openraft, journal) on a
 //! simulated network, disk and clock, under crashes, partitions, clock jumps and failing or full disks. Tokio's clock
 //! is paused, so a simulated minute takes about a second. A second test has up to five nodes, which join, leave and are lost. In
-//! a third one, slots move between shards.
+//! a third one, slots move between shards, and in a fourth, nodes are upgraded while they come and go.
 //!
 //! The seed alone determines a run, so every failure can be replayed.
 //!
@@ -57,6 +57,8 @@ mod spreading;
 mod strays;
 #[path = "sim/tokens.rs"]
 mod tokens;
+#[path = "sim/upgrading.rs"]
+mod upgrading;
 #[path = "sim/usurp.rs"]
 mod usurp;
 #[path = "sim/verify.rs"]
@@ -105,6 +107,12 @@ const OF_SHARDS: Runs = Runs {
     test: "clusters_stay_consistent_while_slots_move",
     seeds: 4,
     draw: Profile::draw_shards,
+};
+/// Runs in which releases change as well as members.
+const OF_RELEASES: Runs = Runs {
+    test: "clusters_stay_consistent_while_they_are_upgraded",
+    seeds: 3,
+    draw: Profile::draw_releases,
 };
 static HOOK: Once = Once::new();
 
@@ -237,6 +245,19 @@ fn clusters_stay_consistent_while_their_members_change() {
         "txns committed",
     ];
     check_rare(&OF_MEMBERS, (&all, seeds), &rare);
+}
+
+#[test]
+fn clusters_stay_consistent_while_they_are_upgraded() {
+    let Some((all, seeds)) = run_all(&OF_RELEASES) else {
+        return;
+    };
+    let rare = [
+        "nodes that went back",
+        "upgrades made final beside faults",
+        "txns committed",
+    ];
+    check_rare(&OF_RELEASES, (&all, seeds), &rare);
 }
 
 #[test]

@@ -137,6 +137,7 @@ fn assert_not_vacuous(stats: &Stats, seeds: u64) {
         "errors applied",
         "list elements judged",
         "calls judged",
+        "groups upgraded",
         "slots moved",
         "moves of slots called off",
         "requests for moved keys",

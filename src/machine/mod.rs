@@ -91,8 +91,14 @@ impl Machine {
     /// The state before a log's first entry.
     #[must_use]
     pub fn at_start_of_log(group: GroupId) -> Machine {
+        Machine::under(group, Rules::FIRST)
+    }
+
+    /// An empty state under these rules.
+    #[must_use]
+    pub fn under(group: GroupId, rules: Rules) -> Machine {
         let mut machine = Machine::new(group);
-        machine.follow(Rules::FIRST);
+        machine.follow(rules);
         machine
     }
 

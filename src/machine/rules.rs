@@ -44,10 +44,10 @@ impl Rules {
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`): all nodes of a cluster know them.
     pub const KNOWN_TO_ALL: Rules = Rules::REDIS_8;
 
-    /// As [`Rules::NEWEST`], or one more if this program pretends to be the next release.
+    /// As [`Rules::NEWEST`], unless a test lets this node pretend to be another release.
     #[must_use]
     pub fn newest() -> Rules {
-        Rules(Rules::NEWEST.0 + version::ahead())
+        Rules(version::pretended(Rules::NEWEST.0))
     }
 
     /// Whether this program can apply entries under these rules.

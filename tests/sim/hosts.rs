@@ -16,6 +16,7 @@ use crate::disk::SimDisk;
 use crate::net::{PausedPeers, SimNetwork};
 use crate::process::Runs;
 use crate::profile::Profile;
+use crate::upgrading::FIRST_RELEASE;
 use crate::world::{NODES, address};
 
 /// Where wall clocks start: a day in 2026, in milliseconds since 1970.
@@ -27,6 +28,8 @@ pub struct Host {
     pub runs: Rc<Cell<Runs>>,
     /// Its node has ended because it was removed from the cluster.
     pub removed: Rc<Cell<bool>>,
+    /// By how many releases its node is ahead from its next start on.
+    pub release: Rc<Cell<i32>>,
     pub disk: SimDisk,
     /// How far its wall clock is ahead, in milliseconds.
     pub offset_ms: Arc<AtomicI64>,
@@ -63,6 +66,7 @@ impl Host {
             ip: address(node, 0).ip(),
             runs: Rc::new(Cell::new(runs)),
             removed: Rc::default(),
+            release: Rc::new(Cell::new(if profile.upgrades { FIRST_RELEASE } else { 0 })),
             disk: SimDisk::new(node, seed),
             offset_ms: Arc::default(),
             drift_ppm: Arc::default(),

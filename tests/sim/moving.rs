@@ -33,6 +33,9 @@ impl World<'_> {
             } else {
                 self.change_members();
             }
+            if self.profile.upgrades {
+                self.change_releases();
+            }
         }
     }
 

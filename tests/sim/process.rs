@@ -14,6 +14,7 @@ use quorate::storage::Store;
 use tokio::sync::watch;
 
 use crate::history::Shared;
+use crate::upgrading::run_release;
 use crate::world::{ADMIN_PORT, CLIENT_PORT, PEER_PORT, address};
 
 /// Pause before a node that nobody has answered is started again, as service managers do.
@@ -36,6 +37,7 @@ pub struct Process {
     /// How many hosts there are. Newcomers ask all others.
     pub hosts: u64,
     pub runs: Rc<Cell<Runs>>,
+    pub release: Rc<Cell<i32>>,
     pub config: Arc<Config>,
     pub env: Env,
     /// The disk fails, so the node may end by itself.
@@ -51,6 +53,7 @@ impl Process {
     /// Runs until the node ends.
     pub async fn run(self, ready: watch::Sender<bool>) {
         let host = self.host;
+        run_release(self.release.get());
         let why = match self.runs.get() {
             Runs::Founder => self.serve(Arc::clone(&self.config), host, &ready).await,
             Runs::Newcomer => Box::pin(self.join(&ready)).await,

@@ -31,6 +31,8 @@ pub struct Profile {
     pub newcomers: u64,
     /// When nodes that are away are replaced on others. `None`: long after the run.
     pub replace_after_ms: Option<u64>,
+    /// Whether nodes are upgraded, too (`upgrading.rs`).
+    pub upgrades: bool,
     pub scenario: Scenario,
 }
 
@@ -77,6 +79,7 @@ impl Profile {
             lease: rng.random_bool(0.5),
             newcomers: 0,
             replace_after_ms: None,
+            upgrades: false,
             scenario: match rng.random_range(0..16) {
                 0 | 1 => Scenario::Usurped,
                 2 => Scenario::Amnesia,
@@ -133,6 +136,16 @@ impl Profile {
             disks: false,
             scenario: Scenario::Spreading,
             ..drawn
+        }
+    }
+
+    /// Draws a run in which nodes are upgraded while members change at random.
+    pub fn draw_releases(_: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            upgrades: true,
+            clients: 3,
+            pace_ms: rng.random_range(300..700),
+            ..Profile::draw_members(7, rng)
         }
     }
 

@@ -19,6 +19,7 @@ use crate::history::{History, Shared};
 use crate::hosts::Host;
 use crate::process::Process;
 use crate::profile::{Profile, Scenario, config};
+use crate::upgrading::Rollout;
 use crate::verify;
 use crate::workload::Worker;
 
@@ -36,6 +37,7 @@ pub struct World<'a> {
     pub history: Shared,
     pub profile: Profile,
     pub rng: SmallRng,
+    pub rollout: Rollout,
     stop: Rc<Cell<bool>>,
     /// Why nodes ended that had no reason to.
     ended: Rc<RefCell<Vec<String>>>,
@@ -78,6 +80,7 @@ impl World<'_> {
             history: Rc::new(History::default()),
             profile,
             rng,
+            rollout: Rollout::FIRST,
             stop: Rc::default(),
             ended: Rc::default(),
         };
@@ -98,6 +101,7 @@ impl World<'_> {
                 host: number,
                 hosts: self.hosts.len() as u64,
                 runs: Rc::clone(&host.runs),
+                release: Rc::clone(&host.release),
                 config: Arc::clone(&config),
                 env: host.env(),
                 may_end: Arc::clone(&host.may_end),
@@ -175,6 +179,9 @@ impl World<'_> {
         }
         if self.profile.newcomers > 0 {
             self.end_all_plans();
+        }
+        if self.profile.upgrades {
+            self.end_upgrade();
         }
         self.stop.set(true);
         let limit = self.sim.elapsed() + Duration::from_secs(60);

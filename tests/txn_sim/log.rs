@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate::base::codec::CodecError;
 use quorate::base::{GroupId, Millis};
 use quorate::machine::keyspace::Object;
-use quorate::machine::{Batch, Body, Digest, Machine, Origin, Request, Response, Thaw, Ticket, Vote};
+use quorate::machine::{Batch, Body, Digest, Machine, Origin, Request, Response, Rules, Thaw, Ticket, Vote};
 
 use super::checks::check;
 use super::message::{Decider, Message, Waiter};
@@ -30,14 +30,21 @@ struct Follower {
 }
 
 impl Log {
-    pub fn new(group: GroupId, followed: bool) -> Log {
+    /// `is_old`: the group begins under the rules of the release before.
+    pub fn new(group: GroupId, followed: bool, is_old: bool) -> Log {
+        let machine = || {
+            if is_old {
+                return Machine::under(group, Rules::KNOWN_TO_ALL);
+            }
+            Machine::new(group)
+        };
         let follower = || Follower {
-            machine: Machine::new(group),
+            machine: machine(),
             behind: VecDeque::new(),
         };
         Log {
             group,
-            machine: Machine::new(group),
+            machine: machine(),
             index: 0,
             pending: Vec::new(),
             ahead: 0,
@@ -307,6 +314,19 @@ impl World {
     fn some_group(&mut self) -> GroupId {
         let groups = self.groups();
         groups[self.rng.index(groups.len())]
+    }
+
+    /// Lets a group follow the newest rules, as after an upgrade. The others may not do so yet.
+    pub fn upgrade_some_group(&mut self) {
+        let group = self.some_group();
+        if self.log(group).machine.rules() < Rules::NEWEST {
+            self.stats.add("groups upgraded");
+            self.propose(
+                group,
+                Request::anonymous(Body::Rules(Rules::NEWEST)),
+                Waiter::Nobody,
+            );
+        }
     }
 
     /// Restarts a group's leader from its own snapshot.

@@ -46,6 +46,8 @@ pub struct Profile {
     pub locks: bool,
     /// Whether slots move between the shards.
     pub moves_slots: bool,
+    /// Whether the groups begin under older rules, and follow the newest one by one.
+    pub upgrades: bool,
     /// How long a participant stays prepared before it asks for the decision, in milliseconds.
     pub patience: Millis,
     /// How long an operation may take, in milliseconds. In some runs practically unlimited, to find waits that only a deadline ends.
@@ -135,6 +137,7 @@ impl Profile {
             numbered: seed % 8 == 7 || seed % 16 == 3,
             moves_slots: seed % 8 == 3,
             locks: seed % 8 == 1 || seed % 16 == 11,
+            upgrades: seed % 8 == 6 || seed % 32 == 19,
             patience: 20 + rng.below(100),
             timeout: if is_endless {
                 ENDLESS_MS
@@ -152,9 +155,9 @@ impl World {
         let coordinators = 1 + u16::from(rng.per_mille(300));
         let followed = rng.per_mille(300);
         let profile = Profile::draw(seed, &mut rng);
-        let moves_slots = profile.moves_slots;
+        let (moves_slots, is_old) = (profile.moves_slots, profile.upgrades);
         let keys = Keys::of(shards);
-        let log = |group| Log::new(group, followed);
+        let log = |group| Log::new(group, followed, is_old);
         let mut world = World {
             now: 1_000_000,
             moment: 0,
@@ -255,6 +258,9 @@ impl World {
         self.elect();
         if self.profile.moves_slots && self.rng.per_mille(80) {
             self.move_slots();
+        }
+        if self.profile.upgrades && self.rng.per_mille(20) {
+            self.upgrade_some_group();
         }
     }
 

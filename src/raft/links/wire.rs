@@ -27,7 +27,7 @@ pub fn versions() -> RangeInclusive<u32> {
 /// The newest of [`versions`].
 #[must_use]
 pub fn newest_wire_version() -> u32 {
-    WIRE_VERSION + version::ahead()
+    version::pretended(WIRE_VERSION)
 }
 
 /// The first message in both directions. It never changes, because nodes of wire version 15 and earlier must be able to decode it: they
