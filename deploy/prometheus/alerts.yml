@@ -97,7 +97,7 @@ groups:
           runbook: docs/operating.md#disk-space
 
       - alert: QuorateMemoryRefusesWrites
-        # With a policy that evicts some keys, only the errors tell that none is left to evict.
+        # The errors also tell of keys that may be evicted, but can't be now.
         expr: >-
           max by (job, instance) (quorate_memory_refuses_writes) == 1
           or sum by (job, instance) (rate(quorate_error_replies_total{kind="OOM"}[5m])) > 0

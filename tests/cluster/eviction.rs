@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::eventually;
+use crate::health::admin;
 use crate::nodes::{NODES, Nodes};
 use crate::wire::{Client, Reply};
 
@@ -250,4 +251,36 @@ fn only_keys_that_expire_go_and_when_there_are_none_it_is_refused() {
     assert_eq!(lasting.count(), 2000);
     nodes.start_node(leader);
     assert_equal(&nodes);
+}
+
+#[test]
+fn operators_are_told_of_refused_writes_when_no_key_expires_and_the_policy_evicts_only_such() {
+    let nodes = start("volatile-lru");
+    let mut client = nodes.client(1);
+    assert!(fill(&mut client, "lasting", 0..5000).contains(&error(OOM)));
+    // Far below what is used, so that all nodes are full however the last entries have fallen.
+    assert!(
+        client
+            .call(&["CONFIG", "SET", "maxmemory", "1mb"])
+            .expect("an answer")
+            .is_ok()
+    );
+    eventually("the node says that it refuses writes", PATIENCE, || {
+        (memory(&nodes, 1)["refuses"] == true).then_some(())
+    });
+    for (route, part) in [
+        ("/health/ready", "full memory"),
+        ("/metrics", "\nquorate_memory_refuses_writes 1\n"),
+        ("/console/data", "The memory of node 1 is full"),
+    ] {
+        let (_, body) = admin(&nodes, 1, route);
+        assert!(body.contains(part), "{route}: {body}");
+    }
+    assert!(
+        client
+            .call(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"])
+            .expect("an answer")
+            .is_ok()
+    );
+    assert_eq!(memory(&nodes, 1)["refuses"], false);
 }

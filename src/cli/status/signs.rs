@@ -51,7 +51,9 @@ fn of_node(status: &Value) -> Vec<Fault> {
     if status["disk"]["refuses"] == true {
         faults.push(Fault::DiskFull);
     }
-    if status["memory"]["full"] == true && status["memory"]["policy"] == "noeviction" {
+    let memory = &status["memory"];
+    // Nodes of an older release don't tell `refuses`.
+    if memory["refuses"] == true || memory["full"] == true && memory["policy"] == "noeviction" {
         faults.push(Fault::MemoryFull);
     }
     if let Some(by) = status["clock_off_s"].as_i64() {
@@ -224,5 +226,7 @@ mod tests {
         let status = |policy: &str| json!({"memory": {"full": true, "policy": policy}});
         assert_eq!(of_node(&status("noeviction")), [Fault::MemoryFull]);
         assert_eq!(of_node(&status("allkeys-lru")), []);
+        let nothing_expires = json!({"memory": {"full": true, "policy": "volatile-lru", "refuses": true}});
+        assert_eq!(of_node(&nothing_expires), [Fault::MemoryFull]);
     }
 }

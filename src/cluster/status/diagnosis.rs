@@ -197,7 +197,7 @@ fn of_node(node: &str, fault: &Fault) -> Problem {
         ),
         Fault::MemoryFull => (
             format!("The memory of {node} is full, and writes are refused"),
-            "Delete keys, raise maxmemory, or choose a maxmemory-policy that evicts keys.",
+            "Delete keys, raise maxmemory, or choose a maxmemory-policy that evicts any keys, such as allkeys-lru.",
         ),
         Fault::CertificateExpired => (
             format!("The certificate of {node} has expired, and clients and other nodes refuse it"),

@@ -20,6 +20,7 @@ use crate::cluster::node::Node;
 use crate::cluster::rpc::payloads::Slowness;
 use crate::cluster::upkeep::delays::Delay;
 use crate::host::tls::Credentials;
+use crate::machine::Machine;
 use crate::raft::GroupStatus;
 
 #[derive(Debug, Clone, Serialize)]
@@ -61,6 +62,8 @@ pub struct MemoryStatus {
     pub policy: &'static str,
     /// Whether writes that need memory are refused, or evict keys.
     pub full: bool,
+    /// Whether they are refused, because no key may be evicted.
+    pub refuses: bool,
     /// Keys that this node's replicas have evicted or expired since the node started.
     pub evicted: u64,
     pub expired: u64,
@@ -184,6 +187,7 @@ impl Node {
             limit: self.settings().maxmemory(),
             policy: self.settings().maxmemory_policy().name(),
             full: self.memory_is_full(),
+            refuses: self.memory_refuses_writes(),
             evicted,
             expired,
         }
@@ -198,7 +202,25 @@ impl Node {
     /// Whether writes that need memory are refused, because it is full and no key may be evicted.
     #[must_use]
     pub fn memory_refuses_writes(&self) -> bool {
-        self.settings().maxmemory_policy() == Policy::NoEviction && self.memory_is_full()
+        self.memory_is_full() && !self.may_evict()
+    }
+
+    /// Whether the policy allows to evict any key of the replicas here.
+    fn may_evict(&self) -> bool {
+        let policy = self.settings().maxmemory_policy();
+        if !policy.only_volatile() {
+            return policy != Policy::NoEviction;
+        }
+        let expires = |machine: &Machine| {
+            machine
+                .as_shard()
+                .is_some_and(|shard| shard.keyspace().has_expiries())
+        };
+        // Health checks must not wait for a replica that is occupied, so such a one is taken to have keys that expire.
+        let groups = self.local_groups();
+        groups
+            .iter()
+            .any(|group| group.is_occupied() || group.peek(expires))
     }
 
     /// Lets this node and the others tell when its certificate expires.

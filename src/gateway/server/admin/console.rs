@@ -173,8 +173,9 @@ async fn data(State(admin): State<Admin>, sight: Option<Extension<Sight>>) -> Re
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(data)).into_response())
 }
 
+/// Whether full memory has keys evicted. A policy for keys that expire doesn't, once all of them are gone.
 fn evicts(node: &Node) -> bool {
-    node.settings().maxmemory_policy() != Policy::NoEviction
+    node.settings().maxmemory_policy() != Policy::NoEviction && !node.memory_refuses_writes()
 }
 
 /// What may be wrong, by what this node and those that answer it say. Without `rows`, only what the health checks tell everybody.
