@@ -10,6 +10,7 @@ With QUORATE_SCREENSHOTS=FOLDER it saves pictures there. The last line is "N pas
 import os
 import pathlib
 import re
+import socket
 import sys
 import tempfile
 import traceback
@@ -23,6 +24,8 @@ from support.wait import wait_until
 MARKUP = "<img src=x onerror=\"window.owned = 1\"><b>key</b>"
 # Enough that some are among the commands whose keys a node looks at.
 USES = 5000
+# More than the console lets pass.
+UNREAD_BYTES = 140 << 20
 PHONE = {"width": 360, "height": 740, "deviceScaleFactor": 2, "mobile": True}
 DESK = {"width": 1280, "height": 1700, "deviceScaleFactor": 1, "mobile": False}
 
@@ -90,6 +93,20 @@ def all_parts_can_be_reached_by_keyboard(page):
     assert {"nodes", "groups", "hot", "slow"} <= reached, reached
 
 
+def a_client_that_takes_no_replies_is_named(page):
+    client = redis.Redis(port=page.nodes.ports[0])
+    client.set("large", "x" * (4 << 20))
+    with socket.create_connection(("127.0.0.1", page.nodes.ports[0])) as greedy:
+
+        def asks_for_more():
+            greedy.sendall(b"GET large\r\n" * 4)
+            return max(int(row["omem"]) for row in client.client_list()) > UNREAD_BYTES
+
+        wait_until("replies pile up", asks_for_more, 60)
+        page.says("Clients of node 1 have not taken")
+    page.says("All nodes answer")
+
+
 def a_killed_node_is_named(page):
     page.nodes.kill(3)
     page.says("No answer from node 3")
@@ -116,6 +133,7 @@ TESTS = [
     names_of_keys_stay_text,
     the_page_fits_a_phone_and_the_dark,
     all_parts_can_be_reached_by_keyboard,
+    a_client_that_takes_no_replies_is_named,
     a_killed_node_is_named,
     the_last_node_says_which_groups_have_no_quorum,
     the_page_outlives_its_node,

@@ -14,9 +14,11 @@ const NAMES_MAX: usize = 4;
 const DAY_S: i64 = 86_400;
 /// Certificates that expire within this time are reported.
 const SOON_S: i64 = 14 * DAY_S;
+/// So many waiting replies are reported: twice the largest value, which a client needs a moment to read.
+const UNREAD_MIB: u64 = 128;
 /// What to do about a certificate.
 const RENEW: &str = "Issue a new one where tls/authority.key is, by `quorate certificate node-ID --hosts HOST`, and replace the node's \
-                     files. It needs no restart.";
+                     files so that its user can read them. It needs no restart.";
 
 /// What is known of a cluster, as far as it may be wrong.
 #[derive(Debug, Clone, Default)]
@@ -66,6 +68,8 @@ pub enum Fault {
     SlowDisk(u64),
     /// Its round trips to this peer take at least so many milliseconds.
     SlowLink(NodeId, u64),
+    /// So many MiB of replies wait for clients to take them.
+    UnreadReplies(u64),
     /// Its certificate expires within so many days.
     CertificateExpires(i64),
 }
@@ -83,6 +87,13 @@ impl Fault {
             .into_iter()
             .chain(links)
             .collect()
+    }
+
+    /// What is wrong with a node at which so many bytes of replies wait for clients.
+    #[must_use]
+    pub fn of_replies(bytes: u64) -> Option<Fault> {
+        let mib = bytes >> 20;
+        (mib >= UNREAD_MIB).then_some(Fault::UnreadReplies(mib))
     }
 
     /// What is wrong with a certificate that expires in so many seconds (negative: it has expired).
@@ -152,7 +163,7 @@ fn outages(lost: &[LostGroup], count: usize) -> Vec<Problem> {
         let (what, look) = if has_majority {
             (
                 format!("No leader for {groups}, though enough nodes with replicas are there"),
-                "An election takes a second or two. If this lasts, see the nodes' clocks, disks and logs.",
+                "An election takes a second or two. If this lasts, see the nodes' links, clocks, disks and logs.",
             )
         } else {
             (
@@ -185,7 +196,7 @@ fn refusal(unwritable: &[FullGroup]) -> Option<Problem> {
     Some(Problem {
         severity: Severity::Outage,
         what: format!("Writes are refused: {disks}, and {groups} no majority with space"),
-        look: "Free space on these disks, or enlarge them. Writes then go on by themselves; reads and deletes work meanwhile.".into(),
+        look: "Free space on these disks, or enlarge them. Writes then go on by themselves; reads work meanwhile.".into(),
     })
 }
 
@@ -235,6 +246,10 @@ fn of_node(node: &str, fault: &Fault) -> Problem {
         Fault::SlowLink(peer, ms) => (
             format!("The link from {node} to node {peer} is slow: a round trip takes {ms} ms or more"),
             "If `ping` between the two machines is as slow, repair the network. Otherwise see whether their processors are busy.",
+        ),
+        Fault::UnreadReplies(mib) => (
+            format!("Clients of {node} have not taken {mib} MiB of replies"),
+            "`omem` in that node's `CLIENT LIST` shows which. `CLIENT KILL ID` disconnects one.",
         ),
         Fault::Refilling => (
             format!("The data of {node} was lost, and it gets everything from the others"),
@@ -422,6 +437,16 @@ mod tests {
             let problem = of_node("node 1", &fault);
             assert!(problem.look.contains("quorate certificate"), "{problem:?}");
         }
+    }
+
+    #[test]
+    fn replies_are_named_when_more_wait_than_a_large_value_has() {
+        assert_eq!(Fault::of_replies(65 << 20), None);
+        let fault = Fault::of_replies(200 << 20).expect("that is too much");
+        assert_eq!(
+            said(&[], &[("node 1", fault)]),
+            ["Clients of node 1 have not taken 200 MiB of replies"]
+        );
     }
 
     #[test]

@@ -151,8 +151,13 @@ async fn data(State(admin): State<Admin>, sight: Option<Extension<Sight>>) -> Re
         OptionFuture::from(sight.has(Part::Plan).then(|| node.known_plan())),
         OptionFuture::from(sight.has(Part::Transactions).then(|| txn::unfinished(node))),
     );
-    let problems = problems(&signs(node, rows.as_deref().unwrap_or_default()));
     let sees_groups = sight.has(Part::Groups);
+    let mut signs = signs(node, rows.as_deref().unwrap_or_default());
+    let unread = Fault::of_replies(admin.shared.outputs.bytes() as u64).filter(|_| sees_groups);
+    signs
+        .faults
+        .extend(unread.map(|fault| (format!("node {}", node.id()), fault)));
+    let problems = problems(&signs);
     let sees_commands = sight.has(Part::Commands);
     let data = Data {
         node: node.id(),
