@@ -76,6 +76,26 @@ groups:
           description: "A majority's disks or the network are slow, or the node's processors are busy."
           runbook: docs/operating.md#slow-writes
 
+      - alert: QuorateSlowLink
+        expr: quorate_peer_round_trip_seconds > 0.1 and quorate_peer_linked == 1
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "A round trip from {{ $labels.instance }} to node {{ $labels.peer }} takes {{ $value | humanizeDuration }} or more"
+          description: "Clients of either node wait that long for keys that the other leads, even while commits are fast."
+          runbook: docs/runbook.md#a-link-is-slow
+
+      - alert: QuorateRepliesUnread
+        # The average, since a client that takes nothing is disconnected after a minute, and may come again.
+        expr: avg_over_time(quorate_memory_used_bytes{by="replies"}[5m]) > 128 * 1024 * 1024
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $value | humanize1024 }}B of replies wait for clients of {{ $labels.instance }}"
+          description: "Clients ask for more than they read. That takes memory, and holds up the node's other clients."
+          runbook: docs/runbook.md#everything-is-slow
+
       - alert: QuorateDiskFull
         expr: quorate_disk_refuses_writes == 1
         for: 1m

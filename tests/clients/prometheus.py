@@ -115,6 +115,32 @@ def promtool_accepts_config_and_rules(_monitored):
         assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
+def slow_links_and_unread_replies_raise_alerts(_monitored):
+    series = {
+        'quorate_peer_round_trip_seconds{peer="2"}': 0.001,
+        'quorate_peer_round_trip_seconds{peer="3"}': 0.2,
+        'quorate_peer_linked{peer="2"}': 1,
+        'quorate_peer_linked{peer="3"}': 1,
+        # A node that is away has an alert of its own.
+        'quorate_peer_round_trip_seconds{peer="4"}': 0.4,
+        'quorate_peer_linked{peer="4"}': 0,
+        'quorate_memory_used_bytes{by="replies"}': 200 << 20,
+        'quorate_memory_used_bytes{by="keys"}': 1 << 30,
+    }
+    firing = 'count by (peer, by) (ALERTS{alertname=~"QuorateSlowLink|QuorateRepliesUnread", alertstate="firing"})'
+    expected = [{"labels": labels, "value": 1} for labels in ('{peer="3"}', '{by="replies"}')]
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": f"{value}+0x10"} for name, value in series.items()],
+        "promql_expr_test": [{"expr": firing, "eval_time": "10m", "exp_samples": expected}],
+    }
+    with tempfile.NamedTemporaryFile("w", suffix=".yml") as file:
+        json.dump({"rule_files": [str(DEPLOY / "prometheus/alerts.yml")], "tests": [test]}, file)
+        file.flush()
+        checked = promtool("test", "rules", file.name)
+    assert checked.returncode == 0, checked.stdout + checked.stderr
+
+
 def all_nodes_are_scraped(monitored):
     wait_until("all targets are up", monitored.all_up)
 
@@ -183,6 +209,7 @@ def a_dead_node_raises_alerts(monitored):
 
 TESTS = (
     promtool_accepts_config_and_rules,
+    slow_links_and_unread_replies_raise_alerts,
     all_nodes_are_scraped,
     promtool_accepts_the_metrics,
     released_names_are_there,
