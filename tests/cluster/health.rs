@@ -40,6 +40,27 @@ fn error(reply: Reply) -> String {
 }
 
 #[test]
+fn no_health_check_passes_before_the_node_serves_clients() {
+    let mut nodes = Nodes::prepare(|text| text);
+    for node in NODES {
+        nodes.launch(node, None);
+    }
+    let address = nodes.config.node(3).expect("the config has it").admin;
+    eventually("the next node may be restarted", SOON, || {
+        let next = get(address, "/health/next")?;
+        let ready = get(address, "/health/ready")?;
+        // Asked last: once it passes, it always does.
+        let started = get(address, "/health/started")?;
+        let is_ready = |(code, text): &(u16, String)| *code == 200 && text.starts_with("ready");
+        assert!(
+            started.0 == 200 || !is_ready(&next) && !is_ready(&ready),
+            "{next:?} {ready:?} {started:?}"
+        );
+        is_ready(&next).then_some(())
+    });
+}
+
+#[test]
 fn a_starting_node_tells_everyone_which_peers_it_waits_for() {
     let free = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let memcached = free.local_addr().expect("it has an address");

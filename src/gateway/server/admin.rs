@@ -274,10 +274,13 @@ async fn ready(State(admin): State<Admin>) -> Result<String, Unavailable> {
     let readiness = admin.node()?.readiness();
     if admin.shared.stopping.is_cancelled() {
         Err(unavailable("the node is stopping"))
-    } else if readiness.is_ready {
+    } else if !readiness.is_ready {
+        Err((StatusCode::SERVICE_UNAVAILABLE, readiness.to_string()))
+    } else if admin.starting.is_open() {
         Ok(format!("ready\n{readiness}"))
     } else {
-        Err((StatusCode::SERVICE_UNAVAILABLE, readiness.to_string()))
+        // The node knows leaders a moment before it lets clients in.
+        Err(unavailable(&admin.starting.waits_for()))
     }
 }
 
@@ -289,10 +292,12 @@ async fn next(State(admin): State<Admin>) -> Result<String, Unavailable> {
             admin.starting.waits_for()
         ));
     }
-    if admin.starting.is_open() && !admin.starting.has_caught_up() {
-        return Err(unavailable("the node is catching up with its groups"));
+    let said = ready(State(admin.clone())).await?;
+    if admin.starting.has_caught_up() {
+        Ok(said)
+    } else {
+        Err(unavailable("the node is catching up with its groups"))
     }
-    ready(State(admin)).await
 }
 
 async fn node_status(State(admin): State<Admin>) -> Result<axum::Json<Status>, Unavailable> {
