@@ -160,6 +160,22 @@ fn the_last_node_still_lists_the_others_and_refuses_changes() {
 }
 
 #[test]
+fn the_status_names_slow_commands_with_their_nodes() {
+    let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(2);
+    for request in [
+        &["CONFIG", "SET", "slowlog-log-slower-than", "0"][..],
+        &["SLOWLOG", "RESET"],
+        &["SET", "order:17", "secret"],
+    ] {
+        assert!(client.call(request).expect("an answer").is_ok());
+    }
+    let ran = quorate(&["status", "--addr", &nodes.address(2).to_string()]);
+    assert!(ran.out.contains(" at node 2  SET order:17"), "{ran:?}");
+    assert!(!ran.out.contains("secret"), "{ran:?}");
+}
+
+#[test]
 fn a_reader_that_wants_no_more_is_no_failure() {
     let nodes = Nodes::start(|text| text);
     settled(nodes.config_file().to_str().expect("a plain name"));
