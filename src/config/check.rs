@@ -34,8 +34,13 @@ pub(super) fn bad<T>(key: impl Into<String>, reason: String) -> Result<T, Wrong>
 /// # Errors
 /// Its parent doesn't exist: perhaps a disk isn't mounted.
 pub(super) fn check_directory(key: &str, dir: &Path) -> Result<(), Wrong> {
+    // A user who may not look there, as after `sudo -u` in a home directory, can still write or read the config.
+    let is_missing = |parent: &Path| match parent.metadata() {
+        Ok(found) => !found.is_dir(),
+        Err(e) => e.kind() != std::io::ErrorKind::PermissionDenied,
+    };
     let parent = dir.parent();
-    match parent.filter(|parent| !parent.as_os_str().is_empty() && !parent.is_dir()) {
+    match parent.filter(|parent| !parent.as_os_str().is_empty() && is_missing(parent)) {
         None => Ok(()),
         Some(parent) => bad(
             key,

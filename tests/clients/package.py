@@ -98,6 +98,8 @@ def check(package, folder):
     assert version == f"quorate {MANIFEST['version']}\n", version
     for name in ("usr/lib/systemd/system/quorate.service", "usr/share/doc/quorate/docs/runbook.md"):
         assert system.is_there(name), name
+    for name in ("README.md", "prometheus/alerts.yml", "grafana/dashboard.json"):
+        assert system.is_there(f"usr/share/doc/quorate/deploy/{name}"), name
     users = system.path("etc/passwd").read_text()
     assert "\nquorate:" in users and "/var/lib/quorate:/usr/sbin/nologin\n" in users, users
     assert system.path("etc/quorate").stat().st_mode & 0o777 == 0o750

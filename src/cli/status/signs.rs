@@ -64,6 +64,7 @@ fn of_node(status: &Value) -> Vec<Fault> {
     }
     let expires = status["certificate_expires_s"].as_i64();
     faults.extend(expires.and_then(Fault::of_certificate));
+    faults.extend(status["unread_replies"].as_u64().and_then(Fault::of_replies));
     // Nodes of an older release don't tell it.
     let slow = serde_json::from_value(status["slow"].clone()).unwrap_or_default();
     faults.extend(Fault::of_slowness(&slow));

@@ -12,7 +12,7 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::time::{Instant, timeout};
 
 use super::guard::Guard;
-use crate::base::{GroupId, NodeId, Policy};
+use crate::base::{GroupId, NodeId};
 use crate::cluster::rpc::messages::PeerRequest;
 use crate::cluster::rpc::payloads::Fullness;
 use crate::cluster::rpc::payloads::MemoryRequest;
@@ -151,9 +151,8 @@ impl Fullnesses {
     }
 
     /// Logs when `maxmemory` has writes refused, and when that is over. `guard.rs` logs the same of the machine's memory.
-    fn log(&self) {
-        let refuses = self.settings.maxmemory_policy() == Policy::NoEviction;
-        let limit = Some(self.settings.maxmemory()).filter(|limit| refuses && *limit > 0);
+    pub fn log(&self, can_evict: bool) {
+        let limit = Some(self.settings.maxmemory()).filter(|limit| !can_evict && *limit > 0);
         let (used, limit) = (self.used.get(), limit.unwrap_or(u64::MAX));
         let Some(is_full) = news(self.told.load(Ordering::Relaxed), used, limit) else {
             return;
@@ -170,9 +169,8 @@ impl Fullnesses {
         }
     }
 
-    /// Reports to these nodes if this one is nearly full, and logs when writes are refused. To be called often.
+    /// Reports to these nodes if this one is nearly full. To be called often.
     pub fn warn(&self, nodes: &[NodeId], me: NodeId, router: &Router) {
-        self.log();
         if self.mine().is_some_and(|mine| mine.is_near())
             && let Some(acting) = self.act()
         {

@@ -271,7 +271,9 @@ impl Memory {
         for group in groups {
             group.access(|access| access.count(counted, (self.inner.clock)()));
         }
-        self.inner.guard.evicts(self.can_evict(groups));
+        let can_evict = self.can_evict(groups);
+        self.inner.guard.evicts(can_evict);
+        self.inner.fullnesses.log(can_evict);
         let now = Instant::now();
         self.inner
             .linked

@@ -12,6 +12,8 @@ pub struct Status {
     pub node: NodeStatus,
     /// How busy and how slow the node was in the last seconds. `None`: it has just started.
     pub traffic: Option<Point>,
+    /// Bytes of replies that wait for clients to take them.
+    pub unread_replies: usize,
 }
 
 /// The state of this node. Wait until it is free (`Node::wait_until_free`) before.
@@ -20,5 +22,6 @@ pub fn status(node: &Node, shared: &Shared) -> Status {
     Status {
         node: node.status(),
         traffic: shared.history.last(),
+        unread_replies: shared.outputs.bytes(),
     }
 }
