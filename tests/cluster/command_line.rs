@@ -176,6 +176,20 @@ fn the_status_names_slow_commands_with_their_nodes() {
 }
 
 #[test]
+fn the_status_names_hot_keys_with_their_nodes() {
+    let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(2);
+    for _ in 0..1500 {
+        client.call(&["GET", "stock"]).expect("an answer");
+    }
+    let ran = quorate(&["status", "--addr", &nodes.address(2).to_string()]);
+    assert!(
+        ran.out.contains(" % at node 2  stock, 0 % of them writes"),
+        "{ran:?}"
+    );
+}
+
+#[test]
 fn a_reader_that_wants_no_more_is_no_failure() {
     let nodes = Nodes::start(|text| text);
     settled(nodes.config_file().to_str().expect("a plain name"));

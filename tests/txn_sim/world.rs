@@ -20,6 +20,7 @@ use super::workload::{Kind, first_commands};
 
 /// One run's parameters, drawn from its seed.
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "each turns one kind of event on")]
 pub struct Profile {
     pub steps: u64,
     /// Per mille of messages that are lost.

@@ -1,4 +1,4 @@
-//! The last lines of `quorate status`: replicas that move, transactions that wait, and the slowest commands of the last minute.
+//! The last lines of `quorate status`: replicas that move, transactions that wait, hot keys, and the slowest commands of the last minute.
 //!
 //! Each part needs a right of its own. It is left out if the user lacks that, if the answer is late, or if there is nothing to tell.
 
@@ -39,13 +39,17 @@ pub async fn ask(nodes: &Nodes, answers: &Answers) -> String {
             Vec::new()
         }
     };
-    let logs = there.iter().map(|&(address, status)| async move {
-        (status, rows(nodes, address, &["QUORATE", "SLOWLOG", "20"]).await)
-    });
-    let (plan, unfinished, logs) = futures::join!(
+    let of_each = |request: &'static [&str]| {
+        let asked = there
+            .iter()
+            .map(move |&(address, status)| async move { (status, rows(nodes, address, request).await) });
+        join_all(asked)
+    };
+    let (plan, unfinished, hot, logs) = futures::join!(
         rows(nodes, first, &["QUORATE", "PLAN"]),
         unfinished,
-        join_all(logs)
+        of_each(&["QUORATE", "HOTKEYS"]),
+        of_each(&["QUORATE", "SLOWLOG", "20"])
     );
     [
         part("Changes of replicas or slots (`quorate plan`)", &moves(&plan)),
@@ -53,6 +57,7 @@ pub async fn ask(nodes: &Nodes, answers: &Answers) -> String {
             "Transactions that wait (`quorate txn list`)",
             &waiting(&unfinished),
         ),
+        part("Hot keys (`QUORATE HOTKEYS`)", &hottest(&hot)),
         part(
             "Slow commands of the last minute (`QUORATE SLOWLOG`)",
             &slowest(&logs),
@@ -133,6 +138,23 @@ fn waiting(unfinished: &[Value]) -> Vec<String> {
     old.into_iter().map(line).collect()
 }
 
+/// `keys`: the status of each node, with its hot keys.
+fn hottest(keys: &[(&Value, Vec<Value>)]) -> Vec<String> {
+    let all = keys
+        .iter()
+        .flat_map(|(status, rows)| rows.iter().map(|row| (&status["node"], row)));
+    let mut all: Vec<_> = all.collect();
+    all.sort_by_key(|(_, row)| Reverse(row["share"].as_u64()));
+    let line = |(node, row): (&Value, &Value)| {
+        let [key, share, writes] = ["key", "share", "writes"].map(|name| cell(&row[name]));
+        format!(
+            "{share:>6} % at node {node}  {}, {writes} % of them writes",
+            plain(&key)
+        )
+    };
+    all.into_iter().map(line).collect()
+}
+
 /// `logs`: the status of each node, with its slow log.
 fn slowest(logs: &[(&Value, Vec<Value>)]) -> Vec<String> {
     let mut found = Vec::new();
@@ -167,7 +189,7 @@ fn is_a_tools(row: &Value) -> bool {
     let [name, sub] = [0, 1].map(|at| cell(&row["command"][at]));
     matches!(
         (name.as_str(), sub.as_str()),
-        ("HELLO" | "AUTH", _) | ("TXN", "LIST") | ("QUORATE", "STATUS" | "PLAN" | "SLOWLOG")
+        ("HELLO" | "AUTH", _) | ("TXN", "LIST") | ("QUORATE", "STATUS" | "PLAN" | "HOTKEYS" | "SLOWLOG")
     )
 }
 

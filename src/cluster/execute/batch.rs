@@ -301,7 +301,7 @@ impl Node {
         let recent = &self.node_state().recent;
         match &outcome {
             Ok(Outcome::Replies(replies)) if replies.len() > writes => {
-                recent.note(used.stamped(&replies[writes..]))
+                recent.note(used.stamped(&replies[writes..]));
             }
             Ok(Outcome::Replies(_)) => recent.forget(used.written()),
             _ => recent.forget(touched.iter().filter_map(Condition::key)),

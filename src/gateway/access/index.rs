@@ -46,6 +46,7 @@ const OTHERS: &[(&str, &[&str])] = &[
     ("quorate|call", &["fast", "connection"]),
     ("quorate|cancel", ADMIN),
     ("quorate|digest", TELLS),
+    ("quorate|hotkeys", ADMIN),
     ("quorate|keep", ADMIN),
     ("quorate|nodes", TELLS),
     ("quorate|once", &["fast", "connection"]),

@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod config;
 pub mod export;
 pub mod functions;
+pub mod hot_keys;
 pub mod info;
 pub mod memory;
 pub mod nodes;

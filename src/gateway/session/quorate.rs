@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::requests::Session;
 use crate::base::Reply;
 use crate::cluster::Node;
-use crate::gateway::commands::{backup, nodes, shards, slow, status, upgrade};
+use crate::gateway::commands::{backup, hot_keys, nodes, shards, slow, status, upgrade};
 
 impl Session {
     pub(super) async fn quorate(&mut self, args: &[Bytes]) -> Reply {
@@ -27,6 +27,7 @@ impl Session {
             [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"slowlog") && rest.len() <= 1 => {
                 slow::slowlog(&self.node, &self.shared.slowlog, rest).await
             }
+            [sub] if sub.eq_ignore_ascii_case(b"hotkeys") => hot_keys::hot_keys(&self.shared.hot_keys),
             [sub] if sub.eq_ignore_ascii_case(b"nodes") => nodes::nodes(&self.node).await,
             [sub] if sub.eq_ignore_ascii_case(b"routes") => nodes::routes(&self.node),
             [sub] if sub.eq_ignore_ascii_case(b"plan") => nodes::plan(&self.node).await,
