@@ -11,7 +11,7 @@ use quorate::machine::Rules;
 use rand::RngExt;
 use tokio::runtime::{Handle, Id};
 
-use crate::client::Client;
+use crate::client::{Client, command};
 use crate::world::{World, client_address};
 
 /// The release before this one.
@@ -116,7 +116,8 @@ impl World<'_> {
         let ending = Rc::clone(&done);
         let name = format!("finalize-{}", self.sim.elapsed().as_millis());
         self.sim.client(name, async move {
-            Client::new(node).done(&["QUORATE", "UPGRADE", "FINALIZE"]).await;
+            let finalize = command(&["QUORATE", "UPGRADE", "FINALIZE"]);
+            Client::new(node).send(&[finalize]).await;
             ending.set(true);
             Ok(())
         });

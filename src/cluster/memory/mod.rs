@@ -16,6 +16,7 @@
 
 mod fullness;
 mod guard;
+mod pool;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ use tokio::time::Instant;
 use self::fullness::Fullnesses;
 use self::guard::Guard;
 pub use self::guard::nodes_here;
+use self::pool::{POOL_LASTS, Pool};
 use crate::base::limits::{ENTRY_BYTES_MAX, EVICT_FOR_ENTRY_KEYS_MAX, EVICT_KEYS_MAX, EVICT_POOL_KEYS};
 use crate::base::memory::Policy;
 use crate::base::{Error, GroupId, NodeId};
@@ -39,11 +41,9 @@ use crate::cluster::rpc::payloads::{Fullness, MemoryRequest};
 use crate::cluster::rpc::router::Router;
 use crate::cluster::settings::Settings;
 use crate::host::{Clock, LookAtMemory};
-use crate::machine::{Body, Candidate, Command, Counted, Machine, Request, Shard, Walk};
+use crate::machine::{Body, Command, Counted, Machine, Request, Shard};
 use crate::raft::{Admission, Group, Groups, Used};
 
-/// How long candidates are valid. New ones are looked for after half of this time.
-const POOL_LASTS: Duration = Duration::from_secs(2);
 /// Shortest time between two fillings of a pool, and the longer one if few candidates were found.
 const REFILL_AFTER: Duration = Duration::from_millis(20);
 const POOR_REFILL_AFTER: Duration = Duration::from_millis(250);
@@ -80,48 +80,6 @@ struct Inner {
     /// When each other node was last connected. Later reads there are unknown.
     linked: Mutex<BTreeMap<NodeId, Instant>>,
     begun: Instant,
-}
-
-/// Candidates of a shard, and the position of the search for more.
-struct Pool {
-    walk: Walk,
-    /// The next one to evict is the last.
-    keys: Vec<Candidate>,
-    filled: Instant,
-    /// Not filled again before.
-    refill_from: Instant,
-}
-
-impl Default for Pool {
-    fn default() -> Self {
-        Pool {
-            walk: Walk::default(),
-            keys: Vec::new(),
-            filled: Instant::now(),
-            refill_from: Instant::now(),
-        }
-    }
-}
-
-impl Pool {
-    /// Keeps the least used of the keys that were found, one in `one_in`.
-    fn fill(&mut self, mut found: Vec<Candidate>, one_in: usize) {
-        found.sort_unstable_by_key(|candidate| candidate.worth);
-        found.truncate(found.len().div_ceil(one_in));
-        found.reverse();
-        self.keys = found;
-        self.filled = Instant::now();
-    }
-
-    fn has_few(&self) -> bool {
-        self.keys.len() < EVICT_POOL_KEYS / 2
-    }
-
-    /// Whether candidates are few or old.
-    fn is_low(&self) -> bool {
-        let old = self.filled.elapsed() > POOL_LASTS / 2;
-        (self.has_few() || old) && Instant::now() >= self.refill_from
-    }
 }
 
 impl Memory {
