@@ -19,7 +19,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
 
 use super::Vote;
 use super::links::link::Links;
@@ -85,6 +87,26 @@ impl Leadership {
 
 /// After this time the next round begins, even if this one still waits for peers.
 const ROUND: Duration = Duration::from_millis(5);
+/// How long a round waits for the quickest peer before it asks the others, too.
+const ALONE: Duration = Duration::from_millis(1);
+/// For how long a peer counts as the quickest. Then all are asked again.
+const QUICKEST_LASTS: Duration = Duration::from_millis(50);
+
+/// The peer whose answer has completed the last round in which all were asked, and when. A group of three needs only its answer, and each
+/// further question costs processor time. Clones share it.
+#[derive(Clone, Default)]
+struct Quickest(Arc<Mutex<Option<(NodeId, Instant)>>>);
+
+impl Quickest {
+    fn get(&self) -> Option<NodeId> {
+        let (peer, since) = (*self.0.lock())?;
+        (since.elapsed() < QUICKEST_LASTS).then_some(peer)
+    }
+
+    fn set(&self, peer: NodeId) {
+        *self.0.lock() = Some((peer, Instant::now()));
+    }
+}
 
 /// A group's question whether this node still leads it.
 struct Claim {
@@ -131,6 +153,7 @@ impl Confirmer {
 async fn run(links: Links, patience: Duration, mut queue: mpsc::Receiver<Claim>) {
     // A group's reader asks one question at a time, so there are at most as many rounds as groups.
     let mut slow = FuturesUnordered::new();
+    let quickest = Quickest::default();
     loop {
         let mut claims = Vec::new();
         tokio::select! {
@@ -147,44 +170,82 @@ async fn run(links: Links, patience: Duration, mut queue: mpsc::Receiver<Claim>)
         while let Ok(more) = queue.try_recv() {
             claims.push(more);
         }
-        let mut round = Box::pin(round(links.clone(), patience, claims));
-        if tokio::time::timeout(ROUND, &mut round).await.is_err() {
+        let mut round = Box::pin(round(links.clone(), patience, claims, quickest.clone()));
+        if timeout(ROUND, &mut round).await.is_err() {
             slow.push(round);
         }
     }
 }
 
-async fn round(links: Links, patience: Duration, mut claims: Vec<Claim>) {
+/// Asks the peer that has answered first lately, if that may be enough. Asks all if it isn't, or if that peer takes long.
+async fn round(links: Links, patience: Duration, mut claims: Vec<Claim>, quickest: Quickest) {
     let me = links.inner.options.node;
-    let mut asked: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+    let mut unasked: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     for (at, claim) in claims.iter_mut().enumerate() {
         note(claim, me);
         for peer in claim.members.voters().into_iter().filter(|&node| node != me) {
-            asked.entry(peer).or_default().push(at);
+            unasked.entry(peer).or_default().push(at);
         }
     }
-    let answers = asked.into_iter().filter_map(|(peer, which)| {
-        let votes = which
-            .iter()
-            .map(|&at| (claims[at].group, claims[at].vote.clone()));
-        let answer = links.call(peer, Call::Confirm(votes.collect())).ok()?;
-        Some(async move {
-            match tokio::time::timeout(patience, answer).await {
-                Ok(Ok(Return::Confirm(held))) if held.len() == which.len() => Some((peer, which, held)),
-                _ => None,
-            }
-        })
-    });
-    let mut answers: FuturesUnordered<_> = answers.collect();
-    while let Some(told) = answers.next().await {
-        let (peer, which, held) = told.unwrap_or_default();
-        for (at, _) in which.into_iter().zip(held).filter(|(_, held)| *held) {
-            note(&mut claims[at], peer);
-        }
-        if claims.iter().all(|claim| claim.answer.is_none()) {
+    let mut answers = FuturesUnordered::new();
+    let is_enough = |peer: &NodeId| {
+        let mut all = claims.iter();
+        all.all(|claim| claim.members.is_quorum(|node| node == me || node == *peer))
+    };
+    if let Some(first) = quickest
+        .get()
+        .filter(is_enough)
+        .and_then(|peer| unasked.remove_entry(&peer))
+    {
+        answers.extend(ask(&links, patience, &claims, first));
+        if let Ok(Some(Some(told))) = timeout(ALONE, answers.next()).await
+            && hear(&mut claims, told)
+        {
             return;
         }
     }
+    answers.extend(
+        unasked
+            .into_iter()
+            .filter_map(|peer| ask(&links, patience, &claims, peer)),
+    );
+    while let Some(told) = answers.next().await {
+        let Some(told) = told else { continue };
+        let peer = told.0;
+        if hear(&mut claims, told) {
+            return quickest.set(peer);
+        }
+    }
+}
+
+/// A peer, the places of the claims that it was asked about, and whether it holds their votes.
+type Told = (NodeId, Vec<usize>, Vec<bool>);
+
+/// Sends a peer the votes of the claims at these places. `None` if it isn't linked.
+fn ask(
+    links: &Links,
+    patience: Duration,
+    claims: &[Claim],
+    (peer, which): (NodeId, Vec<usize>),
+) -> Option<impl Future<Output = Option<Told>> + use<>> {
+    let votes = which
+        .iter()
+        .map(|&at| (claims[at].group, claims[at].vote.clone()));
+    let answer = links.call(peer, Call::Confirm(votes.collect())).ok()?;
+    Some(async move {
+        match timeout(patience, answer).await {
+            Ok(Ok(Return::Confirm(held))) if held.len() == which.len() => Some((peer, which, held)),
+            _ => None,
+        }
+    })
+}
+
+/// Records a peer's answer. Returns whether all claims are confirmed now.
+fn hear(claims: &mut [Claim], (peer, which, held): Told) -> bool {
+    for (at, _) in which.into_iter().zip(held).filter(|(_, held)| *held) {
+        note(&mut claims[at], peer);
+    }
+    claims.iter().all(|claim| claim.answer.is_none())
 }
 
 /// Records that a node holds the vote, and answers if that makes a quorum.
@@ -255,6 +316,26 @@ mod tests {
             .expect("peers on this machine link")
             .expect("the links live");
         all.swap_remove(0)
+    }
+
+    #[tokio::test]
+    async fn the_others_are_asked_when_the_quickest_peer_falls_silent() {
+        let (links, quickest) = (links().await, Quickest::default());
+        let (answer, confirmed) = oneshot::channel();
+        let claim = Claim {
+            group: GroupId::Shard(0),
+            vote: Bytes::new(),
+            members: Arc::new([1, 2, 3].into_iter().collect()),
+            held: BTreeSet::new(),
+            answer: Some(answer),
+        };
+        quickest.set(3);
+        let round = round(links, Duration::from_secs(3600), vec![claim], quickest.clone());
+        timeout(Duration::from_secs(20), round)
+            .await
+            .expect("node 2 answers");
+        assert_eq!(confirmed.await, Ok(true));
+        assert_eq!(quickest.0.lock().map(|(peer, _)| peer), Some(2));
     }
 
     #[tokio::test]
