@@ -180,13 +180,9 @@ async fn execute_numbered(
             note_writes(node, std::slice::from_ref(command), wrote);
         }
     }
-    let runs = numbered.into_iter().map(|(command, number)| {
-        Box::pin(node.execute(Execution {
-            commands: vec![command],
-            id: Some(number),
-            ..Execution::default()
-        }))
-    });
+    let runs = numbered
+        .into_iter()
+        .map(|(command, number)| Box::pin(node.execute_numbered(command, number)));
     join_all(runs).await.into_iter().map(only).collect()
 }
 

@@ -8,6 +8,7 @@ mod first_failure;
 mod full_disks;
 mod functions;
 mod moved;
+mod numbered;
 mod outcome;
 mod reads;
 mod recall;
