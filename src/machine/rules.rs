@@ -41,7 +41,7 @@ impl Rules {
     pub const STAMPS: Rules = Rules(3);
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::STAMPS;
-    /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`): all nodes of a cluster know them.
+    /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
     pub const KNOWN_TO_ALL: Rules = Rules::REDIS_8;
 
     /// As [`Rules::NEWEST`], unless a test lets this node pretend to be another release.

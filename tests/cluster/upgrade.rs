@@ -154,3 +154,16 @@ fn a_new_cluster_begins_with_the_newest_rules() {
     nodes.start_all();
     reaches(&nodes, FINAL);
 }
+
+#[test]
+fn a_new_cluster_has_nothing_to_finalize_if_a_node_starts_late() {
+    let mut nodes = Nodes::prepare(|text| text);
+    for node in [1, 2] {
+        nodes.launch(node, None);
+    }
+    eventually("two nodes have begun", 3 * SOON, || {
+        upgrade(&nodes, &[]).1["rules"].as_u64()
+    });
+    nodes.start_node(3);
+    reaches(&nodes, FINAL);
+}

@@ -4,13 +4,11 @@
 //! can go back to a release of that time. So it begins with the newest rules that all nodes know. From then on they rise only by
 //! `quorate upgrade --finalize`.
 //!
-//! A node that doesn't answer may run the oldest release with which this one forms a cluster, so it counts as knowing only
-//! [`Rules::KNOWN_TO_ALL`].
+//! A node that doesn't answer counts as running the same release, since the nodes of a new cluster start one after another. If it runs an
+//! older one after all, it refuses the log and says so.
 
 use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::time::Instant;
 
 use super::rules::{HOME, in_map, releases};
 use crate::base::NodeId;
@@ -23,45 +21,32 @@ use crate::machine::{Body, Request, Rules};
 const LOOK: Duration = Duration::from_millis(50);
 /// Time for a node to answer.
 const ANSWER: Duration = Duration::from_secs(1);
-/// How long to wait for nodes that don't answer, if this program knows newer rules than they may. The nodes of a new cluster start one
-/// after another.
-const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Runs until the replica of the first coordinator here has a map. Returns at once if there is no replica.
 pub async fn run(config: Arc<Config>, router: Router) {
-    let mut led = None;
     while let Some(group) = router.group(HOME) {
         group.wait_until_free().await;
         if group.peek(in_map).is_some() {
             return;
         }
         if group.is_leader() {
-            let since = *led.get_or_insert_with(Instant::now);
-            if let Some(rules) = first_rules(&config, &router, since.elapsed() >= PATIENCE).await {
-                let found = MapChange::Found(Box::new(first_map(&config, rules)));
-                let found = Request::anonymous(Body::Map(Box::new(found)));
-                if let Err(e) = group.propose(found).await {
-                    tracing::debug!("the cluster map is not logged yet: {e}");
-                }
+            let rules = first_rules(&config, &router).await;
+            let found = MapChange::Found(Box::new(first_map(&config, rules)));
+            let found = Request::anonymous(Body::Map(Box::new(found)));
+            if let Err(e) = group.propose(found).await {
+                tracing::debug!("the cluster map is not logged yet: {e}");
             }
         }
         tokio::time::sleep(LOOK).await;
     }
 }
 
-/// The newest rules that all nodes know. `None` while some don't answer, unless it is `late`.
-async fn first_rules(config: &Config, router: &Router, late: bool) -> Option<Rules> {
-    if Rules::newest() == Rules::KNOWN_TO_ALL {
-        return Some(Rules::KNOWN_TO_ALL);
-    }
+/// The newest rules that all nodes know that answer.
+async fn first_rules(config: &Config, router: &Router) -> Rules {
     let nodes: Vec<NodeId> = config.nodes.iter().map(|node| node.id).collect();
     let releases = releases(&nodes, router, ANSWER).await;
-    let silent = late.then_some(Rules::KNOWN_TO_ALL);
-    let known = releases
-        .into_values()
-        .map(|release| release.map(|release| release.rules).or(silent));
-    let known: Option<Vec<Rules>> = known.collect();
-    known?.into_iter().min()
+    let known = releases.into_values().flatten().map(|release| release.rules);
+    known.fold(Rules::newest(), Rules::min)
 }
 
 /// The map of a cluster whose nodes and replicas are as the config says.
