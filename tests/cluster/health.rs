@@ -172,7 +172,10 @@ struct Clocks {
 
 impl Clocks {
     fn start() -> Clocks {
-        let mut nodes = Nodes::prepare(|text| text);
+        Clocks::of(Nodes::prepare(|text| text))
+    }
+
+    fn of(mut nodes: Nodes) -> Clocks {
         for node in NODES {
             let file = nodes.dir.path().join(format!("clock-{node}"));
             let launch = Launch {
@@ -388,4 +391,26 @@ fn dev_fresh_deletes_no_data_of_a_running_cluster() {
         reply.text()
     });
     assert_eq!(kept, "there");
+}
+
+/// The gateway set deadlines by the groups that have a replica on its node. Another group, whose leader's clock was some seconds ahead,
+/// refused all its transactions as late.
+#[test]
+fn transactions_reach_a_shard_on_another_node_whose_clock_is_ahead() {
+    let apart = |text: String| text.replace("replication = 3", "replication = 1");
+    let mut clocks = Clocks::of(Nodes::prepare(apart));
+    let keys = clocks.nodes.key_per_shard("far");
+    clocks.set(3, 8000);
+    eventually("the clock of node 3 is ahead", SOON, || {
+        let has_changed = clocks.nodes.said(3).contains("to 8000 ms");
+        has_changed.then_some(())
+    });
+    let mut client = clocks.nodes.client(1);
+    let mut all = vec!["MSET"];
+    for key in &keys {
+        assert!(client.call(&["SET", key, "0"]).expect("an answer").is_ok());
+        all.extend([key.as_str(), "1"]);
+    }
+    let reply = client.call(&all).expect("an answer");
+    assert!(reply.is_ok(), "{reply:?}");
 }

@@ -3,6 +3,7 @@
 mod alone;
 mod batch;
 pub(super) mod copying;
+mod far_time;
 mod fetching;
 mod first_failure;
 mod full_disks;

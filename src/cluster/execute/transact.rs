@@ -33,6 +33,11 @@ impl Node {
             let took = begun.elapsed();
             let outcome = self.node_state().outcomes.note(&answer, took);
             steps::transaction(id, coordinator, outcome, took);
+            if matches!(answer, Ok(Answer::Aborted(_))) {
+                let mut groups = vec![coordinator];
+                groups.extend(work.keys().copied().map(GroupId::Shard));
+                Box::pin(self.ask_for_time(groups)).await;
+            }
             match answer? {
                 Answer::Conflict => return Ok(Ran::Conflict),
                 Answer::Failed(_, failed) if failed.for_memory() => return Err(Error::OutOfMemory),
@@ -81,13 +86,12 @@ impl Node {
             conditions: work.conditions.clone(),
             commands: work.commands.clone(),
         };
-        let now = self.now();
         let patience = self.txn_timeout() + more;
         let txn = Txn {
             id: number.id(),
             below: number.below(),
-            started: now,
-            deadline: now + patience.as_millis() as u64,
+            started: self.now(),
+            deadline: self.latest_time() + patience.as_millis() as u64,
             parts: work.iter().map(part).collect(),
             strict: mode == Mode::Strict,
         };

@@ -120,6 +120,7 @@ impl NodeState {
                 self.blocked_clients.leave(&group, waiter);
                 done(PeerReply::Left)
             }
+            PeerRequest::Time => done(PeerReply::Time(group.now())),
             PeerRequest::Size => done(size(&group)),
             PeerRequest::Load => done(self.load(&group, router)),
             PeerRequest::SlotLoads => Box::pin(slot_loads(group, router).map(reply_of)),

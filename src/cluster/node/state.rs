@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::base::{Millis, NodeId};
@@ -40,6 +41,8 @@ pub struct NodeState {
     pub lagging: Arc<Contention>,
     /// Values that this gateway's last batches have written.
     pub recent: Arc<Recent>,
+    /// The latest replicated time that a group without a replica here has told, and when.
+    pub far_time: Arc<Mutex<Option<(Millis, Instant)>>>,
     /// Loaded scripts, and those that are running.
     pub scripts: Scripts,
     /// Subscriptions of this node's clients.
@@ -90,6 +93,7 @@ impl NodeState {
             contention: Arc::default(),
             lagging: Arc::default(),
             recent: Arc::default(),
+            far_time: Arc::default(),
             scripts: Scripts::default(),
             pubsub: PubSub::default(),
             sources: Sources::default(),

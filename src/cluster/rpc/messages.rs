@@ -130,6 +130,8 @@ pub enum PeerRequest {
     },
     /// Shard: the load of each of its slots that has any.
     SlotLoads,
+    /// Any replica: the time that its group's next log entry would have.
+    Time,
 }
 
 impl PeerRequest {
@@ -189,6 +191,7 @@ impl PeerRequest {
             | PeerRequest::Copy(_)
             | PeerRequest::SlowSteps { .. }
             | PeerRequest::SlotLoads => 16,
+            PeerRequest::Time => 17,
         }
     }
 
@@ -206,6 +209,7 @@ impl PeerRequest {
                 | PeerRequest::Size
                 | PeerRequest::SlotLoads
                 | PeerRequest::Slots
+                | PeerRequest::Time
                 | PeerRequest::Track(_)
                 | PeerRequest::Wait { .. }
         )
@@ -272,6 +276,7 @@ pub enum PeerReply {
     Copy(CopyReply),
     SlowSteps(Vec<SlowStep>),
     SlotLoads(Vec<(u16, Load)>),
+    Time(Millis),
 }
 
 impl PeerReply {
@@ -329,7 +334,7 @@ mod tests {
     use crate::machine::PartStart;
     use crate::machine::keyspace::{Blob, Value};
 
-    /// The bytes of wire version 16. They may only change when no release speaks that version any more.
+    /// The bytes of wire versions 16 and 17. They may only change when no release speaks these any more.
     #[test]
     fn requests_are_encoded_as_in_the_versions_that_they_came_with() {
         let id = TxnId { session: 7, seq: 2 };
@@ -349,7 +354,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 15] = [
+        let cases: [(PeerRequest, &[u8]); 16] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -365,6 +370,7 @@ mod tests {
             (PeerRequest::Copy(part), &[1, 3, 31, 1, 9, 3, 5, 7, 0]),
             (slow, &[1, 3, 32, 1, 7, 2, 1, 1, 4, 9]),
             (PeerRequest::SlotLoads, &[1, 3, 33]),
+            (PeerRequest::Time, &[1, 3, 34]),
         ];
         for (ask, bytes) in cases {
             assert_eq!(of(ask), bytes);
