@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 
 use super::state::NodeState;
 use crate::base::slot::SLOTS;
-use crate::base::{GroupId, NodeId, TxnId};
+use crate::base::{AttemptId, GroupId, Millis, NodeId, TxnId};
 use crate::cluster::commit::drivers::DriverCall;
 use crate::cluster::commit::recovery;
 use crate::cluster::joining::admission;
@@ -95,13 +95,7 @@ impl NodeState {
             PeerRequest::Begin(txn) => self
                 .drivers
                 .ask(&group, |answer| DriverCall::Begin { txn, answer }),
-            PeerRequest::Query { attempt, deadline } => {
-                self.drivers.ask(&group, |answer| DriverCall::Query {
-                    attempt,
-                    deadline,
-                    answer,
-                })
-            }
+            PeerRequest::Query { attempt, deadline } => self.query(&group, attempt, deadline),
             PeerRequest::Settle { txn, now } => {
                 let settle = |answer| DriverCall::Settle { txn, now, answer };
                 self.drivers.ask(&group, settle)
@@ -211,6 +205,15 @@ impl NodeState {
             writes: router.writers().rate(group.id()),
             progress: self.slot_moves.of(group.id()),
         }))
+    }
+
+    /// Asks a coordinator's driver for the outcome of an attempt.
+    fn query(&self, group: &Group, attempt: AttemptId, deadline: Millis) -> BoxFuture<'static, PeerReply> {
+        self.drivers.ask(group, |answer| DriverCall::Query {
+            attempt,
+            deadline,
+            answer,
+        })
     }
 
     /// Lists the transactions of a group.
