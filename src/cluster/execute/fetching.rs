@@ -23,14 +23,14 @@ use crate::txn::Stamped;
 /// A key's value, and the condition that it has not changed since.
 pub(super) type Fetched = (Held, Condition);
 
-/// How likely it is that others have changed the keys lately.
+/// Where the values for a run may come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fresh {
-    /// Very likely, so only the leaders' values will do.
+    /// Only from the leaders, because others have probably changed the keys.
     Newest,
-    /// Those keys whose values at this node have been too old lately.
+    /// From this node, except for keys whose values here have been too old lately.
     Likely,
-    /// As `Likely`, but no other gateway has had a turn since this one's last batch.
+    /// As `Likely`, and from this gateway's last batches for those keys, too: no other gateway has had a turn since.
     Turn,
 }
 

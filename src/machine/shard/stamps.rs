@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The writes of a commit get the version of the entry that has prepared them: their keys have been locked since. They get that of the
-//! commit's own entry only if a key already has the version, because an earlier request of the same entry wrote it. So a version still
-//! stands for one value of a key, and a condition that relies on a wrong stamp fails.
+//! commit's own entry only if a key already has the version, because an earlier request of the same entry wrote it, or if whole
+//! databases change. So a version still stands for one value of a key, and a condition that relies on a wrong stamp fails.
 
 use bytes::Bytes;
 
