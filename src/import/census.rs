@@ -24,6 +24,13 @@ pub fn open(file: &Path, keeps: bool) -> Result<Dump<File>, Failed> {
     dump.map_err(|e| Failed::told(format!("{}: {e}", file.display())))
 }
 
+/// Opens a dump that was found to be whole, to read its values.
+pub fn open_again(file: &Path) -> Result<Dump<File>, Failed> {
+    let mut dump = open(file, true)?;
+    dump.trust();
+    Ok(dump)
+}
+
 pub async fn take(file: &Path, job: &Job<'_>) -> Result<Census, Failed> {
     let mut dump = open(file, false)?;
     let bytes = file.metadata()?.len();

@@ -283,9 +283,9 @@ pub async fn with_file(file: &Path, census: &Census, job: &Job<'_>) -> Result<()
         return Ok(());
     };
     job.show.step("comparing", census.bytes, Unit::Bytes);
-    let (mut dump, mut page) = (census::open(file, true)?, Page::default());
+    let (mut dump, mut page) = (census::open_again(file)?, Page::default());
     loop {
-        let full = match dump.item()? {
+        let full = match dump.item_keeping(|key| sample.has(key))? {
             Item::Key(entry) if sample.takes(&entry) && !mark::is_it(&entry) => page.add(entry),
             Item::End => break,
             _ => None,
@@ -335,9 +335,9 @@ pub async fn with_server(
         return Ok(Vec::new());
     };
     job.show.step("comparing", census.bytes, Unit::Bytes);
-    let (mut dump, mut page) = (census::open(file, true)?, Page::default());
+    let (mut dump, mut page) = (census::open_again(file)?, Page::default());
     loop {
-        let (full, is_end) = match dump.item()? {
+        let (full, is_end) = match dump.item_keeping(|key| sample.has(key))? {
             Item::Key(entry) if sample.takes(&entry) => (page.add(entry), false),
             Item::End => (Some(std::mem::take(&mut page.entries)), true),
             _ => (None, false),

@@ -14,26 +14,26 @@ use crate::client::{Client, Frame, Request};
 use crate::host::blocking;
 use crate::machine::rdb::{self, form};
 
-/// Whether two keys can be written by one `MSET`. Backups have their keys in the order of slots, so that is often so.
-pub fn share_a_command(one: &Entry, next: &Entry) -> bool {
-    let is_plain = |entry: &Entry| {
-        let is_string = |payload: &Bytes| payload.first() == Some(&form::STRING);
-        entry.expires == 0 && entry.payload.as_ref().is_ok_and(is_string)
-    };
-    is_plain(one) && is_plain(next) && slot_of_name(&one.key) == slot_of_name(&next.key)
+/// The key's slot, if one `MSET` can write it together with other keys of that slot. Backups have their keys in the order of slots.
+pub fn shared_slot(entry: &Entry) -> Option<u16> {
+    let is_string = |payload: &Bytes| payload.first() == Some(&form::STRING);
+    let is_plain = entry.expires == 0 && entry.payload.as_ref().is_ok_and(is_string);
+    is_plain.then(|| slot_of_name(&entry.key))
 }
 
 /// Writes keys of one database at the same time, and returns what the cluster refuses. No key expires before `held`.
-pub async fn write_all(job: &Job<'_>, held: Millis, entries: &[Entry]) -> Result<Vec<String>, Failed> {
-    let database = entries.first().map_or(0, |entry| entry.database);
+pub async fn write_all(
+    job: &Job<'_>,
+    held: Millis,
+    database: u16,
+    runs: &[Vec<Entry>],
+) -> Result<Vec<String>, Failed> {
     let client = job.target.client(database).await?;
-    let writes = entries
-        .chunk_by(share_a_command)
-        .map(|run| write_run(&client, held, run));
+    let writes = runs.iter().map(|run| write_run(&client, held, run));
     Ok(try_join_all(writes).await?.concat())
 }
 
-/// Writes keys that [share a command](share_a_command), or one by one if the cluster refuses that.
+/// Writes keys that [share a command](shared_slot), or one by one if the cluster refuses that.
 async fn write_run(client: &Client, held: Millis, run: &[Entry]) -> Result<Vec<String>, Failed> {
     if run.len() > 1
         && let Some(request) = mset(run)
@@ -59,7 +59,11 @@ async fn send(client: &Client, request: Request) -> Result<Option<String>, Faile
 /// `None` if a value is malformed, or so large that it should stay compressed.
 fn mset(run: &[Entry]) -> Option<Request> {
     run.iter().try_fold(Request::write("MSET"), |request, entry| {
-        let value = rdb::load_within(entry.payload.as_ref().ok()?, SMALL_BYTES).ok()?;
+        let payload = entry.payload.as_ref().ok()?;
+        if let Some(value) = rdb::plain_string(payload).filter(|value| value.len() <= SMALL_BYTES) {
+            return Some(request.pairs((&entry.key[..], value)));
+        }
+        let value = rdb::load_within(payload, SMALL_BYTES).ok()?;
         Some(request.pairs((&entry.key[..], &value.as_str()?[..])))
     })
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::census::{self, Census};
 use super::job::{Failed, Job, Unit, shown};
-use super::keys::{share_a_command, write_all, write_large};
+use super::keys::{shared_slot, write_all, write_large};
 use super::mark::{self, Mark, Place};
 use super::pieces;
 use super::rdb::{Entry, Item};
@@ -35,8 +35,12 @@ pub type At = (u64, u16);
 #[derive(Default)]
 struct Batch {
     at: At,
-    entries: Vec<Entry>,
-    commands: usize,
+    database: u16,
+    /// The keys of each command.
+    runs: Vec<Vec<Entry>>,
+    /// The slot of the keys that can join the last command.
+    slot: Option<u16>,
+    keys: usize,
     bytes: usize,
 }
 
@@ -87,27 +91,30 @@ impl<'a> Writes<'a> {
             return write_large(self.job, &entry, payload.clone(), self.held).await;
         }
         let bytes = payload.len() + entry.key.len();
-        let first = self.batch.entries.first();
-        if first.is_some_and(|first| first.database != entry.database)
-            || self.batch.commands >= BATCH_COMMANDS
-            || self.batch.entries.len() >= BATCH_KEYS
+        if self.batch.database != entry.database
+            || self.batch.runs.len() >= BATCH_COMMANDS
+            || self.batch.keys >= BATCH_KEYS
             || self.batch.bytes + bytes > BATCH_BYTES
         {
             self.send().await?;
         }
-        if self.batch.entries.is_empty() {
-            self.batch.at = at;
+        let (batch, slot) = (&mut self.batch, shared_slot(&entry));
+        if batch.runs.is_empty() {
+            (batch.at, batch.database) = (at, entry.database);
         }
-        let last = self.batch.entries.last();
-        self.batch.commands += usize::from(!last.is_some_and(|last| share_a_command(last, &entry)));
-        self.batch.bytes += bytes;
-        self.batch.entries.push(entry);
+        match batch.runs.last_mut() {
+            Some(run) if slot.is_some() && slot == batch.slot => run.push(entry),
+            _ => batch.runs.push(vec![entry]),
+        }
+        batch.slot = slot;
+        batch.keys += 1;
+        batch.bytes += bytes;
         Ok(())
     }
 
     async fn send(&mut self) -> Result<(), Failed> {
         let batch = std::mem::take(&mut self.batch);
-        if batch.entries.is_empty() {
+        if batch.runs.is_empty() {
             return Ok(());
         }
         while !self.under_way.is_empty()
@@ -135,7 +142,7 @@ impl<'a> Writes<'a> {
 
     /// The first place whose key may not be written yet. `None`: all are that were added.
     fn first(&self) -> Option<At> {
-        let waiting = (!self.batch.entries.is_empty()).then_some(self.batch.at);
+        let waiting = (!self.batch.runs.is_empty()).then_some(self.batch.at);
         self.begun.first().copied().or(waiting)
     }
 
@@ -150,7 +157,7 @@ impl<'a> Writes<'a> {
 }
 
 async fn write(job: &Job<'_>, held: Millis, batch: Batch) -> Written {
-    let refused = write_all(job, held, &batch.entries).await;
+    let refused = write_all(job, held, batch.database, &batch.runs).await;
     (batch.at, batch.bytes, refused)
 }
 
@@ -178,7 +185,7 @@ pub async fn write_file(
     mut writes: Writes<'_>,
     mut reached: impl AsyncFnMut(At) -> Result<(), Failed>,
 ) -> Result<(), Failed> {
-    let mut dump = census::open(file, true)?;
+    let mut dump = census::open_again(file)?;
     if from.0 > 0 {
         dump.go_to(from)?;
     }

@@ -250,7 +250,9 @@ fn write_slot<E>(slot: &Slot, write: &mut impl FnMut(&Out<'_>) -> Result<(), E>)
     let mut keys = Vec::new();
     let mut bytes = 0;
     for (key, object) in slot.in_order() {
-        let mut more = object.value().pieces(SNAPSHOT_SECTION_BYTES).skip(1).peekable();
+        let is_large = object.value().weight() > SNAPSHOT_SECTION_BYTES;
+        let pieces = is_large.then(|| object.value().pieces(SNAPSHOT_SECTION_BYTES));
+        let mut more = pieces.into_iter().flatten().skip(1).peekable();
         if more.peek().is_none() {
             keys.push((key, Piece::Whole(object)));
             bytes += key.len() + object.value().weight();

@@ -1,15 +1,21 @@
 //! The read buffer of a client connection.
 
 use std::collections::VecDeque;
+use std::io;
 
 use bytes::{Bytes, BytesMut};
+use futures::FutureExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX};
 use crate::gateway::connections::large::Ticket;
 use crate::resp::RequestReader;
 
 /// Usual size of a connection's read buffer.
-pub(super) const BUFFER_BYTES: usize = 16 << 10;
+const BUFFER_BYTES: usize = 16 << 10;
+
+/// The read buffer grows until it has this size, while a client sends much at once. What is read together takes one round to the disks.
+const FLOOD_BYTES: usize = 256 << 10;
 
 /// Number of requests for which a connection keeps memory while it is idle.
 const REQUESTS_KEPT: usize = 32;
@@ -22,6 +28,8 @@ pub(super) struct Input {
     pub had_ticket: bool,
     /// Space for the next read, by the size of the last ones.
     room: usize,
+    /// Whether the buffer is larger than usual.
+    is_flooded: bool,
 }
 
 impl Input {
@@ -32,18 +40,59 @@ impl Input {
             ticket: None,
             had_ticket: false,
             room: 0,
+            is_flooded: false,
         }
     }
 
     /// Makes room for the next read. Commands that were sent together and are cut at the end of the buffer would take two rounds to the
     /// disks instead of one.
     pub fn make_room(&mut self) {
+        // A large request that has begun needs the room.
+        if self.is_flooded && self.reader.missing(&self.buffer) + self.buffer.len() <= FLOOD_BYTES {
+            self.is_flooded = false;
+            self.shrink();
+        }
         let room = self.room.saturating_sub(self.buffer.len());
         self.buffer.reserve(room.max(self.reader.missing(&self.buffer)));
     }
 
     pub fn note_read(&mut self, bytes: usize) {
         self.room = (2 * bytes).max(self.room - self.room / 4).min(BUFFER_BYTES);
+    }
+
+    /// Replaces the buffer by one of the usual size, so that a connection that waits takes little memory.
+    pub fn shrink(&mut self) {
+        let mut usual = BytesMut::with_capacity(BUFFER_BYTES.max(self.buffer.len()));
+        usual.extend_from_slice(&self.buffer);
+        self.buffer = usual;
+    }
+
+    /// After a read of `last` bytes, reads what else has arrived, without waiting. Returns the number of bytes.
+    ///
+    /// # Errors
+    /// Errors of the socket.
+    pub fn read_rest(&mut self, stream: &mut (impl AsyncRead + Unpin), last: usize) -> io::Result<usize> {
+        let before = self.buffer.len();
+        if last < BUFFER_BYTES / 2 || before >= FLOOD_BYTES {
+            return Ok(0);
+        }
+        while self.buffer.len() < FLOOD_BYTES {
+            if self.buffer.len() == self.buffer.capacity() {
+                self.buffer.reserve(self.buffer.len());
+                self.is_flooded = true;
+            }
+            // The next read that waits finds the end of the stream again.
+            if stream
+                .read_buf(&mut self.buffer)
+                .now_or_never()
+                .transpose()?
+                .unwrap_or(0)
+                == 0
+            {
+                break;
+            }
+        }
+        Ok(self.buffer.len() - before)
     }
 
     /// Moves complete requests to `requests`, up to the size of a burst. Returns the error if the next one is malformed.
@@ -71,6 +120,26 @@ impl Input {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_pipeline_is_read_in_large_parts_and_leaves_a_small_buffer() {
+        let pipeline = format!("*2\r\n$4\r\nECHO\r\n$1000\r\n{}\r\n", "x".repeat(1000)).repeat(600);
+        let (mut input, mut stream) = (Input::new(), pipeline.as_bytes());
+        let mut rounds = Vec::new();
+        while !stream.is_empty() {
+            input.make_room();
+            let read = stream.read_buf(&mut input.buffer).now_or_never();
+            let read = read.expect("it is there").expect("it can be read");
+            input.note_read(read);
+            input.read_rest(&mut stream, read).expect("it can be read");
+            let mut requests = VecDeque::new();
+            assert_eq!(input.take(&mut requests), None);
+            rounds.push(requests.len());
+        }
+        assert_eq!((rounds.len(), rounds.iter().sum()), (3, 600), "{rounds:?}");
+        input.make_room();
+        assert!(input.buffer.capacity() <= 2 * BUFFER_BYTES);
+    }
 
     /// Fails if every other pipeline of a client is cut in two, whether or not earlier requests are still in use.
     #[test]

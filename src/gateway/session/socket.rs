@@ -12,7 +12,7 @@ use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 
 use super::blocking::Blocking;
-use super::input::{BUFFER_BYTES, Input};
+use super::input::Input;
 use super::multi::Multi;
 use super::requests::Session;
 use super::subscriptions::shown;
@@ -169,9 +169,7 @@ impl Session {
             tokio::task::yield_now().await;
         } else if std::mem::take(&mut input.had_ticket) {
             // The old buffer is as large as the large command.
-            let mut usual = BytesMut::with_capacity(BUFFER_BYTES.max(input.buffer.len()));
-            usual.extend_from_slice(&input.buffer);
-            input.buffer = usual;
+            input.shrink();
         }
         if self.overreaches(input.reader.unfinished()) {
             return Ok(false);
@@ -199,7 +197,8 @@ impl Session {
             Some(Exchanged::Read(0)) => return Ok(false),
             Some(Exchanged::Read(read)) => {
                 input.note_read(read);
-                self.shared.stats.bytes_in.add(read);
+                let more = input.read_rest(stream, read)?;
+                self.shared.stats.bytes_in.add(read + more);
                 self.shared.stats.reads.add(1);
             }
             Some(Exchanged::Sent) => {}

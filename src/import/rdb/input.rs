@@ -1,6 +1,6 @@
 //! The bytes of an RDB file. Counts them, sums them up, and keeps those of one value.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 
 use crate::base::limits::IMPORTED_BYTES_MAX;
 use crate::machine::rdb::{self, form, trailer};
@@ -8,13 +8,18 @@ use crate::machine::rdb::{self, form, trailer};
 /// Bytes that are read from the file at once.
 const BUFFER_BYTES: usize = 1 << 20;
 
+/// Most reads are of a few bytes. So they only move a place in the buffer, and the bytes before it are summed up and kept later.
 pub struct Input<R> {
-    from: BufReader<R>,
-    /// The position of the next byte.
-    pub position: u64,
-    /// The checksum of all bytes that were read, as Redis computes it.
-    pub sum: u64,
-    kept: Option<Vec<u8>>,
+    from: R,
+    buffer: Vec<u8>,
+    /// The place of the next byte in the buffer.
+    next: usize,
+    /// The position of the buffer's first byte in the file.
+    start: u64,
+    /// The checksum of all bytes before this place in the buffer, as Redis computes it. `None` if it isn't needed.
+    sum: Option<(u64, usize)>,
+    /// What is kept of earlier buffers, and from which place on this one is.
+    kept: Option<(Vec<u8>, usize)>,
 }
 
 /// An error that says what is wrong with the file.
@@ -31,55 +36,78 @@ enum Prefix {
 impl<R: Read> Input<R> {
     pub fn new(from: R) -> Input<R> {
         Input {
-            from: BufReader::with_capacity(BUFFER_BYTES, from),
-            position: 0,
-            sum: 0,
+            from,
+            buffer: Vec::with_capacity(BUFFER_BYTES),
+            next: 0,
+            start: 0,
+            sum: Some((0, 0)),
             kept: None,
         }
     }
 
-    /// Passes the next `count` bytes to `take`, in parts.
-    fn each(&mut self, mut count: u64, mut take: impl FnMut(&[u8])) -> io::Result<()> {
-        while count > 0 {
-            let there = self.from.fill_buf()?;
-            if there.is_empty() {
-                return Err(io::Error::new(
-                    ErrorKind::UnexpectedEof,
-                    "the file ends too early",
-                ));
+    /// The position of the next byte.
+    pub fn position(&self) -> u64 {
+        self.start + self.next as u64
+    }
+
+    /// The checksum of all bytes that were read. `None` after [`Input::stop_summing`].
+    pub fn sum(&self) -> Option<u64> {
+        let (sum, summed) = self.sum?;
+        Some(crc64::crc64(sum, &self.buffer[summed..self.next]))
+    }
+
+    pub fn stop_summing(&mut self) {
+        self.sum = None;
+    }
+
+    /// Replaces the buffer, all of which was read, by the next bytes of the file.
+    fn fill(&mut self) -> io::Result<()> {
+        self.sum = self.sum().map(|sum| (sum, 0));
+        if let Some((kept, from)) = &mut self.kept {
+            if kept.len() <= IMPORTED_BYTES_MAX {
+                kept.extend_from_slice(&self.buffer[*from..]);
             }
-            let len = there.len().min(usize::try_from(count).unwrap_or(usize::MAX));
-            let part = &there[..len];
-            self.sum = crc64::crc64(self.sum, part);
-            if let Some(kept) = &mut self.kept
-                && kept.len() <= IMPORTED_BYTES_MAX
-            {
-                kept.extend_from_slice(part);
-            }
-            take(part);
-            self.from.consume(len);
-            self.position += len as u64;
-            count -= len as u64;
+            *from = 0;
+        }
+        (self.start, self.next) = (self.position(), 0);
+        self.buffer.clear();
+        let mut part = self.from.by_ref().take(BUFFER_BYTES as u64);
+        if part.read_to_end(&mut self.buffer)? == 0 {
+            return Err(io::Error::new(
+                ErrorKind::UnexpectedEof,
+                "the file ends too early",
+            ));
         }
         Ok(())
     }
 
-    pub fn skip(&mut self, count: u64) -> io::Result<()> {
-        self.each(count, |_| {})
+    pub fn skip(&mut self, mut count: u64) -> io::Result<()> {
+        loop {
+            let there = self.buffer.len() - self.next;
+            let skipped = there.min(usize::try_from(count).unwrap_or(usize::MAX));
+            self.next += skipped;
+            count -= skipped as u64;
+            if count == 0 {
+                return Ok(());
+            }
+            self.fill()?;
+        }
     }
 
     pub fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
-        let (mut all, mut at) = ([0; N], 0);
-        self.each(N as u64, |part| {
-            all[at..at + part.len()].copy_from_slice(part);
-            at += part.len();
-        })?;
+        let mut all = [0; N];
+        for byte in &mut all {
+            *byte = self.byte()?;
+        }
         Ok(all)
     }
 
     pub fn byte(&mut self) -> io::Result<u8> {
-        let [byte] = self.array()?;
-        Ok(byte)
+        if self.next == self.buffer.len() {
+            self.fill()?;
+        }
+        self.next += 1;
+        Ok(self.buffer[self.next - 1])
     }
 
     fn prefix(&mut self) -> io::Result<Prefix> {
@@ -120,36 +148,48 @@ impl<R: Read> Input<R> {
         self.skip(length)
     }
 
-    /// Keeps what is read from now on, after these first bytes.
-    pub fn keep(&mut self, first: &[u8]) {
-        self.kept = Some(first.to_vec());
+    /// Keeps what is read from now on.
+    pub fn keep(&mut self) {
+        self.kept = Some((Vec::new(), self.next));
     }
 
-    /// What was read since [`Input::keep`], cut off after [`IMPORTED_BYTES_MAX`].
-    pub fn kept(&mut self) -> Vec<u8> {
-        self.kept.take().unwrap_or_default()
+    /// What was read since [`Input::keep`], cut off after [`IMPORTED_BYTES_MAX`]. It follows `first`, and has room for a trailer.
+    pub fn kept(&mut self, first: u8) -> Vec<u8> {
+        let Some((mut all, from)) = self.kept.take() else {
+            return Vec::new();
+        };
+        let rest = &self.buffer[from..self.next];
+        all.reserve_exact(1 + rest.len() + trailer::BYTES);
+        all.insert(0, first);
+        all.extend_from_slice(rest);
+        all
     }
 
     /// A string of moderate length, such as the name of a key.
     pub fn string(&mut self) -> io::Result<Vec<u8>> {
-        self.keep(&[form::STRING]);
-        self.skip_string()?;
-        let mut raw = self.kept();
         // Nearly all names have a length of one byte.
-        if raw.get(1).is_some_and(|length| length >> 6 == 0) {
-            return Ok(raw.split_off(2));
+        if let Some((&length, rest)) = self.buffer[self.next..].split_first()
+            && length >> 6 == 0
+            && let Some(name) = rest.get(..usize::from(length))
+        {
+            self.next += 1 + name.len();
+            return Ok(name.to_vec());
         }
-        let value = rdb::load(&trailer::seal(raw)).map_err(|e| damaged(&e.to_string()))?;
+        self.keep();
+        self.skip_string()?;
+        let value =
+            rdb::load(&trailer::seal(self.kept(form::STRING))).map_err(|e| damaged(&e.to_string()))?;
         let string = value.as_str().map(|string| string.to_vec());
         string.ok_or_else(|| damaged("a name isn't a string"))
     }
 }
 
 impl<R: Read + Seek> Input<R> {
-    /// Goes to a position that an earlier run has reached. The checksum is useless from then on.
+    /// Goes to a position that an earlier run has reached. There is no checksum from then on.
     pub fn seek(&mut self, position: u64) -> io::Result<()> {
         self.from.seek(SeekFrom::Start(position))?;
-        self.position = position;
+        self.buffer.clear();
+        (self.start, self.next, self.sum) = (position, 0, None);
         Ok(())
     }
 }

@@ -67,8 +67,8 @@ pub struct Dump<R> {
     database: u16,
     /// Whether payloads are wanted. Without them, reading is faster.
     keeps: bool,
-    /// Whether all bytes from the begin on have been read, so that the checksum tells something.
-    is_whole: bool,
+    /// The checksum of the whole file, once it is known.
+    sum: u64,
 }
 
 impl<R: Read + Seek> Dump<R> {
@@ -88,7 +88,7 @@ impl<R: Read + Seek> Dump<R> {
             is_valkey: text.starts_with("VALKEY"),
             database: 0,
             keeps,
-            is_whole: true,
+            sum: 0,
         })
     }
 
@@ -98,18 +98,22 @@ impl<R: Read + Seek> Dump<R> {
     /// The file can't be read.
     pub fn go_to(&mut self, (position, database): (u64, u16)) -> io::Result<()> {
         self.database = database;
-        self.is_whole = false;
         self.input.seek(position)
     }
 
     /// The position and the database of the next item.
     pub fn place(&self) -> (u64, u16) {
-        (self.input.position, self.database)
+        (self.input.position(), self.database)
     }
 
-    /// The checksum of all that was read, apart from the one at the file's end.
+    /// The checksum of a file that was read from its begin to its end, apart from the one that it ends with.
     pub fn sum(&self) -> u64 {
-        self.input.sum
+        self.sum
+    }
+
+    /// Doesn't compute the checksum, for a file that was checked before.
+    pub fn trust(&mut self) {
+        self.input.stop_summing();
     }
 
     /// Reads the next key or library.
@@ -117,11 +121,20 @@ impl<R: Read + Seek> Dump<R> {
     /// # Errors
     /// The file is damaged, incomplete, or has something unknown.
     pub fn item(&mut self) -> io::Result<Item> {
-        let item = self.read();
-        item.map_err(|e| io::Error::new(e.kind(), format!("byte {}: {e}", self.input.position)))
+        let keeps = self.keeps;
+        self.item_keeping(|_| keeps)
     }
 
-    fn read(&mut self) -> io::Result<Item> {
+    /// As [`Dump::item`]. The payload is empty unless it is `wanted` for the key.
+    ///
+    /// # Errors
+    /// As for [`Dump::item`].
+    pub fn item_keeping(&mut self, wanted: impl Fn(&[u8]) -> bool) -> io::Result<Item> {
+        let item = self.read(wanted);
+        item.map_err(|e| io::Error::new(e.kind(), format!("byte {}: {e}", self.input.position())))
+    }
+
+    fn read(&mut self, wanted: impl Fn(&[u8]) -> bool) -> io::Result<Item> {
         let input = &mut self.input;
         let mut expires = 0;
         loop {
@@ -151,25 +164,26 @@ impl<R: Read + Seek> Dump<R> {
                 }
                 code::MODULE_FACTS => values::module(input)?,
                 code::LIBRARY => {
-                    input.keep(&[code::LIBRARY]);
+                    input.keep();
                     input.skip_string()?;
-                    return Ok(Item::Library(trailer::seal(input.kept()).into()));
+                    return Ok(Item::Library(trailer::seal(input.kept(code::LIBRARY)).into()));
                 }
                 code::END => return self.end(),
-                code => return self.entry(code, expires).map(Item::Key),
+                code => return self.entry(code, expires, wanted).map(Item::Key),
             }
         }
     }
 
-    fn entry(&mut self, code: u8, expires: Millis) -> io::Result<Entry> {
+    fn entry(&mut self, code: u8, expires: Millis, wanted: impl Fn(&[u8]) -> bool) -> io::Result<Entry> {
         let input = &mut self.input;
         let key = input.string()?;
-        let begin = input.position;
-        if self.keeps {
-            input.keep(&[code]);
+        let begin = input.position();
+        let keeps = wanted(&key);
+        if keeps {
+            input.keep();
         }
         values::skip(input, code, self.is_valkey)?;
-        let (size, payload) = (input.position - begin, input.kept());
+        let (size, payload) = (input.position() - begin, input.kept(code));
         let payload = if code == values::MODULE {
             Err("a module of the old server has made it".into())
         } else if code == form::STRING && size > BULK_BYTES_MAX as u64 + LENGTH_BYTES {
@@ -178,7 +192,7 @@ impl<R: Read + Seek> Dump<R> {
             Err(format!(
                 "it has {size} bytes; a value may have {IMPORTED_BYTES_MAX}"
             ))
-        } else if self.keeps {
+        } else if keeps {
             Ok(trailer::seal(payload).into())
         } else {
             Ok(Bytes::new())
@@ -192,13 +206,12 @@ impl<R: Read + Seek> Dump<R> {
     }
 
     fn end(&mut self) -> io::Result<Item> {
-        let sum = self.input.sum;
+        let sum = self.input.sum();
+        self.sum = sum.unwrap_or_default();
         if self.version >= SUMMED {
             // 0: the server was told to compute none.
             let stored = u64::from_le_bytes(self.input.array()?);
-            // A sum that includes the stored one is 0 for every file.
-            self.input.sum = sum;
-            if self.is_whole && stored != 0 && stored != sum {
+            if stored != 0 && sum.is_some_and(|sum| sum != stored) {
                 return Err(damaged("the checksum is wrong, so the file is damaged"));
             }
         }

@@ -200,3 +200,16 @@ pub fn load_within(payload: &[u8], limit: usize) -> Result<Value, Refused> {
         Err(Refused::Format)
     }
 }
+
+/// The bytes of a string that is neither compressed nor stored as a number, if it is shorter than 16 KiB. Doesn't check the trailer.
+#[must_use]
+pub fn plain_string(payload: &[u8]) -> Option<&[u8]> {
+    let (length, bytes) = match payload.get(..payload.len().checked_sub(trailer::BYTES)?)? {
+        [form::STRING, length @ 0..0x40, bytes @ ..] => (usize::from(*length), bytes),
+        [form::STRING, high @ 0x40..0x80, low, bytes @ ..] => {
+            (usize::from(high & 0x3f) << 8 | usize::from(*low), bytes)
+        }
+        _ => return None,
+    };
+    (bytes.len() == length).then_some(bytes)
+}

@@ -9,6 +9,8 @@ const WRITTEN_FOR_EXPIRING_HASHES: u16 = 12;
 
 const VERSION_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 8;
+/// The size of a trailer.
+pub const BYTES: usize = VERSION_BYTES + CHECKSUM_BYTES;
 
 /// Appends the trailer to a body.
 #[must_use]
