@@ -52,6 +52,8 @@ mod growing;
 mod health;
 #[path = "cluster/hibernation.rs"]
 mod hibernation;
+#[path = "cluster/homes.rs"]
+mod homes;
 #[path = "cluster/idle.rs"]
 mod idle;
 #[path = "cluster/kill_all.rs"]

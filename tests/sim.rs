@@ -1,7 +1,8 @@
 //! Simulates whole clusters, each in one thread: three real nodes (gateway, drivers, openraft, journal) on a
 //! simulated network, disk and clock, under crashes, partitions, clock jumps and failing or full disks. Tokio's clock
 //! is paused, so a simulated minute takes about a second. A second test has up to five nodes, which join, leave and are lost. In
-//! a third one, slots move between shards, and in a fourth, nodes are upgraded while they come and go.
+//! a third one, slots move between shards, in a fourth, nodes are upgraded while they come and go, and in a fifth, scripts of all
+//! nodes use the same keys.
 //!
 //! The seed alone determines a run, so every failure can be replayed.
 //!
@@ -26,6 +27,8 @@ mod away;
 mod checker;
 #[path = "sim/client.rs"]
 mod client;
+#[path = "sim/crowding.rs"]
+mod crowding;
 #[path = "sim/disk.rs"]
 mod disk;
 #[path = "sim/history.rs"]
@@ -113,6 +116,12 @@ const OF_RELEASES: Runs = Runs {
     test: "clusters_stay_consistent_while_they_are_upgraded",
     seeds: 3,
     draw: Profile::draw_releases,
+};
+/// Runs in which scripts of all nodes use the same keys.
+const OF_SCRIPTS: Runs = Runs {
+    test: "clusters_stay_consistent_while_scripts_run_at_their_homes",
+    seeds: 4,
+    draw: Profile::draw_scripts,
 };
 static HOOK: Once = Once::new();
 
@@ -267,6 +276,20 @@ fn clusters_stay_consistent_while_slots_move() {
     };
     let rare = ["changes of shards", "moves of slots", "txns committed"];
     check_rare(&OF_SHARDS, (&all, seeds), &rare);
+}
+
+#[test]
+fn clusters_stay_consistent_while_scripts_run_at_their_homes() {
+    let Some((all, seeds)) = run_all(&OF_SCRIPTS) else {
+        return;
+    };
+    let rare = [
+        "gateways whose scripts a home has committed",
+        "gateways whose scripts came back from a home",
+        "gateways that have looked up what a home did",
+        "numbered requests done",
+    ];
+    check_rare(&OF_SCRIPTS, (&all, seeds), &rare);
 }
 
 #[test]

@@ -119,6 +119,10 @@ mutants! {
     VersionUsedTwice "version-used-twice" "P1" Logs;
     /// A gateway remembers the version that its batch has given a key, but not the value.
     StampedValueLost "stamped-value-lost" "P1" Nodes;
+    /// The home of contended keys commits a batch although a gateway has not accepted its offer.
+    HomeCommitsUnaccepted "home-commits-unaccepted" "P4" Nodes;
+    /// A gateway runs its transactions again if their home doesn't tell the outcome.
+    SilentHomeTakenForAbort "silent-home-taken-for-abort" "P4" Nodes;
     /// A strict transaction is applied although one of its commands has failed.
     StrictErrorsApplied "strict-errors-applied" "P3" Logs;
     /// The fencing tokens of a lock don't rise from log entry to log entry.

@@ -20,9 +20,11 @@
 //! | `blocking` | wait queues of blocked clients |
 //! | `tracking` | invalidations for clients with caches |
 //! | `scripts` | cached and running scripts |
+//! | `habits` | how scripts have behaved in their last runs |
 //! | `batches` | transactions that wait to run at this gateway |
 //! | `recent` | values that its last transactions have written |
 //! | `commit` | two-phase commit: coordinators and recovery |
+//! | `visits` | transactions that other gateways have sent to run here |
 //! | `upkeep` | work in the background |
 //! | `node` | a running node with the state of all of these |
 //! | `map` | the nodes and shards of the cluster, and the groups that change their replicas |
@@ -40,6 +42,7 @@ mod copies;
 mod execute;
 #[cfg(fuzzing)]
 pub mod fuzzing;
+mod habits;
 mod joining;
 mod map;
 mod memory;
@@ -53,6 +56,7 @@ mod start;
 mod status;
 mod tracking;
 mod upkeep;
+mod visits;
 
 pub use blocking::queued_client::QueuedClient;
 pub use commit::outcomes::Outcomes;

@@ -62,8 +62,14 @@ impl Gathering {
     /// Counts a new request. It may end a wait.
     #[must_use]
     pub fn come(self: &Arc<Self>) -> Presence {
+        self.come_as(1)
+    }
+
+    /// As [`Gathering::come`], for a request that stands for those of `count` clients.
+    #[must_use]
+    pub fn come_as(self: &Arc<Self>, count: usize) -> Presence {
         let mut state = self.state.lock();
-        state.present += 1;
+        state.present += count;
         state.most = state.most.max(state.present);
         if state
             .until
@@ -73,7 +79,7 @@ impl Gathering {
         }
         Presence {
             gathering: Arc::clone(self),
-            count: 1,
+            count,
         }
     }
 

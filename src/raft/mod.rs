@@ -43,7 +43,7 @@ pub use admission::{Admission, Used};
 pub use clocks::{ClockVerdict, Clocks};
 pub use confirm::Confirmer;
 pub use disk_space::{DiskLevel, DiskSpace, Need};
-pub use gathering::Gathering;
+pub use gathering::{Gathering, Presence};
 pub use group::{Group, GroupError};
 pub use groups::Groups;
 pub use hibernation::HibernationOptions;

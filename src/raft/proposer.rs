@@ -33,7 +33,7 @@ use super::waiter::Waiter;
 use crate::base::codec::{self, CodecError};
 use crate::base::limits::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, BATCHES_IN_FLIGHT_MAX, ENTRY_BYTES_MAX};
 use crate::host::{elsewhere, random_u64};
-use crate::machine::{Batch, Origin, Request};
+use crate::machine::{Batch, Body, Origin, Request};
 
 /// The longest delay of follow-up requests. A single client sends several requests in this time.
 const LINGER: Duration = Duration::from_millis(10);
@@ -48,12 +48,21 @@ pub struct Proposal {
 
 impl Proposal {
     pub fn new(request: Request, answer: Waiter<Applied>, gathering: &Arc<Gathering>) -> Proposal {
-        let presence = (!request.is_follow_up()).then(|| gathering.come());
+        let presence = (!request.is_follow_up()).then(|| gathering.come_as(clients(&request)));
         Proposal {
             request,
             answer,
             presence,
         }
+    }
+}
+
+/// About how many clients wait for a request. A batch of scripts has a condition for each of their keys, and the same clients form more or
+/// fewer batches from round to round.
+fn clients(request: &Request) -> usize {
+    match &request.body {
+        Body::Run { conditions, .. } => conditions.len().max(1),
+        _ => 1,
     }
 }
 

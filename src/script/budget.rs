@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub const COMMAND: u64 = 100;
 
 /// Counts Lua instructions rather than time, so that a repeated run ends at the same place. Clones share the count.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Budget {
     left: Arc<AtomicU64>,
+    /// For a brief run: whether its time is over.
+    is_late: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
 }
 
 impl Budget {
@@ -17,7 +19,23 @@ impl Budget {
     pub fn new(instructions: u64) -> Budget {
         Budget {
             left: Arc::new(AtomicU64::new(instructions)),
+            is_late: None,
         }
+    }
+
+    /// For a run that must end soon, whatever the script does. It is also spent as soon as `is_late`. The script gets little memory, so that
+    /// no single instruction takes long. Any error may come from that, so the run [leaves](super::Left::Slow) after one.
+    #[must_use]
+    pub fn brief(instructions: u64, is_late: impl Fn() -> bool + Send + Sync + 'static) -> Budget {
+        Budget {
+            is_late: Some(Arc::new(is_late)),
+            ..Budget::new(instructions)
+        }
+    }
+
+    #[must_use]
+    pub fn is_brief(&self) -> bool {
+        self.is_late.is_some()
     }
 
     /// For a script that runs alone.
@@ -27,7 +45,12 @@ impl Budget {
     }
 
     pub fn spend(&self, instructions: u64) {
-        let left = self.left().saturating_sub(instructions);
+        let is_late = self.is_late.as_ref().is_some_and(|is_late| is_late());
+        let left = if is_late {
+            0
+        } else {
+            self.left().saturating_sub(instructions)
+        };
         self.left.store(left, Ordering::Relaxed);
     }
 

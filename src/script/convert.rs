@@ -155,7 +155,7 @@ fn sequence<'a>(lua: &Lua, items: impl Iterator<Item = &'a Reply>, resp3: bool) 
 
 /// Creates an array. Each item is stored at once, because Lua has space for only some 8,000 values that are in no table.
 pub fn array(lua: &Lua, items: impl Iterator<Item = mlua::Result<Value>>) -> mlua::Result<Table> {
-    let table = lua.create_table()?;
+    let table = lua.create_table_with_capacity(items.size_hint().0, 0)?;
     for (at, item) in (1_i64..).zip(items) {
         table.raw_set(at, item?)?;
     }

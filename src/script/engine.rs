@@ -13,16 +13,19 @@ use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, T
 use super::calls::Calls;
 use super::convert::{Place, array, failure, from_reply, raise, raised, text_of, thrown, to_reply};
 use super::globals::{Rights, Tables};
+use super::memory::{self, converting};
 use super::random::{self, Random};
 use super::{Budget, Left, Ran, RunContext, bits, json, pack, patterns, shebang, structs};
 use crate::base::Reply;
-use crate::base::limits::{SCRIPT_MEMORY_BYTES_MAX, SCRIPTS_COMPILED_MAX};
+use crate::base::limits::SCRIPTS_COMPILED_MAX;
 use crate::machine::FunctionFlag;
 use crate::machine::commands::Eval;
 use crate::machine::overlay::Overlay;
 
 /// Lua instructions between two checks whether the script has to stop.
 const LOOK_EVERY: u32 = 10_000;
+/// The same for a [brief](Budget::brief) run.
+const LOOK_OFTEN: u32 = 200;
 
 /// If the interpreter uses more bytes than this after a run, garbage is collected at once.
 const COLLECT_BYTES: usize = 8 << 20;
@@ -61,6 +64,8 @@ pub struct Engine {
     guard: Function,
     /// The line of the last error that [`Engine::guarded`] has caught.
     line: Rc<Cell<Option<usize>>>,
+    /// Whether the script of the current run has caught an error.
+    has_caught: Rc<Cell<bool>>,
     /// The settings of `cjson`, reset before each run.
     json: Rc<RefCell<json::Settings>>,
     random: Rc<Cell<Random>>,
@@ -87,7 +92,7 @@ impl Engine {
             StdLib::TABLE | StdLib::STRING | StdLib::MATH,
             LuaOptions::default(),
         )?;
-        lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
+        memory::limit(&lua)?;
         let globals = lua.globals();
         let shared = lua.create_table()?;
         for name in BASE {
@@ -104,7 +109,12 @@ impl Engine {
         libraries.set("bit", bits::library(&lua)?)?;
         libraries.set("struct", structs::library(&lua)?)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
-        let thrown = lua.create_function(thrown)?;
+        let has_caught = Rc::<Cell<bool>>::default();
+        let caught = Rc::clone(&has_caught);
+        let thrown = lua.create_function(move |lua, value| {
+            caught.set(true);
+            thrown(lua, value)
+        })?;
         let place = lua.create_function(|lua, ()| {
             Ok(innermost(lua).map_or_else(String::new, |(source, line)| format!("{source}:{line}: ")))
         })?;
@@ -132,6 +142,7 @@ impl Engine {
             library,
             guard,
             line,
+            has_caught,
             json,
             random,
             rights,
@@ -192,15 +203,21 @@ impl Engine {
 
     /// Installs a hook that stops the script soon after `stop` is set or `budget` is spent. A script can't escape by catching the error.
     pub fn watch(&self, stop: &Arc<AtomicBool>, budget: &Budget) -> mlua::Result<()> {
+        let mut every = LOOK_EVERY;
+        if budget.is_brief() {
+            memory::limit_briefly(&self.lua)?;
+            every = LOOK_OFTEN;
+        }
         let (stop, budget) = (Arc::clone(stop), budget.clone());
-        let is_over = move || {
-            budget.spend(LOOK_EVERY.into());
+        let is_over = move |instructions: u32| {
+            budget.spend(instructions.into());
             stop.load(Ordering::Relaxed) || budget.is_spent()
         };
-        *self.stop.borrow_mut() = Box::new(is_over.clone());
-        let seldom = HookTriggers::new().every_nth_instruction(LOOK_EVERY);
+        let in_pattern = is_over.clone();
+        *self.stop.borrow_mut() = Box::new(move || in_pattern(LOOK_EVERY));
+        let seldom = HookTriggers::new().every_nth_instruction(every);
         self.lua.set_global_hook(seldom, move |lua, _| {
-            if is_over() {
+            if is_over(every) {
                 end(lua)
             } else {
                 Ok(VmState::Continue)
@@ -211,6 +228,7 @@ impl Engine {
     /// Removes the hook of [`Engine::watch`] after a run, and collects garbage if there is much.
     pub fn unwatch(&self) -> mlua::Result<()> {
         self.lua.remove_global_hook();
+        memory::limit(&self.lua)?;
         if self.lua.used_memory() > COLLECT_BYTES {
             self.lua.gc_collect()?;
         }
@@ -225,8 +243,11 @@ impl Engine {
 
     /// Creates a Lua array of strings.
     pub fn strings(&self, items: &[Bytes]) -> mlua::Result<Table> {
+        let bytes = items.iter().map(|item| item.len() + 1).sum();
         let items = items.iter().map(|item| self.lua.create_string(item));
-        array(&self.lua, items.map(|item| item.map(Value::String)))
+        converting(&self.lua, bytes, || {
+            array(&self.lua, items.map(|item| item.map(Value::String)))
+        })
     }
 
     /// Creates `redis.call`, `redis.pcall` and `redis.setresp` for `calls` and passes them to `run`. They work only until `run` returns.
@@ -236,23 +257,32 @@ impl Engine {
         run: impl FnOnce(Bound) -> mlua::Result<T>,
     ) -> mlua::Result<T> {
         self.lua.scope(|scope| {
-            let call = scope.create_function(|lua, args: MultiValue| {
-                let mut calls = calls.borrow_mut();
-                match calls.call(&args) {
-                    Reply::Error(text) => Err(raise(text)),
-                    reply => from_reply(lua, &reply, calls.resp3),
-                }
+            let converted = |lua: &Lua, reply: &Reply| {
+                converting(lua, reply.weight(), || {
+                    from_reply(lua, reply, calls.borrow().resp3)
+                })
+            };
+            let bound = converting(&self.lua, 0, || {
+                let call = scope.create_function(move |lua, args: MultiValue| {
+                    let reply = calls.borrow_mut().call(&args);
+                    match reply {
+                        Reply::Error(text) => Err(raise(text)),
+                        reply => converted(lua, &reply),
+                    }
+                })?;
+                let pcall = scope.create_function(move |lua, args: MultiValue| {
+                    let reply = calls.borrow_mut().call(&args);
+                    converted(lua, &reply)
+                })?;
+                let setresp =
+                    scope.create_function(|_, args: MultiValue| calls.borrow_mut().set_resp(&args))?;
+                Ok((call, pcall, setresp))
             })?;
-            let pcall = scope.create_function(|lua, args: MultiValue| {
-                let mut calls = calls.borrow_mut();
-                from_reply(lua, &calls.call(&args), calls.resp3)
-            })?;
-            let setresp = scope.create_function(|_, args: MultiValue| calls.borrow_mut().set_resp(&args))?;
             let around = calls.borrow().around;
             self.json.take();
             self.random.set(around.random.get());
             *self.rights.borrow_mut() = calls.borrow().guard();
-            let ran = run((call, pcall, setresp));
+            let ran = run(bound);
             self.rights.take();
             around.random.set(self.random.get());
             ran
@@ -351,6 +381,7 @@ impl Engine {
         run: impl FnOnce(Bound) -> mlua::Result<Ended>,
     ) -> Ran {
         self.line.set(None);
+        self.has_caught.set(false);
         let result = self.watch(&around.stop, &around.budget).and_then(|()| {
             self.with_calls(&calls, |bound| match run(bound)? {
                 Ok(value) => to_reply(&value, calls.borrow().resp3, 0).map(Ok),
@@ -359,7 +390,9 @@ impl Engine {
         });
         let result = self.unwatch().and(result);
         let calls = calls.into_inner();
-        if let Some(left) = calls.left.or(around.budget.is_spent().then_some(Left::Slow)) {
+        let has_failed = self.has_caught.get() || !matches!(result, Ok(Ok(_)));
+        let is_slow = around.budget.is_spent() || around.budget.is_brief() && has_failed;
+        if let Some(left) = calls.left.or(is_slow.then_some(Left::Slow)) {
             return Ran::Left(left);
         }
         let raised = match result {

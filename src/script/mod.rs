@@ -13,6 +13,7 @@ mod engine;
 mod globals;
 mod json;
 mod library;
+mod memory;
 mod pack;
 mod patterns;
 mod random;
@@ -21,7 +22,6 @@ mod structs;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -42,12 +42,12 @@ use crate::machine::{Command, Effects, Held, Libraries, Touches};
 /// The name of a script: its SHA-1 in hex.
 #[must_use]
 pub fn sha1_hex(body: &[u8]) -> String {
-    let mut hex = String::with_capacity(40);
-    for byte in Sha1::digest(body) {
-        // Writing to a string does not fail.
-        let _ = write!(hex, "{byte:02x}");
-    }
-    hex
+    let digits = Sha1::digest(body)
+        .into_iter()
+        .flat_map(|byte| [byte >> 4, byte & 15]);
+    digits
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
 }
 
 /// What a script needs from the node while it runs.
@@ -143,6 +143,9 @@ pub fn run(eval: &Eval, view: &mut Overlay<'_>, around: &RunContext<'_>) -> Ran 
 #[must_use]
 pub fn run_command(command: &Command, view: &mut Overlay<'_>, around: &RunContext<'_>) -> Ran {
     around.budget.spend(budget::COMMAND);
+    if around.budget.is_brief() && around.budget.is_spent() {
+        return Ran::Left(Left::Slow);
+    }
     if let Err(left) = around.prepare(command, view) {
         return Ran::Left(left);
     }

@@ -6,6 +6,7 @@ use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
 use rmpv::Value as Packed;
 
 use super::convert::{array, located};
+use super::memory::converting;
 
 /// Maximum nesting of tables. Deeper ones are packed as nil.
 const DEPTH_MAX: usize = 16;
@@ -64,7 +65,7 @@ fn unpack(lua: &Lua, bytes: &LuaString, limit: Option<i64>, offset: i64) -> mlua
     while left(&rest) > 0 && values.len() < most {
         let packed = rmpv::decode::read_value(&mut rest);
         let packed = packed.map_err(|_| located(lua, "Missing bytes in input."))?;
-        values.push_back(from_packed(lua, &packed)?);
+        values.push_back(converting(lua, from.len(), || from_packed(lua, &packed))?);
     }
     if limit.is_some() {
         let next = match left(&rest) {

@@ -1,8 +1,8 @@
 -- The sandbox. Runs once in each interpreter and returns three functions: two create the environment of a script or a library, the third
 -- runs code in it. All that a script sees is read-only, so it can't leave anything behind for the next one.
 --
--- Arguments: base functions that scripts may use; libraries by name; `convert::thrown`, which converts a caught error for the script; a
--- function that returns the current position in the script as "source:line: "; one that records the line for the error reply; and the tables
+-- Arguments: base functions that scripts may use; libraries by name; a function that notes a caught error and converts it for the script;
+-- one that returns the current position in the script as "source:line: "; one that records the line for the error reply; and the tables
 -- `redis` for scripts, for functions, and for libraries that are being loaded.
 local shared, libraries, raised, place, note, for_scripts, for_functions, for_loading = ...
 local collectgarbage, concat, coroutine, error, getmetatable, loadstring, pairs, pcall, rawset, setfenv, setmetatable, tostring, type, xpcall =
@@ -77,10 +77,17 @@ end
 shared.pcall = function(...)
     return caught(pcall(...))
 end
+-- Lua calls no handler when memory runs out.
+local function noticed(ok, ...)
+    if not ok then
+        raised(nil)
+    end
+    return ok, ...
+end
 shared.xpcall = function(f, handler)
-    return xpcall(f, function(value)
+    return noticed(xpcall(f, function(value)
         return handler(thrown(value))
-    end)
+    end))
 end
 local function resumed(ok, value, ...)
     if not ok then
@@ -119,6 +126,8 @@ local function fill(contents, environment, redis)
         local chunk, why = loadstring(text, name)
         if chunk then
             setfenv(chunk, environment)
+        else
+            raised(why)
         end
         return chunk, why
     end

@@ -29,6 +29,17 @@ pub enum Outcome {
     Failed(usize, Reply),
 }
 
+impl Outcome {
+    /// The outcome of commands that have run. `failed` is the command that has made a strict request fail, with its index.
+    #[must_use]
+    pub fn of(replies: Vec<Reply>, failed: Option<(usize, Reply)>) -> Outcome {
+        match failed {
+            Some((at, reply)) => Outcome::Failed(at, reply),
+            None => Outcome::Replies(replies),
+        }
+    }
+}
+
 impl Execution {
     /// True if the outcome is recorded by the coordinator that the client's number selects, even if only one
     /// shard takes part. A retry of a single command finds its record on the same shard again. But a retried

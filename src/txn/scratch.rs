@@ -107,6 +107,11 @@ impl Scratch {
     pub fn values(&self) -> &Keyspace {
         &self.keyspace
     }
+
+    #[must_use]
+    pub fn into_values(self) -> Keyspace {
+        self.keyspace
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
 use std::time::Duration;
 
+use crate::eventually;
 use crate::nodes::{NODES, Nodes};
 use crate::wire::{Client, Reply, encode};
 
@@ -95,6 +96,56 @@ fn a_slow_script_holds_up_no_others_on_its_key_and_is_not_starved_by_them() {
     }
     assert!(matches!(answer, Some(Reply::Int(_))), "{answer:?}");
     assert!(before > 3, "only {before} scripts ran beside the slow one");
+}
+
+/// A script that has been quick runs in the thread that serves clients and groups.
+#[test]
+fn a_script_that_was_quick_so_far_holds_up_nobody_when_it_is_slow_or_nests_deeply() {
+    let nodes = Nodes::start(|text| text);
+    let (mut client, mut other) = (nodes.client(1), nodes.client(1));
+    let script =
+        "local n = redis.call('incr', KEYS[1]) cjson.decode(ARGV[2]) while ARGV[1] == 'loop' do end return n";
+    let deep = format!("{}{}", "[".repeat(1000), "]".repeat(1000));
+    for n in 1..=100 {
+        let json = if n % 20 == 0 { &deep } else { "1" };
+        let reply = call(&mut client, &["EVAL", script, "1", "n", "go", json]);
+        assert_eq!(reply, Reply::Int(n));
+    }
+    for _ in 0..20 {
+        call(&mut client, &["EVAL", script, "1", "m", "go", "1"]);
+    }
+    let endless = encode(&["EVAL", script, "1", "n", "loop", "1"]);
+    client.send(&endless).expect("the node is up");
+    eventually("the node serves others", Duration::from_secs(60), || {
+        call(&mut other, &["SCRIPT", "KILL"]).is_ok().then_some(())
+    });
+    let killed = client.receive().expect("the node is up");
+    assert!(
+        matches!(&killed, Reply::Error(why) if why.contains("killed")),
+        "{killed:?}"
+    );
+    assert_eq!(call(&mut other, &["GET", "n"]).number(), Some(100));
+}
+
+/// A script that has been quick gets little memory at first.
+#[test]
+fn a_script_that_was_quick_so_far_gets_all_its_memory_even_if_it_catches_errors() {
+    let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(1);
+    let grow = "local function grow() return #string.rep('x', ARGV[1]) end";
+    for catches in [
+        "return grow()",
+        "return (select(2, pcall(grow)))",
+        "return (select(2, xpcall(grow, tostring)))",
+        "return (select(2, coroutine.resume(coroutine.create(grow))))",
+    ] {
+        let script = format!("{grow} {catches}");
+        for n in 1..=40 {
+            let bytes = if n % 20 == 0 { 8 << 20 } else { n };
+            let reply = call(&mut client, &["EVAL", &script, "0", &bytes.to_string()]);
+            assert_eq!(reply, Reply::Int(bytes), "{catches}");
+        }
+    }
 }
 
 #[test]

@@ -41,6 +41,8 @@ pub struct Profile {
 pub enum Scenario {
     /// Random crashes, partitions, clock jumps and disk faults.
     RandomFaults,
+    /// Scripts of all nodes use the same keys, beside short faults (`crowding.rs`).
+    Crowding,
     /// A leader is replaced while it still has a lease (`usurp.rs`).
     Usurped,
     /// A node loses power before its vote or its entries are on disk (`amnesia.rs`).
@@ -97,8 +99,9 @@ impl Profile {
             ..drawn.clone()
         };
         match drawn.scenario {
-            // Those after it are drawn by `draw_members` and `draw_shards`.
+            // Those after it are drawn by `draw_scripts`, `draw_members` and `draw_shards`.
             Scenario::RandomFaults
+            | Scenario::Crowding
             | Scenario::Moving
             | Scenario::Strayed
             | Scenario::Learning
@@ -135,6 +138,21 @@ impl Profile {
             flush_ms: [1, 3, 10][rng.random_range(0..3)],
             disks: false,
             scenario: Scenario::Spreading,
+            ..drawn
+        }
+    }
+
+    /// Draws a run in which scripts of all nodes use the same keys.
+    pub fn draw_scripts(_: u64, rng: &mut SmallRng) -> Profile {
+        let drawn = Profile::draw(rng);
+        Profile {
+            clients: rng.random_range(5..=8),
+            fault_ms: rng.random_range(5000..8000),
+            pace_ms: rng.random_range(300..800),
+            latency_ms: [1, 5, 20][rng.random_range(0..3)],
+            flush_ms: [1, 3, 10][rng.random_range(0..3)],
+            snapshot_log_bytes: 64 << 10,
+            scenario: Scenario::Crowding,
             ..drawn
         }
     }

@@ -71,7 +71,7 @@ impl Worker {
     pub async fn run(mut self) {
         while !self.stop.get() {
             match self.rng.random_range(0..100) {
-                0..30 => self.append_and_read().await,
+                0..30 => self.append_and_read(0.25).await,
                 30..34 => self.send_numbered().await,
                 34..40 => self.move_token().await,
                 40..65 => self.register().await,
@@ -135,8 +135,8 @@ impl Worker {
         ended
     }
 
-    /// Appends to lists and reads them, in one transaction that may span shards.
-    async fn append_and_read(&mut self) {
+    /// Appends to lists and reads them, in one transaction that may span shards. `scripts`: the share of those that are scripts.
+    pub async fn append_and_read(&mut self, scripts: f64) {
         let mut ops = Vec::new();
         for _ in 0..self.rng.random_range(1..5) {
             let key = self.rng.random_range(0..LISTS);
@@ -147,7 +147,7 @@ impl Worker {
                 ops.push(Op::Read { key, list: None });
             }
         }
-        let as_script = self.rng.random_bool(0.25);
+        let as_script = self.rng.random_bool(scripts);
         let named = self.rng.random_bool(0.5);
         let invoked = self.history.now();
         let ended = if as_script {

@@ -137,8 +137,13 @@ impl World<'_> {
             let (history, stop) = (Rc::clone(&self.history), Rc::clone(&self.stop));
             let nodes = (0..self.hosts.len()).map(client_address).collect();
             let worker = Worker::new(id, self.rng.random(), nodes, history, stop);
+            let crowds = self.profile.scenario == Scenario::Crowding;
             self.sim.client(format!("client-{id}"), async move {
-                worker.run().await;
+                if crowds {
+                    worker.crowd().await;
+                } else {
+                    worker.run().await;
+                }
                 Ok(())
             });
         }
@@ -162,6 +167,7 @@ impl World<'_> {
     pub fn run(&mut self) {
         match self.profile.scenario {
             Scenario::RandomFaults => self.strike_for(Duration::from_millis(self.profile.fault_ms)),
+            Scenario::Crowding => self.have_clients_crowd(),
             Scenario::Usurped => self.usurp_a_leader(),
             Scenario::Amnesia if self.rng.random_bool(0.5) => self.have_entries_forgotten(),
             Scenario::Amnesia => self.have_a_vote_forgotten(),

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::fetching::Fresh;
 use super::moved::{Waits, is_moved};
 use super::reads::ReadOptions;
-use super::run::{Done, Run, Task};
+use super::run::{Done, Task};
 use super::values::Values;
 use super::{Execution, Outcome};
 use crate::base::limits::{OPTIMISTIC_TRIES_MAX, SCRIPT_MS_MAX};
@@ -174,16 +174,9 @@ impl Node {
         } else {
             None
         };
-        let run = Run {
-            tasks: vec![Task::of(job)],
-            values: values?,
-            whole,
-            libraries: libraries?,
-            records: self.settings().selects_events(),
-            shared: false,
-            databases: self.databases(),
-        };
-        let mut results = run.in_thread(self).await?;
+        let mut results = self
+            .run_single(Task::of(job), (values?, whole), libraries?)
+            .await?;
         let Some((done, found)) = results.done.pop() else {
             return Err(Error::Stopped("a transaction has no result".into()));
         };
@@ -300,6 +293,7 @@ impl Task {
             commands: job.request.commands.clone(),
             strict: job.request.strict,
             seed: job.seed,
+            habit: job.habit,
             stop: running.map_or_else(Arc::<AtomicBool>::default, |running| Arc::clone(&running.stop)),
         }
     }

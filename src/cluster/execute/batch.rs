@@ -21,8 +21,9 @@ use tokio::time::{Instant, timeout};
 
 use super::alone::{evals, killed};
 use super::fetching::Fresh;
+use super::home::may_leave;
 use super::moved::{Waits, is_moved};
-use super::run::{Done, Results, Run, Task};
+use super::run::{Done, Results, Task};
 use super::values::Values;
 use super::{Execution, Outcome};
 use crate::base::limits::SCRIPT_MS_MAX;
@@ -39,13 +40,13 @@ use crate::txn::{self, Optimistic, Used};
 /// A lane doesn't wait longer for a batch before it begins the next one, for example because a shard has lost its leader.
 const PATIENCE: Duration = Duration::from_millis(100);
 /// Time for the shards to answer reads. After that, each transaction waits alone for those that it needs.
-const READ: Duration = Duration::from_millis(200);
+pub(super) const READ: Duration = Duration::from_millis(200);
 /// Time for keys to move to another shard. After that, each transaction waits alone for those that it needs.
 const MOVES: Duration = Duration::from_millis(200);
 /// How often a batch runs before its transactions run alone.
 const TRIES_MAX: usize = 16;
 /// The longest wait for a turn: somewhat longer than a script may run.
-const TURN: Duration = Duration::from_millis(SCRIPT_MS_MAX + 1_000);
+pub(super) const TURN: Duration = Duration::from_millis(SCRIPT_MS_MAX + 1_000);
 
 /// How long a lane may keep its turn for further batches.
 const TURN_LASTS: Duration = Duration::from_millis(20);
@@ -73,11 +74,24 @@ enum Tried {
     Apart,
 }
 
+/// Waits for a batch, but not so long that it holds up its lane. `None`: it goes on in a task of its own.
+pub(super) async fn patiently<T: Send + 'static>(
+    batch: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let mut batch = Box::pin(sent::remembering(batch));
+    let ended = timeout(PATIENCE, &mut batch).await.ok();
+    if ended.is_none() {
+        tokio::spawn(batch);
+    }
+    ended
+}
+
 impl Node {
     pub(super) fn job(&self, request: Execution, keys: Vec<Bytes>, deadline: Instant) -> Job {
         let has_script = evals(&request).next().is_some();
         Job {
             running: has_script.then(|| self.scripts().begin(evals(&request))),
+            habit: self.node_state().habits.of(&request.commands),
             request,
             keys,
             seed: random_u64(),
@@ -88,7 +102,7 @@ impl Node {
     /// Runs a transaction together with others. It must have no number, and no conditions of its own.
     pub(super) async fn execute_in_batch(&self, job: Job) -> Result<Outcome> {
         let (answer, answered) = oneshot::channel();
-        let lane = self.lane_of(&job.keys);
+        let lane = self.lane_of(&job);
         self.enter(lane, Queued { job, answer });
         let (outcome, sent) = answered.await.unwrap_or_else(|_| {
             let stopped = Error::Stopped("the task that runs scripts has ended".into());
@@ -98,25 +112,31 @@ impl Node {
         outcome
     }
 
-    fn lane_of(&self, keys: &[Bytes]) -> Lane {
-        if let Some(group) = self.contention().group_of(keys) {
-            return Lane::Contended(group);
+    fn lane_of(&self, job: &Job) -> Lane {
+        match self.contention().group_of(&job.keys) {
+            Some(group) if may_leave(job) => return Lane::Leaving(group),
+            Some(group) => return Lane::Contended(group),
+            None => {}
         }
         let ring = self.ring();
-        let mut shards = keys.iter().map(|key| ring.shard_of(key));
+        let mut shards = job.keys.iter().map(|key| ring.shard_of(key));
         match shards.next() {
             Some(first) if shards.all(|shard| shard == first) => Lane::Shard(first),
             _ => Lane::Several,
         }
     }
 
-    fn enter(&self, lane: Lane, queued: Queued) {
-        if self.batches().enter(lane.clone(), queued) {
-            tokio::spawn(self.clone().run_lane(lane));
+    pub(super) fn enter(&self, lane: Lane, queued: Queued) {
+        if !self.batches().enter(&lane, queued) {
+            return;
         }
+        match lane {
+            Lane::Leaving(group) => tokio::spawn(self.clone().send_home(group)),
+            lane => tokio::spawn(self.clone().run_lane(lane)),
+        };
     }
 
-    /// Runs the lane's batches until nobody waits.
+    /// Runs batches of the lane until nobody waits.
     async fn run_lane(self, lane: Lane) {
         let (mut turn, mut answered): (Option<Turn>, usize) = (None, 0);
         loop {
@@ -127,23 +147,16 @@ impl Node {
             }
             // Lets tasks that are ready to run add their transactions.
             tokio::task::yield_now().await;
-            let queued = self.batches().take(&lane);
-            if queued.is_empty() {
+            let Some((queued, taken)) = self.batches().take(&lane) else {
                 return;
-            }
+            };
             answered = queued
                 .iter()
                 .map(|queued| queued.job.request.commands.len())
                 .sum();
             let batch = self.clone().run_batch(lane.clone(), queued, turn);
-            let mut batch = Box::pin(sent::remembering(batch));
-            turn = match timeout(PATIENCE, &mut batch).await {
-                Ok(turn) => turn,
-                Err(_) => {
-                    tokio::spawn(batch);
-                    None
-                }
-            };
+            turn = patiently(batch).await.flatten();
+            self.batches().leave(&lane, taken);
         }
     }
 
@@ -211,7 +224,7 @@ impl Node {
             let mut keys = queued.job.keys.iter();
             keys.any(|key| changed.contains(key))
         });
-        contended.for_each(|queued| self.enter(self.lane_of(&queued.job.keys), queued));
+        contended.for_each(|queued| self.enter(self.lane_of(&queued.job), queued));
     }
 
     /// Runs and commits a batch. Those that had to wait for the next one stay in `queued`.
@@ -236,16 +249,8 @@ impl Node {
             let calls_function = evals(&job.request).any(|eval| eval.function.is_some());
             !calls_function && values.has_all(&job.keys)
         }));
-        let run = Run {
-            tasks: queued.iter().map(|queued| Task::of(&queued.job)).collect(),
-            values,
-            whole: None,
-            libraries,
-            records: self.settings().selects_events(),
-            shared: true,
-            databases: self.databases(),
-        };
-        let Ok(results) = run.in_thread(self).await else {
+        let tasks = queued.iter().map(|queued| Task::of(&queued.job)).collect();
+        let Ok(results) = self.run_together(tasks, values, libraries).await else {
             return Tried::Apart;
         };
         let Results {
@@ -298,15 +303,25 @@ impl Node {
             ..Execution::default()
         };
         let outcome = Box::pin(self.execute(request)).await;
+        self.note_commit(&outcome, writes, (touched, used));
+        Ok(outcome? != Outcome::Conflict)
+    }
+
+    /// Keeps the values that a batch has left behind. Its commit had so many `writes`, and then the commands of [`Used::ask`].
+    pub(super) fn note_commit(
+        &self,
+        outcome: &Result<Outcome>,
+        writes: usize,
+        (touched, used): (&[Condition], Used),
+    ) {
         let recent = &self.node_state().recent;
-        match &outcome {
+        match outcome {
             Ok(Outcome::Replies(replies)) if replies.len() > writes => {
                 recent.note(used.stamped(&replies[writes..]));
             }
             Ok(Outcome::Replies(_)) => recent.forget(used.written()),
             _ => recent.forget(touched.iter().filter_map(Condition::key)),
         }
-        Ok(outcome? != Outcome::Conflict)
     }
 
     async fn publish_for(&self, done: &[(Done, Vec<Bytes>)], notices: Vec<Notice>) {
@@ -334,10 +349,7 @@ impl Node {
                 }
                 (Done::Killed, _) => Err(killed()),
                 (Done::Ran(..), Some(unknown)) => Err(unknown.clone()),
-                (Done::Ran(ran, _), None) => Ok(match ran.failed {
-                    Some((at, reply)) => Outcome::Failed(at, reply),
-                    None => Outcome::Replies(ran.replies),
-                }),
+                (Done::Ran(ran, _), None) => Ok(Outcome::of(ran.replies, ran.failed)),
             };
             // Fails if the client has gone.
             let _ = one.answer.send((outcome, Arc::clone(&sent)));

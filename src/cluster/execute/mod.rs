@@ -8,6 +8,7 @@ mod fetching;
 mod first_failure;
 mod full_disks;
 mod functions;
+mod home;
 mod moved;
 mod numbered;
 mod outcome;
@@ -20,8 +21,10 @@ mod turns;
 mod unanswered;
 mod values;
 mod whole;
+mod writes;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,13 +36,11 @@ use self::reads::ReadOptions;
 use crate::base::{Error, GroupId, Mutant, Reply, RequestId, Result, mutant};
 use crate::cluster::commit::numbering::Numbered;
 use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::{busy, refused, unexpected};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::RouteError;
+use crate::cluster::rpc::messages::PeerRequest;
 use crate::cluster::rpc::sent::{self, Sent};
 use crate::cluster::rpc::work_time::time_for_commands;
 use crate::cluster::tracking;
-use crate::machine::{Body, Command, Condition, Failed, Mode, Read, Refusal, Request, Response};
+use crate::machine::{Body, Command, Condition, Failed, Mode, Read, Request};
 pub use crate::txn::{Execution, Outcome};
 use crate::txn::{Optimistic, Plan, Work};
 
@@ -79,6 +80,8 @@ pub(in crate::cluster) struct WriteOptions {
 
 pub(in crate::cluster) enum Number {
     Ours(Numbered),
+    /// One of ours that other nodes know, too. It stays open as long as one of them may ask for it.
+    Shared(Arc<Numbered>),
     Clients(RequestId, u64),
 }
 
@@ -86,6 +89,7 @@ impl Number {
     pub(in crate::cluster) fn id(&self) -> RequestId {
         match self {
             Number::Ours(numbered) => numbered.id,
+            Number::Shared(numbered) => numbered.id,
             Number::Clients(id, _) => *id,
         }
     }
@@ -101,6 +105,7 @@ impl Number {
     pub(in crate::cluster) fn below(&self) -> u64 {
         match self {
             Number::Ours(numbered) => numbered.below,
+            Number::Shared(numbered) => numbered.below,
             Number::Clients(_, below) => *below,
         }
     }
@@ -343,73 +348,6 @@ impl Node {
         tracking::numbered(number.id());
         sent::note(Sent::Write(number.id()));
         number
-    }
-
-    async fn write_only(&self, mut work: BTreeMap<u16, Work>, asked: WriteOptions) -> Result<Ran> {
-        let Some((shard, work)) = work.pop_first() else {
-            return Ok(Ran::Replies(BTreeMap::new()));
-        };
-        Ok(match self.write_one(shard, work, asked).await? {
-            ShardOutcome::Replies(replies) => Ran::Replies(BTreeMap::from([(shard, replies)])),
-            ShardOutcome::Conflict => Ran::Conflict,
-            ShardOutcome::Failed(failed) => Ran::Failed(shard, failed),
-            ShardOutcome::Moved(_) => return Err(Error::moved()),
-        })
-    }
-
-    pub(in crate::cluster) async fn write_one(
-        &self,
-        shard: u16,
-        work: Work,
-        asked: WriteOptions,
-    ) -> Result<ShardOutcome> {
-        let group = GroupId::Shard(shard);
-        let number = self.number(asked.id, group);
-        let written = tracking::writes(std::iter::once((group, &work.commands[..])));
-        let patience = self.request_timeout() + asked.more;
-        let ask = PeerRequest::Propose(Request {
-            id: number.sent_id(),
-            below: number.below(),
-            deadline: self.now() + patience.as_millis() as u64,
-            body: Body::Run {
-                commands: work.commands,
-                conditions: work.conditions,
-                mode: asked.mode,
-            },
-        });
-        let replied = match self.router().ask(group, &ask, asked.deadline).await {
-            Err(RouteError::NoRoom(why)) => self.withdraw(why, group, &number, asked.deadline).await?,
-            replied => replied,
-        };
-        match replied {
-            Ok(PeerReply::Response(Response::Replies(replies))) => {
-                tracking::wrote(number.id(), written);
-                Ok(ShardOutcome::Replies(replies))
-            }
-            Ok(PeerReply::Response(Response::Conflict)) => Ok(ShardOutcome::Conflict),
-            Ok(PeerReply::Response(Response::Failed(failed))) if failed.for_memory() => {
-                Err(Error::OutOfMemory)
-            }
-            Ok(PeerReply::Response(Response::Failed(failed))) => Ok(ShardOutcome::Failed(failed)),
-            Ok(PeerReply::Response(Response::Refused(Refusal::Moved))) => {
-                Ok(ShardOutcome::Moved(work_of(ask)))
-            }
-            Ok(PeerReply::Response(Response::Refused(refusal))) => Err(refused(refusal, number.id())),
-            Ok(other) => Err(unexpected(&other)),
-            Err(RouteError::NotDone(why) | RouteError::NoRoom(why)) => Err(Error::Unavailable(why)),
-            Err(RouteError::Busy) => Err(busy()),
-            Err(RouteError::Unknown(why)) => Err(self.unknown(group, number, why)),
-        }
-    }
-
-    /// The error for a request with an unknown outcome, which is settled in the background.
-    fn unknown(&self, group: GroupId, number: Number, why: String) -> Error {
-        if mutant::is(Mutant::UnknownToldAsRefused) {
-            return Error::Unavailable(why);
-        }
-        let id = number.id();
-        self.settle(group, number, Body::Withdraw);
-        Error::Unknown { id, why }
     }
 }
 

@@ -1,8 +1,10 @@
 //! Runs transactions at the gateway, one after another on the same values. They may include scripts, which may take long, so a batch gets a
-//! thread of its own.
+//! thread of its own. But changing threads costs more than a short script, so a batch that is known to be short runs in place. It is
+//! repeated in a thread if it isn't short after all.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,14 +12,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::values::Values;
+use super::values::{SMALL_BYTES, Values};
 use super::whole::Whole;
 use crate::base::limits::{RECENT_KEYS_MAX, SCRIPT_MS_MAX};
 use crate::base::{Error, Reply, Result};
+use crate::cluster::habits::{Habit, Habits};
 use crate::cluster::node::Node;
 use crate::cluster::pubsub::events::Messages;
 use crate::cluster::rpc::sent::{self, Sent};
 use crate::cluster::scripts::run_within;
+use crate::machine::keyspace::Keyspace;
 use crate::machine::overlay::Overlay;
 use crate::machine::{Command, Condition, Libraries, Notice, Rules};
 use crate::script::{self, Budget, Left, Random, RunContext};
@@ -27,6 +31,16 @@ use crate::txn::{self, Scratch, Used};
 const INSTRUCTIONS_MAX: u64 = 1_000_000;
 /// Lua instructions of a whole batch. Transactions that come later wait for the next one.
 const BATCH_INSTRUCTIONS_MAX: u64 = 2_000_000;
+/// A batch that is expected to take no longer runs in place.
+const IN_PLACE: Duration = Duration::from_millis(1);
+/// A run in place is given up after this time, or after so many Lua instructions of one transaction.
+const IN_PLACE_MAX: Duration = Duration::from_millis(5);
+const IN_PLACE_INSTRUCTIONS_MAX: u64 = 100_000;
+
+thread_local! {
+    /// The empty keyspace that this thread's last run has left behind.
+    static SPARE: Cell<Option<Keyspace>> = const { Cell::new(None) };
+}
 
 /// A transaction to run.
 pub(super) struct Task {
@@ -35,6 +49,7 @@ pub(super) struct Task {
     pub seed: u64,
     /// Set if its scripts are killed.
     pub stop: Arc<AtomicBool>,
+    pub habit: Habit,
 }
 
 /// What became of a transaction.
@@ -65,99 +80,208 @@ pub(super) struct Results {
 }
 
 pub(super) struct Run {
-    pub tasks: Vec<Task>,
-    pub values: Values,
-    /// The keys of all shards, for commands that need them.
-    pub whole: Option<Whole>,
-    pub libraries: Arc<Libraries>,
+    tasks: Vec<Task>,
+    libraries: Arc<Libraries>,
     /// Whether to collect keyspace events.
-    pub records: bool,
+    records: bool,
     /// Whether others wait for the end, so that no transaction may take long.
-    pub shared: bool,
-    pub databases: u16,
+    shared: bool,
+    databases: u16,
+    rules: Rules,
+    habits: Arc<Habits>,
 }
 
-impl Run {
-    /// Runs the transactions in a thread.
+/// Where a run is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// In a thread that serves clients and groups.
+    /// Has the time at which the run is given up.
+    Here(Instant),
+    Thread,
+}
+
+impl Node {
+    /// Runs a batch.
     ///
     /// # Errors
     /// The thread has failed.
-    pub async fn in_thread(self, node: &Node) -> Result<Results> {
-        let stops: Vec<_> = self.tasks.iter().map(|task| Arc::clone(&task.stop)).collect();
-        let stop = || stops.iter().for_each(|stop| stop.store(true, Ordering::Relaxed));
-        let _slot = node.scripts().slot().await;
+    pub(super) async fn run_together(
+        &self,
+        tasks: Vec<Task>,
+        values: Values,
+        libraries: Arc<Libraries>,
+    ) -> Result<Results> {
+        self.new_run(tasks, libraries, true)
+            .perform(self, values, None)
+            .await
+    }
+
+    /// Runs a transaction that may take long. `whole` has the keys of all shards, for commands that need them.
+    ///
+    /// # Errors
+    /// The thread has failed.
+    pub(super) async fn run_single(
+        &self,
+        task: Task,
+        (values, whole): (Values, Option<Whole>),
+        libraries: Arc<Libraries>,
+    ) -> Result<Results> {
+        self.new_run(vec![task], libraries, false)
+            .perform(self, values, whole)
+            .await
+    }
+
+    fn new_run(&self, tasks: Vec<Task>, libraries: Arc<Libraries>, shared: bool) -> Run {
+        Run {
+            tasks,
+            libraries,
+            records: self.settings().selects_events(),
+            shared,
+            databases: self.databases(),
+            rules: self.node_state().leader_watch.agreed().get(),
+            habits: Arc::clone(&self.node_state().habits),
+        }
+    }
+}
+
+impl Run {
+    async fn perform(self, node: &Node, values: Values, whole: Option<Whole>) -> Result<Results> {
         let began = Instant::now();
-        let rules = node.node_state().leader_watch.agreed().get();
-        let limit = Duration::from_millis(SCRIPT_MS_MAX);
-        let ran = run_within(limit, stop, move || self.run(rules)).await;
-        let mut results = ran.map_err(|e| Error::Stopped(format!("the thread that runs a script: {e}")))?;
-        results.took = began.elapsed();
+        let results = match whole.is_none().then(|| self.in_place(&values)).flatten() {
+            Some(results) => Results {
+                took: began.elapsed(),
+                ..results
+            },
+            None => self.in_thread(node, values, whole).await?,
+        };
         sent::note(Sent::Ran(results.took));
         Ok(results)
     }
 
-    fn run(self, rules: Rules) -> Results {
-        let Run {
-            tasks,
-            values,
-            whole,
-            libraries,
-            records,
-            shared,
-            databases,
-        } = self;
-        let (known, mut touched) = (RefCell::new(Some(BTreeSet::new())), Vec::new());
-        let mut scratch = Scratch::new(values.now, records);
-        if let Some(whole) = whole {
-            scratch = Scratch::of(whole.keyspace, values.now, records);
-            touched = whole.touched;
-            known.replace(None);
+    /// `None` if the run needs a thread.
+    fn in_place(&self, values: &Values) -> Option<Results> {
+        let habits = self.tasks.iter().map(|task| task.habit);
+        let expected = habits.fold(Habit::default(), Habit::and);
+        // The library of a function may take long to compile.
+        let is_small = |command: &Command| {
+            command.weight() <= SMALL_BYTES
+                && !matches!(command, Command::Eval(eval) if eval.function.is_some())
+        };
+        let mut commands = self.tasks.iter().flat_map(|task| &task.commands);
+        if expected.is_heavy || expected.takes > IN_PLACE || !commands.all(is_small) {
+            return None;
         }
-        scratch.follow(rules);
-        let mut spent = 0;
-        let mut done = Vec::with_capacity(tasks.len());
-        for task in tasks {
-            if spent > BATCH_INSTRUCTIONS_MAX {
-                done.push((Done::Waits, Vec::new()));
-                continue;
-            }
-            let most = if shared {
-                INSTRUCTIONS_MAX * task.commands.len() as u64
-            } else {
-                u64::MAX
-            };
-            let around = RunContext {
-                databases,
-                outside: &values,
-                known: &known,
-                stop: Arc::clone(&task.stop),
-                budget: Budget::new(most),
-                libraries: Arc::clone(&libraries),
-                random: Cell::new(Random::at(task.seed)),
-                effects: RefCell::default(),
-            };
-            let ran = run_one(&task, &around, &mut scratch);
-            // One that had to leave has nothing left of its budget.
-            if matches!(ran, Done::Ran(..) | Done::Left(Left::Slow)) {
-                spent += most - around.budget.left();
-            }
-            done.push((ran, values.take_found()));
-        }
+        self.run(
+            values.without_thread()?,
+            None,
+            Place::Here(Instant::now() + IN_PLACE_MAX),
+        )
+    }
+
+    async fn in_thread(self, node: &Node, values: Values, whole: Option<Whole>) -> Result<Results> {
+        let stops: Vec<_> = self.tasks.iter().map(|task| Arc::clone(&task.stop)).collect();
+        let stop = || stops.iter().for_each(|stop| stop.store(true, Ordering::Relaxed));
+        let _slot = node.scripts().slot().await;
+        let began = Instant::now();
+        let limit = Duration::from_millis(SCRIPT_MS_MAX);
+        let ran = run_within(limit, stop, move || self.run(values, whole, Place::Thread)).await;
+        let failed = |why: &dyn Display| Error::Stopped(format!("the thread that runs a script: {why}"));
+        let results = ran
+            .map_err(|e| failed(&e))?
+            .ok_or_else(|| failed(&"it has no result"))?;
+        Ok(Results {
+            took: began.elapsed(),
+            ..results
+        })
+    }
+
+    /// `None` only for [`Place::Here`], if a transaction needs a thread.
+    fn run(&self, values: Values, whole: Option<Whole>, place: Place) -> Option<Results> {
+        let (keyspace, mut touched, known) = match whole {
+            Some(whole) => (whole.keyspace, whole.touched, None),
+            None => (
+                SPARE.take().unwrap_or_default(),
+                Vec::new(),
+                Some(BTreeSet::new()),
+            ),
+        };
+        let (mut scratch, known) = (
+            Scratch::of(keyspace, values.now, self.records),
+            RefCell::new(known),
+        );
+        scratch.follow(self.rules);
+        let done = self.run_each(&values, &known, &mut scratch, place)?;
         let (commands, notices) = scratch.commit();
         let ring = values.ring();
         touched.extend(values.into_touched());
         let mut used = Used::default();
-        if shared && touched.len() <= RECENT_KEYS_MAX && rules >= Rules::STAMPS {
+        if self.shared && touched.len() <= RECENT_KEYS_MAX && self.rules >= Rules::STAMPS {
             used = Used::new((&touched, &commands), scratch.values(), |key| ring.shard_of(key));
         }
-        Results {
+        if let Some(known) = known.into_inner() {
+            SPARE.set(scratch.into_values().emptied(known.iter()));
+        }
+        Some(Results {
             done,
             commands,
             notices,
             touched,
             used,
             took: Duration::ZERO,
+        })
+    }
+
+    fn run_each(
+        &self,
+        values: &Values,
+        known: &RefCell<Option<BTreeSet<Bytes>>>,
+        scratch: &mut Scratch,
+        place: Place,
+    ) -> Option<Vec<(Done, Vec<Bytes>)>> {
+        let mut spent = 0;
+        let mut done = Vec::with_capacity(self.tasks.len());
+        for task in &self.tasks {
+            if spent > BATCH_INSTRUCTIONS_MAX {
+                done.push((Done::Waits, Vec::new()));
+                continue;
+            }
+            let budget = match (place, self.shared) {
+                (Place::Here(end), _) => {
+                    Budget::brief(IN_PLACE_INSTRUCTIONS_MAX, move || Instant::now() > end)
+                }
+                (Place::Thread, true) => Budget::new(INSTRUCTIONS_MAX * task.commands.len() as u64),
+                (Place::Thread, false) => Budget::unlimited(),
+            };
+            let most = budget.left();
+            let around = RunContext {
+                databases: self.databases,
+                outside: values,
+                known,
+                stop: Arc::clone(&task.stop),
+                budget,
+                libraries: Arc::clone(&self.libraries),
+                random: Cell::new(Random::at(task.seed)),
+                effects: RefCell::default(),
+            };
+            let began = Instant::now();
+            let ran = run_one(task, &around, scratch);
+            // One that had to leave has nothing left of its budget.
+            if matches!(ran, Done::Ran(..) | Done::Left(Left::Slow)) {
+                spent += most - around.budget.left();
+            }
+            let found = values.take_found();
+            let habit = Habit {
+                takes: began.elapsed(),
+                is_heavy: values.take_heavy() || matches!(ran, Done::Left(_)),
+                finds_keys: !found.is_empty(),
+            };
+            self.habits.note(&task.commands, habit);
+            if place != Place::Thread && habit.is_heavy {
+                return None;
+            }
+            done.push((ran, found));
         }
+        Some(done)
     }
 }
 

@@ -28,42 +28,52 @@ impl Node {
             tries += 1;
             let coordinator = self.coordinator_of(asked.id.map(|(id, _)| id), work.keys().copied());
             let number = self.number(asked.id, coordinator);
-            let (id, begun) = (number.id(), Instant::now());
-            let answer = self.transact_once(work, asked, (coordinator, number)).await;
-            let took = begun.elapsed();
-            let outcome = self.node_state().outcomes.note(&answer, took);
-            steps::transaction(id, coordinator, outcome, took);
-            if matches!(answer, Ok(Answer::Aborted(_))) {
+            match self.transact_as(work, asked, (coordinator, number)).await {
+                // If the client has numbered the request, the abort is final for that number, and the client needs a new one.
+                Err(Error::Aborted(why))
+                    if asked.id.is_none() && tries < ABORT_TRIES && Instant::now() < asked.deadline =>
+                {
+                    tracing::debug!("transaction is tried again: {why}");
+                }
+                ended => return ended,
+            }
+        }
+    }
+
+    /// Commits a transaction under a number for its coordinator.
+    pub(super) async fn transact_as(
+        &self,
+        work: &BTreeMap<u16, Work>,
+        asked: WriteOptions,
+        (coordinator, number): (GroupId, Number),
+    ) -> Result<Ran> {
+        let (id, begun) = (number.id(), Instant::now());
+        let answer = self.transact_once(work, asked, (coordinator, number)).await;
+        let took = begun.elapsed();
+        let outcome = self.node_state().outcomes.note(&answer, took);
+        steps::transaction(id, coordinator, outcome, took);
+        match answer? {
+            Answer::Conflict => Ok(Ran::Conflict),
+            Answer::Failed(_, failed) if failed.for_memory() => Err(Error::OutOfMemory),
+            Answer::Failed(GroupId::Shard(shard), failed) => Ok(Ran::Failed(shard, failed)),
+            Answer::Failed(group, _) => Err(Error::Stopped(format!("{group} takes part in a transaction"))),
+            Answer::Committed(parts) => {
+                let of_shards = work
+                    .iter()
+                    .map(|(&shard, work)| (GroupId::Shard(shard), &work.commands[..]));
+                tracking::wrote(id, tracking::writes(of_shards));
+                let of_shard = |(group, replies)| match group {
+                    GroupId::Shard(shard) => Some((shard, replies)),
+                    GroupId::Coordinator(_) => None,
+                };
+                Ok(Ran::Replies(parts.into_iter().filter_map(of_shard).collect()))
+            }
+            Answer::Moved => Err(Error::moved()),
+            Answer::Aborted(why) => {
                 let mut groups = vec![coordinator];
                 groups.extend(work.keys().copied().map(GroupId::Shard));
                 Box::pin(self.ask_for_time(groups)).await;
-            }
-            match answer? {
-                Answer::Conflict => return Ok(Ran::Conflict),
-                Answer::Failed(_, failed) if failed.for_memory() => return Err(Error::OutOfMemory),
-                Answer::Failed(GroupId::Shard(shard), failed) => return Ok(Ran::Failed(shard, failed)),
-                Answer::Failed(group, _) => {
-                    return Err(Error::Stopped(format!("{group} takes part in a transaction")));
-                }
-                Answer::Committed(parts) => {
-                    let of_shards = work
-                        .iter()
-                        .map(|(&shard, work)| (GroupId::Shard(shard), &work.commands[..]));
-                    tracking::wrote(id, tracking::writes(of_shards));
-                    let of_shard = |(group, replies)| match group {
-                        GroupId::Shard(shard) => Some((shard, replies)),
-                        GroupId::Coordinator(_) => None,
-                    };
-                    return Ok(Ran::Replies(parts.into_iter().filter_map(of_shard).collect()));
-                }
-                Answer::Moved => return Err(Error::moved()),
-                // If the client has numbered the request, the abort is final for that number, and the client needs a new one.
-                Answer::Aborted(why)
-                    if asked.id.is_some() || tries >= ABORT_TRIES || Instant::now() >= asked.deadline =>
-                {
-                    return Err(Error::Aborted(why));
-                }
-                Answer::Aborted(why) => tracing::debug!("transaction is tried again: {why}"),
+                Err(Error::Aborted(why))
             }
         }
     }

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::Number;
 use crate::base::{Error, GroupId, Millis, Result};
+use crate::cluster::commit::numbering::UNKNOWN_KEPT;
 use crate::cluster::node::Node;
 use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
 use crate::machine::{Body, Decide, Decision, Refusal, Request, Response};
@@ -14,8 +15,6 @@ use crate::txn::Answer;
 /// Pause before the outcome of a staged transaction is looked up again.
 const STAGED_PAUSE: Duration = Duration::from_millis(2);
 const SETTLE_PAUSE: Duration = Duration::from_millis(50);
-/// How long the outcome of a request can be looked up by its id after the client got `UNKNOWN`.
-const UNKNOWN_KEPT: Duration = Duration::from_secs(60);
 
 impl Node {
     /// Finds the outcome of a transaction that got no answer: the recorded one, or an abort that is logged now.

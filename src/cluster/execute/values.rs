@@ -17,6 +17,9 @@ use crate::machine::{Condition, Held};
 use crate::ring::Ring;
 use crate::script::Outside;
 
+/// No command takes long on a value of this size.
+pub(super) const SMALL_BYTES: usize = 32 << 10;
+
 pub(super) struct Values {
     node: Node,
     runtime: Handle,
@@ -31,6 +34,10 @@ pub(super) struct Values {
     found: RefCell<Vec<Bytes>>,
     /// Whether the values of a key could not be read in time. Further ones aren't tried.
     failed: Cell<bool>,
+    /// False if the run is in a thread that serves clients. It can't wait there, and must not get large values.
+    has_thread: bool,
+    /// Whether a script has waited or got a large value, or would have.
+    is_heavy: Cell<bool>,
 }
 
 impl Values {
@@ -49,7 +56,37 @@ impl Values {
             touched: RefCell::default(),
             found: RefCell::default(),
             failed: Cell::default(),
+            has_thread: true,
+            is_heavy: Cell::default(),
         })
+    }
+
+    /// A copy for a run without a thread of its own. `None` if a value is large.
+    pub fn without_thread(&self) -> Option<Values> {
+        let ready = self.ready.borrow();
+        let are_small = ready.values().all(|(held, _)| is_small(held));
+        are_small.then(|| Values {
+            node: self.node.clone(),
+            runtime: self.runtime.clone(),
+            ready: RefCell::new(ready.clone()),
+            touched: RefCell::default(),
+            found: RefCell::default(),
+            failed: Cell::default(),
+            has_thread: false,
+            is_heavy: Cell::default(),
+            ..*self
+        })
+    }
+
+    /// Whether a script has needed a thread of its own since the last call.
+    pub fn take_heavy(&self) -> bool {
+        self.is_heavy.take()
+    }
+
+    /// Notes that the script needs a thread of its own. Returns whether it has one. A simulation has only one thread, which can't wait.
+    fn may_wait(&self) -> bool {
+        self.is_heavy.set(true);
+        self.has_thread && !is_simulated()
     }
 
     pub fn ring(&self) -> Arc<Ring> {
@@ -72,10 +109,9 @@ impl Values {
         self.touched.into_inner()
     }
 
-    /// Reads keys during the run, in the thread of the script.
+    /// Reads keys during the run, in the thread of the script. `None`: the run has to be repeated with the values of the keys.
     fn read_now(&self, keys: Vec<Bytes>) -> Option<()> {
-        // A simulation has only one thread, which can't wait. The run is repeated with the values of the keys.
-        if is_simulated() || self.failed.get() {
+        if self.failed.get() {
             return None;
         }
         let ring = self.node.ring();
@@ -102,8 +138,16 @@ impl Values {
     /// A follower's values may be a little older than those of the leader. That is rare for keys that nobody has named before the run, and
     /// then the commit fails, and the next run begins with the newest ones.
     fn read_shard(&self, id: GroupId, keys: &[Bytes]) -> Option<(Vec<Held>, Vec<Condition>)> {
-        if let Some(seen) = self.node.group(id).and_then(|group| peek(&group, keys)) {
+        // To look at a state that is occupied is to wait.
+        let group = self
+            .node
+            .group(id)
+            .filter(|group| !group.is_occupied() || self.may_wait());
+        if let Some(seen) = group.and_then(|group| peek(&group, keys)) {
             return Some(seen);
+        }
+        if !self.may_wait() {
+            return None;
         }
         let read = self.node.fetch_of(id, keys.to_vec(), self.deadline);
         self.runtime.block_on(read).ok()
@@ -134,6 +178,10 @@ impl Outside for Values {
                 // The run would take it for expired, and its shard doesn't yet. The next run has an earlier time.
                 return None;
             }
+            if !is_small(&held) {
+                self.is_heavy.set(true);
+                self.has_thread.then_some(())?;
+            }
             touched.push(condition);
             all.push(held);
         }
@@ -141,12 +189,17 @@ impl Outside for Values {
     }
 
     fn subscribers(&self, channel: &Bytes) -> u64 {
-        let counted = self.node.pubsub().subscribers(channel, self.node.router());
-        if is_simulated() {
+        if !self.may_wait() {
             return 0;
         }
+        let counted = self.node.pubsub().subscribers(channel, self.node.router());
         self.runtime.block_on(counted)
     }
+}
+
+fn is_small(held: &Held) -> bool {
+    held.as_ref()
+        .is_none_or(|(value, _)| value.weight() <= SMALL_BYTES)
 }
 
 /// The time at which commands run here. It is before the earliest expiry among the values, however far this

@@ -70,6 +70,10 @@ impl Service for NodeState {
                     .find(&txns, &reads, Duration::from_millis(within_ms));
                 done(PeerReply::SlowSteps(found))
             }
+            PeerRequest::Home(request) => {
+                let leads = router.group(id).is_some_and(|group| group.is_leader());
+                Box::pin(self.visits.answer(request, leads).map(PeerReply::Home))
+            }
             PeerRequest::About => done(PeerReply::About(Box::new(self.about(router)))),
             request => match router.group(id) {
                 Some(group) => self.answer_for(group, router, request),

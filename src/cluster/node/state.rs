@@ -12,6 +12,7 @@ use crate::cluster::blocking::contention::Contention;
 use crate::cluster::commit::drivers::Drivers;
 use crate::cluster::commit::outcomes::Outcomes;
 use crate::cluster::copies::Copies;
+use crate::cluster::habits::Habits;
 use crate::cluster::memory::Memory;
 use crate::cluster::pubsub::events::{self, Missed};
 use crate::cluster::pubsub::{PubSub, gaps};
@@ -24,6 +25,7 @@ use crate::cluster::settings::{Setting, Settings};
 use crate::cluster::tracking::{Sources, Tracking};
 use crate::cluster::upkeep::leader_watch::LeaderWatch;
 use crate::cluster::upkeep::moving::Progress;
+use crate::cluster::visits::Visits;
 use crate::config::Config;
 use crate::host::LookAtMemory;
 use crate::host::tls::Credentials;
@@ -41,6 +43,10 @@ pub struct NodeState {
     pub lagging: Arc<Contention>,
     /// Values that this gateway's last batches have written.
     pub recent: Arc<Recent>,
+    /// How scripts have behaved in their last runs.
+    pub habits: Arc<Habits>,
+    /// Transactions that gateways have sent here, because this node is the home of their keys.
+    pub visits: Arc<Visits>,
     /// The latest replicated time that a group without a replica here has told, and when.
     pub far_time: Arc<Mutex<Option<(Millis, Instant)>>>,
     /// Loaded scripts, and those that are running.
@@ -93,6 +99,8 @@ impl NodeState {
             contention: Arc::default(),
             lagging: Arc::default(),
             recent: Arc::default(),
+            habits: Arc::default(),
+            visits: Arc::default(),
             far_time: Arc::default(),
             scripts: Scripts::default(),
             pubsub: PubSub::default(),

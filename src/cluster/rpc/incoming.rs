@@ -14,7 +14,7 @@ use super::router::Router;
 use super::steps::Followed;
 use crate::base::limits::LARGE_BYTES;
 use crate::base::slot::slot_of;
-use crate::base::{GroupId, NodeId, codec};
+use crate::base::{GroupId, NodeId, codec, gateway_of};
 use crate::host::elsewhere;
 use crate::machine::{Body, Request, Response, Touches};
 use crate::raft::{Group, GroupError, Responder, SlowSteps};
@@ -74,20 +74,31 @@ impl Router {
         then: impl FnOnce(Option<Response>) + Send + 'static,
     ) {
         match self.inner.groups.get(group).filter(Group::is_leader) {
-            Some(group) => propose_then(&group, request, self.slow_steps(), |answer| then(answer.ok())),
+            Some(group) => {
+                self.note_write(&group, &request, self.inner.me);
+                propose_then(&group, request, self.slow_steps(), |answer| then(answer.ok()));
+            }
             None => then(None),
         }
     }
 
-    /// Counts a client's write, because leadership follows the writes. Requests of coordinators don't count: they
-    /// don't show to which node the client is connected.
+    /// Counts a client's write, because leadership follows the writes. A prepare comes from a coordinator, so only its id shows the gateway.
     fn note_write(&self, group: &Group, request: &Request, from: NodeId) {
-        if let Body::Run { commands, .. } = &request.body {
-            let slot = || match commands.first()?.touches() {
-                Touches::Keys(keys) => keys.first().map(|key| slot_of(key)),
-                Touches::Everything | Touches::Shard(_) => None,
-            };
-            self.inner.writers.note(group.id(), from, slot);
+        match &request.body {
+            Body::Run { commands, .. } => {
+                let slot = || match commands.first()?.touches() {
+                    Touches::Keys(keys) => keys.first().map(|key| slot_of(key)),
+                    Touches::Everything | Touches::Shard(_) => None,
+                };
+                self.inner.writers.note(group.id(), from, slot);
+            }
+            Body::Prepare(prepare) => {
+                if let Some((gateway, _)) = gateway_of(prepare.attempt.txn.session) {
+                    let commands = prepare.commands.len() as u64;
+                    self.inner.writers.note_prepared(group.id(), gateway, commands);
+                }
+            }
+            _ => {}
         }
     }
 

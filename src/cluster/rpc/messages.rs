@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::home::{HomeReply, HomeRequest};
 use super::payloads::About;
 use super::payloads::MemoryRequest;
 use super::payloads::Pulse;
@@ -132,6 +133,8 @@ pub enum PeerRequest {
     SlotLoads,
     /// Any replica: the time that its group's next log entry would have.
     Time,
+    /// Shard: transactions on contended keys, for their home. Unlike the others, it must not be sent again.
+    Home(HomeRequest),
 }
 
 impl PeerRequest {
@@ -191,7 +194,7 @@ impl PeerRequest {
             | PeerRequest::Copy(_)
             | PeerRequest::SlowSteps { .. }
             | PeerRequest::SlotLoads => 16,
-            PeerRequest::Time => 17,
+            PeerRequest::Time | PeerRequest::Home(_) => 17,
         }
     }
 
@@ -277,6 +280,7 @@ pub enum PeerReply {
     SlowSteps(Vec<SlowStep>),
     SlotLoads(Vec<(u16, Load)>),
     Time(Millis),
+    Home(HomeReply),
 }
 
 impl PeerReply {
@@ -354,7 +358,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 16] = [
+        let cases: [(PeerRequest, &[u8]); 17] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -371,6 +375,7 @@ mod tests {
             (slow, &[1, 3, 32, 1, 7, 2, 1, 1, 4, 9]),
             (PeerRequest::SlotLoads, &[1, 3, 33]),
             (PeerRequest::Time, &[1, 3, 34]),
+            (PeerRequest::Home(HomeRequest::Accept(9)), &[1, 3, 35, 1, 9]),
         ];
         for (ask, bytes) in cases {
             assert_eq!(of(ask), bytes);

@@ -4,6 +4,7 @@
 pub mod disks;
 pub mod errors;
 pub mod failpoints;
+pub mod home;
 pub mod incoming;
 pub mod known_map;
 pub mod known_users;

@@ -23,6 +23,8 @@ pub struct Writers {
 #[derive(Debug, Default)]
 struct Counts {
     by: BTreeMap<GroupId, Writes>,
+    /// Commands of transactions over several shards. They aren't sampled, so they are no part of the rates.
+    prepared: BTreeMap<GroupId, Writes>,
     /// When the counts were last taken.
     taken: Option<Instant>,
     /// Writes a second between the last two times.
@@ -47,6 +49,18 @@ impl Writers {
             }
             samples.extend(slot());
         }
+    }
+
+    /// Counts commands of a transaction over several shards that clients of `node` have sent.
+    pub fn note_prepared(&self, group: GroupId, node: NodeId, commands: u64) {
+        *self
+            .counts
+            .lock()
+            .prepared
+            .entry(group)
+            .or_default()
+            .entry(node)
+            .or_default() += commands;
     }
 
     /// Estimates the writes a minute to each slot of a group that is led here.
@@ -74,7 +88,7 @@ impl Writers {
     #[must_use]
     pub fn take(&self) -> BTreeMap<GroupId, Writes> {
         let mut counts = self.counts.lock();
-        let (taken, now) = (std::mem::take(&mut counts.by), Instant::now());
+        let (mut taken, now) = (std::mem::take(&mut counts.by), Instant::now());
         if let Some(before) = counts.taken.replace(now) {
             let ms = u64::try_from((now - before).as_millis()).unwrap_or(u64::MAX);
             let rate = |writes: &Writes| writes.values().sum::<u64>() * 1000 / ms.max(1);
@@ -82,6 +96,11 @@ impl Writers {
                 .iter()
                 .map(|(&group, writes)| (group, rate(writes)))
                 .collect();
+        }
+        for (group, prepared) in std::mem::take(&mut counts.prepared) {
+            for (node, commands) in prepared {
+                *taken.entry(group).or_default().entry(node).or_default() += commands;
+            }
         }
         taken
     }

@@ -415,6 +415,7 @@ impl Node {
         tokio::spawn(founding::run(Arc::clone(&inner.config), router.clone()));
         let memory = inner.node_state.memory.clone();
         tokio::spawn(memory.run(Arc::clone(groups), router.clone(), inner.id));
+        tokio::spawn(self.clone().receive_visits());
         self.start_housekeeping(fatal);
         self.start_digests();
     }

@@ -121,6 +121,17 @@ impl Node {
         &self.node_state().outcomes
     }
 
+    /// How many transactions of this node's clients were sent to the homes of their keys, by what became of them.
+    #[must_use]
+    pub fn sent_home(&self) -> [(&'static str, u64); 3] {
+        let sent = &self.node_state().visits.sent;
+        [
+            ("committed", sent.committed.get()),
+            ("returned", sent.returned.get()),
+            ("looked_up", sent.looked_up.get()),
+        ]
+    }
+
     /// The groups of the cluster that change their replicas or give slots away, as far as this node knows.
     #[must_use]
     pub fn moves(&self) -> Moves {

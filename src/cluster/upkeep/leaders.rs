@@ -197,7 +197,8 @@ mod tests {
         for node in [1, 2, 2] {
             writers.note(GROUP, node, || None);
         }
-        assert_eq!(writers.clone().take(), [(GROUP, [(1, 1), (2, 2)].into())].into());
+        writers.note_prepared(GROUP, 2, 5);
+        assert_eq!(writers.clone().take(), [(GROUP, [(1, 1), (2, 7)].into())].into());
         assert_eq!(writers.take(), BTreeMap::new());
     }
 }

@@ -96,6 +96,7 @@ impl Server {
         let (beats, pulse) = watch::channel(0);
         let thread = std::thread::Builder::new()
             .name(format!("quorate-node-{id}"))
+            .stack_size(threads::STACK_BYTES)
             .spawn(move || {
                 let speaker = threads::speaker(id);
                 let _speaker = speaker.enter();

@@ -11,9 +11,9 @@ use super::node::ServerOptions;
 use crate::base::NodeId;
 use crate::config::NodeSection;
 
-/// Stack of each thread of the runtime, sized for scripts: Lua allows 200 nested calls through C functions such as `string.gsub`, of some
+/// Stack of each thread of a node's runtime, sized for scripts: Lua allows 200 nested calls through C functions such as `string.gsub`, of some
 /// 10 KiB each, and `cjson` handles tables that are nested 1,000 deep. Only the part that is used takes memory.
-const STACK_BYTES: usize = 16 << 20;
+pub const STACK_BYTES: usize = 16 << 20;
 
 thread_local! {
     /// The node that a thread of a runtime works for.

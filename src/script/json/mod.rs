@@ -10,6 +10,7 @@ use std::rc::Rc;
 use mlua::{Error, Lua, MultiValue, Table, Value};
 
 use super::convert::{argument, located};
+use super::memory::converting;
 pub use settings::Settings;
 
 /// Maximum nesting, whatever depth a script sets. Encoder and decoder are recursive, so a deeper value could overflow the thread's stack.
@@ -32,7 +33,7 @@ pub fn library(lua: &Lua, settings: &Rc<RefCell<Settings>>) -> mlua::Result<Tabl
             let why = format!("string expected, got {}", value.type_name());
             return Err(bad_argument(lua, "decode", 1, &why));
         };
-        decode::decode(lua, *own.borrow(), &text)
+        converting(lua, text.len(), || decode::decode(lua, *own.borrow(), &text))
     })?;
     library.set("decode", decode)?;
     settings::functions(lua, &library, settings)?;

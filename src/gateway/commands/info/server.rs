@@ -196,6 +196,9 @@ pub fn quorate(source: &Source<'_>) -> Vec<Line> {
         .iter()
         .filter(|group| group.leader == Some(status.node))
         .count();
+    let sent_home = node
+        .sent_home()
+        .map(|(outcome, count)| format!("{outcome}={count}"));
     vec![
         line("node", status.node),
         line("cluster_id", &status.cluster_id),
@@ -208,5 +211,6 @@ pub fn quorate(source: &Source<'_>) -> Vec<Line> {
         line("groups_without_leader", readiness.lost.len()),
         line("clock_off_seconds", status.clock_off_s.unwrap_or(0)),
         line("health", in_words(&readiness)),
+        line("sent_home", sent_home.join(",")),
     ]
 }

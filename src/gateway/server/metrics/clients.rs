@@ -30,6 +30,12 @@ pub fn write(page: &mut Page, node: &Node, shared: &Shared) {
         Unit::Nanoseconds,
         outcomes.times.look(),
     );
+    page.counters(
+        "quorate_sent_home_total",
+        "Scripts and transactions on contended keys that were sent to the node that runs them together",
+        node.sent_home()
+            .map(|(name, count)| (labels(&[("outcome", name)]), count)),
+    );
 }
 
 fn write_connections(page: &mut Page, node: &Node, shared: &Shared) {

@@ -1,0 +1,200 @@
+//! The gateway's side: sends transactions to their home, and answers their clients.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fail::fail_point;
+use tokio::time::Instant;
+
+use crate::base::{Error, GroupId, Mutant, NodeId, mutant};
+use crate::cluster::batches::{Job, Lane, Queued};
+use crate::cluster::execute::alone::evals;
+use crate::cluster::execute::batch::patiently;
+use crate::cluster::execute::{Known, Outcome};
+use crate::cluster::node::Node;
+use crate::cluster::rpc::home::{Guest, HomeReply, HomeRequest, Offer, Offered};
+use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
+use crate::cluster::rpc::sent::Sent;
+use crate::machine::Command;
+
+/// A script's text is sent without being asked for if it is no longer.
+const SHORT_BYTES: usize = 128;
+
+/// Larger transactions run at their gateways. The texts of their scripts don't count.
+const JOB_BYTES_MAX: usize = 128 << 10;
+
+/// The node that seems to be the home, and the shard that it leads.
+type Home = (NodeId, GroupId);
+
+/// What has become of the transactions that were sent together.
+enum Visited {
+    Committed(Offer),
+    /// None of them is ever committed by the home.
+    Returned,
+    /// The offer was accepted, and may be committed.
+    Unknown(Offer, Error),
+}
+
+/// Whether a transaction can run on another node.
+pub(in crate::cluster::execute) fn may_leave(job: &Job) -> bool {
+    let commands: usize = job.request.commands.iter().map(Command::weight).sum();
+    let scripts: usize = evals(&job.request)
+        .flat_map(|eval| &eval.body)
+        .map(Bytes::len)
+        .sum();
+    commands - scripts <= JOB_BYTES_MAX && evals(&job.request).all(|eval| eval.refuse.is_none())
+}
+
+fn guest(job: &Job, with_scripts: bool) -> Guest {
+    let sent = |command: &Command| {
+        let mut command = command.clone();
+        let Command::Eval(eval) = &mut command else {
+            return (command, 0);
+        };
+        eval.body
+            .take_if(|body| !with_scripts && body.len() > SHORT_BYTES);
+        let database = eval.database;
+        (command, database)
+    };
+    Guest {
+        commands: job.request.commands.iter().map(sent).collect(),
+        strict: job.request.strict,
+        keys: job.keys.clone(),
+        seed: job.seed,
+        is_guarded: evals(&job.request).any(|eval| eval.guard.is_some()),
+    }
+}
+
+/// Whether the client may call all that its scripts have called at the home.
+fn is_permitted(job: &Job, offered: &Offered) -> bool {
+    let mut guards = evals(&job.request).filter_map(|eval| eval.guard.as_ref());
+    // All scripts of a transaction are one client's, whose rights may have changed between them.
+    let (first, last) = (guards.next(), guards.last());
+    let mut guards = first.into_iter().chain(last);
+    guards.all(|guard| offered.calls.iter().all(|call| guard.allows(call)))
+}
+
+impl Node {
+    /// Sends the transactions on a group of keys to its home, until nobody waits.
+    pub(in crate::cluster::execute) async fn send_home(self, group: Bytes) {
+        let lane = Lane::Leaving(group.clone());
+        loop {
+            // Lets tasks that are ready to run add their transactions.
+            tokio::task::yield_now().await;
+            let Some((queued, taken)) = self.batches().take(&lane) else {
+                return;
+            };
+            patiently(self.clone().send_batch(group.clone(), queued)).await;
+            self.batches().leave(&lane, taken);
+        }
+    }
+
+    async fn send_batch(self, group: Bytes, mut queued: Vec<Queued>) {
+        // Clients that have gone need no answer.
+        queued.retain(|queued| !queued.answer.is_closed());
+        let Some(deadline) = queued.iter().map(|queued| queued.job.deadline).max() else {
+            return;
+        };
+        let counts = &self.node_state().visits.sent;
+        let (offer, unknown) = match self.visit(&group, &queued, deadline).await {
+            Visited::Committed(offer) => (Some(offer), None),
+            Visited::Unknown(offer, error) => (Some(offer), Some(error)),
+            Visited::Returned => (None, None),
+        };
+        let sent: Arc<[Sent]> = offer.iter().flat_map(sent_for).collect();
+        let mut results = offer.map(|offer| offer.results).unwrap_or_default();
+        if unknown.is_none() {
+            let ran = results.iter_mut().flatten();
+            let messages = ran.flat_map(|offered| std::mem::take(&mut offered.messages));
+            self.pubsub().publish_all(messages.collect(), self.router()).await;
+            counts.committed.add(results.iter().flatten().count() as u64);
+        }
+        results.resize(queued.len(), None);
+        for (one, offered) in queued.into_iter().zip(results) {
+            let outcome = match (offered, &unknown) {
+                (None, _) => {
+                    counts.returned.add(1);
+                    self.enter(Lane::Contended(group.clone()), one);
+                    continue;
+                }
+                (Some(_), Some(unknown)) => Err(unknown.clone()),
+                (Some(offered), None) => Ok(Outcome::of(offered.replies, offered.failed)),
+            };
+            // Fails if the client has gone.
+            let _ = one.answer.send((outcome, Arc::clone(&sent)));
+        }
+    }
+
+    async fn visit(&self, group: &Bytes, queued: &[Queued], deadline: Instant) -> Visited {
+        let shard = GroupId::Shard(self.ring().shard_of(group));
+        let home = (self.router().leader(shard), shard);
+        let run = |with_scripts| HomeRequest::Run {
+            group: group.clone(),
+            guests: queued
+                .iter()
+                .map(|queued| guest(&queued.job, with_scripts))
+                .collect(),
+        };
+        let mut reply = self.ask_home(home, run(false)).await;
+        if matches!(reply, Some(HomeReply::NeedsScripts)) {
+            reply = self.ask_home(home, run(true)).await;
+        }
+        // The home makes only some offers.
+        while let Some(HomeReply::Offer(offer)) = reply {
+            let mut results = queued.iter().zip(&offer.results);
+            if !results.all(|(queued, offered)| offered.iter().all(|it| is_permitted(&queued.job, it))) {
+                self.leave(home, offer.ticket);
+                break;
+            }
+            fail_point!("guest-offered", |_| std::process::abort());
+            reply = self.ask_home(home, HomeRequest::Accept(offer.ticket)).await;
+            let known = match (&reply, offer.txn) {
+                (Some(HomeReply::Committed), _) => Known::Committed,
+                (None | Some(HomeReply::Unknown), Some(txn))
+                    if !mutant::is(Mutant::SilentHomeTakenForAbort) =>
+                {
+                    self.node_state().visits.sent.looked_up.add(queued.len() as u64);
+                    let left = deadline.saturating_duration_since(Instant::now());
+                    self.wait_for(txn, left).await
+                }
+                _ => Known::Aborted,
+            };
+            if let (Known::UnknownYet, Some(id)) = (known, offer.txn) {
+                // The offer isn't left, so that clients can ask for the id.
+                let why = format!("node {} has run it, and did not tell the outcome", home.0);
+                return Visited::Unknown(offer, Error::Unknown { id, why });
+            }
+            self.leave(home, offer.ticket);
+            if known == Known::Committed {
+                return Visited::Committed(offer);
+            }
+        }
+        Visited::Returned
+    }
+
+    /// `None` if there is no answer within the time of an election. By then, a home that has failed has a successor.
+    async fn ask_home(&self, (node, shard): Home, request: HomeRequest) -> Option<HomeReply> {
+        let limit = Instant::now() + Duration::from_millis(self.config().timeouts.election_max_ms);
+        match self
+            .router()
+            .ask_member(node, shard, &PeerRequest::Home(request), limit)
+            .await?
+        {
+            PeerReply::Home(reply) => Some(reply),
+            _ => None,
+        }
+    }
+
+    fn leave(&self, home: Home, ticket: u64) {
+        let node = self.clone();
+        // If it doesn't arrive, the home forgets the offer later.
+        tokio::spawn(async move { node.ask_home(home, HomeRequest::Leave(ticket)).await });
+    }
+}
+
+/// What the clients have waited for, for the slow log.
+fn sent_for(offer: &Offer) -> impl Iterator<Item = Sent> + use<> {
+    let ran = Sent::Ran(Duration::from_micros(offer.ran_us));
+    std::iter::once(ran).chain(offer.txn.map(Sent::Shared))
+}

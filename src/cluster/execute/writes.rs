@@ -1,0 +1,98 @@
+//! Sends writes that need only one shard to its leader.
+
+use std::collections::BTreeMap;
+
+use super::{Number, Ran, ShardOutcome, WriteOptions, work_of};
+use crate::base::{Error, GroupId, Mutant, Result, mutant};
+use crate::cluster::node::Node;
+use crate::cluster::rpc::errors::{busy, refused, unexpected};
+use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
+use crate::cluster::rpc::router::RouteError;
+use crate::cluster::tracking;
+use crate::machine::{Body, Refusal, Request, Response};
+use crate::txn::Work;
+
+impl ShardOutcome {
+    /// The result of a plan that has only this shard.
+    pub(super) fn of_plan(self, shard: u16) -> Result<Ran> {
+        Ok(match self {
+            ShardOutcome::Replies(replies) => Ran::Replies(BTreeMap::from([(shard, replies)])),
+            ShardOutcome::Conflict => Ran::Conflict,
+            ShardOutcome::Failed(failed) => Ran::Failed(shard, failed),
+            ShardOutcome::Moved(_) => return Err(Error::moved()),
+        })
+    }
+}
+
+impl Node {
+    pub(super) async fn write_only(&self, mut work: BTreeMap<u16, Work>, asked: WriteOptions) -> Result<Ran> {
+        let Some((shard, work)) = work.pop_first() else {
+            return Ok(Ran::Replies(BTreeMap::new()));
+        };
+        self.write_one(shard, work, asked).await?.of_plan(shard)
+    }
+
+    pub(in crate::cluster) fn write_one(
+        &self,
+        shard: u16,
+        work: Work,
+        asked: WriteOptions,
+    ) -> impl Future<Output = Result<ShardOutcome>> {
+        let group = GroupId::Shard(shard);
+        self.write_as(work, asked, (group, self.number(asked.id, group)))
+    }
+
+    /// Writes to a shard under a number for that shard.
+    pub(super) async fn write_as(
+        &self,
+        work: Work,
+        asked: WriteOptions,
+        (group, number): (GroupId, Number),
+    ) -> Result<ShardOutcome> {
+        let written = tracking::writes(std::iter::once((group, &work.commands[..])));
+        let patience = self.request_timeout() + asked.more;
+        let ask = PeerRequest::Propose(Request {
+            id: number.sent_id(),
+            below: number.below(),
+            deadline: self.now() + patience.as_millis() as u64,
+            body: Body::Run {
+                commands: work.commands,
+                conditions: work.conditions,
+                mode: asked.mode,
+            },
+        });
+        let replied = match self.router().ask(group, &ask, asked.deadline).await {
+            Err(RouteError::NoRoom(why)) => self.withdraw(why, group, &number, asked.deadline).await?,
+            replied => replied,
+        };
+        match replied {
+            Ok(PeerReply::Response(Response::Replies(replies))) => {
+                tracking::wrote(number.id(), written);
+                Ok(ShardOutcome::Replies(replies))
+            }
+            Ok(PeerReply::Response(Response::Conflict)) => Ok(ShardOutcome::Conflict),
+            Ok(PeerReply::Response(Response::Failed(failed))) if failed.for_memory() => {
+                Err(Error::OutOfMemory)
+            }
+            Ok(PeerReply::Response(Response::Failed(failed))) => Ok(ShardOutcome::Failed(failed)),
+            Ok(PeerReply::Response(Response::Refused(Refusal::Moved))) => {
+                Ok(ShardOutcome::Moved(work_of(ask)))
+            }
+            Ok(PeerReply::Response(Response::Refused(refusal))) => Err(refused(refusal, number.id())),
+            Ok(other) => Err(unexpected(&other)),
+            Err(RouteError::NotDone(why) | RouteError::NoRoom(why)) => Err(Error::Unavailable(why)),
+            Err(RouteError::Busy) => Err(busy()),
+            Err(RouteError::Unknown(why)) => Err(self.unknown(group, number, why)),
+        }
+    }
+
+    /// The error for a request with an unknown outcome, which is settled in the background.
+    fn unknown(&self, group: GroupId, number: Number, why: String) -> Error {
+        if mutant::is(Mutant::UnknownToldAsRefused) {
+            return Error::Unavailable(why);
+        }
+        let id = number.id();
+        self.settle(group, number, Body::Withdraw);
+        Error::Unknown { id, why }
+    }
+}

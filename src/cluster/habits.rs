@@ -1,0 +1,109 @@
+//! How scripts have behaved in their last runs on this node. That decides where they run next, and beside which others. Correctness doesn't
+//! depend on it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::machine::Command;
+use crate::machine::commands::Eval;
+
+/// Most scripts that are remembered. Then all are forgotten.
+const SCRIPTS_MAX: usize = 1024;
+/// What a command other than a script takes, if its values are small.
+const COMMAND: Duration = Duration::from_micros(10);
+
+/// What a run of some commands was like, or is expected to be like.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Habit {
+    pub takes: Duration,
+    /// It waits for other nodes, or uses large values.
+    pub is_heavy: bool,
+    /// It uses keys that it doesn't name.
+    pub finds_keys: bool,
+}
+
+impl Habit {
+    /// Of a script that hasn't run here yet.
+    const UNKNOWN: Habit = Habit {
+        takes: Duration::ZERO,
+        is_heavy: true,
+        finds_keys: true,
+    };
+
+    /// The habit of both, one after the other.
+    #[must_use]
+    pub fn and(self, next: Habit) -> Habit {
+        Habit {
+            takes: self.takes + next.takes,
+            is_heavy: self.is_heavy || next.is_heavy,
+            finds_keys: self.finds_keys || next.finds_keys,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Habits {
+    by_name: Mutex<BTreeMap<Vec<u8>, Habit>>,
+}
+
+fn name(eval: &Eval) -> &[u8] {
+    eval.function.as_deref().unwrap_or(eval.sha.as_bytes())
+}
+
+impl Habits {
+    /// What to expect of these commands.
+    #[must_use]
+    pub fn of(&self, commands: &[Command]) -> Habit {
+        let by_name = self.by_name.lock();
+        let each = commands.iter().map(|command| match command {
+            Command::Eval(eval) => by_name.get(name(eval)).copied().unwrap_or(Habit::UNKNOWN),
+            command => Habit {
+                takes: COMMAND * u32::try_from(command.keys()).unwrap_or(u32::MAX),
+                ..Habit::default()
+            },
+        });
+        each.fold(Habit::default(), Habit::and)
+    }
+
+    /// Records a run of these commands. A script that was slow once counts as slow for its next runs, too.
+    pub fn note(&self, commands: &[Command], run: Habit) {
+        let each = run.takes / u32::try_from(commands.len().max(1)).unwrap_or(u32::MAX);
+        let mut by_name = self.by_name.lock();
+        for command in commands {
+            let Command::Eval(eval) = command else { continue };
+            if let Some(known) = by_name.get_mut(name(eval)) {
+                let takes = each.max(known.takes / 2);
+                *known = Habit { takes, ..run };
+                continue;
+            }
+            if by_name.len() >= SCRIPTS_MAX {
+                by_name.clear();
+            }
+            by_name.insert(name(eval).to_vec(), Habit { takes: each, ..run });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::commands::parsed;
+
+    #[test]
+    fn a_script_is_expected_to_be_quick_only_after_quick_runs() {
+        let (habits, script) = (Habits::default(), [parsed("EVALSHA abc 1 k")]);
+        let run = |micros| Habit {
+            takes: Duration::from_micros(micros),
+            ..Habit::default()
+        };
+        assert_eq!(habits.of(&script), Habit::UNKNOWN);
+        for (took, expected) in [(10, 10), (8000, 8000), (10, 4000), (10, 2000)] {
+            habits.note(&script, run(took));
+            assert_eq!(habits.of(&script), run(expected));
+        }
+        let both = [script[0].clone(), parsed("RENAME a b")];
+        assert_eq!(habits.of(&both), run(2020));
+    }
+}

@@ -1,0 +1,236 @@
+//! Scripts of several gateways on the same keys run at the home of these keys. Clients don't notice that, nor that the home dies.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::scope;
+use std::time::Duration;
+
+use quorate::base::GroupId;
+
+use crate::eventually;
+use crate::failpoints::start_with_failing_leader;
+use crate::nodes::{NODES, Nodes};
+use crate::wire::{Client, Reply, encode};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Counts up in all its keys. It is so long that a gateway sends only its name at first.
+const COUNT: &str = "local n
+    for _, key in ipairs(KEYS) do
+        n = redis.call('incr', key)
+    end
+    -- All keys have the same count, so the last one stands for all of them.
+    return n";
+
+fn call(client: &mut Client, request: &[&str]) -> Reply {
+    client.wait_for(PATIENCE).expect("a time-out can be set");
+    client.call(request).expect("the node is up")
+}
+
+/// How many scripts of a node's clients have met with this outcome at their homes.
+fn sent_home(nodes: &Nodes, node: u64, outcome: &str) -> u64 {
+    let info = call(&mut nodes.client(node), &["INFO", "quorate"]).text();
+    let info = info.expect("a text");
+    let line = info.lines().find_map(|line| line.strip_prefix("sent_home:"));
+    let mut counts = line.expect("INFO has it").split(',');
+    let count = counts.find_map(|count| count.strip_prefix(outcome)?.strip_prefix('='));
+    count.expect("it is counted").parse().expect("a number")
+}
+
+/// Stops the clients, also if the test fails.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Lets clients count in `keys` during `meanwhile`. Checks that none gets an error, and that no number is given twice. Returns the numbers.
+fn counting(clients: Vec<Client>, keys: &[&str], meanwhile: impl FnOnce()) -> BTreeSet<i64> {
+    let (stop, count) = (AtomicBool::new(false), keys.len().to_string());
+    let request = [&["EVAL", COUNT, &count], keys].concat();
+    let count = |mut client: Client| {
+        let mut numbers = Vec::new();
+        client.wait_for(PATIENCE).expect("a time-out can be set");
+        // A client ends with its own node.
+        while !stop.load(Ordering::Relaxed)
+            && let Ok(reply) = client.call(&request)
+        {
+            let Reply::Int(n) = reply else {
+                panic!("a script answered {reply:?}");
+            };
+            numbers.push(n);
+        }
+        numbers
+    };
+    let numbers: Vec<i64> = scope(|scope| {
+        let stopping = Stop(&stop);
+        let running = clients.into_iter().map(|client| scope.spawn(|| count(client)));
+        let running: Vec<_> = running.collect();
+        meanwhile();
+        drop(stopping);
+        let numbers = running
+            .into_iter()
+            .map(|client| client.join().expect("it counts"));
+        numbers.flatten().collect()
+    });
+    let different: BTreeSet<i64> = numbers.iter().copied().collect();
+    assert_eq!(different.len(), numbers.len(), "a number was given twice");
+    different
+}
+
+fn clients_of(nodes: &Nodes, gateways: &[u64]) -> Vec<Client> {
+    gateways
+        .repeat(3)
+        .into_iter()
+        .map(|node| nodes.client(node))
+        .collect()
+}
+
+fn wait_for_home(nodes: &Nodes, gateways: &[u64]) {
+    for &node in gateways {
+        let before = sent_home(nodes, node, "committed");
+        eventually("a home commits scripts", PATIENCE, || {
+            (sent_home(nodes, node, "committed") > before).then_some(())
+        });
+    }
+}
+
+/// The home dies at `point` of its first batch. The scripts write to so many shards.
+fn home_dies_at(point: &str, shards: usize) -> u64 {
+    let mut nodes = Nodes::prepare(|text| text);
+    let home = start_with_failing_leader(&mut nodes, GroupId::Shard(0), point);
+    // The smallest key names the group.
+    let keys = [
+        &nodes.key_per_shard("a")[..1],
+        &nodes.key_per_shard("b")[1..shards],
+    ]
+    .concat();
+    let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+    let gateways: Vec<u64> = NODES.into_iter().filter(|&node| node != home).collect();
+    let numbers = counting(clients_of(&nodes, &gateways), &keys, || {
+        assert!(!nodes.wait_end(home, PATIENCE).success());
+        wait_for_home(&nodes, &gateways);
+    });
+    let total = i64::try_from(numbers.len()).expect("few");
+    for key in keys {
+        let count = call(&mut nodes.client(gateways[0]), &["GET", key]).number();
+        assert_eq!(count, Some(total), "{key} was not counted once for each reply");
+    }
+    gateways
+        .iter()
+        .map(|&node| sent_home(&nodes, node, "looked_up"))
+        .sum()
+}
+
+#[test]
+fn scripts_run_once_if_their_home_dies_after_it_has_run_them() {
+    home_dies_at("home-ran", 2);
+}
+
+#[test]
+fn scripts_run_once_if_their_home_dies_before_it_commits_them() {
+    assert!(home_dies_at("home-accepted", 2) > 0, "no outcome was looked up");
+}
+
+#[test]
+fn scripts_run_once_and_are_answered_if_their_home_dies_after_it_has_committed_them() {
+    for shards in [1, 3] {
+        assert!(
+            home_dies_at("home-committed", shards) > 0,
+            "no outcome was looked up"
+        );
+    }
+}
+
+#[test]
+fn a_gateway_that_dies_with_an_offer_holds_up_nobody_and_its_scripts_are_not_committed() {
+    let mut nodes = Nodes::prepare(|text| text);
+    let dies = start_with_failing_leader(&mut nodes, GroupId::Shard(1), "guest-offered");
+    let key = nodes.key_per_shard("a").remove(0);
+    let others: Vec<u64> = NODES.into_iter().filter(|&node| node != dies).collect();
+    let numbers = counting(clients_of(&nodes, &NODES), &[&key], || {
+        assert!(!nodes.wait_end(dies, PATIENCE).success());
+        wait_for_home(&nodes, &others);
+    });
+    let count = call(&mut nodes.client(others[0]), &["GET", &key]).number();
+    let unanswered = count.expect("a number") - i64::try_from(numbers.len()).expect("few");
+    // Each of its clients may have had a script under way at the node itself.
+    assert!(
+        (0..=3).contains(&unanswered),
+        "{unanswered} scripts have no reply"
+    );
+}
+
+/// Calls a script until the home has had a part in its run, by this outcome. Returns that reply. No other client may use the node.
+fn through_home(nodes: &Nodes, (node, client): (u64, &mut Client), request: &[&str], outcome: &str) -> Reply {
+    eventually("the script is sent to its home", PATIENCE, || {
+        let before = sent_home(nodes, node, outcome);
+        let reply = call(client, request);
+        (sent_home(nodes, node, outcome) > before).then_some(reply)
+    })
+}
+
+#[test]
+fn a_script_has_its_clients_database_and_rights_at_the_home() {
+    let nodes = Nodes::start(|text| text);
+    let rights = [
+        "ACL", "SETUSER", "app", "on", ">secret", "~n", "~own:*", "&news", "+@all",
+    ];
+    assert!(call(&mut nodes.client(3), &rights).is_ok());
+    let in_database = |mut client: Client| {
+        assert!(call(&mut client, &["SELECT", "2"]).is_ok());
+        client
+    };
+    let counters = clients_of(&nodes, &[1, 2]).into_iter().map(in_database);
+    let (mut app, mut admin) = (in_database(nodes.client(3)), in_database(nodes.client(3)));
+    assert!(call(&mut app, &["AUTH", "app", "secret"]).is_ok());
+    let copy =
+        "redis.call('set', ARGV[1], redis.call('get', KEYS[1]) or 0) return redis.call('get', ARGV[1])";
+    counting(counters.collect(), &["n"], || {
+        let allowed = ["EVAL", copy, "1", "n", "own:copy"];
+        let copied = through_home(&nodes, (3, &mut app), &allowed, "committed");
+        assert!(copied.number().is_some_and(|n| n > 0), "{copied:?}");
+        assert_eq!(call(&mut admin, &["GET", "own:copy"]), copied);
+
+        let forbidden = ["EVAL", copy, "1", "n", "other"];
+        let refused = through_home(&nodes, (3, &mut app), &forbidden, "returned");
+        assert!(
+            matches!(&refused, Reply::Error(why) if why.contains("can't access")),
+            "{refused:?}"
+        );
+        assert_eq!(call(&mut admin, &["EXISTS", "other"]), Reply::Int(0));
+        assert_ne!(call(&mut admin, &["ACL", "LOG"]), Reply::Array(Vec::new()));
+    });
+}
+
+#[test]
+fn a_script_at_the_home_publishes_once_and_an_endless_one_is_killed_at_its_gateway() {
+    let nodes = Nodes::start(|text| text);
+    let (mut client, mut hears) = (nodes.client(3), nodes.client(1));
+    call(&mut hears, &["SUBSCRIBE", "news"]);
+    counting(clients_of(&nodes, &[1, 2]), &["n"], || {
+        let tell = "local n = redis.call('incr', KEYS[1]) redis.call('publish', 'news', n) return n";
+        let told = through_home(&nodes, (3, &mut client), &["EVAL", tell, "1", "n"], "committed");
+        call(&mut client, &["PUBLISH", "news", "end"]);
+        let heard = std::iter::from_fn(|| match hears.receive().expect("the node is up") {
+            Reply::Array(message) => message[2].number(),
+            other => panic!("a subscriber got {other:?}"),
+        });
+        assert_eq!(heard.filter(|&n| Some(n) == told.number()).count(), 1);
+
+        let endless = ["EVAL", "redis.call('del', KEYS[1]) while true do end", "1", "n"];
+        client.send(&encode(&endless)).expect("the node is up");
+        wait_for_home(&nodes, &[1, 2]);
+        eventually("the script is found", PATIENCE, || {
+            call(&mut nodes.client(3), &["SCRIPT", "KILL"])
+                .is_ok()
+                .then_some(())
+        });
+        let killed = client.receive().expect("the node is up");
+        assert!(
+            matches!(&killed, Reply::Error(why) if why.contains("killed")),
+            "{killed:?}"
+        );
+    });
+}

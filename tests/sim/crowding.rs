@@ -1,0 +1,80 @@
+//! The scenario in which clients at all nodes run scripts on the same few keys, so that these run at a home. Faults come often and are
+//! short: many of them meet a batch between its run and its commit, and some let two nodes take themselves for the home.
+
+use std::time::Duration;
+
+use rand::RngExt;
+
+use crate::client::{Sent, command, text};
+use crate::workload::Worker;
+use crate::world::World;
+
+/// The longest fault. Shorter ones end within each of the timeouts of a home and its gateways.
+const FAULT_MS_MAX: u64 = 1800;
+
+impl World<'_> {
+    /// The scenario, up to the point where all faults are repaired.
+    pub fn have_clients_crowd(&mut self) {
+        let end = self.sim.elapsed() + Duration::from_millis(self.profile.fault_ms);
+        while self.sim.elapsed() < end {
+            let pause = self.rng.random_range(200..self.profile.pace_ms * 2);
+            self.run_for(Duration::from_millis(pause));
+            let node = self.rng.random_range(0..self.hosts.len());
+            let other = (node + self.rng.random_range(1..self.hosts.len())) % self.hosts.len();
+            let lasts = Duration::from_millis(self.rng.random_range(0..FAULT_MS_MAX));
+            match self.rng.random_range(0..5) {
+                0 => self.reboot(node),
+                1 => {
+                    self.cut_both(node, other);
+                    self.run_for(lasts);
+                    self.mend_both(node, other);
+                }
+                2 => {
+                    self.hold(node, other);
+                    self.run_for(lasts);
+                    self.release(node, other);
+                }
+                _ => {
+                    self.pause_reading(node, other);
+                    self.run_for(lasts);
+                    self.resume_reading(node, other);
+                }
+            }
+        }
+    }
+}
+
+impl Worker {
+    /// Runs scripts, beside some numbered ones and plain transactions on the same keys.
+    pub async fn crowd(mut self) {
+        while !self.stop.get() {
+            match self.rng.random_range(0..20) {
+                0 => self.append_and_read(0.0).await,
+                1 => self.send_numbered().await,
+                2 => self.move_token().await,
+                3 => self.count_homes().await,
+                _ => self.append_and_read(1.0).await,
+            }
+        }
+    }
+
+    /// Notes what the node's scripts have met with at their homes, so that a series of runs can show that it has seen each case.
+    async fn count_homes(&mut self) {
+        let Sent::Replied(replies) = self.send(&[command(&["INFO", "quorate"])]).await else {
+            return;
+        };
+        let info = text(&replies[0]).unwrap_or_default();
+        let Some(line) = info.lines().find(|line| line.starts_with("sent_home:")) else {
+            return;
+        };
+        for (none, what) in [
+            ("committed=0", "gateways whose scripts a home has committed"),
+            ("returned=0", "gateways whose scripts came back from a home"),
+            ("looked_up=0", "gateways that have looked up what a home did"),
+        ] {
+            if !line.contains(none) {
+                self.history.count(what);
+            }
+        }
+    }
+}
