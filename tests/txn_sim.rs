@@ -141,6 +141,9 @@ fn assert_not_vacuous(stats: &Stats, seeds: u64) {
         "slots moved",
         "moves of slots called off",
         "requests for moved keys",
+        "numbered commands sent to another shard",
+        "hand-overs refused",
+        "backups that died",
     ];
     for what in wanted {
         let seen = stats.0.get(what).copied().unwrap_or(0);

@@ -15,8 +15,10 @@
 //! | retired | when a record is retired, no participant is still prepared |
 //! | time | replicated time is the largest time on any entry |
 //! | state | a shard holds exactly the keys and values that were committed |
-//! | versions | a key whose value changes gets a higher version |
+//! | versions | a key whose value changes gets a higher version, also on another shard |
 //! | slots | a move of slots can always be ended or called off |
+//! | barriers | slots that nobody opens again can be written after `CLOSED_MS_MAX` |
+//! | served | in the end, a slot's shard accepts writes to it, and its earlier shards refuse them |
 //! | bank | the total of all accounts never changes |
 //! | digests | the running digest of a shard's keys equals one computed from all keys |
 //! | snapshots, replicas | the state is the same after restarting from a snapshot, and on two replicas |

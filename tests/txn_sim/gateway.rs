@@ -14,13 +14,11 @@ use quorate::txn::{Answer, Txn};
 
 use super::checks::check;
 use super::message::{Decider, Message, OpId, Waiter};
-use super::numbers::SESSIONS_PER_GATEWAY;
+use super::numbers::{SESSIONS_PER_GATEWAY, clients_session};
 use super::op::{Observed, Op, Outcome, State};
 use super::workload::Kind;
 use super::world::World;
 
-/// Clients that number their own operations get session ids as if they were gateways from this number on.
-const FIRST_CLIENT: u64 = 1000;
 /// How many operations may run at the same time.
 const OPEN_MAX: usize = 6;
 
@@ -52,6 +50,8 @@ impl World {
         let gateway = self.rng.index(self.gateways.len());
         let kind = if self.profile.numbered && self.rng.per_mille(400) {
             Kind::Numbered
+        } else if self.profile.moves_slots && self.rng.per_mille(150) {
+            Kind::Call
         } else if self.profile.locks && self.rng.per_mille(500) {
             [Kind::Lock, Kind::Fenced][self.rng.index(2)]
         } else {
@@ -107,6 +107,7 @@ impl World {
                 self.ops[op].state = State::Abandoned;
             }
             State::Settling => self.settle(op),
+            State::Running if self.ops[op].kind == Kind::Call => self.call(op),
             State::Running => self.run_again(op),
         }
     }
@@ -182,6 +183,7 @@ impl World {
                 self.stats.add("looks");
                 self.ops[op].state = State::Over(Outcome::Done);
             }
+            Kind::Call => self.call(op),
             _ => self.launch(op),
         }
     }
@@ -215,7 +217,7 @@ impl World {
         self.ops[op].spread(self.keys, &self.gateways[gateway].placing, now, seed);
         let numbered = self.ops[op].kind == Kind::Numbered;
         let session = if numbered {
-            u128::from((FIRST_CLIENT + op as u64) * SESSIONS_PER_GATEWAY)
+            clients_session(op)
         } else {
             u128::from(self.gateways[gateway].session)
         };
@@ -291,7 +293,7 @@ impl World {
         });
     }
 
-    fn run_again(&mut self, op: OpId) {
+    pub fn run_again(&mut self, op: OpId) {
         let (id, running) = (self.number_of(op), &self.ops[op]);
         let [part] = &running.parts[..] else {
             unreachable!("only what concerns one shard is run there");
@@ -348,6 +350,9 @@ impl World {
     }
 
     pub fn hear_response(&mut self, op: OpId, response: &Response) {
+        if self.ops[op].kind == Kind::Call && !self.ends_call(op, response) {
+            return;
+        }
         match (self.ops[op].state, response) {
             (State::Over(_) | State::Abandoned, _) => return,
             // The answer to an earlier copy.
@@ -405,7 +410,7 @@ impl World {
     }
 
     /// The gateway looks at the newest cluster map.
-    fn learn_placing(&mut self, op: OpId) {
+    pub fn learn_placing(&mut self, op: OpId) {
         self.stats.add("requests for moved keys");
         let gateway = self.ops[op].gateway;
         self.gateways[gateway].placing = self.moves.placing.clone();
@@ -443,7 +448,7 @@ impl World {
             }
             if held.kind == Kind::Numbered && held.id.is_some() {
                 self.send_again(op);
-            } else {
+            } else if held.kind != Kind::Call {
                 self.ops[op].state = State::Abandoned;
             }
         }

@@ -38,6 +38,8 @@ pub enum Use {
     Lock,
     /// A key that is only written under a lock.
     Fenced,
+    /// A key that never exists.
+    Absent,
 }
 
 #[derive(Debug)]
@@ -76,6 +78,12 @@ impl Keys {
         tags.map(|tag| slot_of(tag.as_bytes())).collect()
     }
 
+    /// In each slot that has keys, one that never exists.
+    pub fn absent(&self) -> Vec<Bytes> {
+        let of_shard = |shard| (0..TAGS as u64).map(move |n| self.key(Use::Absent, n, shard));
+        (0..self.shards()).flat_map(of_shard).collect()
+    }
+
     /// The first shard of a slot.
     pub fn shard_of_slot(&self, slot: u16) -> u16 {
         self.ring.shard_of_slot(slot)
@@ -105,6 +113,7 @@ impl Keys {
             Use::Trail => 'n',
             Use::Lock => 'k',
             Use::Fenced => 'g',
+            Use::Absent => 'z',
         };
         let tags = &self.tags[usize::from(shard)];
         let tag = &tags[usize::try_from(n).expect("a small number") % tags.len()];

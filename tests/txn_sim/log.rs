@@ -187,6 +187,7 @@ impl World {
             self.respond(group, waiter.unwrap_or(Waiter::Nobody), response);
         }
         self.check_group(group);
+        self.check_versions_rise(group);
     }
 
     /// The keys that a commit may write next, with their values and versions.

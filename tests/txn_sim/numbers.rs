@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::base::{GroupId, RequestId, gateway_session};
 
+use super::message::OpId;
 use super::slots::Placing;
 
 #[derive(Debug)]
@@ -20,6 +21,14 @@ pub struct Gateway {
 
 /// How many session ids each gateway has: it takes a new one at every restart.
 pub const SESSIONS_PER_GATEWAY: u64 = 1 << 20;
+
+/// Clients that number their own operations get session ids as if they were gateways from this number on.
+const FIRST_CLIENT: u64 = 1000;
+
+/// The session of the client that numbers this operation itself.
+pub fn clients_session(op: OpId) -> u128 {
+    u128::from((FIRST_CLIENT + op as u64) * SESSIONS_PER_GATEWAY)
+}
 
 impl Gateway {
     pub fn new(place: u64, named: bool) -> Gateway {

@@ -13,6 +13,8 @@
 //!
 //! Not covered: Raft, disks and sockets (`tests/sim.rs`), eviction.
 
+mod barriers;
+mod calls;
 mod checks;
 mod deadlock;
 mod gateway;
@@ -26,6 +28,7 @@ mod model;
 mod numbers;
 mod op;
 mod rng;
+mod served;
 mod slots;
 mod strict;
 mod workload;

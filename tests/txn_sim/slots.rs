@@ -1,9 +1,12 @@
 //! Slots that move from one shard to another while transactions run, as `src/cluster/upkeep/slots/mover.rs` moves them. Gateways know the
 //! move only after a shard has answered `Moved`.
 //!
+//! The mover has faults: it dies, stands still while the slots are closed, loses a change, or doesn't wait for transactions. The shards
+//! have to refuse its next step then.
+//!
 //! Only in some runs. `tests/machine/moving.rs` checks the steps themselves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::base::GroupId;
 use quorate::machine::{Arrival, Body, Request, Response, SlotSet, SlotStep, SlotsCopy};
@@ -39,6 +42,8 @@ enum Phase {
     Closed,
     Released,
     Adopted,
+    /// The move has to be called off, which waits for a backup.
+    Failed,
 }
 
 #[derive(Debug, Clone)]
@@ -59,14 +64,22 @@ pub struct Moves {
     pub placing: Placing,
     under_way: Option<Move>,
     last: u64,
-    /// The step that is being logged, and whether it is done.
+    /// Each slot that has moved, with each shard that has given it away.
+    pub left: BTreeSet<(u16, u16)>,
+    /// The step that is being logged, and the answer to it.
     step: Option<SlotStep>,
-    done: bool,
+    answer: Option<Response>,
 }
 
 impl Moves {
     pub fn is_under_way(&self) -> bool {
         self.under_way.is_some()
+    }
+
+    /// Whether no shard serves the key, because one has released it and the other hasn't adopted it yet.
+    pub fn has_released(&self, key: &[u8]) -> bool {
+        let has = |step: &Move| step.phase == Phase::Released && step.slots.contains(slot_of(key));
+        self.under_way.as_ref().is_some_and(has)
     }
 }
 
@@ -83,16 +96,21 @@ impl World {
         let [giver, getter] = [step.from, step.to].map(GroupId::Shard);
         let dies = !self.healing && self.rng.per_mille(80);
         match step.phase {
-            Phase::Copying | Phase::Closed if dies => return self.call_off(&step),
+            Phase::Copying | Phase::Closed if dies => return self.call_off(step),
+            Phase::Failed => return self.call_off(step),
             Phase::Copying => {
                 self.send_changes(&mut step);
                 let slots = step.slots.clone();
                 if !self.log_step(giver, SlotStep::Close { id, slots }) {
-                    return self.call_off(&step);
+                    return self.call_off(step);
                 }
                 step.phase = Phase::Closed;
             }
-            Phase::Closed if !self.shards[usize::from(step.from)].shard().is_drained() => {
+            Phase::Closed if !self.healing && self.rng.per_mille(40) => {
+                self.stats.add("movers that stood still");
+                self.outlast_barriers();
+            }
+            Phase::Closed if self.waits_for_transactions(step.from) => {
                 if !self.healing && self.rng.per_mille(300) {
                     self.log_step(giver, SlotStep::Reopen { id });
                     step.phase = Phase::Copying;
@@ -105,7 +123,8 @@ impl World {
                 let is_given = self.log_step(getter, SlotStep::Seal { id, digest })
                     && self.log_step(giver, SlotStep::Release { id, to });
                 if !is_given {
-                    return self.call_off(&step);
+                    self.stats.add("hand-overs refused");
+                    return self.call_off(step);
                 }
                 step.phase = Phase::Released;
             }
@@ -131,6 +150,14 @@ impl World {
             }
         }
         self.moves.under_way = Some(step);
+    }
+
+    /// Whether the mover waits for transactions on the closed slots. Sometimes it doesn't, although there are some.
+    fn waits_for_transactions(&mut self, shard: u16) -> bool {
+        // Otherwise the last transaction might end in the entry of `Release`, after the last copy.
+        self.flush(GroupId::Shard(shard));
+        let is_drained = self.shards[usize::from(shard)].shard().is_drained();
+        !is_drained && (self.healing || self.rng.per_mille(850))
     }
 
     fn begin_move(&mut self) {
@@ -167,6 +194,10 @@ impl World {
         let shard = self.shards[usize::from(step.from)].shard();
         let now = shard.copy_slots(&step.slots);
         let mut items: Vec<Arrival> = now.changes_since(&step.sent).collect();
+        if !self.healing && !items.is_empty() && self.rng.per_mille(30) {
+            items.remove(self.rng.index(items.len()));
+            self.stats.add("changes lost by a mover");
+        }
         items.extend(shard.recorded_replies());
         let most = 1 + self.rng.index(30);
         for items in items.chunks(most) {
@@ -177,9 +208,14 @@ impl World {
         step.sent = now;
     }
 
-    fn call_off(&mut self, step: &Move) {
+    fn call_off(&mut self, mut step: Move) {
         let id = step.id;
         let is_open = self.log_step(GroupId::Shard(step.from), SlotStep::Reopen { id });
+        if !is_open && self.backup.has_closed(step.from) {
+            step.phase = Phase::Failed;
+            self.moves.under_way = Some(step);
+            return;
+        }
         let is_gone = self.log_step(GroupId::Shard(step.to), SlotStep::CallOff { id });
         check(is_open && is_gone, "slots", || {
             format!("move {id} can't be called off")
@@ -189,22 +225,29 @@ impl World {
     }
 
     /// Logs a step at once. Returns whether it is done.
-    fn log_step(&mut self, group: GroupId, step: SlotStep) -> bool {
+    pub fn log_step(&mut self, group: GroupId, step: SlotStep) -> bool {
         self.moves.step = Some(step.clone());
-        let request = Request::anonymous(Body::Slots(Box::new(step)));
-        self.log(group).enqueue(request, Waiter::Step);
+        self.log_at_once(group, Body::Slots(Box::new(step))) == Response::Done
+    }
+
+    /// Logs a request that doesn't wait for locks at once. Returns its answer.
+    pub fn log_at_once(&mut self, group: GroupId, body: Body) -> Response {
+        self.log(group).enqueue(Request::anonymous(body), Waiter::Step);
         self.flush(group);
-        self.moves.done
+        self.moves.answer.take().expect("it waits for no lock")
     }
 
     /// A shard has answered the step. Called before its state is compared with the model.
     pub fn stepped(&mut self, group: GroupId, response: &Response) {
-        self.moves.done = *response == Response::Done;
+        self.moves.answer = Some(response.clone());
         let GroupId::Shard(shard) = group else { return };
-        match self.moves.step.take().filter(|_| self.moves.done) {
+        match self.moves.step.take().filter(|_| *response == Response::Done) {
             Some(SlotStep::Release { to, .. }) => {
                 if let Some(step) = &self.moves.under_way {
                     self.model.release(&step.slots, shard, to);
+                    self.moves
+                        .left
+                        .extend(step.slots.iter().map(|slot| (slot, shard)));
                 }
             }
             Some(SlotStep::Adopt { time, .. }) => {

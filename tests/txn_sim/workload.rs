@@ -57,6 +57,8 @@ pub enum Kind {
     /// Has the client's own number and is sent again through other gateways. The keys that each copy writes to depend
     /// on what it reads. Only some runs have such operations (`Profile::numbered`).
     Numbered,
+    /// One command with the client's own number, which its shard records. Only runs in which slots move have such operations.
+    Call,
     /// Takes, renews or releases a lock. Only some runs have such operations and the next (`Profile::locks`).
     Lock,
     /// Writes under a lock, with a token that may be out of date.
@@ -157,6 +159,7 @@ impl Kind {
             Kind::SwapTokens => "tosses",
             Kind::ReadTokens => "token reads",
             Kind::Numbered => "numbered operations",
+            Kind::Call => "numbered commands",
             Kind::Lock => "lock commands",
             Kind::Fenced => "writes under a lock",
         }
@@ -305,6 +308,10 @@ impl Op {
             }
             Kind::ReadTokens => self.to_read = tokens(keys).to_vec(),
             Kind::Numbered => self.draw_numbered(keys, rng),
+            Kind::Call => {
+                let key = keys.nth(Use::Trail, rng.below(TRAILS));
+                self.commands = vec![Command::IncrBy { key, by: 1 }];
+            }
             // See `World::draw_locks`.
             Kind::Lock | Kind::Fenced => {}
         }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate::base::{AttemptId, GroupId, Millis, Reply};
 use quorate::machine::{Body, Command, Condition, Mode, Request, Staged, Ticket};
 
+use super::barriers::Backup;
 use super::checks::{Records, check};
 use super::deadlock;
 use super::keys::Keys;
@@ -15,6 +16,7 @@ use super::model::Model;
 use super::numbers::Gateway;
 use super::op::{Moment, Op, State};
 use super::rng::Rng;
+use super::served::Versions;
 use super::slots::Moves;
 use super::workload::{Kind, first_commands};
 
@@ -106,6 +108,8 @@ pub struct World {
     pub stats: Stats,
     pub healing: bool,
     pub moves: Moves,
+    pub backup: Backup,
+    pub versions: Versions,
     pub waiters: BTreeMap<(GroupId, Ticket), Waiter>,
     /// The run's event log, one line for each event, if wanted.
     pub trace: Option<Vec<String>>,
@@ -184,6 +188,8 @@ impl World {
             stats: Stats::default(),
             healing: false,
             moves: Moves::default(),
+            backup: Backup::default(),
+            versions: Versions::new(),
             waiters: BTreeMap::new(),
             trace: traced.then(Vec::new),
             rng,
@@ -257,8 +263,11 @@ impl World {
         }
         self.disturb();
         self.elect();
-        if self.profile.moves_slots && self.rng.per_mille(80) {
-            self.move_slots();
+        if self.profile.moves_slots {
+            if self.rng.per_mille(80) {
+                self.move_slots();
+            }
+            self.back_up();
         }
         if self.profile.upgrades && self.rng.per_mille(20) {
             self.upgrade_some_group();
@@ -335,6 +344,7 @@ impl World {
         self.healing = true;
         self.note(|| "healing".into());
         self.depose_stale();
+        self.end_backup();
         for _ in 0..HEALING_ROUNDS {
             self.elect();
             self.flush_all();
@@ -348,6 +358,7 @@ impl World {
                 self.deliver(message);
             }
             if self.in_flight.is_empty() && self.at_rest() {
+                self.check_served();
                 self.check_end();
                 return self.judge();
             }
