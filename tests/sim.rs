@@ -21,6 +21,10 @@
 mod amnesia;
 #[path = "sim/away.rs"]
 mod away;
+#[path = "sim/backups.rs"]
+mod backups;
+#[path = "sim/calls.rs"]
+mod calls;
 #[allow(dead_code, unused_imports, reason = "each test uses a part of it")]
 #[path = "support/checker/mod.rs"]
 mod checker;
@@ -265,7 +269,13 @@ fn clusters_stay_consistent_while_slots_move() {
     let Some((all, seeds)) = run_all(&OF_SHARDS) else {
         return;
     };
-    let rare = ["changes of shards", "moves of slots", "txns committed"];
+    let rare = [
+        "changes of shards",
+        "moves of slots",
+        "txns committed",
+        "numbered commands sent again",
+        "writes that waited for a dead backup",
+    ];
     check_rare(&OF_SHARDS, (&all, seeds), &rare);
 }
 

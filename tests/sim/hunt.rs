@@ -5,7 +5,7 @@ use std::process::Command;
 
 use quorate::base::mutant::{Hunt, Mutant};
 
-use crate::{OF_MEMBERS, USUAL};
+use crate::{OF_MEMBERS, OF_SHARDS, USUAL};
 
 /// How many seeds may be tried for each fault; `QUORATE_MUTATION_SEEDS` overrides it.
 const SEEDS: &str = "1000";
@@ -14,10 +14,10 @@ const SEEN_CHARS: usize = 70;
 
 /// The first seed that fails, and the beginning of its message.
 fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
-    let runs = if mutant.hunt() == Hunt::Members {
-        &OF_MEMBERS
-    } else {
-        &USUAL
+    let runs = match mutant.hunt() {
+        Hunt::Members => &OF_MEMBERS,
+        Hunt::Moves => &OF_SHARDS,
+        _ => &USUAL,
     };
     let output = Command::new(std::env::current_exe().expect("this test"))
         .args([runs.test, "--exact", "--nocapture"])
@@ -40,9 +40,12 @@ fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
 #[test]
 fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     let seeds = std::env::var("QUORATE_MUTATION_SEEDS").unwrap_or_else(|_| SEEDS.into());
-    let of_nodes = Mutant::ALL
-        .iter()
-        .filter(|mutant| matches!(mutant.hunt(), Hunt::Nodes | Hunt::Members | Hunt::Both));
+    let of_nodes = Mutant::ALL.iter().filter(|mutant| {
+        matches!(
+            mutant.hunt(),
+            Hunt::Nodes | Hunt::Members | Hunt::Both | Hunt::Moves
+        )
+    });
     let mut missed = Vec::new();
     println!("| mutant | breaks | seeds to find | what was seen | what it does |\n|---|---|---|---|---|");
     for &mutant in of_nodes {
