@@ -12,8 +12,8 @@
 //! In release builds without the feature `mutants`, [`is`] is always `false` and the compiler removes the faults. In others, [`activate`]
 //! selects one fault for the whole process.
 //!
-//! `tests/mutations.rs` looks for the faults of [`Hunt::Logs`], [`Hunt::Slots`] and [`Hunt::Moves`]. Those of [`Hunt::Nodes`] and
-//! [`Hunt::Members`], such as a skipped fsync, need a simulation of whole nodes (`tests/sim`).
+//! `tests/mutations.rs` looks for the faults of [`Hunt::Logs`] and [`Hunt::Slots`]. Those of [`Hunt::Nodes`] and [`Hunt::Members`], such as
+//! a skipped fsync, need a simulation of whole nodes (`tests/sim`).
 //!
 //! Each fault names the promise that it breaks first:
 //! - P1: operations are strictly serializable.
@@ -41,6 +41,8 @@ pub enum Hunt {
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.
     Slots,
+    /// [`Hunt::Slots`] and [`Hunt::Logs`].
+    SlotsAndLogs,
     /// [`Hunt::Slots`], and both simulations in the runs in which slots move.
     Moves,
     /// None; see [`Mutant::Inert`].
@@ -289,15 +291,15 @@ mutants! {
     /// A shard goes on to serve slots that it has released.
     SlotServedByTwo "slot-served-by-two" "P1" Moves;
     /// A shard releases slots while a prepared transaction touches them.
-    ReleasedWhilePrepared "released-while-prepared" "P3" Slots;
+    ReleasedWhilePrepared "released-while-prepared" "P3" SlotsAndLogs;
     /// The copy of a slot is accepted although it differs from the original.
-    SealedUnchecked "sealed-unchecked" "P2" Slots;
+    SealedUnchecked "sealed-unchecked" "P2" SlotsAndLogs;
     /// Versions in the new shard may be lower than in the old one.
     VersionsDontRise "versions-dont-rise" "P1" Moves;
     /// The new shard doesn't know when keys were last removed.
     RemovalsLeftBehind "removals-left-behind" "P1" Slots;
     /// Replicated time in the new shard may be behind that of the old one.
-    TimeLeftBehind "time-left-behind" "P6" Slots;
+    TimeLeftBehind "time-left-behind" "P6" SlotsAndLogs;
     /// The new shard doesn't get the recorded replies to clients' numbered requests.
     ReplyLeftBehind "reply-left-behind" "P4" Moves;
     /// Requests on all keys are accepted from a gateway that doesn't know of a move.

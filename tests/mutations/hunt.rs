@@ -130,7 +130,12 @@ fn the_simulation_fails_with_every_mutant_and_passes_without() {
     let of_logs: Vec<Mutant> = Mutant::ALL
         .iter()
         .copied()
-        .filter(|mutant| matches!(mutant.hunt(), Hunt::Logs | Hunt::Both | Hunt::Moves))
+        .filter(|mutant| {
+            matches!(
+                mutant.hunt(),
+                Hunt::Logs | Hunt::Both | Hunt::SlotsAndLogs | Hunt::Moves
+            )
+        })
         .collect();
     assert!(of_logs.len() >= 15, "{} mutants", of_logs.len());
     let reported = report(&of_logs, seeds());
@@ -153,7 +158,7 @@ fn the_simulation_fails_with_every_mutant_and_passes_without() {
 fn moves_of_slots_fail_with_every_mutant_about_them() {
     let _one_at_a_time = hunting();
     let mut missed = Vec::new();
-    let of_slots = |mutant: &&Mutant| matches!(mutant.hunt(), Hunt::Slots | Hunt::Moves);
+    let of_slots = |mutant: &&Mutant| matches!(mutant.hunt(), Hunt::Slots | Hunt::SlotsAndLogs | Hunt::Moves);
     for &mutant in Mutant::ALL.iter().filter(of_slots) {
         let name = mutant::activate(mutant.name()).expect("a mutant's name").name();
         let fails = |seed: &u64| {
