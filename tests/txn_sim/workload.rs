@@ -307,19 +307,20 @@ impl Op {
                 self.commands = vec![set, Command::Del { keys: vec![gone] }];
             }
             Kind::ReadTokens => self.to_read = tokens(keys).to_vec(),
-            Kind::Numbered => self.draw_numbered(keys, rng),
-            Kind::Call => {
-                let key = keys.nth(Use::Trail, rng.below(TRAILS));
-                self.commands = vec![Command::IncrBy { key, by: 1 }];
-            }
+            Kind::Numbered | Kind::Call => self.draw_numbered(keys, rng),
             // See `World::draw_locks`.
             Kind::Lock | Kind::Fenced => {}
         }
     }
 
     fn draw_numbered(&mut self, keys: &Keys, rng: &mut Rng) {
-        self.to_read = vec![keys.nth(Use::Trail, rng.below(TRAILS))];
-        (self.watches, self.retries) = (true, 2);
+        let key = keys.nth(Use::Trail, rng.below(TRAILS));
+        if self.kind == Kind::Call {
+            self.commands = vec![Command::IncrBy { key, by: 1 }];
+        } else {
+            self.to_read = vec![key];
+            (self.watches, self.retries) = (true, 2);
+        }
     }
 
     fn draw_shift(&mut self, keys: &Keys, rng: &mut Rng) {
