@@ -64,8 +64,10 @@ impl KnownMembers {
     /// Sets what openraft has found in the log and the snapshot at a start.
     pub fn begin(&self, committed: &StoredMembership, effective: &StoredMembership) {
         let mut known = self.0.lock();
-        known.logged = vec![dated(committed), dated(effective)];
-        known.logged.dedup_by_key(|(index, _)| *index);
+        let (committed, effective) = (dated(committed), dated(effective));
+        // While nothing is committed, there are no members, with the same index as the group's first ones.
+        let earlier = (committed.0 < effective.0).then_some(committed);
+        known.logged = earlier.into_iter().chain([effective]).collect();
         known.refresh();
     }
 
@@ -145,6 +147,14 @@ mod tests {
         assert_eq!(known.now().voters(), BTreeSet::from([1, 2, 4]));
         known.truncate(6);
         assert!(known.now().is_joint(), "the change is still under way");
+    }
+
+    /// Fails if a group whose nodes all stop just after its founding can never confirm a read again.
+    #[test]
+    fn the_first_members_count_after_a_restart_although_nothing_was_committed() {
+        let known = KnownMembers::default();
+        known.begin(&StoredMembership::default(), &stored(0, &[1, 2, 3]));
+        assert_eq!(known.now().voters(), BTreeSet::from([1, 2, 3]));
     }
 
     #[test]
