@@ -37,6 +37,8 @@ pub enum Hunt {
     Nodes,
     /// `tests/sim`, in the runs in which the cluster's members change.
     Members,
+    /// `tests/sim`, in the runs in which scripts of all nodes use the same keys.
+    Homes,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.
@@ -124,9 +126,9 @@ mutants! {
     /// A gateway remembers the version that its batch has given a key, but not the value.
     StampedValueLost "stamped-value-lost" "P1" Nodes;
     /// The home of contended keys commits a batch although a gateway has not accepted its offer.
-    HomeCommitsUnaccepted "home-commits-unaccepted" "P4" Nodes;
+    HomeCommitsUnaccepted "home-commits-unaccepted" "P4" Homes;
     /// A gateway runs its transactions again if their home doesn't tell the outcome.
-    SilentHomeTakenForAbort "silent-home-taken-for-abort" "P4" Nodes;
+    SilentHomeTakenForAbort "silent-home-taken-for-abort" "P4" Homes;
     /// A strict transaction is applied although one of its commands has failed.
     StrictErrorsApplied "strict-errors-applied" "P3" Logs;
     /// The fencing tokens of a lock don't rise from log entry to log entry.

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use quorate::base::mutant::{Hunt, Mutant};
 
-use crate::{OF_MEMBERS, OF_SHARDS, USUAL};
+use crate::{OF_MEMBERS, OF_SCRIPTS, OF_SHARDS, USUAL};
 
 /// How many seeds may be tried for each fault; `QUORATE_MUTATION_SEEDS` overrides it.
 const SEEDS: &str = "1000";
@@ -17,6 +17,7 @@ fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
     let runs = match mutant.hunt() {
         Hunt::Members => &OF_MEMBERS,
         Hunt::Moves => &OF_SHARDS,
+        Hunt::Homes => &OF_SCRIPTS,
         _ => &USUAL,
     };
     let output = Command::new(std::env::current_exe().expect("this test"))
@@ -43,7 +44,7 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     let of_nodes = Mutant::ALL.iter().filter(|mutant| {
         matches!(
             mutant.hunt(),
-            Hunt::Nodes | Hunt::Members | Hunt::Both | Hunt::Moves
+            Hunt::Nodes | Hunt::Members | Hunt::Both | Hunt::Moves | Hunt::Homes
         )
     });
     let mut missed = Vec::new();

@@ -10,7 +10,9 @@ pub fn busy() -> Error {
 
 pub fn refused(refusal: Refusal, id: RequestId) -> Error {
     match refusal {
-        Refusal::Deadline => Error::Retry("a transaction held a key too long".into()),
+        Refusal::Deadline => {
+            Error::Retry("a transaction held a key too long, or this request number was given up".into())
+        }
         Refusal::Full => Error::Retry("a shard has too much to do".into()),
         Refusal::Finished => Error::Unknown {
             id,
