@@ -71,6 +71,17 @@ impl Contention {
         !self.is_over() && !groups(&self.keys.lock(), keys, Instant::now()).is_empty()
     }
 
+    /// Those of these keys that are contended, but not for much longer.
+    #[must_use]
+    pub fn ending<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Vec<Bytes> {
+        let (all, now) = (self.keys.lock(), Instant::now());
+        let ends = |key: &&Bytes| {
+            all.get(*key)
+                .is_some_and(|it| it.until > now && it.until < now + LASTS / 2)
+        };
+        keys.filter(ends).cloned().collect()
+    }
+
     /// The group whose turns a transaction on these keys has to wait for. `None`: none of them is contended.
     #[must_use]
     pub fn group_of(&self, keys: &[Bytes]) -> Option<Bytes> {
@@ -106,6 +117,16 @@ fn join(all: &mut BTreeMap<Bytes, Contended>, groups: &BTreeSet<Bytes>, into: &B
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_key_is_ending_in_the_second_half_of_its_time() {
+        let (contention, keys) = (Contention::default(), [Bytes::from("a"), Bytes::from("b")]);
+        contention.note(&keys[..1]);
+        for expected in [&[], &keys[..1], &[]] {
+            assert_eq!(contention.ending(keys.iter()), expected);
+            tokio::time::advance(LASTS * 2 / 3).await;
+        }
+    }
 
     #[test]
     fn keys_that_the_same_transactions_need_have_one_order_of_turns() {

@@ -50,9 +50,22 @@ impl Node {
 
     /// Lets the transactions on these keys take turns, on all nodes.
     pub(super) fn note_contention(&self, keys: Vec<Bytes>) {
-        if !self.contention().note(&keys) {
-            return;
+        if self.contention().note(&keys) {
+            self.tell_contention(keys);
         }
+    }
+
+    /// As [`Node::note_contention`], also if this node knows of it: the others may have forgotten it, or be about to.
+    pub(super) fn renew_contention(&self, mut keys: Vec<Bytes>) {
+        keys.sort_unstable();
+        keys.dedup();
+        if !keys.is_empty() {
+            self.contention().note(&keys);
+            self.tell_contention(keys);
+        }
+    }
+
+    fn tell_contention(&self, keys: Vec<Bytes>) {
         let router = self.router().clone();
         tokio::spawn(async move {
             let request = PeerRequest::Contended(keys);

@@ -37,6 +37,13 @@ struct Party {
     answer: Answer,
 }
 
+fn keys_of(parties: &[Party]) -> impl Iterator<Item = &Bytes> {
+    parties
+        .iter()
+        .flat_map(|party| &party.jobs)
+        .flat_map(|job| &job.keys)
+}
+
 /// A guest that is ready to run.
 struct Hosted {
     request: Execution,
@@ -122,10 +129,14 @@ impl Node {
             parties.extend(self.admit(visit.guests, visit.answer));
             present.push(visit.presence);
         }
+        // A home prevents conflicts, so nothing else shows that several gateways still use the keys.
+        if parties.len() > 1 {
+            self.renew_contention(self.contention().ending(keys_of(&parties)));
+        }
         // Transactions that can't leave their gateways need turns, too.
         let _turn = self.take_turn(&group, Instant::now() + TURN).await;
         let (mut fresh, mut reply) = (Fresh::Turn, HomeReply::Dropped);
-        for _ in 0..TRIES_MAX {
+        for tried in 0..TRIES_MAX {
             if parties.is_empty() {
                 return;
             }
@@ -136,6 +147,10 @@ impl Node {
                 }
                 Tried::Declined => {}
                 Tried::Changed(touched, took) => {
+                    // Plain writes were held back after the first run. So a gateway seems to run these keys without a turn.
+                    if tried == 1 {
+                        self.renew_contention(keys_of(&parties).cloned().collect());
+                    }
                     fresh = Fresh::Newest;
                     self.reserve(&touched, took).await;
                 }
@@ -239,7 +254,7 @@ impl Node {
 
     async fn run_hosted(&self, parties: &[Party], fresh: Fresh) -> Result<Results> {
         let jobs: Vec<&Hosted> = parties.iter().flat_map(|party| &party.jobs).collect();
-        let keys: BTreeSet<&Bytes> = jobs.iter().flat_map(|job| &job.keys).collect();
+        let keys: BTreeSet<&Bytes> = keys_of(parties).collect();
         let keys: Vec<Bytes> = keys.into_iter().cloned().collect();
         let requests: Vec<&Execution> = jobs.iter().map(|job| &job.request).collect();
         let limit = Instant::now() + READ;
