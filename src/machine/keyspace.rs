@@ -12,6 +12,7 @@ pub mod database;
 pub mod grants;
 pub mod interest;
 pub mod object;
+mod reuse;
 mod slot_counts;
 pub mod slots;
 pub mod tally;
@@ -36,7 +37,6 @@ use super::rules::Rules;
 pub use super::values::{Blob, Key, Value};
 use crate::base::Millis;
 use crate::base::database::{key_in, split};
-use crate::base::slot::slot_of_name;
 
 /// The effect of a change on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -313,28 +313,6 @@ impl Keyspace {
         }
         self.stamps.1 = self.stamps.1.saturating_add(1);
         self.stamps.1
-    }
-
-    /// An empty keyspace, made of one that has no other keys than these. That is much cheaper than a new one, which has a place for every
-    /// slot. `None` if it has other keys.
-    #[must_use]
-    pub fn emptied<'a>(mut self, keys: impl Iterator<Item = &'a Bytes>) -> Option<Keyspace> {
-        for key in keys {
-            let (number, name) = split(key);
-            if let Some(database) = self.database_mut(number) {
-                database.take_slot(slot_of_name(name));
-            }
-        }
-        let is_empty = |(_, database): (u16, &Database)| database.is_empty() && database.placed == 0;
-        let is_empty = self.stored().all(is_empty);
-        is_empty.then(|| Keyspace {
-            garbage: Garbage::default(),
-            interest: WriteWatch::default(),
-            stamps: (0, 0),
-            grants: Grants::default(),
-            rules: Rules::default(),
-            ..self
-        })
     }
 
     /// Takes the large values that were removed, so that another thread can free them.

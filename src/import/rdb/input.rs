@@ -6,7 +6,7 @@ use crate::base::limits::IMPORTED_BYTES_MAX;
 use crate::machine::rdb::{self, form, trailer};
 
 /// Bytes that are read from the file at once.
-const BUFFER_BYTES: usize = 1 << 20;
+pub(super) const BUFFER_BYTES: usize = 1 << 20;
 
 /// Most reads are of a few bytes. So they only move a place in the buffer, and the bytes before it are summed up and kept later.
 pub struct Input<R> {

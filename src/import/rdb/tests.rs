@@ -61,6 +61,34 @@ fn keys_have_their_database_expiry_and_value() {
 }
 
 #[test]
+fn a_key_is_read_whole_wherever_the_buffer_ends_in_it() {
+    let key = [252, 9, 1, 0, 0, 0, 0, 0, 0, 0, 3, b'k', b'e', b'y', 2, b'o', b'k'];
+    let filler_begin = [0, 1, b'f', 0x80];
+    for before_end in 0..key.len() + 10 {
+        let bytes = input::BUFFER_BYTES - HEADER.len() - filler_begin.len() - 4 - before_end;
+        let length = u32::try_from(bytes).expect("it is short").to_be_bytes();
+        let filler = [&filler_begin[..], &length, &vec![b'x'; bytes]].concat();
+        let items = all(file(&[&filler, &key])).expect("the checksum is right");
+        let last = entry(&items[1]);
+        assert_eq!(
+            (&last.key[..], last.expires, &string(last)[..]),
+            (&b"key"[..], 265, &b"ok"[..])
+        );
+        assert_eq!(string(entry(&items[0])).len(), bytes);
+    }
+}
+
+#[test]
+fn only_strings_that_are_stored_as_they_are_count_as_plain() {
+    let plain = |body: &[u8]| rdb::plain_string(&trailer::seal(body.to_vec())).map(<[u8]>::len);
+    assert_eq!(plain(&[0, 0]), Some(0));
+    assert_eq!(plain(&[&[0, 0x41, 2][..], &[b'x'; 258]].concat()), Some(258));
+    for other in [&[0, 0xc0, 5][..], &[0, 2, b'x'], &[2, 1, b'x'], &[]] {
+        assert_eq!(plain(other), None, "{other:?}");
+    }
+}
+
+#[test]
 fn what_cannot_be_taken_is_read_over_and_named() {
     let module = [
         7, 1, b'm', 0x81, 1, 2, 3, 4, 5, 6, 7, 8, 2, 9, 5, 1, b'x', 4, 0, 0, 0, 0, 0, 0, 0, 0, 0,
