@@ -129,9 +129,26 @@ impl<'a> Writes<'a> {
     }
 
     async fn end_one(&mut self) -> Result<(), Failed> {
-        let Some((at, bytes, refused)) = self.under_way.next().await else {
-            return Ok(());
-        };
+        match self.under_way.next().await {
+            Some(written) => self.ended(written),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits for another request to the cluster. The batches under way go on meanwhile: one of them may be making the connection that the
+    /// request waits for.
+    async fn beside(&mut self, request: impl Future<Output = Result<(), Failed>>) -> Result<(), Failed> {
+        tokio::pin!(request);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut request => return done,
+                Some(written) = self.under_way.next() => self.ended(written)?,
+            }
+        }
+    }
+
+    fn ended(&mut self, (at, bytes, refused): Written) -> Result<(), Failed> {
         for what in refused? {
             self.job.leave_out(what)?;
         }
@@ -194,11 +211,12 @@ pub async fn write_file(
         let at = dump.place();
         match dump.item()? {
             Item::Key(entry) => writes.add(at, entry).await?,
-            Item::Library(payload) => library(writes.job, &payload).await?,
+            Item::Library(payload) => writes.beside(library(writes.job, &payload)).await?,
             Item::End => break,
         }
         if marked.elapsed() >= MARKED {
-            reached(writes.first().unwrap_or_else(|| dump.place())).await?;
+            let first = writes.first().unwrap_or_else(|| dump.place());
+            writes.beside(reached(first)).await?;
             marked = Instant::now();
         }
     }

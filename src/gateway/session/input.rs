@@ -1,7 +1,6 @@
 //! The read buffer of a client connection.
 
 use std::collections::VecDeque;
-use std::io;
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
@@ -19,6 +18,25 @@ const FLOOD_BYTES: usize = 256 << 10;
 
 /// Number of requests for which a connection keeps memory while it is idle.
 const REQUESTS_KEPT: usize = 32;
+
+/// The commands by which programs load data. Their replies are short.
+const STORES: &[&str] = &[
+    "hmset", "hset", "lpush", "mset", "restore", "rpush", "sadd", "set", "setex", "xadd", "zadd",
+];
+
+/// Whether a request is one of [`STORES`], also under a number (`QUORATE CALL session seq below command …`).
+fn only_stores(request: &[Bytes]) -> bool {
+    let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    let (name, args) = match request {
+        [first, second, _, _, _, name, args @ ..] if is(first, "quorate") && is(second, "call") => {
+            (name, args)
+        }
+        [name, args @ ..] => (name, args),
+        [] => return true,
+    };
+    let replies_old_value = is(name, "set") && args.iter().skip(2).any(|option| is(option, "get"));
+    STORES.iter().any(|store| is(name, store)) && !replies_old_value
+}
 
 /// What has come from the socket.
 pub(super) struct Input {
@@ -68,38 +86,36 @@ impl Input {
     }
 
     /// After a read of `last` bytes, reads what else has arrived, without waiting. Returns the number of bytes.
-    ///
-    /// # Errors
-    /// Errors of the socket.
-    pub fn read_rest(&mut self, stream: &mut (impl AsyncRead + Unpin), last: usize) -> io::Result<usize> {
+    pub fn read_rest(&mut self, stream: &mut (impl AsyncRead + Unpin), last: usize) -> usize {
         let before = self.buffer.len();
         if last < BUFFER_BYTES / 2 || before >= FLOOD_BYTES {
-            return Ok(0);
+            return 0;
         }
         while self.buffer.len() < FLOOD_BYTES {
             if self.buffer.len() == self.buffer.capacity() {
                 self.buffer.reserve(self.buffer.len());
                 self.is_flooded = true;
             }
-            // The next read that waits finds the end of the stream again.
-            if stream
-                .read_buf(&mut self.buffer)
-                .now_or_never()
-                .transpose()?
-                .unwrap_or(0)
-                == 0
-            {
+            // If the stream has ended or failed, the requests that have come still run, and the next read finds the end.
+            if !matches!(stream.read_buf(&mut self.buffer).now_or_never(), Some(Ok(1..))) {
                 break;
             }
         }
-        Ok(self.buffer.len() - before)
+        self.buffer.len() - before
     }
 
     /// Moves complete requests to `requests`, up to the size of a burst. Returns the error if the next one is malformed.
     pub fn take(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<String> {
         requests.shrink_to(REQUESTS_KEPT);
-        let mut taken = 0;
+        let (mut taken, mut checked, before) = (0, 0, self.buffer.len());
         while requests.len() < BURST_COMMANDS_MAX && taken < BURST_BYTES_MAX {
+            // The replies to a burst are in memory together, and have a common limit. So a burst is only long if they are short.
+            if before - self.buffer.len() > BUFFER_BYTES {
+                if !requests.range(checked..).all(|request| only_stores(request)) {
+                    break;
+                }
+                checked = requests.len();
+            }
             match self.reader.next(&mut self.buffer) {
                 Ok(Some(request)) => {
                     taken += request.iter().map(Bytes::len).sum::<usize>();
@@ -123,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_long_pipeline_is_read_in_large_parts_and_leaves_a_small_buffer() {
-        let pipeline = format!("*2\r\n$4\r\nECHO\r\n$1000\r\n{}\r\n", "x".repeat(1000)).repeat(600);
+        let pipeline = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000\r\n{}\r\n", "x".repeat(1000)).repeat(600);
         let (mut input, mut stream) = (Input::new(), pipeline.as_bytes());
         let mut rounds = Vec::new();
         while !stream.is_empty() {
@@ -131,7 +147,7 @@ mod tests {
             let read = stream.read_buf(&mut input.buffer).now_or_never();
             let read = read.expect("it is there").expect("it can be read");
             input.note_read(read);
-            input.read_rest(&mut stream, read).expect("it can be read");
+            input.read_rest(&mut stream, read);
             let mut requests = VecDeque::new();
             assert_eq!(input.take(&mut requests), None);
             rounds.push(requests.len());
@@ -139,6 +155,26 @@ mod tests {
         assert_eq!((rounds.len(), rounds.iter().sum()), (3, 600), "{rounds:?}");
         input.make_room();
         assert!(input.buffer.capacity() <= 2 * BUFFER_BYTES);
+    }
+
+    /// Fails if the replies to a pipeline of pops exceed their common limit sooner because more of it was read at once.
+    #[test]
+    fn only_commands_with_short_replies_make_a_long_burst() {
+        let key = "k".repeat(200);
+        for (request, is_long) in [
+            (format!("LPOP {key}"), false),
+            (format!("SET {key} v GET"), false),
+            (format!("QUORATE CALL a 1 1 GETDEL {key}"), false),
+            (format!("SET {key} v NX"), true),
+            (format!("QUORATE CALL a 1 1 MSET {key} v"), true),
+        ] {
+            let (mut input, mut requests) = (Input::new(), VecDeque::new());
+            input
+                .buffer
+                .extend_from_slice(format!("{request}\r\n").repeat(500).as_bytes());
+            assert_eq!(input.take(&mut requests), None);
+            assert_eq!(requests.len() > 100, is_long, "{request}");
+        }
     }
 
     /// Fails if every other pipeline of a client is cut in two, whether or not earlier requests are still in use.

@@ -197,7 +197,7 @@ impl Session {
             Some(Exchanged::Read(0)) => return Ok(false),
             Some(Exchanged::Read(read)) => {
                 input.note_read(read);
-                let more = input.read_rest(stream, read)?;
+                let more = input.read_rest(stream, read);
                 self.shared.stats.bytes_in.add(read + more);
                 self.shared.stats.reads.add(1);
             }

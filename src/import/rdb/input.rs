@@ -153,7 +153,7 @@ impl<R: Read> Input<R> {
         self.kept = Some((Vec::new(), self.next));
     }
 
-    /// What was read since [`Input::keep`], cut off after [`IMPORTED_BYTES_MAX`]. It follows `first`, and has room for a trailer.
+    /// What was read since [`Input::keep`], after `first` and with room for a trailer. Beyond [`IMPORTED_BYTES_MAX`], parts are missing.
     pub fn kept(&mut self, first: u8) -> Vec<u8> {
         let Some((mut all, from)) = self.kept.take() else {
             return Vec::new();
