@@ -11,6 +11,10 @@ use crate::machine::commands::Eval;
 
 /// Most scripts that are remembered. Then all are forgotten.
 const SCRIPTS_MAX: usize = 1024;
+/// Longer names of functions aren't remembered.
+const NAME_BYTES_MAX: usize = 256;
+/// How many runs of a script count as heavy after one that was.
+const HEAVY_RUNS: u32 = 200;
 /// What a command other than a script takes, if its values are small.
 const COMMAND: Duration = Duration::from_micros(10);
 
@@ -18,7 +22,7 @@ const COMMAND: Duration = Duration::from_micros(10);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Habit {
     pub takes: Duration,
-    /// It waits for other nodes, or uses large values.
+    /// It needs a thread of its own, for example because it waits for other nodes or uses large values.
     pub is_heavy: bool,
     /// It uses keys that it doesn't name.
     pub finds_keys: bool,
@@ -45,7 +49,8 @@ impl Habit {
 
 #[derive(Debug, Default)]
 pub struct Habits {
-    by_name: Mutex<BTreeMap<Vec<u8>, Habit>>,
+    /// With the number of runs for which the script still counts as heavy.
+    by_name: Mutex<BTreeMap<Vec<u8>, (Habit, u32)>>,
 }
 
 fn name(eval: &Eval) -> &[u8] {
@@ -58,7 +63,9 @@ impl Habits {
     pub fn of(&self, commands: &[Command]) -> Habit {
         let by_name = self.by_name.lock();
         let each = commands.iter().map(|command| match command {
-            Command::Eval(eval) => by_name.get(name(eval)).copied().unwrap_or(Habit::UNKNOWN),
+            Command::Eval(eval) => by_name
+                .get(name(eval))
+                .map_or(Habit::UNKNOWN, |(habit, _)| *habit),
             command => Habit {
                 takes: COMMAND * u32::try_from(command.keys()).unwrap_or(u32::MAX),
                 ..Habit::default()
@@ -67,21 +74,31 @@ impl Habits {
         each.fold(Habit::default(), Habit::and)
     }
 
-    /// Records a run of these commands. A script that was slow once counts as slow for its next runs, too.
+    /// Records a run of these commands. A script that was slow or heavy once counts as such for its next runs, too.
     pub fn note(&self, commands: &[Command], run: Habit) {
         let each = run.takes / u32::try_from(commands.len().max(1)).unwrap_or(u32::MAX);
         let mut by_name = self.by_name.lock();
         for command in commands {
             let Command::Eval(eval) = command else { continue };
-            if let Some(known) = by_name.get_mut(name(eval)) {
-                let takes = each.max(known.takes / 2);
-                *known = Habit { takes, ..run };
-                continue;
+            let name = name(eval);
+            if !by_name.contains_key(name) && name.len() <= NAME_BYTES_MAX {
+                if by_name.len() >= SCRIPTS_MAX {
+                    by_name.clear();
+                }
+                by_name.insert(name.to_vec(), (Habit::default(), 0));
             }
-            if by_name.len() >= SCRIPTS_MAX {
-                by_name.clear();
+            if let Some((known, heavy)) = by_name.get_mut(name) {
+                *heavy = if run.is_heavy {
+                    HEAVY_RUNS
+                } else {
+                    heavy.saturating_sub(1)
+                };
+                *known = Habit {
+                    takes: each.max(known.takes / 2),
+                    is_heavy: *heavy > 0,
+                    finds_keys: run.finds_keys,
+                };
             }
-            by_name.insert(name(eval).to_vec(), Habit { takes: each, ..run });
         }
     }
 }
@@ -105,5 +122,11 @@ mod tests {
         }
         let both = [script[0].clone(), parsed("RENAME a b")];
         assert_eq!(habits.of(&both), run(2020));
+        habits.note(&script, Habit::UNKNOWN);
+        for _ in 0..HEAVY_RUNS {
+            assert!(habits.of(&script).is_heavy);
+            habits.note(&script, run(10));
+        }
+        assert_eq!(habits.of(&script), run(10));
     }
 }

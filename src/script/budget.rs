@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// What a command costs, in Lua instructions that take about as long.
 pub const COMMAND: u64 = 100;
 
-/// Counts Lua instructions rather than time, so that a repeated run ends at the same place. Clones share the count.
+/// Counts Lua instructions, so that a repeated run ends at the same place. Clones share the count.
 #[derive(Clone)]
 pub struct Budget {
     left: Arc<AtomicU64>,
@@ -23,8 +23,9 @@ impl Budget {
         }
     }
 
-    /// For a run that must end soon, whatever the script does. It is also spent as soon as `is_late`. The script gets little memory, so that
-    /// no single instruction takes long. Any error may come from that, so the run [leaves](super::Left::Slow) after one.
+    /// For a run of a script that must end soon. It is also spent as soon as `is_late`. So that no single instruction takes long, the script
+    /// gets little memory, and lacks some functions (`brief.lua`). Any error may come from that, so the run [leaves](super::Left::Slow)
+    /// after one. A command that has begun runs to its end, as it would at a shard.
     #[must_use]
     pub fn brief(instructions: u64, is_late: impl Fn() -> bool + Send + Sync + 'static) -> Budget {
         Budget {

@@ -159,12 +159,7 @@ impl<'a, 'b> Calls<'a, 'b> {
         }
         match super::run_command(&command, self.view, self.around) {
             Ran::Replied(reply, _) => Ok(reply),
-            Ran::Left(why) => {
-                // The script gets an error, which nobody will see.
-                self.left = Some(why);
-                self.around.budget.spend(u64::MAX);
-                Err(Reply::err("ERR the script can't go on in this run"))
-            }
+            Ran::Left(why) => Err(self.leave(why)),
         }
     }
 
@@ -174,8 +169,20 @@ impl<'a, 'b> Calls<'a, 'b> {
     }
 
     /// Checks that the script's client may run a command.
-    fn permit(&self, request: &[Bytes]) -> Result<(), Reply> {
-        self.guard.as_ref().map_or(Ok(()), |guard| guard.check(request))
+    fn permit(&mut self, request: &[Bytes]) -> Result<(), Reply> {
+        match &self.guard {
+            Some(guard) if !self.around.budget.is_brief() => guard.check(request),
+            // A brief run may be repeated, and the refusal would be logged twice.
+            Some(guard) if !guard.allows(request) => Err(self.leave(Left::Slow)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends the run. Returns an error for the script, which no client will see.
+    fn leave(&mut self, why: Left) -> Reply {
+        self.left = Some(why);
+        self.around.budget.spend(u64::MAX);
+        Reply::err("ERR the script can't go on in this run")
     }
 
     /// Adds to the bytes written. A script may write as much as a transaction.

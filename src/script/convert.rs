@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mlua::{Error, Lua, Table, Value};
 
+use super::memory::Room;
 use crate::base::Reply;
 use crate::base::float::general;
 use crate::machine::commands::parse_f64;
@@ -171,7 +172,16 @@ fn verbatim(lua: &Lua, format: &[u8], text: &[u8]) -> mlua::Result<Value> {
 }
 
 /// Converts a script's return value to a reply. With `resp3`, booleans stay booleans. `depth` is the nesting so far.
-pub fn to_reply(value: &Value, resp3: bool, depth: usize) -> mlua::Result<Reply> {
+pub fn to_reply(value: &Value, resp3: bool, depth: usize, room: &Room) -> mlua::Result<Reply> {
+    let reply = of_value(value, resp3, depth, room)?;
+    room.take(match &reply {
+        Reply::Array(_) | Reply::Map(_) | Reply::Set(_) => 0,
+        single => single.weight() - Reply::Nil.weight(),
+    })?;
+    Ok(reply)
+}
+
+fn of_value(value: &Value, resp3: bool, depth: usize, room: &Room) -> mlua::Result<Reply> {
     if depth > DEPTH_MAX {
         return Ok(Reply::err("ERR reached lua stack limit"));
     }
@@ -185,7 +195,7 @@ pub fn to_reply(value: &Value, resp3: bool, depth: usize) -> mlua::Result<Reply>
         Value::Number(number) => Reply::Int(*number as i64),
         Value::Boolean(yes) if resp3 => Reply::Bool(*yes),
         Value::Boolean(true) => Reply::Int(1),
-        Value::Table(table) => of_table(table, resp3, depth)?,
+        Value::Table(table) => of_table(table, resp3, depth, room)?,
         _ => Reply::Nil,
     })
 }
@@ -203,8 +213,8 @@ fn line(text: &[u8]) -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-fn of_table(table: &Table, resp3: bool, depth: usize) -> mlua::Result<Reply> {
-    let inner = |value: &Value| to_reply(value, resp3, depth + 1);
+fn of_table(table: &Table, resp3: bool, depth: usize, room: &Room) -> mlua::Result<Reply> {
+    let inner = |value: &Value| to_reply(value, resp3, depth + 1, room);
     let field = |name: &str| table.raw_get::<Value>(name);
     if let Value::String(text) = field("err")? {
         return Ok(Reply::Error(line(&text.as_bytes())));

@@ -1,4 +1,5 @@
-//! The Lua interpreter. Each thread that runs scripts has one and reuses it, with the compiled scripts. `prelude.lua` gives each run a
+//! The Lua interpreter. Each thread that runs scripts has one and reuses it, with the compiled scripts; brief runs have another.
+//! `prelude.lua` gives each run a
 //! fresh environment.
 
 use std::cell::{Cell, RefCell};
@@ -13,7 +14,7 @@ use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, T
 use super::calls::Calls;
 use super::convert::{Place, array, failure, from_reply, raise, raised, text_of, thrown, to_reply};
 use super::globals::{Rights, Tables};
-use super::memory::{self, converting};
+use super::memory::{self, Room, converting};
 use super::random::{self, Random};
 use super::{Budget, Left, Ran, RunContext, bits, json, pack, patterns, shebang, structs};
 use crate::base::Reply;
@@ -25,7 +26,7 @@ use crate::machine::overlay::Overlay;
 /// Lua instructions between two checks whether the script has to stop.
 const LOOK_EVERY: u32 = 10_000;
 /// The same for a [brief](Budget::brief) run.
-const LOOK_OFTEN: u32 = 200;
+const LOOK_OFTEN: u32 = 100;
 
 /// If the interpreter uses more bytes than this after a run, garbage is collected at once.
 const COLLECT_BYTES: usize = 8 << 20;
@@ -78,6 +79,8 @@ pub struct Engine {
 
 thread_local! {
     static ENGINE: RefCell<Option<Rc<Engine>>> = const { RefCell::new(None) };
+    /// The interpreter for [brief](Budget::brief) runs.
+    static BRIEF: RefCell<Option<Rc<Engine>>> = const { RefCell::new(None) };
 }
 
 /// `redis.call`, `redis.pcall` and `redis.setresp` of one run.
@@ -87,7 +90,7 @@ pub type Bound = (Function, Function, Function);
 pub type Ended = Result<Value, String>;
 
 impl Engine {
-    fn new() -> mlua::Result<Engine> {
+    fn new(is_brief: bool) -> mlua::Result<Engine> {
         let lua = Lua::new_with(
             StdLib::TABLE | StdLib::STRING | StdLib::MATH,
             LuaOptions::default(),
@@ -98,16 +101,22 @@ impl Engine {
         for name in BASE {
             shared.set(*name, globals.get::<Value>(*name)?)?;
         }
-        let libraries = lua.create_table()?;
-        for name in ["table", "string", "math"] {
-            libraries.set(name, globals.get::<Value>(name)?)?;
-        }
         let (json, random) = (Rc::default(), Rc::new(Cell::new(Random::at(0))));
-        random::functions(&lua, &libraries.get("math")?, &random)?;
-        libraries.set("cjson", json::library(&lua, &json)?)?;
-        libraries.set("cmsgpack", pack::library(&lua)?)?;
-        libraries.set("bit", bits::library(&lua)?)?;
-        libraries.set("struct", structs::library(&lua)?)?;
+        let libraries = libraries(&lua, &json, &random)?;
+        if is_brief {
+            lua.set_app_data(memory::Brief);
+            let brief = lua.load(include_str!("brief.lua")).set_name("=prelude");
+            brief.call::<()>((&libraries, globals.get::<Table>("coroutine")?))?;
+        }
+        let stop: patterns::Stop = Rc::new(RefCell::new(Box::new(|| false)));
+        let stops = Rc::clone(&stop);
+        let look = lua.create_function(move |lua, ()| {
+            if stops.borrow()() {
+                end(lua).map(drop)
+            } else {
+                Ok(())
+            }
+        })?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let has_caught = Rc::<Cell<bool>>::default();
         let caught = Rc::clone(&has_caught);
@@ -125,16 +134,19 @@ impl Engine {
             Ok(())
         })?;
         let rights = Rights::default();
-        let Tables {
-            scripts,
-            functions,
-            loading,
-        } = Tables::new(&lua, &rights)?;
-        let redis = (scripts, functions, loading);
-        let (script, library, guard) =
-            prelude.call((shared, libraries, thrown, place, note, redis.0, redis.1, redis.2))?;
+        let redis = Tables::new(&lua, &rights)?;
+        let (script, library, guard) = prelude.call((
+            shared,
+            libraries,
+            thrown,
+            place,
+            note,
+            look,
+            redis.scripts,
+            redis.functions,
+            redis.loading,
+        ))?;
         // After the prelude, which keeps Lua's own functions.
-        let stop: patterns::Stop = Rc::new(RefCell::new(Box::new(|| false)));
         patterns::functions(&lua, &globals.get("string")?, &stop)?;
         Ok(Engine {
             lua,
@@ -153,11 +165,16 @@ impl Engine {
 
     /// The current thread's interpreter. Creates it at the first call.
     pub fn of_this_thread() -> Result<Rc<Engine>, Reply> {
-        ENGINE.with_borrow_mut(|engine| {
+        Engine::for_run(false)
+    }
+
+    fn for_run(is_brief: bool) -> Result<Rc<Engine>, Reply> {
+        let own = if is_brief { &BRIEF } else { &ENGINE };
+        own.with_borrow_mut(|engine| {
             if let Some(engine) = engine {
                 return Ok(Rc::clone(engine));
             }
-            let new = Engine::new().map_err(|e| Reply::err(format!("ERR no interpreter: {e}")))?;
+            let new = Engine::new(is_brief).map_err(|e| Reply::err(format!("ERR no interpreter: {e}")))?;
             Ok(Rc::clone(engine.insert(Rc::new(new))))
         })
     }
@@ -297,6 +314,24 @@ impl Engine {
     }
 }
 
+/// The libraries of scripts, by name.
+fn libraries(
+    lua: &Lua,
+    json: &Rc<RefCell<json::Settings>>,
+    random: &Rc<Cell<Random>>,
+) -> mlua::Result<Table> {
+    let libraries = lua.create_table()?;
+    for name in ["table", "string", "math"] {
+        libraries.set(name, lua.globals().get::<Value>(name)?)?;
+    }
+    random::functions(lua, &libraries.get("math")?, random)?;
+    libraries.set("cjson", json::library(lua, json)?)?;
+    libraries.set("cmsgpack", pack::library(lua)?)?;
+    libraries.set("bit", bits::library(lua)?)?;
+    libraries.set("struct", structs::library(lua)?)?;
+    Ok(libraries)
+}
+
 /// Raises an error in whatever runs, in any coroutine. From then on the hook runs at every instruction, so that code which catches the
 /// error gets the next one at once.
 fn end(lua: &Lua) -> mlua::Result<VmState> {
@@ -359,7 +394,7 @@ pub fn run_script(eval: &Eval, view: &mut Overlay<'_>, around: &RunContext<'_>) 
         None => eval.read_only,
         Some(flags) => only_reads(flags.contains(&FunctionFlag::NoWrites), eval.read_only)?,
     };
-    let engine = Engine::of_this_thread()?;
+    let engine = Engine::for_run(around.budget.is_brief())?;
     let function = engine.cached(&eval.sha, 0, &body, SCRIPT).map_err(uncompiled)?;
     let calls = RefCell::new(Calls::new(view, around, (read_only, eval)));
     let place = Place {
@@ -384,7 +419,7 @@ impl Engine {
         self.has_caught.set(false);
         let result = self.watch(&around.stop, &around.budget).and_then(|()| {
             self.with_calls(&calls, |bound| match run(bound)? {
-                Ok(value) => to_reply(&value, calls.borrow().resp3, 0).map(Ok),
+                Ok(value) => to_reply(&value, calls.borrow().resp3, 0, &Room::of(&self.lua)).map(Ok),
                 Err(raised) => Ok(Err(raised)),
             })
         });

@@ -1,9 +1,11 @@
-//! The limit of an interpreter's memory.
+//! The limits of an interpreter's memory, and of what is made of its values.
 //!
 //! Under a limit any allocation may fail, so mlua makes a protected call for each string and each element that it creates. That costs
 //! several times as much as the value. So the limit is lifted for small conversions, while it is far away.
 
-use mlua::Lua;
+use std::cell::Cell;
+
+use mlua::{Error, Lua};
 
 use crate::base::limits::SCRIPT_MEMORY_BYTES_MAX;
 
@@ -11,7 +13,36 @@ use crate::base::limits::SCRIPT_MEMORY_BYTES_MAX;
 const SMALL_BYTES: usize = 16 << 10;
 
 /// The memory that a [brief](super::Budget::brief) run may add.
-const BRIEF_BYTES: usize = 1 << 20;
+const BRIEF_BYTES: usize = 256 << 10;
+
+/// Marks an interpreter for brief runs.
+pub struct Brief;
+
+/// The most bytes that may be made of one Lua value, such as its JSON. The interpreter's limit doesn't cover them.
+pub fn output_max(lua: &Lua) -> usize {
+    match lua.app_data_ref::<Brief>() {
+        Some(_) => BRIEF_BYTES,
+        None => SCRIPT_MEMORY_BYTES_MAX,
+    }
+}
+
+/// Counts what is made of a Lua value. A small one may stand for very much, since a table may contain the same table several times.
+pub struct Room(Cell<usize>);
+
+impl Room {
+    /// Has space for each value that the interpreter can hold without such repetitions.
+    pub fn of(lua: &Lua) -> Room {
+        Room(Cell::new(2 * output_max(lua)))
+    }
+
+    /// Counts one item with so many bytes of text.
+    pub fn take(&self, bytes: usize) -> mlua::Result<()> {
+        let left = self.0.get().checked_sub(32 + bytes);
+        self.0
+            .set(left.ok_or_else(|| Error::MemoryError("not enough memory".into()))?);
+        Ok(())
+    }
+}
 
 /// Sets the usual limit.
 pub fn limit(lua: &Lua) -> mlua::Result<()> {

@@ -1,4 +1,4 @@
-//! Runs Lua 5.1 scripts (`EVAL`) and functions (`FCALL`) as Redis does. A script runs on the node that received it, on values that were read
+//! Runs Lua 5.1 scripts (`EVAL`) and functions (`FCALL`) as Redis does. A script runs on one node, on values that were read
 //! before ([`Overlay`]) and those that [`Outside`] gets for it on the way. Its writes stay in the overlay until `cluster::execute` commits
 //! them, if no value that was read has changed.
 //!

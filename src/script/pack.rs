@@ -6,7 +6,7 @@ use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
 use rmpv::Value as Packed;
 
 use super::convert::{array, located};
-use super::memory::converting;
+use super::memory::{Room, converting};
 
 /// Maximum nesting of tables. Deeper ones are packed as nil.
 const DEPTH_MAX: usize = 16;
@@ -15,9 +15,9 @@ const DEPTH_MAX: usize = 16;
 pub fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let pack = lua.create_function(|lua, values: MultiValue| {
-        let mut bytes = Vec::new();
+        let (mut bytes, room) = (Vec::new(), Room::of(lua));
         for value in &values {
-            let packed = to_packed(value, 0)?;
+            let packed = to_packed(value, 0, &room)?;
             rmpv::encode::write_value(&mut bytes, &packed).map_err(Error::external)?;
         }
         lua.create_string(bytes)
@@ -90,7 +90,8 @@ fn of_number(number: f64) -> Packed {
     Packed::F64(number)
 }
 
-fn to_packed(value: &Value, depth: usize) -> mlua::Result<Packed> {
+fn to_packed(value: &Value, depth: usize, room: &Room) -> mlua::Result<Packed> {
+    room.take(value.as_string().map_or(0, |text| text.as_bytes().len()))?;
     Ok(match value {
         Value::Boolean(yes) => Packed::Boolean(*yes),
         Value::Integer(number) => Packed::from(*number),
@@ -100,21 +101,24 @@ fn to_packed(value: &Value, depth: usize) -> mlua::Result<Packed> {
             Err(_) => Packed::Binary(text.as_bytes().to_vec()),
         },
         Value::Table(_) if depth >= DEPTH_MAX => Packed::Nil,
-        Value::Table(table) => of_table(table, depth)?,
+        Value::Table(table) => of_table(table, depth, room)?,
         _ => Packed::Nil,
     })
 }
 
 /// Packs a table as an array if its keys are 1, 2, 3, …, else as a map.
-fn of_table(table: &Table, depth: usize) -> mlua::Result<Packed> {
+fn of_table(table: &Table, depth: usize, room: &Room) -> mlua::Result<Packed> {
     let len = table.raw_len();
     if len == table.pairs::<Value, Value>().count() {
-        let items = (1..=len).map(|at| to_packed(&table.raw_get::<Value>(at)?, depth + 1));
+        let items = (1..=len).map(|at| to_packed(&table.raw_get::<Value>(at)?, depth + 1, room));
         return items.collect::<mlua::Result<_>>().map(Packed::Array);
     }
     let pairs = table.pairs::<Value, Value>().map(|pair| {
         let (key, value) = pair?;
-        Ok((to_packed(&key, depth + 1)?, to_packed(&value, depth + 1)?))
+        Ok((
+            to_packed(&key, depth + 1, room)?,
+            to_packed(&value, depth + 1, room)?,
+        ))
     });
     pairs.collect::<mlua::Result<_>>().map(Packed::Map)
 }

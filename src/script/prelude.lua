@@ -2,9 +2,9 @@
 -- runs code in it. All that a script sees is read-only, so it can't leave anything behind for the next one.
 --
 -- Arguments: base functions that scripts may use; libraries by name; a function that notes a caught error and converts it for the script;
--- one that returns the current position in the script as "source:line: "; one that records the line for the error reply; and the tables
--- `redis` for scripts, for functions, and for libraries that are being loaded.
-local shared, libraries, raised, place, note, for_scripts, for_functions, for_loading = ...
+-- one that returns the current position in the script as "source:line: "; one that records the line for the error reply; one that raises
+-- an error if the run has to stop; and the tables `redis` for scripts, for functions, and for libraries that are being loaded.
+local shared, libraries, raised, place, note, look, for_scripts, for_functions, for_loading = ...
 local collectgarbage, concat, coroutine, error, getmetatable, loadstring, pairs, pcall, rawset, setfenv, setmetatable, tostring, type, xpcall =
     collectgarbage, table.concat, coroutine, error, getmetatable, loadstring, pairs, pcall, rawset, setfenv, setmetatable, tostring, type, xpcall
 local READONLY = "Attempt to modify a readonly table"
@@ -98,6 +98,18 @@ end
 local routines = copy(coroutine, {})
 routines.resume = function(...)
     return resumed(coroutine.resume(...))
+end
+-- The hook counts the instructions of each coroutine from 0, so it would never see many short ones.
+local create, wrap = coroutine.create, coroutine.wrap
+routines.create = function(...)
+    look()
+    local routine = create(...)
+    return routine
+end
+routines.wrap = function(...)
+    look()
+    local resume = wrap(...)
+    return resume
 end
 shared.coroutine = readonly(routines)
 shared.rawset = function(t, key, value)

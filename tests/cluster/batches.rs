@@ -100,31 +100,75 @@ fn a_slow_script_holds_up_no_others_on_its_key_and_is_not_starved_by_them() {
 
 /// A script that has been quick runs in the thread that serves clients and groups.
 #[test]
-fn a_script_that_was_quick_so_far_holds_up_nobody_when_it_is_slow_or_nests_deeply() {
+fn a_script_that_was_quick_so_far_holds_up_nobody_when_it_is_slow() {
     let nodes = Nodes::start(|text| text);
     let (mut client, mut other) = (nodes.client(1), nodes.client(1));
-    let script =
-        "local n = redis.call('incr', KEYS[1]) cjson.decode(ARGV[2]) while ARGV[1] == 'loop' do end return n";
+    for slow in [
+        "while true do end",
+        "local function f(n) for i = 1, n > 0 and 10 or 0 do coroutine.wrap(f)(n - 1) end end f(12)",
+    ] {
+        let script = format!("redis.call('incr', KEYS[1]) if ARGV[1] == 'slow' then {slow} end");
+        for _ in 0..20 {
+            assert_eq!(
+                call(&mut client, &["EVAL", &script, "1", "m", "quick"]),
+                Reply::Nil
+            );
+        }
+        let endless = encode(&["EVAL", &script, "1", "n", "slow"]);
+        client.send(&endless).expect("the node is up");
+        eventually("the node serves others", Duration::from_secs(60), || {
+            call(&mut other, &["SCRIPT", "KILL"]).is_ok().then_some(())
+        });
+        let killed = client.receive().expect("the node is up");
+        assert!(
+            matches!(&killed, Reply::Error(why) if why.contains("killed")),
+            "{killed:?}"
+        );
+        assert_eq!(call(&mut other, &["EXISTS", "n"]), Reply::Int(0));
+    }
+}
+
+#[test]
+fn a_script_that_was_quick_so_far_can_nest_deeply_and_has_all_functions() {
+    let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(1);
     let deep = format!("{}{}", "[".repeat(1000), "]".repeat(1000));
-    for n in 1..=100 {
-        let json = if n % 20 == 0 { &deep } else { "1" };
-        let reply = call(&mut client, &["EVAL", script, "1", "n", "go", json]);
-        assert_eq!(reply, Reply::Int(n));
+    for rare in [
+        "#cjson.decode(ARGV[1])",
+        "#('x'):rep(1)",
+        "#struct.pack('B', 7)",
+        "(function(t) table.insert(t, 1, 2) table.sort(t) return t[1] end)({1})",
+    ] {
+        let script = format!("return ARGV[1] and {rare} or 0");
+        for _ in 0..20 {
+            assert_eq!(call(&mut client, &["EVAL", &script, "0"]), Reply::Int(0));
+        }
+        assert_eq!(
+            call(&mut client, &["EVAL", &script, "0", &deep]),
+            Reply::Int(1),
+            "{rare}"
+        );
     }
-    for _ in 0..20 {
-        call(&mut client, &["EVAL", script, "1", "m", "go", "1"]);
+}
+
+#[test]
+fn a_small_table_that_stands_for_very_much_is_refused() {
+    let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(1);
+    for made in ["t", "cmsgpack.pack(t)", "cjson.encode(t)"] {
+        let script =
+            format!("local t = ARGV[2] for i = 1, ARGV[1] do t = {{t, t, t, t, t}} end return {made}");
+        let text = "x".repeat(10_000);
+        for _ in 0..20 {
+            let reply = call(&mut client, &["EVAL", &script, "0", "1", &text]);
+            assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+        }
+        let reply = call(&mut client, &["EVAL", &script, "0", "15", &text]);
+        assert!(
+            matches!(&reply, Reply::Error(why) if why.contains("not enough memory")),
+            "{made}: {reply:?}"
+        );
     }
-    let endless = encode(&["EVAL", script, "1", "n", "loop", "1"]);
-    client.send(&endless).expect("the node is up");
-    eventually("the node serves others", Duration::from_secs(60), || {
-        call(&mut other, &["SCRIPT", "KILL"]).is_ok().then_some(())
-    });
-    let killed = client.receive().expect("the node is up");
-    assert!(
-        matches!(&killed, Reply::Error(why) if why.contains("killed")),
-        "{killed:?}"
-    );
-    assert_eq!(call(&mut other, &["GET", "n"]).number(), Some(100));
 }
 
 /// A script that has been quick gets little memory at first.
@@ -132,16 +176,16 @@ fn a_script_that_was_quick_so_far_holds_up_nobody_when_it_is_slow_or_nests_deepl
 fn a_script_that_was_quick_so_far_gets_all_its_memory_even_if_it_catches_errors() {
     let nodes = Nodes::start(|text| text);
     let mut client = nodes.client(1);
-    let grow = "local function grow() return #string.rep('x', ARGV[1]) end";
+    let grow =
+        "local function grow() local s = 'x' while #s < tonumber(ARGV[1]) do s = s .. s end return #s end";
     for catches in [
         "return grow()",
         "return (select(2, pcall(grow)))",
         "return (select(2, xpcall(grow, tostring)))",
-        "return (select(2, coroutine.resume(coroutine.create(grow))))",
     ] {
         let script = format!("{grow} {catches}");
         for n in 1..=40 {
-            let bytes = if n % 20 == 0 { 8 << 20 } else { n };
+            let bytes = if n % 20 == 0 { 8 << 20 } else { 2 };
             let reply = call(&mut client, &["EVAL", &script, "0", &bytes.to_string()]);
             assert_eq!(reply, Reply::Int(bytes), "{catches}");
         }

@@ -5,6 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -171,11 +172,12 @@ impl Run {
         if expected.is_heavy || expected.takes > IN_PLACE || !commands.all(is_small) {
             return None;
         }
-        self.run(
+        let (values, place) = (
             values.without_thread()?,
-            None,
             Place::Here(Instant::now() + IN_PLACE_MAX),
-        )
+        );
+        // A panic would end the task of the lane. In a thread, it only fails this batch.
+        catch_unwind(AssertUnwindSafe(|| self.run(values, None, place))).ok()?
     }
 
     async fn in_thread(self, node: &Node, values: Values, whole: Option<Whole>) -> Result<Results> {

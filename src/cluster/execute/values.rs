@@ -17,7 +17,7 @@ use crate::machine::{Condition, Held};
 use crate::ring::Ring;
 use crate::script::Outside;
 
-/// No command takes long on a value of this size.
+/// Only runs with a thread of their own get larger values.
 pub(super) const SMALL_BYTES: usize = 32 << 10;
 
 pub(super) struct Values {

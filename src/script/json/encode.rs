@@ -5,13 +5,14 @@ use mlua::{Error, Lua, Table, Value};
 use super::DEPTH_MAX;
 use super::settings::{Invalid, Settings};
 use crate::base::float::general_with;
-use crate::base::limits::SCRIPT_MEMORY_BYTES_MAX;
 use crate::script::convert::{located, number};
+use crate::script::memory::output_max;
 
 struct Encoder<'a> {
     lua: &'a Lua,
     settings: Settings,
     out: Vec<u8>,
+    bytes_max: usize,
 }
 
 pub fn encode(lua: &Lua, settings: Settings, value: &Value) -> mlua::Result<Vec<u8>> {
@@ -19,6 +20,7 @@ pub fn encode(lua: &Lua, settings: Settings, value: &Value) -> mlua::Result<Vec<
         lua,
         settings,
         out: Vec::new(),
+        bytes_max: output_max(lua),
     };
     encoder.value(value, 0)?;
     Ok(encoder.out)
@@ -34,7 +36,7 @@ impl Encoder<'_> {
 
     fn value(&mut self, value: &Value, depth: i32) -> mlua::Result<()> {
         // The interpreter's memory limit doesn't cover `out`, and a table with few items but a large last index needs much of it.
-        if self.out.len() > SCRIPT_MEMORY_BYTES_MAX {
+        if self.out.len() > self.bytes_max {
             return Err(located(self.lua, "not enough memory"));
         }
         match value {
