@@ -29,6 +29,7 @@ pub struct Visit {
     pub answer: Answer,
     /// Counts the visit as present until it has its outcome.
     pub presence: Presence,
+    pub came: Instant,
 }
 
 /// An offer that its gateway hasn't left yet.
@@ -79,6 +80,7 @@ impl Visits {
                         guests,
                         answer,
                         presence,
+                        came: Instant::now(),
                     },
                 )
                 .err()

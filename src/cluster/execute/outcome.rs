@@ -90,7 +90,7 @@ impl Node {
 
     /// What is known about the id, without settling it, and the groups that did not answer.
     pub async fn known_of(&self, id: TxnId) -> (Known, Vec<GroupId>) {
-        let findings = self.look(id, self.homes(id), Instant::now() + LOOK).await;
+        let findings = self.look(id, self.executors(id), Instant::now() + LOOK).await;
         let silent = findings
             .iter()
             .filter(|(_, finding)| matches!(finding, Finding::Silent(_)));
@@ -120,7 +120,7 @@ impl Node {
     /// participants determine the outcome; otherwise it is aborted, unless it was executed.
     pub async fn resolve_now(&self, id: TxnId) -> Known {
         let deadline = Instant::now() + self.request_timeout();
-        let asked = self.homes(id);
+        let asked = self.executors(id);
         let mut known = self.settle_all(id, asked.clone(), true, deadline).await;
         if known == Known::Aborted {
             known = match self.unasked(id, &asked, deadline).await {
@@ -140,7 +140,7 @@ impl Node {
     }
 
     /// The groups that may have executed a request with this id.
-    fn homes(&self, id: RequestId) -> Vec<GroupId> {
+    fn executors(&self, id: RequestId) -> Vec<GroupId> {
         let all = self.all_groups();
         match gateway_of(id.session) {
             Some((node, group)) if self.has_had(node) && all.contains(&group) => vec![group],
@@ -149,7 +149,7 @@ impl Node {
     }
 
     async fn find_out(&self, id: TxnId, deadline: Instant) -> Result<Known> {
-        let asked = self.homes(id);
+        let asked = self.executors(id);
         match self.find_out_from(id, &asked, deadline).await? {
             Known::Aborted => {
                 let others = self.unasked(id, &asked, deadline).await?;
@@ -173,7 +173,7 @@ impl Node {
             Ok(other) => return Err(unexpected(&other)),
             Err(error) => return Err(Error::Unavailable(format!("{HOME} does not answer: {error}"))),
         }
-        let mut others = self.homes(id);
+        let mut others = self.executors(id);
         others.retain(|group| !asked.contains(group));
         Ok(others)
     }

@@ -1,12 +1,15 @@
 //! The gateway's side: sends transactions to their home, and answers their clients.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use fail::fail_point;
 use tokio::time::Instant;
 
+use crate::base::limits::LARGE_BYTES;
 use crate::base::{Error, GroupId, Mutant, NodeId, mutant};
 use crate::cluster::batches::{Job, Lane, Queued};
 use crate::cluster::execute::alone::evals;
@@ -36,24 +39,39 @@ enum Visited {
     Unknown(Offer, Error),
 }
 
-/// Whether a transaction can run on another node.
-pub(in crate::cluster::execute) fn may_leave(job: &Job) -> bool {
+/// The size of a transaction without the texts of its scripts.
+fn weight(job: &Job) -> usize {
     let commands: usize = job.request.commands.iter().map(Command::weight).sum();
-    let scripts: usize = evals(&job.request)
-        .flat_map(|eval| &eval.body)
-        .map(Bytes::len)
-        .sum();
-    commands - scripts <= JOB_BYTES_MAX && evals(&job.request).all(|eval| eval.refuse.is_none())
+    commands
+        - evals(&job.request)
+            .flat_map(|eval| &eval.body)
+            .map(Bytes::len)
+            .sum::<usize>()
 }
 
-fn guest(job: &Job, with_scripts: bool) -> Guest {
+/// Whether a transaction can run on another node.
+pub(in crate::cluster::execute) fn may_leave(job: &Job) -> bool {
+    weight(job) <= JOB_BYTES_MAX && evals(&job.request).all(|eval| eval.refuse.is_none())
+}
+
+/// The names of the scripts of these transactions. None if their texts are too large to be sent.
+fn scripts_of(queued: &[Queued]) -> BTreeSet<&str> {
+    let evals = queued.iter().flat_map(|queued| evals(&queued.job.request));
+    let texts = evals.filter_map(|eval| Some((eval.sha.as_str(), eval.body.as_ref()?.len())));
+    let texts: BTreeMap<&str, usize> = texts.collect();
+    let fit = texts.values().sum::<usize>() <= LARGE_BYTES;
+    texts.into_keys().filter(|_| fit).collect()
+}
+
+/// `missing` names the scripts whose texts the home may lack. Each is sent once, and removed from there.
+fn guest(job: &Job, missing: &mut BTreeSet<&str>) -> Guest {
     let sent = |command: &Command| {
         let mut command = command.clone();
         let Command::Eval(eval) = &mut command else {
             return (command, 0);
         };
         eval.body
-            .take_if(|body| !with_scripts && body.len() > SHORT_BYTES);
+            .take_if(|body| !missing.remove(eval.sha.as_str()) && body.len() > SHORT_BYTES);
         let database = eval.database;
         (command, database)
     };
@@ -66,13 +84,15 @@ fn guest(job: &Job, with_scripts: bool) -> Guest {
     }
 }
 
-/// Whether the client may call all that its scripts have called at the home.
+/// Whether the scripts were not killed meanwhile, and their client may call all that they have called at the home.
 fn is_permitted(job: &Job, offered: &Offered) -> bool {
-    let mut guards = evals(&job.request).filter_map(|eval| eval.guard.as_ref());
-    // All scripts of a transaction are one client's, whose rights may have changed between them.
-    let (first, last) = (guards.next(), guards.last());
-    let mut guards = first.into_iter().chain(last);
-    guards.all(|guard| offered.calls.iter().all(|call| guard.allows(call)))
+    let is_killed = job
+        .running
+        .iter()
+        .any(|running| running.stop.load(Ordering::Relaxed));
+    // All scripts of a transaction are one client's, and a guard asks for the rights that the client has now.
+    let guard = evals(&job.request).find_map(|eval| eval.guard.as_ref());
+    !is_killed && guard.is_none_or(|guard| offered.calls.iter().all(|call| guard.allows(call)))
 }
 
 impl Node {
@@ -93,10 +113,16 @@ impl Node {
     async fn send_batch(self, group: Bytes, mut queued: Vec<Queued>) {
         // Clients that have gone need no answer.
         queued.retain(|queued| !queued.answer.is_closed());
+        let counts = &self.node_state().visits.sent;
+        let mut bytes = 0;
+        let too_much = queued.extract_if(.., |queued| {
+            bytes += weight(&queued.job);
+            bytes > LARGE_BYTES
+        });
+        too_much.for_each(|queued| self.enter(Lane::Leaving(group.clone()), queued));
         let Some(deadline) = queued.iter().map(|queued| queued.job.deadline).max() else {
             return;
         };
-        let counts = &self.node_state().visits.sent;
         let (offer, unknown) = match self.visit(&group, &queued, deadline).await {
             Visited::Committed(offer) => (Some(offer), None),
             Visited::Unknown(offer, error) => (Some(offer), Some(error)),
@@ -129,18 +155,18 @@ impl Node {
     async fn visit(&self, group: &Bytes, queued: &[Queued], deadline: Instant) -> Visited {
         let shard = GroupId::Shard(self.ring().shard_of(group));
         let home = (self.router().leader(shard), shard);
-        let run = |with_scripts| HomeRequest::Run {
+        let run = |mut missing| HomeRequest::Run {
             group: group.clone(),
             guests: queued
                 .iter()
-                .map(|queued| guest(&queued.job, with_scripts))
+                .map(|queued| guest(&queued.job, &mut missing))
                 .collect(),
         };
-        let mut reply = self.ask_home(home, run(false)).await;
+        let mut reply = self.ask_home(home, run(BTreeSet::new())).await;
         if matches!(reply, Some(HomeReply::NeedsScripts)) {
-            reply = self.ask_home(home, run(true)).await;
+            reply = self.ask_home(home, run(scripts_of(queued))).await;
         }
-        // The home makes only some offers.
+        // The home gives up after a few offers.
         while let Some(HomeReply::Offer(offer)) = reply {
             let mut results = queued.iter().zip(&offer.results);
             if !results.all(|(queued, offered)| offered.iter().all(|it| is_permitted(&queued.job, it))) {
@@ -173,9 +199,14 @@ impl Node {
         Visited::Returned
     }
 
-    /// `None` if there is no answer within the time of an election. By then, a home that has failed has a successor.
+    /// How long a gateway waits for an answer of the home: the time of an election. By then, a home that has failed has a successor.
+    pub(super) fn patience_of_guests(&self) -> Duration {
+        Duration::from_millis(self.config().timeouts.election_max_ms)
+    }
+
+    /// `None` if there is no answer in time.
     async fn ask_home(&self, (node, shard): Home, request: HomeRequest) -> Option<HomeReply> {
-        let limit = Instant::now() + Duration::from_millis(self.config().timeouts.election_max_ms);
+        let limit = Instant::now() + self.patience_of_guests();
         match self
             .router()
             .ask_member(node, shard, &PeerRequest::Home(request), limit)

@@ -17,7 +17,7 @@ use crate::cluster::execute::batch::{READ, TURN, patiently};
 use crate::cluster::execute::fetching::Fresh;
 use crate::cluster::execute::run::{Done, Results, Task};
 use crate::cluster::execute::values::Values;
-use crate::cluster::execute::{Execution, Number, Outcome, Ran, WriteOptions};
+use crate::cluster::execute::{Execution, Known, Number, Outcome, Ran, WriteOptions};
 use crate::cluster::node::Node;
 use crate::cluster::pubsub::events;
 use crate::cluster::rpc::home::{Guest, HomeReply, Offer, Offered};
@@ -25,7 +25,7 @@ use crate::cluster::rpc::traces;
 use crate::cluster::rpc::work_time::time_for_commands;
 use crate::cluster::visits::{Answer, Visit};
 use crate::machine::commands::Guard;
-use crate::machine::{Command, Condition, Mode};
+use crate::machine::{Command, Condition, Mode, Notice};
 use crate::txn::{Optimistic, Plan, Work};
 
 /// How often a batch runs before its transactions are returned to their gateways.
@@ -124,8 +124,16 @@ impl Node {
     }
 
     async fn host_batch(self, group: Bytes, visits: Vec<Visit>) {
+        // Transactions that can't leave their gateways need turns, too.
+        let _turn = self.take_turn(&group, Instant::now() + TURN).await;
         let (mut parties, mut present) = (Vec::new(), Vec::new());
         for visit in visits {
+            // Its gateway gives up before an offer arrives, and the batch would wait for it in vain.
+            if visit.came.elapsed() > self.patience_of_guests() * 3 / 4 {
+                // Fails if the gateway has gone.
+                let _ = visit.answer.send(HomeReply::Dropped);
+                continue;
+            }
             parties.extend(self.admit(visit.guests, visit.answer));
             present.push(visit.presence);
         }
@@ -133,8 +141,6 @@ impl Node {
         if parties.len() > 1 {
             self.renew_contention(self.contention().ending(keys_of(&parties)));
         }
-        // Transactions that can't leave their gateways need turns, too.
-        let _turn = self.take_turn(&group, Instant::now() + TURN).await;
         let (mut fresh, mut reply) = (Fresh::Turn, HomeReply::Dropped);
         for tried in 0..TRIES_MAX {
             if parties.is_empty() {
@@ -241,15 +247,29 @@ impl Node {
         match outcome {
             Ok(Outcome::Replies(_)) => {
                 fail_point!("home-committed", |_| std::process::abort());
-                let events = events::messages(self.settings(), notices);
-                self.pubsub().publish_all(events, self.router()).await;
+                self.publish_events(notices).await;
                 traces::command(b"batch", whole);
                 Tried::Ended(HomeReply::Committed)
             }
             Ok(Outcome::Conflict) => Tried::Changed(touched, before_commit),
+            Err(Error::Unknown { id, .. }) if !notices.is_empty() => {
+                let node = self.clone();
+                // The gateways may find it committed, and answer their clients.
+                tokio::spawn(async move {
+                    if node.wait_for(id, UNKNOWN_KEPT).await == Known::Committed {
+                        node.publish_events(notices).await;
+                    }
+                });
+                Tried::Ended(HomeReply::Unknown)
+            }
             Err(error) if !error.is_definite() => Tried::Ended(HomeReply::Unknown),
             Ok(Outcome::Failed(..)) | Err(_) => Tried::Ended(HomeReply::Dropped),
         }
+    }
+
+    async fn publish_events(&self, notices: Vec<Notice>) {
+        let events = events::messages(self.settings(), notices);
+        self.pubsub().publish_all(events, self.router()).await;
     }
 
     async fn run_hosted(&self, parties: &[Party], fresh: Fresh) -> Result<Results> {
@@ -302,7 +322,7 @@ impl Node {
             Commit::Check(_) => None,
             Commit::Write(.., number) => Some(number),
         };
-        // A gateway that has failed holds up the others for so long, once.
+        // A gateway that has failed holds up the others for so long.
         let limit = Instant::now() + Duration::from_millis(self.config().timeouts.election_min_ms / 2);
         let (count, mut done) = (parties.len(), done.into_iter());
         let offered = parties.drain(..).map(|Party { mut jobs, answer }| {

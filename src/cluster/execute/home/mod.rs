@@ -18,7 +18,7 @@
 //! An id is used for one offer only. If a gateway doesn't accept, the others' transactions run again, under a new one.
 //!
 //! The home doesn't know the clients. So it records the commands that scripts call, and the gateway accepts only if its clients may call
-//! them. Whatever the home can't finish, such as a slow script, runs at its gateway, where `SCRIPT KILL` finds it.
+//! them. A script that is too slow for a batch leaves it, and runs alone at its gateway.
 //!
 //! Two nodes may both take themselves for the home. That costs only speed: their batches take turns, and the commits' conditions decide.
 
