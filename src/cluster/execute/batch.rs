@@ -9,9 +9,10 @@
 //! ```
 //!
 //! Nobody is answered before the commit, readers included: they may have seen what others of the batch have written. An error that proves
-//! that nothing was committed lets each run alone, so that it concerns only those that it is about.
+//! that nothing was committed lets each run alone, so that it concerns only those that it is about. If shards are only slow, transactions
+//! that need the same ones stay together: alone, they would conflict with each other and make the cluster slower still.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ use crate::txn::{self, Optimistic, Used};
 
 /// A lane doesn't wait longer for a batch before it begins the next one, for example because a shard has lost its leader.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// Time for the shards to answer reads. After that, each transaction waits alone for those that it needs.
+/// Time for the shards to answer reads. After that, transactions wait only for those that they need, and the time doubles.
 pub(super) const READ: Duration = Duration::from_millis(200);
 /// Time for keys to move to another shard. After that, each transaction waits alone for those that it needs.
 const MOVES: Duration = Duration::from_millis(200);
@@ -70,6 +71,8 @@ enum Tried {
     Changed(Vec<Condition>, Duration),
     /// Nothing was committed, because keys are moving to another shard.
     Moved,
+    /// Nothing was committed, because a shard has not answered in time.
+    Late,
     /// Nothing was committed, and the transactions have to run alone.
     Apart,
 }
@@ -163,6 +166,7 @@ impl Node {
     /// Returns the turn, if there is one.
     async fn run_batch(self, lane: Lane, mut queued: Vec<Queued>, mut turn: Option<Turn>) -> Option<Turn> {
         let mut waits = Waits::until(Instant::now() + MOVES);
+        let mut patience = READ;
         for failed in 0..TRIES_MAX {
             // Clients that have gone need no answer.
             queued.retain(|queued| !queued.answer.is_closed());
@@ -181,7 +185,7 @@ impl Node {
                     ends: Instant::now() + TURN_LASTS,
                 });
             }
-            match self.try_batch(&lane, &mut queued, fresh).await {
+            match self.try_batch(&lane, &mut queued, (fresh, patience)).await {
                 Tried::Changed(touched, _) if !matches!(lane, Lane::Contended(_)) => {
                     // After the first run, the values may only have been too old.
                     self.learn_from(touched, (failed > 0).then_some(&mut queued))
@@ -194,6 +198,12 @@ impl Node {
                         break;
                     }
                 }
+                Tried::Late => {
+                    (turn, patience) = (None, (patience * 2).min(TURN));
+                    if !self.wait_for_shards(&lane, &mut queued).await {
+                        break;
+                    }
+                }
                 Tried::Apart => break,
             }
         }
@@ -201,6 +211,35 @@ impl Node {
             self.run_alone(queued);
         }
         turn
+    }
+
+    /// Keeps the transactions that need the same shards, and makes other batches of the rest. Returns whether these shards answer before
+    /// the first deadline.
+    async fn wait_for_shards(&self, lane: &Lane, queued: &mut Vec<Queued>) -> bool {
+        let ring = self.ring();
+        let mut by_shards: BTreeMap<BTreeSet<u16>, Vec<Queued>> = BTreeMap::new();
+        for one in queued.drain(..) {
+            let shards = one.job.keys.iter().map(|key| ring.shard_of(key)).collect();
+            by_shards.entry(shards).or_default().push(one);
+        }
+        let mut batches = by_shards.into_values();
+        queued.extend(batches.next().into_iter().flatten());
+        batches.for_each(|other| self.begin_batch(lane.clone(), other));
+        let keys: Vec<Bytes> = queued
+            .iter()
+            .take(1)
+            .flat_map(|one| one.job.keys.clone())
+            .collect();
+        let deadline = queued.iter().map(|one| one.job.deadline).min();
+        match deadline.filter(|deadline| Instant::now() < *deadline) {
+            Some(deadline) => self.fetch(&keys, Fresh::Newest, deadline).await.is_ok(),
+            None => false,
+        }
+    }
+
+    /// Runs a batch beside those of its lane.
+    fn begin_batch(&self, lane: Lane, queued: Vec<Queued>) {
+        tokio::spawn(sent::remembering(self.clone().run_batch(lane, queued, None)));
     }
 
     /// Remembers which keys have changed since a run has read them. Moves the transactions on them to the lane for contended keys; without
@@ -228,11 +267,16 @@ impl Node {
     }
 
     /// Runs and commits a batch. Those that had to wait for the next one stay in `queued`.
-    async fn try_batch(&self, lane: &Lane, queued: &mut Vec<Queued>, fresh: Fresh) -> Tried {
+    async fn try_batch(
+        &self,
+        lane: &Lane,
+        queued: &mut Vec<Queued>,
+        (fresh, patience): (Fresh, Duration),
+    ) -> Tried {
         let keys: BTreeSet<&Bytes> = queued.iter().flat_map(|queued| &queued.job.keys).collect();
         let keys: Vec<Bytes> = keys.into_iter().cloned().collect();
         let began = Instant::now();
-        let limit = began + READ;
+        let limit = began + patience;
         let requests = queued.iter().map(|queued| &queued.job.request);
         let (values, libraries) = tokio::join!(
             Values::read(self, &keys, fresh, limit),
@@ -241,6 +285,7 @@ impl Node {
         let (values, libraries) = match (values, libraries) {
             (Ok(values), Ok(libraries)) => (values, libraries),
             (values, _) if is_moved(&values) => return Tried::Moved,
+            (Err(Error::Unavailable(_)), _) => return Tried::Late,
             _ => return Tried::Apart,
         };
         // Reading may have taken a while, for example until the last batch has freed its locks.
@@ -272,6 +317,7 @@ impl Node {
             return Tried::Changed(touched, took);
         }
         let unknown = match committed {
+            Err(Error::Aborted(_)) => return Tried::Late,
             Err(error) if error.is_definite() => return Tried::Apart,
             committed => committed.err(),
         };
