@@ -1,6 +1,5 @@
 //! The Lua interpreter. Each thread that runs scripts has one and reuses it, with the compiled scripts; brief runs have another.
-//! `prelude.lua` gives each run a
-//! fresh environment.
+//! `prelude.lua` gives each run a fresh environment.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -96,11 +95,7 @@ impl Engine {
             LuaOptions::default(),
         )?;
         memory::limit(&lua)?;
-        let globals = lua.globals();
-        let shared = lua.create_table()?;
-        for name in BASE {
-            shared.set(*name, globals.get::<Value>(*name)?)?;
-        }
+        let (globals, shared) = (lua.globals(), base(&lua)?);
         let (json, random) = (Rc::default(), Rc::new(Cell::new(Random::at(0))));
         let libraries = libraries(&lua, &json, &random)?;
         if is_brief {
@@ -312,6 +307,15 @@ impl Engine {
         function.set_environment(environment)?;
         self.guarded(function, (None, None))
     }
+}
+
+/// The functions of [`BASE`], by name.
+fn base(lua: &Lua) -> mlua::Result<Table> {
+    let base = lua.create_table()?;
+    for name in BASE {
+        base.set(*name, lua.globals().get::<Value>(*name)?)?;
+    }
+    Ok(base)
 }
 
 /// The libraries of scripts, by name.

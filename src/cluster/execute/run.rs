@@ -95,8 +95,7 @@ pub(super) struct Run {
 /// Where a run is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
-    /// In a thread that serves clients and groups.
-    /// Has the time at which the run is given up.
+    /// In a thread that serves clients and groups. Has the time at which the run is given up.
     Here(Instant),
     Thread,
 }
