@@ -107,10 +107,10 @@ def alone(what: str, work: Callable[[], None]) -> None:
 
 
 @contextlib.contextmanager
-def filled(binary: str, keys: int) -> Iterator[Bench]:
+def filled(binary: str, keys: int, value: int = VALUE) -> Iterator[Bench]:
     with contextlib.closing(Cluster(binary, SHARDS, more=f"\n[timeouts]\nreplace_after_ms = {REPLACE_AFTER_MS}\n")) as cluster:
         if keys:
-            cluster.load(keys, VALUE)
+            cluster.load(keys, value)
             cluster.gather_leaders()
             cluster.rest()
         yield Bench(cluster, keys)
@@ -134,7 +134,7 @@ def slots(args: argparse.Namespace) -> None:
 def backup(args: argparse.Namespace) -> None:
     with filled(args.binary, 0) as new:
         folder = new.cluster.dir / "backups"
-        with filled(args.binary, args.large) as old:
+        with filled(args.binary, args.large, args.value) as old:
             alone(f"backup of {args.large:,} keys", lambda: old.run("backup", str(folder)))
             old.compare(f"backup of {args.large:,} keys", lambda: old.run("backup", str(folder), "--keep", "1"))
         size = sum(map(os.path.getsize, folder.glob("*/*.rdb")))
@@ -148,6 +148,7 @@ def main() -> None:
     parser.add_argument("--binary", default="target/release/quorate")
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--large", type=int, default=5_000_000, help="keys of the backup")
+    parser.add_argument("--value", type=int, default=VALUE, help="bytes of each value of the backup")
     args = parser.parse_args()
     print("| what | seconds | `SET` a second, × | p99, × | p99.9, × | errors |\n|---|--:|--:|--:|--:|--:|")
     for part in args.part or parts:

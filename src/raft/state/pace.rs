@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The pause after a step, as a multiple of the time that the step took. Several copies run at once, and each keeps two or more nodes busy.
-const REST: u32 = 10;
+const REST: u32 = 16;
 /// A step that took longer has mostly waited, for example for a leader.
 const STEP_MAX: Duration = Duration::from_millis(25);
 
@@ -39,7 +39,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_copy_pauses_only_while_the_group_is_used_and_not_for_long() {
         let pace = Pace::default();
-        for (step_ms, is_used, all_ms) in [(10, true, 110), (10, false, 10), (2000, true, 2250)] {
+        for (step_ms, is_used, all_ms) in [(10, true, 170), (10, false, 10), (2000, true, 2400)] {
             let begun = Instant::now();
             pace.step(async {
                 if is_used {
