@@ -57,8 +57,8 @@ impl Proposal {
     }
 }
 
-/// About how many clients wait for a request. A batch of scripts has a condition for each of their keys, and the same clients form more or
-/// fewer batches from round to round.
+/// Estimates how many clients wait for a request. A batch of scripts counts once for each key that it has read, so the sum stays the same
+/// however the scripts are divided into batches.
 fn clients(request: &Request) -> usize {
     match &request.body {
         Body::Run { conditions, .. } => conditions.len().max(1),

@@ -1,7 +1,7 @@
 //! The limits of an interpreter's memory, and of what is made of its values.
 //!
 //! Under a limit any allocation may fail, so mlua makes a protected call for each string and each element that it creates. That costs
-//! several times as much as the value. So the limit is lifted for small conversions, while it is far away.
+//! several times as much as the value. So the limit is lifted for small conversions while at least half of the memory is free.
 
 use std::cell::Cell;
 

@@ -1,6 +1,6 @@
-//! Runs Lua 5.1 scripts (`EVAL`) and functions (`FCALL`) as Redis does. A script runs on one node, on values that were read
-//! before ([`Overlay`]) and those that [`Outside`] gets for it on the way. Its writes stay in the overlay until `cluster::execute` commits
-//! them, if no value that was read has changed.
+//! Runs Lua 5.1 scripts (`EVAL`) and functions (`FCALL`) as Redis does. A script runs on one node, on values that were read before
+//! ([`Overlay`]) and those that [`Outside`] gets for it on the way. Its writes stay in the overlay until `cluster::execute` commits them, if
+//! no value that was read has changed.
 //!
 //! Invariant: a run depends only on the script, the values, the overlay's time and a seed. Scripts have no access to a clock or to another
 //! source of randomness, so a repeated run does the same.

@@ -353,7 +353,7 @@ impl Node {
         Ok(outcome? != Outcome::Conflict)
     }
 
-    /// Keeps the values that a batch has left behind. Its commit had so many `writes`, and then the commands of [`Used::ask`].
+    /// Keeps the values that a batch has left behind. `writes` is the number of its commit's commands before those of [`Used::ask`].
     pub(super) fn note_commit(
         &self,
         outcome: &Result<Outcome>,

@@ -32,7 +32,7 @@ use crate::txn::{self, Scratch, Used};
 const INSTRUCTIONS_MAX: u64 = 1_000_000;
 /// Lua instructions of a whole batch. Transactions that come later wait for the next one.
 const BATCH_INSTRUCTIONS_MAX: u64 = 2_000_000;
-/// A batch that is expected to take no longer runs in place.
+/// A batch runs in place, in the thread that serves its clients, if it is expected to take at most this time.
 const IN_PLACE: Duration = Duration::from_millis(1);
 /// A run in place is given up after this time, or after so many Lua instructions of one transaction.
 const IN_PLACE_MAX: Duration = Duration::from_millis(5);

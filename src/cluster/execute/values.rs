@@ -138,7 +138,7 @@ impl Values {
     /// A follower's values may be a little older than those of the leader. That is rare for keys that nobody has named before the run, and
     /// then the commit fails, and the next run begins with the newest ones.
     fn read_shard(&self, id: GroupId, keys: &[Bytes]) -> Option<(Vec<Held>, Vec<Condition>)> {
-        // To look at a state that is occupied is to wait.
+        // Looking at an occupied state blocks the thread.
         let group = self
             .node
             .group(id)

@@ -65,7 +65,7 @@ impl KnownMembers {
     pub fn begin(&self, committed: &StoredMembership, effective: &StoredMembership) {
         let mut known = self.0.lock();
         let (committed, effective) = (dated(committed), dated(effective));
-        // While nothing is committed, there are no members, with the same index as the group's first ones.
+        // While nothing is committed, `committed` is empty and has index 0, as the group's first members do. These must count.
         let earlier = (committed.0 < effective.0).then_some(committed);
         known.logged = earlier.into_iter().chain([effective]).collect();
         known.refresh();

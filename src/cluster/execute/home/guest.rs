@@ -21,7 +21,7 @@ use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
 use crate::cluster::rpc::sent::Sent;
 use crate::machine::Command;
 
-/// A script's text is sent without being asked for if it is no longer.
+/// Texts of scripts up to this size are always sent. Longer ones are sent only if the home asks for them.
 const SHORT_BYTES: usize = 128;
 
 /// Larger transactions run at their gateways. The texts of their scripts don't count.
@@ -54,7 +54,7 @@ pub(in crate::cluster::execute) fn may_leave(job: &Job) -> bool {
     weight(job) <= JOB_BYTES_MAX && evals(&job.request).all(|eval| eval.refuse.is_none())
 }
 
-/// The names of the scripts of these transactions. None if their texts are too large to be sent.
+/// The names of the scripts of these transactions. The set is empty if their texts are too large to be sent.
 fn scripts_of(queued: &[Queued]) -> BTreeSet<&str> {
     let evals = queued.iter().flat_map(|queued| evals(&queued.job.request));
     let texts = evals.filter_map(|eval| Some((eval.sha.as_str(), eval.body.as_ref()?.len())));

@@ -153,7 +153,7 @@ impl Node {
                 }
                 Tried::Declined => {}
                 Tried::Changed(touched, took) => {
-                    // Plain writes were held back after the first run. So a gateway seems to run these keys without a turn.
+                    // Plain writes are held back by now, so the second conflict is probably with a gateway that takes no turns.
                     if tried == 1 {
                         self.renew_contention(keys_of(&parties).cloned().collect());
                     }
@@ -322,7 +322,7 @@ impl Node {
             Commit::Check(_) => None,
             Commit::Write(.., number) => Some(number),
         };
-        // A gateway that has failed holds up the others for so long.
+        // The others wait no longer than this for a gateway that has failed.
         let limit = Instant::now() + Duration::from_millis(self.config().timeouts.election_min_ms / 2);
         let (count, mut done) = (parties.len(), done.into_iter());
         let offered = parties.drain(..).map(|Party { mut jobs, answer }| {
