@@ -9,6 +9,7 @@ Node.js and redis-cli.
 
 import os
 import pathlib
+import socket
 import subprocess
 import sys
 import tempfile
@@ -87,6 +88,11 @@ def plain_clients_are_told_to_use_tls(cluster):
         assert "TLS" in str(error), error
     else:
         raise AssertionError("a port for TLS has answered a plain client")
+    # redis-py sends its first two requests without waiting, so they may arrive together.
+    with socket.create_connection(("127.0.0.1", cluster.base), timeout=30) as plain, plain.makefile("rb") as answers:
+        plain.sendall(b"*1\r\n$4\r\nPING\r\n" * 2)
+        told = answers.readlines()
+    assert len(told) == 2 and all(b"TLS" in line for line in told), told
 
 
 def certificates_of_other_authorities_are_refused(cluster):

@@ -47,17 +47,20 @@ async fn accept(config: Arc<ServerConfig>, stream: Stream) -> io::Result<Stream>
 /// Tells a client that speaks no TLS what is wrong.
 async fn refuse(mut tcp: TcpStream, answer: &[u8]) -> io::Error {
     let answered = async {
-        let mut ignored = [0; 256];
-        // redis-py ignores errors of its first requests.
-        while let Ok(read) = timeout(NEXT_REQUEST, tcp.read(&mut ignored)).await {
-            if read? == 0 {
+        let mut buffer = [0; 256];
+        // redis-py ignores errors of its first requests, and waits for an answer to each.
+        while let Ok(read) = timeout(NEXT_REQUEST, tcp.read(&mut buffer)).await {
+            let requests = &buffer[..read?];
+            if requests.is_empty() {
                 return Ok(());
             }
-            tcp.write_all(answer).await?;
+            // A further request in Redis's protocol begins with `*` on a new line.
+            let further = requests.windows(2).filter(|pair| pair == b"\n*").count();
+            tcp.write_all(&answer.repeat(1 + further)).await?;
         }
         tcp.shutdown().await?;
         // Closing a socket with unread data would withdraw the answer. The door limits the time.
-        while tcp.read(&mut ignored).await? > 0 {}
+        while tcp.read(&mut buffer).await? > 0 {}
         io::Result::Ok(())
     };
     // If it fails, the client is gone.
