@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::filling::{Filling, Sizes};
 use super::leaders::Leaders;
 use super::rules::{Agreed, Raising};
 use crate::base::{GroupId, NodeId};
@@ -65,12 +66,12 @@ impl Housekeeping {
         let mut raising = Raising::new(self.agreed.clone());
         let mut connected_before: Vec<NodeId> = Vec::new();
         let mut cut: BTreeMap<GroupId, Instant> = BTreeMap::new();
-        let mut leaderless = BTreeMap::new();
+        let (mut leaderless, mut filling) = (BTreeMap::new(), Filling::default());
         loop {
             tick.tick().await;
             let groups = self.groups.all();
             self.abstain(&groups, &mut leaderless);
-            self.cut_snapshot(&groups, &mut cut);
+            self.cut_snapshot(&groups, &mut cut, &mut filling);
             self.tidy_snapshots(&mut tidied);
             let linked = self.links.connected();
             let here = |node| node == self.me || linked.contains(&node);
@@ -161,8 +162,10 @@ impl Housekeeping {
 
     /// Starts the snapshot that is most overdue, unless one is being written. Groups with equal load would otherwise
     /// all write theirs at the same time.
-    fn cut_snapshot(&self, groups: &[Group], cut: &mut BTreeMap<GroupId, Instant>) {
-        if groups.iter().any(Group::is_occupied) {
+    fn cut_snapshot(&self, groups: &[Group], cut: &mut BTreeMap<GroupId, Instant>, filling: &mut Filling) {
+        if groups.iter().any(Group::is_occupied)
+            || filling.delays_snapshots(Instant::now(), Sizes::of(groups), self.groups.room().own())
+        {
             return;
         }
         let recent = |id| cut.get(&id).is_some_and(|at| at.elapsed() < TICK * 5);

@@ -4,6 +4,7 @@ pub mod archiving;
 pub mod delays;
 pub mod digests;
 pub mod disk_watch;
+mod filling;
 pub mod founding;
 pub mod housekeeping;
 pub mod leader_watch;
