@@ -1,9 +1,10 @@
 //! Stores the keys of one shard, by database and slot. Slots are copied on write: a snapshot copies at most 16384 pointers a database, and
 //! the first write to a slot after that copies at most one tree of about a thousand keys.
 //!
-//! Submodules: `object` has a key's value, expiry and cost; `database` the keys of one database; `slots` and `slot_counts` the keys of one
-//! slot and their number; `arriving` keys that move between shards; `grants` the tokens of locks. The others differ between replicas:
-//! `access` records uses of keys for eviction, `interest` and `tracked` writes that this node wants to hear of, `tally` counts for `INFO`.
+//! Submodules: `object` has a key's value, expiry and cost; `database` the keys of one database; `slots`, `tree` and `slot_counts` the keys
+//! of one slot and their number; `arriving` keys that move between shards; `grants` the tokens of locks. The others differ between
+//! replicas: `access` records uses of keys for eviction, `interest` and `tracked` writes that this node wants to hear of, `tally` counts
+//! for `INFO`.
 
 pub mod access;
 pub mod arriving;
@@ -17,6 +18,7 @@ mod slot_counts;
 pub mod slots;
 pub mod tally;
 pub mod tracked;
+mod tree;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -30,6 +30,14 @@ enum Body {
 
 const _: () = assert!(size_of::<Object>() == 24);
 
+/// Loads the beginnings of values into the processor's cache, for a caller that is about to use all of them. In a loop that does nothing
+/// else, the cache misses overlap.
+pub fn warm_values<'a>(objects: impl Iterator<Item = &'a Object>) {
+    for object in objects {
+        std::hint::black_box(object.value().hash());
+    }
+}
+
 impl Object {
     #[must_use]
     pub fn new(value: Value, expires: Option<Millis>, version: u64) -> Object {

@@ -23,10 +23,9 @@ use imbl::OrdMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::object::Object;
+use super::tree::Tree;
 use crate::base::limits::SCAN_PAGE_BYTES_MAX;
 use crate::machine::values::Key;
-
-type Tree = BTreeMap<Key, Object>;
 
 /// Upper limit of places. A cursor of `SCAN` consists of a slot and a place, which together take 53 bits.
 pub const PLACES: u64 = 1 << 39;
@@ -72,7 +71,7 @@ pub struct SlotPage<'a> {
 
 impl Default for Slot {
     fn default() -> Slot {
-        Slot::Small(Tree::new())
+        Slot::Small(Tree::default())
     }
 }
 
@@ -188,7 +187,7 @@ impl Slot {
 
     /// All keys, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Object)> {
-        self.trees_from(0).flatten()
+        self.trees_from(0).flat_map(|tree| tree.iter())
     }
 
     /// All keys, sorted.
@@ -216,7 +215,10 @@ impl Slot {
         let mut trees = self.trees_from(after.map_or(0, place_of));
         let first = trees.next();
         let first = first.map(|tree| tree.range::<[u8], _>((from, Bound::Unbounded)));
-        first.into_iter().flatten().chain(trees.flatten())
+        first
+            .into_iter()
+            .flatten()
+            .chain(trees.flat_map(|tree| tree.iter()))
     }
 
     /// Keys from this place on: at least `count`, unless the slot has fewer or they exceed [`SCAN_PAGE_BYTES_MAX`]. Keys with the same
@@ -265,7 +267,11 @@ impl Slot {
                 trees.by_place.range(..start).map(|(_, tree)| tree.len()).sum()
             }
         };
-        let own = self.trees_from(place).next().into_iter().flatten();
+        let own = self
+            .trees_from(place)
+            .next()
+            .into_iter()
+            .flat_map(|tree| tree.iter());
         let before = |(other, _): &(&Key, &Object)| (place_of(other), &other[..]) < (place, key);
         in_front + own.filter(before).count()
     }
@@ -302,11 +308,11 @@ fn split_off(tree: &mut Tree) -> Option<(u64, Arc<Tree>)> {
     let first = *places.first()?;
     let middle = places.split_off(places.len() / 2);
     let middle = middle.into_iter().find(|place| *place > first)?;
-    let (before, behind) = std::mem::take(tree)
+    let (before, behind) = std::mem::take(&mut tree.0)
         .into_iter()
         .partition(|(key, _)| place_of(key) < middle);
-    *tree = before;
-    Some((middle, Arc::new(behind)))
+    tree.0 = before;
+    Some((middle, Arc::new(Tree(behind))))
 }
 
 impl Trees {
@@ -332,7 +338,7 @@ impl Trees {
         if let Some(more) = self.by_place.remove(&second)
             && let Some(tree) = self.by_place.get_mut(&first)
         {
-            Arc::make_mut(tree).append(&mut Arc::unwrap_or_clone(more));
+            Arc::make_mut(tree).append(&mut Arc::unwrap_or_clone(more).0);
         }
     }
 }
@@ -348,9 +354,9 @@ impl Extend<(Key, Object)> for Slot {
 impl FromIterator<(Key, Object)> for Slot {
     fn from_iter<T: IntoIterator<Item = (Key, Object)>>(keys: T) -> Slot {
         // Collected at once, so that the tree's nodes are full.
-        let tree: Tree = keys.into_iter().collect();
+        let tree: BTreeMap<Key, Object> = keys.into_iter().collect();
         if tree.len() <= TREE_KEYS_MAX {
-            return Slot::Small(tree);
+            return Slot::Small(Tree(tree));
         }
         let mut slot = Slot::default();
         slot.extend(tree);
@@ -418,7 +424,7 @@ mod tests {
     #[test]
     fn a_slot_that_grows_and_shrinks_behaves_like_a_single_tree() {
         const KEYS: u64 = 6000;
-        let (mut slot, mut model) = (Slot::default(), Tree::new());
+        let (mut slot, mut model) = (Slot::default(), Tree::default());
         compare(&slot, &model);
         let mut copy = slot.clone();
         for n in 0..KEYS {
