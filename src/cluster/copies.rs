@@ -15,7 +15,7 @@ use crate::cluster::rpc::payloads::{CopyFacts, CopyReply, CopyRequest};
 use crate::cluster::rpc::router::Router;
 use crate::host::{Urgency, background};
 use crate::machine::{Moment, Part, PartStart, ShardCopy};
-use crate::raft::{Group, GroupError};
+use crate::raft::{Copying, Group, GroupError};
 
 /// A copy that nobody reads for this long is dropped: whoever wanted it has gone.
 const IDLE: Duration = Duration::from_secs(5 * 60);
@@ -89,7 +89,14 @@ impl Copies {
                     Err(error) => PeerReply::Failed(error.into()),
                 }
             }
-            CopyRequest::Part { id, from } => PeerReply::Copy(self.part((id, shard), from).await),
+            CopyRequest::Part { id, from } => {
+                let part = self.part((id, shard), from);
+                PeerReply::Copy(match router.group(shard) {
+                    Some(group) => group.paced(Copying::Backup, part).await,
+                    // The replica has moved away, and the copy is still here.
+                    None => part.await,
+                })
+            }
             CopyRequest::Touch(id) => {
                 self.touch(id);
                 PeerReply::Copy(CopyReply::Done)

@@ -11,6 +11,7 @@ use super::group::Group;
 use super::links::network::payload_bytes;
 use super::links::wire::Call;
 use super::occupation::Occupied;
+use super::state::pace::Copying;
 use crate::base::NodeId;
 use crate::base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
 use crate::machine::{Digest, Machine, Request, Rules, Shard};
@@ -263,8 +264,8 @@ impl Group {
     }
 
     /// Runs one step of a copy of this group's data, and then pauses if clients use the group.
-    pub async fn paced<T>(&self, step: impl Future<Output = T>) -> T {
-        self.inner.shared.pace.step(step).await
+    pub async fn paced<T>(&self, copying: Copying, step: impl Future<Output = T>) -> T {
+        self.inner.shared.pace.step(copying, step).await
     }
 
     /// Purges the log up to the current snapshot, except for its last `keep_bytes`, so that a follower that is a little behind needs no

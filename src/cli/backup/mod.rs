@@ -13,6 +13,7 @@ mod manifest;
 mod replay;
 pub mod restore;
 mod shelf;
+mod syncer;
 mod take;
 mod verify;
 

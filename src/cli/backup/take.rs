@@ -20,6 +20,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
 
 use super::manifest::{FORMAT, FileFacts, Manifest};
+use super::syncer::Syncer;
 use crate::cli::export::receive;
 use crate::cli::nodes::{NodeOptions, Nodes};
 
@@ -185,6 +186,7 @@ async fn fetch(
 struct Fetched {
     name: String,
     file: File,
+    syncer: Syncer,
     bytes: u64,
     sha256: String,
 }
@@ -195,11 +197,12 @@ impl Fetched {
         let Fetched {
             name,
             file,
+            syncer,
             bytes,
             sha256,
         } = self;
         let check = move || {
-            file.sync_all()?;
+            syncer.finish()?;
             look_through(&file, false, &|_| {})
         };
         match background("check", Urgency::Lower, check).await {
@@ -236,15 +239,19 @@ async fn fetch_one(
         .await
         .map_err(|e| e.to_string())?;
     let (mut sum, mut bytes) = (Sha256::new(), 0);
+    let mut syncer = Syncer::of(&file).map_err(failed)?;
     let mut write = |part: &[u8]| {
         sum.update(part);
         bytes += part.len() as u64;
-        file.write_all(part)
+        file.write_all(part)?;
+        syncer.written(part.len());
+        Ok(())
     };
     receive(&mut stream, &mut write, bar).await?;
     Ok(Fetched {
         name,
         file,
+        syncer,
         bytes,
         sha256: format!("{:x}", sum.finalize()),
     })

@@ -22,6 +22,7 @@ use crate::base::limits::{LARGE_BYTES, SNAPSHOT_FRAME_BYTES};
 use crate::base::{GroupId, Mutant, NodeId, mutant};
 use crate::host::{blocking, elsewhere, random_u64};
 use crate::raft::log_store::PurgedReads;
+use crate::raft::state::pace::Copying;
 use crate::raft::state::shared::Shared;
 use crate::raft::state::snapshot::SnapshotHandle;
 use crate::raft::{TypeConfig, Vote};
@@ -198,7 +199,7 @@ impl Network {
             let answer = if done || self.is_needed_soon() {
                 answer.await
             } else {
-                self.shared.pace.step(answer).await
+                self.shared.pace.step(Copying::Move, answer).await
             };
             let answer = answer.map_err(|e| broken(io::Error::other(e)))?;
             if done {

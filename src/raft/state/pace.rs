@@ -5,8 +5,25 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-/// The pause after a step, as a multiple of the time that the step took. Several copies run at once, and each keeps two or more nodes busy.
-const REST: u32 = 16;
+/// What a copy is for.
+#[derive(Debug, Clone, Copy)]
+pub enum Copying {
+    /// Slots or replicas move. Several copies run at once, and each keeps two or more nodes busy.
+    Move,
+    /// A backup or an export. The node keeps old values until it ends, and only reads.
+    Backup,
+}
+
+impl Copying {
+    /// The pause after a step, as a multiple of the time that the step took.
+    fn rest(self) -> u32 {
+        match self {
+            Copying::Move => 16,
+            Copying::Backup => 4,
+        }
+    }
+}
+
 /// A step that took longer has mostly waited, for example for a leader.
 const STEP_MAX: Duration = Duration::from_millis(25);
 
@@ -22,11 +39,11 @@ impl Pace {
     }
 
     /// Runs one step of a copy, and then pauses if the group was used meanwhile.
-    pub async fn step<T>(&self, step: impl Future<Output = T>) -> T {
+    pub async fn step<T>(&self, copying: Copying, step: impl Future<Output = T>) -> T {
         let (uses, begun) = (self.uses.load(Ordering::Relaxed), Instant::now());
         let result = step.await;
         if self.uses.load(Ordering::Relaxed) != uses {
-            sleep(begun.elapsed().min(STEP_MAX) * REST).await;
+            sleep(begun.elapsed().min(STEP_MAX) * copying.rest()).await;
         }
         result
     }
@@ -39,9 +56,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_copy_pauses_only_while_the_group_is_used_and_not_for_long() {
         let pace = Pace::default();
-        for (step_ms, is_used, all_ms) in [(10, true, 170), (10, false, 10), (2000, true, 2400)] {
+        for (copying, step_ms, is_used, all_ms) in [
+            (Copying::Move, 10, true, 170),
+            (Copying::Move, 10, false, 10),
+            (Copying::Move, 2000, true, 2400),
+            (Copying::Backup, 10, true, 50),
+        ] {
             let begun = Instant::now();
-            pace.step(async {
+            pace.step(copying, async {
                 if is_used {
                     pace.note_use();
                 }

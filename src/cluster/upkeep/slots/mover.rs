@@ -23,7 +23,7 @@ use crate::cluster::upkeep::rules::HOME;
 use crate::host::elsewhere;
 use crate::machine::map::{MapChange, SlotMove};
 use crate::machine::{Arrival, Body, Request, Response, Shard, SlotStep, SlotsCopy};
-use crate::raft::{Group, GroupError};
+use crate::raft::{Copying, Group, GroupError};
 
 /// Time for one step. Then it is sent again.
 const STEP: Duration = Duration::from_secs(2);
@@ -236,7 +236,7 @@ impl Mover {
         let (id, seq) = (self.step.id, sent.next);
         let import = self.there(SlotStep::Import { id, seq, items });
         let taken = if gently {
-            self.group.paced(import).await
+            self.group.paced(Copying::Move, import).await
         } else {
             import.await
         };
