@@ -173,6 +173,8 @@ fn page() -> String {
          - `RESTORE` checks the whole payload, as Redis does with `sanitize-dump-payload yes`, and refuses bytes after the value. It \
          accepts and ignores `IDLETIME` and `FREQ`. `DUMP` and `RESTORE` have limits: `DUMPED_BYTES_MAX`, `BULK_BYTES_MAX`. Quorate \
          compresses what Redis compresses, but not to the same bytes.\n\
+         - `MRESTORE` is Quorate's own. It does for each key what `RESTORE key unix-ms payload REPLACE ABSTTL` does, and writes none if any \
+         argument is wrong. `DUMPED_BYTES_MAX` limits all values together. `quorate restore` uses it.\n\
          - `OBJECT ENCODING` depends on the current size: a collection that has shrunk counts as small again.\n\
          - `SETBIT`, `BITFIELD` and `PFADD` rewrite the whole string, which is slow for bitmaps of several megabytes.\n\
          - After a refused `SELECT`, the \

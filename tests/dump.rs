@@ -20,6 +20,8 @@ mod import;
 mod large;
 #[path = "dump/machine.rs"]
 mod machine;
+#[path = "dump/many.rs"]
+mod many;
 #[path = "dump/moving.rs"]
 mod moving;
 #[path = "dump/past.rs"]

@@ -6,8 +6,8 @@ use std::cell::RefCell;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use serde::Serialize;
 use serde::de::{DeserializeOwned, Deserializer, Error, Visitor};
+use serde::{Deserialize, Serialize};
 
 use super::limits::{FRAME_BYTES_MAX, LARGE_BYTES};
 
@@ -148,6 +148,21 @@ pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> 
 /// The deserializer's.
 pub fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
     deserializer.deserialize_bytes(Shared)
+}
+
+/// As [`shared`], for pairs of byte strings.
+///
+/// # Errors
+/// The deserializer's.
+pub fn shared_pairs<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<(Bytes, Bytes)>, D::Error> {
+    #[derive(Deserialize)]
+    struct Field(#[serde(deserialize_with = "shared")] Bytes);
+
+    let pairs = Vec::<(Field, Field)>::deserialize(deserializer)?;
+    Ok(pairs
+        .into_iter()
+        .map(|(first, second)| (first.0, second.0))
+        .collect())
 }
 
 struct Shared;

@@ -1,6 +1,8 @@
 //! Hash slots, as Redis Cluster computes them (redis.io, "Redis cluster specification", key distribution
 //! model).
 
+use crc::{CRC_16_XMODEM, Crc, Table};
+
 use super::database::split;
 
 /// Number of slots.
@@ -28,7 +30,8 @@ pub fn slot_of(key: &[u8]) -> u16 {
 /// The slot of a key with this name: CRC16 (XMODEM) of its hashed part, modulo [`SLOTS`].
 #[must_use]
 pub fn slot_of_name(name: &[u8]) -> u16 {
-    crc16::State::<crc16::XMODEM>::calculate(hash_tag(name)) % SLOTS
+    static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
+    CRC16.checksum(hash_tag(name)) % SLOTS
 }
 
 #[cfg(test)]
@@ -44,6 +47,7 @@ mod tests {
             ("a", 15495),
             ("foo", 12182),
             ("123456789", 12739),
+            ("a name of more than twice sixteen bytes", 3492),
         ] {
             assert_eq!(slot_of(key.as_bytes()), slot, "{key}");
         }

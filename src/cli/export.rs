@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate::machine::rdb::trailer;
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::signal::unix::{SignalKind, signal};
@@ -132,7 +133,7 @@ pub async fn receive(
     let mark = mark.ok_or("it does not announce the data as expected; is it a node of Quorate?")?;
     let mut sum = 0;
     let mut write = |bytes: &[u8]| {
-        sum = crc64::crc64(sum, bytes);
+        sum = trailer::checksum(sum, bytes);
         bar.inc(bytes.len() as u64);
         to(bytes).map(|()| sum).map_err(|e| format!("cannot write: {e}"))
     };

@@ -129,6 +129,11 @@ impl Request {
         self.keys_by(2, pairs)
     }
 
+    /// Adds keys, each followed by two arguments.
+    pub fn triples(self, triples: impl ToArgs) -> Request {
+        self.keys_by(3, triples)
+    }
+
     /// Adds the number of keys, and the keys.
     pub fn counted(mut self, keys: impl ToArgs) -> Request {
         let mut counted = Args::default();

@@ -11,11 +11,10 @@ use std::path::PathBuf;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 
-use super::census::Census;
 use super::job::{Failed, Job, Unit, shown};
 use super::mark::{self, Mark, Place};
 use super::pieces::{Pieces, SMALL_BYTES};
-use super::rdb::{Dump, Entry, Item};
+use super::rdb::{Dump, Item, Key};
 use super::store::{At, Writes, write_file};
 use super::{begin, compare};
 use crate::machine::rdb::{Refused, form};
@@ -53,27 +52,12 @@ pub struct BackupFile {
 /// The file is damaged, or can't be read.
 pub fn look_through(mut file: &File, decodes: bool, told: &dyn Fn(u64)) -> io::Result<Contents> {
     file.seek(SeekFrom::Start(0))?;
-    let mut dump = Dump::open(file, true)?;
+    let mut dump = Dump::open(file)?;
     let (mut found, mut next) = (Contents::default(), TOLD_BYTES);
     loop {
-        match dump.item()? {
-            Item::Key(entry) if mark::is_it(&entry) => {}
-            Item::Key(entry) => {
-                let named = |why: &dyn Display| format!("{}: {why}", shown(entry.database, &entry.key));
-                match &entry.payload {
-                    Ok(payload) if decodes || payload.len() > SMALL_BYTES => match Pieces::of(payload) {
-                        Ok(_) => {}
-                        Err(why @ Refused::TooLarge(_)) => found.refused.push(named(&why)),
-                        Err(why) => return Err(io::Error::other(named(&why))),
-                    },
-                    Ok(_) => {}
-                    Err(why) => found.refused.push(named(why)),
-                }
-                *found.keys.entry(entry.database).or_default() += 1;
-                if entry.expires == 0 && !has_expiring_fields(&entry) {
-                    *found.lasting.entry(entry.database).or_default() += 1;
-                }
-            }
+        match dump.item(|_| true)? {
+            Item::Key(key) if mark::is_it(key.database, key.name) => {}
+            Item::Key(key) => found.add(key, decodes)?,
             Item::Library(_) => found.libraries += 1,
             Item::End => break,
         }
@@ -86,10 +70,28 @@ pub fn look_through(mut file: &File, decodes: bool, told: &dyn Fn(u64)) -> io::R
     Ok(found)
 }
 
-/// Whether this is a hash that may be gone one day although it has no expiry itself.
-fn has_expiring_fields(entry: &Entry) -> bool {
-    let first = entry.payload.as_ref().ok().and_then(|payload| payload.first());
-    matches!(first, Some(&(form::HASH_METADATA | form::HASH_LISTPACK_EX)))
+impl Contents {
+    /// Counts a key, and decodes its value if that is large or if `decodes`.
+    fn add(&mut self, key: Key<'_>, decodes: bool) -> io::Result<()> {
+        *self.keys.entry(key.database).or_default() += 1;
+        // Such a hash may be gone one day although it has no expiry itself.
+        let has_expiring_fields = matches!(key.form, form::HASH_METADATA | form::HASH_LISTPACK_EX);
+        if key.expires == 0 && !has_expiring_fields {
+            *self.lasting.entry(key.database).or_default() += 1;
+        }
+        if !decodes && key.value.as_ref().is_ok_and(|value| value.len() <= SMALL_BYTES) {
+            return Ok(());
+        }
+        let entry = key.into_entry();
+        let named = |why: &dyn Display| format!("{}: {why}", shown(entry.database, &entry.key));
+        match entry.payload.as_deref().map(Pieces::of) {
+            Ok(Ok(_)) => {}
+            Ok(Err(why @ Refused::TooLarge(_))) => self.refused.push(named(&why)),
+            Ok(Err(why)) => return Err(io::Error::other(named(&why))),
+            Err(why) => self.refused.push(named(why)),
+        }
+        Ok(())
+    }
 }
 
 /// Writes the keys and libraries of a backup into the cluster. `name` tells it from other backups, so that an interrupted restore goes on.
@@ -115,21 +117,15 @@ pub async fn from_backup(name: &str, files: &[BackupFile], job: &Job<'_>) -> Res
         let databases: Vec<u16> = keys.keys().copied().collect();
         let begun = begin::at(job, &databases, new).await?;
         write(files, job, begun).await?;
-        for file in files {
-            compare::with_file(&file.path, &census(file), job).await?;
-        }
+        let sized: Vec<_> = files
+            .iter()
+            .map(|file| (file.path.as_path(), file.bytes))
+            .collect();
+        compare::with_files(&sized, keys.values().sum(), job).await?;
         begin::end(job).await?;
         count(files, &keys, job).await
     };
     job.unless_stopped(Box::pin(restore)).await
-}
-
-fn census(file: &BackupFile) -> Census {
-    Census {
-        from: String::new(),
-        bytes: file.bytes,
-        keys: file.contents.keys.clone(),
-    }
 }
 
 fn sum<'a>(all: impl Iterator<Item = &'a BTreeMap<u16, u64>>) -> BTreeMap<u16, u64> {

@@ -19,31 +19,31 @@ pub struct Census {
 }
 
 /// Opens a dump, with the file's name in errors.
-pub fn open(file: &Path, keeps: bool) -> Result<Dump<File>, Failed> {
-    let dump = File::open(file).and_then(|open| Dump::open(open, keeps));
+fn open(file: &Path) -> Result<Dump<File>, Failed> {
+    let dump = File::open(file).and_then(Dump::open);
     dump.map_err(|e| Failed::told(format!("{}: {e}", file.display())))
 }
 
 /// Opens a dump that was found to be whole, to read its values.
 pub fn open_again(file: &Path) -> Result<Dump<File>, Failed> {
-    let mut dump = open(file, true)?;
+    let mut dump = open(file)?;
     dump.trust();
     Ok(dump)
 }
 
 pub async fn take(file: &Path, job: &Job<'_>) -> Result<Census, Failed> {
-    let mut dump = open(file, false)?;
+    let mut dump = open(file)?;
     let bytes = file.metadata()?.len();
     job.show.step("checking", bytes, Unit::Bytes);
     let (mut keys, mut turn, mut fits) = (BTreeMap::new(), TURN_BYTES, Ok(()));
     loop {
-        let item = dump.item();
+        let item = dump.item(|_| false);
         match item.map_err(|e| Failed::told(format!("{}: {e}", file.display())))? {
-            Item::Key(entry) => match entry.payload {
-                Ok(_) => *keys.entry(entry.database).or_default() += 1,
+            Item::Key(key) => match key.value {
+                Ok(_) => *keys.entry(key.database).or_default() += 1,
                 Err(why) => {
                     // Lists all of them before it fails, so that the user can decide about `--skip`.
-                    let left = job.leave_out(format!("{}: {why}", shown(entry.database, &entry.key)));
+                    let left = job.leave_out(format!("{}: {why}", shown(key.database, key.name)));
                     fits = fits.and(left);
                 }
             },

@@ -1,6 +1,8 @@
 //! Compares keys of the cluster with what was imported. Both sides are asked for `DUMP`. Its bytes differ between releases, so what they
 //! hold is compared.
 
+use std::fs::File;
+use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -13,7 +15,7 @@ use super::job::{Check, Failed, Job, Unit, shown};
 use super::mark;
 use super::old::{AT_OLD, Old};
 use super::pieces;
-use super::rdb::{Entry, Item};
+use super::rdb::{Dump, Entry, Item};
 use super::target::{bytes, command, number};
 use crate::base::Millis;
 use crate::client::Frame;
@@ -161,9 +163,18 @@ impl Sample {
         xxh3_64(key).is_multiple_of(self.each)
     }
 
-    /// Whether to compare a key of a dump.
-    fn takes(&mut self, entry: &Entry) -> bool {
-        self.has(&entry.key) && entry.payload.as_ref().is_ok_and(|payload| self.fits(payload))
+    /// Reads a dump up to the next key that is to be compared. `None` at its end.
+    fn next_of(&mut self, dump: &mut Dump<File>) -> io::Result<Option<Entry>> {
+        loop {
+            let entry = match dump.item(|name| self.has(name))? {
+                Item::Key(key) if key.value.as_ref().is_ok_and(|value| !value.is_empty()) => key.into_entry(),
+                Item::Key(_) | Item::Library(_) => continue,
+                Item::End => return Ok(None),
+            };
+            if entry.payload.as_ref().is_ok_and(|payload| self.fits(payload)) {
+                return Ok(Some(entry));
+            }
+        }
     }
 
     /// Whether the cluster can `DUMP` such a value. Counts those that it can't.
@@ -276,27 +287,28 @@ impl Page {
     }
 }
 
-/// Compares the cluster with the dump that was imported.
-pub async fn with_file(file: &Path, census: &Census, job: &Job<'_>) -> Result<(), Failed> {
-    let whole = census.keys.values().sum();
+/// Compares the cluster with the dumps that were imported, which have these sizes, and `whole` keys together.
+pub async fn with_files(files: &[(&Path, u64)], whole: u64, job: &Job<'_>) -> Result<(), Failed> {
     let Some(mut sample) = Sample::of(whole, job) else {
         return Ok(());
     };
-    job.show.step("comparing", census.bytes, Unit::Bytes);
-    let (mut dump, mut page) = (census::open_again(file)?, Page::default());
-    loop {
-        let full = match dump.item_keeping(|key| sample.has(key))? {
-            Item::Key(entry) if sample.takes(&entry) && !mark::is_it(&entry) => page.add(entry),
-            Item::End => break,
-            _ => None,
-        };
-        if let Some(full) = full {
-            compare(&full, &mut sample, job).await?;
-            job.show.done(dump.place().0);
+    let bytes = files.iter().map(|(_, bytes)| bytes).sum();
+    job.show.step("comparing", bytes, Unit::Bytes);
+    let (mut page, mut before) = (Page::default(), 0);
+    for (file, bytes) in files {
+        let mut dump = census::open_again(file)?;
+        while let Some(entry) = sample.next_of(&mut dump)? {
+            if !mark::is_it(entry.database, &entry.key)
+                && let Some(full) = page.add(entry)
+            {
+                compare(&full, &mut sample, job).await?;
+                job.show.done(before + dump.place().0);
+            }
         }
+        before += bytes;
     }
     compare(&page.entries, &mut sample, job).await?;
-    job.show.done(census.bytes);
+    job.show.done(bytes);
     sample.tell(whole, job)
 }
 
@@ -337,10 +349,9 @@ pub async fn with_server(
     job.show.step("comparing", census.bytes, Unit::Bytes);
     let (mut dump, mut page) = (census::open_again(file)?, Page::default());
     loop {
-        let (full, is_end) = match dump.item_keeping(|key| sample.has(key))? {
-            Item::Key(entry) if sample.takes(&entry) => (page.add(entry), false),
-            Item::End => (Some(std::mem::take(&mut page.entries)), true),
-            _ => (None, false),
+        let (full, is_end) = match sample.next_of(&mut dump)? {
+            Some(entry) => (page.add(entry), false),
+            None => (Some(std::mem::take(&mut page.entries)), true),
         };
         if let Some(full) = full.filter(|full| !full.is_empty()) {
             let keys: Vec<&Bytes> = full.iter().map(|entry| &entry.key).collect();

@@ -2,23 +2,55 @@
 //! shards.
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{try_join, try_join_all};
 
 use super::job::{Failed, Job, shown};
-use super::pieces::{Pieces, SMALL_BYTES};
+use super::pieces::Pieces;
 use super::rdb::Entry;
 use super::target::{command, refusal};
-use crate::base::slot::slot_of_name;
 use crate::base::{Error, Millis};
 use crate::client::{Client, Frame, Request};
 use crate::host::blocking;
-use crate::machine::rdb::{self, form};
 
-/// The key's slot, if one `MSET` can write it together with other keys of that slot. Backups have their keys in the order of slots.
-pub fn shared_slot(entry: &Entry) -> Option<u16> {
-    let is_string = |payload: &Bytes| payload.first() == Some(&form::STRING);
-    let is_plain = entry.expires == 0 && entry.payload.as_ref().is_ok_and(is_string);
-    is_plain.then(|| slot_of_name(&entry.key))
+/// Keys of one slot that follow each other. Backups have their keys in the order of slots.
+pub struct Run {
+    pub slot: u16,
+    /// Strings that never expire, for one `MSET`.
+    pub strings: Strings,
+    /// All other keys, for one `MRESTORE`.
+    pub others: Vec<Entry>,
+}
+
+impl Run {
+    pub fn new(slot: u16) -> Run {
+        Run {
+            slot,
+            strings: Strings::default(),
+            others: Vec::new(),
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Strings {
+    /// Names and values in turn.
+    bytes: Vec<u8>,
+    /// The lengths of each name and its value.
+    lengths: Vec<(usize, usize)>,
+}
+
+impl Strings {
+    pub fn add(&mut self, name: &[u8], value: &[u8]) {
+        self.bytes.extend_from_slice(name);
+        self.bytes.extend_from_slice(value);
+        self.lengths.push((name.len(), value.len()));
+    }
+
+    fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.lengths.iter().scan(&self.bytes[..], |rest, &(name, value)| {
+            Some((rest.split_off(..name)?, rest.split_off(..value)?))
+        })
+    }
 }
 
 /// Writes keys of one database at the same time, and returns what the cluster refuses. No key expires before `held`.
@@ -26,26 +58,58 @@ pub async fn write_all(
     job: &Job<'_>,
     held: Millis,
     database: u16,
-    runs: &[Vec<Entry>],
+    runs: &[Run],
 ) -> Result<Vec<String>, Failed> {
-    let client = job.target.client(database).await?;
-    let writes = runs.iter().map(|run| write_run(&client, held, run));
+    let client = &job.target.writer(database).await?;
+    let writes = runs.iter().map(|run| async move {
+        let strings = write_strings(client, database, &run.strings);
+        let (strings, others) = try_join(strings, write_others(client, held, &run.others)).await?;
+        Ok::<_, Failed>([strings, others].concat())
+    });
     Ok(try_join_all(writes).await?.concat())
 }
 
-/// Writes keys that [share a command](shared_slot), or one by one if the cluster refuses that.
-async fn write_run(client: &Client, held: Millis, run: &[Entry]) -> Result<Vec<String>, Failed> {
-    if run.len() > 1
-        && let Some(request) = mset(run)
-        && send(client, request).await?.is_none()
-    {
-        return Ok(Vec::new());
+async fn write_strings(client: &Client, database: u16, strings: &Strings) -> Result<Vec<String>, Failed> {
+    if strings.lengths.len() > 1 {
+        let all = strings.pairs().fold(Request::write("MSET"), Request::pairs);
+        if takes_together(client, all).await? {
+            return Ok(Vec::new());
+        }
     }
-    let writes = run.iter().map(|entry| async move {
+    let writes = strings.pairs().map(|(name, value)| async move {
+        let why = send(client, Request::write("MSET").pairs((name, value))).await?;
+        Ok::<_, Failed>(why.map(|why| format!("{}: {why}", shown(database, name))))
+    });
+    Ok(try_join_all(writes).await?.into_iter().flatten().collect())
+}
+
+async fn write_others(client: &Client, held: Millis, entries: &[Entry]) -> Result<Vec<String>, Failed> {
+    if entries.len() > 1 {
+        let all = entries.iter().fold(Request::write("MRESTORE"), |request, entry| {
+            let payload = entry.payload.as_deref().unwrap_or_default();
+            request.triples((&entry.key[..], expiry(entry, held), payload))
+        });
+        if takes_together(client, all).await? {
+            return Ok(Vec::new());
+        }
+    }
+    let writes = entries.iter().map(|entry| async move {
         let why = send(client, restore(entry, held)).await?;
         Ok::<_, Failed>(why.map(|why| named(entry, &why)))
     });
     Ok(try_join_all(writes).await?.into_iter().flatten().collect())
+}
+
+/// Sends a command with several keys. Returns false if they have to be written one by one: the cluster may refuse one of them, or lack the
+/// command until an upgrade is final.
+async fn takes_together(client: &Client, request: Request) -> Result<bool, Failed> {
+    match client.call::<()>(request).await {
+        Ok(()) => Ok(true),
+        Err(Error::Invalid(_)) => Ok(false),
+        // Both a full disk and an upgrade that isn't final are told by `MISCONF`.
+        Err(error) if error.is_disk_full() => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Returns why the cluster refuses the request, if it does.
@@ -54,18 +118,6 @@ async fn send(client: &Client, request: Request) -> Result<Option<String>, Faile
         Ok(()) => Ok(None),
         Err(error) => Ok(Some(refusal(&error).ok_or(error)?)),
     }
-}
-
-/// `None` if a value is malformed, or so large that it should stay compressed.
-fn mset(run: &[Entry]) -> Option<Request> {
-    run.iter().try_fold(Request::write("MSET"), |request, entry| {
-        let payload = entry.payload.as_ref().ok()?;
-        if let Some(value) = rdb::plain_string(payload).filter(|value| value.len() <= SMALL_BYTES) {
-            return Some(request.pairs((&entry.key[..], value)));
-        }
-        let value = rdb::load_within(payload, SMALL_BYTES).ok()?;
-        Some(request.pairs((&entry.key[..], &value.as_str()?[..])))
-    })
 }
 
 fn restore(entry: &Entry, held: Millis) -> Request {

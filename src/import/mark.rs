@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::rdb::Entry;
 use super::target::Target;
 use crate::base::{Error, Millis, Result};
 
@@ -38,8 +37,8 @@ pub enum Place {
 }
 
 /// Whether the key is the mark of an import that was under way when the dump was written.
-pub fn is_it(entry: &Entry) -> bool {
-    entry.database == 0 && entry.key == NAME
+pub fn is_it(database: u16, name: &[u8]) -> bool {
+    database == 0 && name == NAME.as_bytes()
 }
 
 impl Mark {

@@ -55,7 +55,7 @@ pub async fn from_file(file: &Path, job: &Job<'_>) -> Result<(), Failed> {
             ));
         }
         store::dump(file, &census, job, begun).await?;
-        compare::with_file(file, &census, job).await?;
+        compare::with_files(&[(file, census.bytes)], census.keys.values().sum(), job).await?;
         begin::end(job).await?;
         compare::sizes(job, census.keys.into_iter().collect(), "in the file").await?;
         Ok(())

@@ -11,15 +11,16 @@ use tokio::time::Instant;
 
 use super::census::{self, Census};
 use super::job::{Failed, Job, Unit, shown};
-use super::keys::{shared_slot, write_all, write_large};
+use super::keys::{Run, write_all, write_large};
 use super::mark::{self, Mark, Place};
-use super::pieces;
-use super::rdb::{Entry, Item};
+use super::pieces::{self, SMALL_BYTES};
+use super::rdb::{Entry, Item, Key};
 use super::target::{command, refusal};
 use crate::base::Millis;
+use crate::base::slot::slot_of_name;
 
 /// Limits of a batch, whose commands are sent together.
-const BATCH_COMMANDS: usize = 128;
+const BATCH_RUNS: usize = 128;
 const BATCH_KEYS: usize = 2000;
 const BATCH_BYTES: usize = 512 << 10;
 /// Batches under way, and their size together. A single value may be larger.
@@ -27,6 +28,8 @@ const BATCHES: usize = 12;
 const BATCHES_BYTES: usize = 64 << 20;
 /// How often the mark is moved.
 const MARKED: Duration = Duration::from_secs(1);
+/// Bytes of a file after which it is checked whether that is due.
+const LOOK_BYTES: u64 = 16 << 10;
 
 /// A position in the dump, and the database there.
 pub type At = (u64, u16);
@@ -36,12 +39,21 @@ pub type At = (u64, u16);
 struct Batch {
     at: At,
     database: u16,
-    /// The keys of each command.
-    runs: Vec<Vec<Entry>>,
-    /// The slot of the keys that can join the last command.
-    slot: Option<u16>,
+    runs: Vec<Run>,
     keys: usize,
     bytes: usize,
+}
+
+impl Batch {
+    /// The run that a key with this name joins.
+    fn run_for(&mut self, name: &[u8]) -> &mut Run {
+        let slot = slot_of_name(name);
+        if self.runs.last().is_none_or(|run| run.slot != slot) {
+            self.runs.push(Run::new(slot));
+        }
+        let last = self.runs.len() - 1;
+        &mut self.runs[last]
+    }
 }
 
 /// A batch that was written: where it began, its size, and the keys in it that the cluster refuses.
@@ -77,7 +89,7 @@ impl<'a> Writes<'a> {
             // The user has been told.
             return Ok(());
         };
-        if entry.database == 0 && entry.key == mark::NAME {
+        if mark::is_it(entry.database, &entry.key) {
             return self
                 .job
                 .leave_out(format!("{}: the import uses this name", shown(0, &entry.key)));
@@ -91,22 +103,36 @@ impl<'a> Writes<'a> {
             return write_large(self.job, &entry, payload.clone(), self.held).await;
         }
         let bytes = payload.len() + entry.key.len();
-        if self.batch.database != entry.database
-            || self.batch.runs.len() >= BATCH_COMMANDS
+        self.make_room(at, entry.database, bytes).await?;
+        self.batch.run_for(&entry.key).others.push(entry);
+        Ok(())
+    }
+
+    /// As [`Writes::add`], for a key of a file. A short string that never expires needs no payload.
+    async fn add_of_file(&mut self, at: At, key: Key<'_>) -> Result<(), Failed> {
+        let is_plain = key.expires == 0 && !mark::is_it(key.database, key.name);
+        let Some(value) = is_plain.then(|| key.string(SMALL_BYTES)).flatten() else {
+            return self.add(at, key.into_entry()).await;
+        };
+        self.make_room(at, key.database, key.name.len() + value.len())
+            .await?;
+        self.batch.run_for(key.name).strings.add(key.name, &value);
+        Ok(())
+    }
+
+    /// Counts a key that is about to join the batch. If it doesn't fit, sends the batch first.
+    async fn make_room(&mut self, at: At, database: u16, bytes: usize) -> Result<(), Failed> {
+        if self.batch.database != database
+            || self.batch.runs.len() >= BATCH_RUNS
             || self.batch.keys >= BATCH_KEYS
             || self.batch.bytes + bytes > BATCH_BYTES
         {
             self.send().await?;
         }
-        let (batch, slot) = (&mut self.batch, shared_slot(&entry));
+        let batch = &mut self.batch;
         if batch.runs.is_empty() {
-            (batch.at, batch.database) = (at, entry.database);
+            (batch.at, batch.database) = (at, database);
         }
-        match batch.runs.last_mut() {
-            Some(run) if slot.is_some() && slot == batch.slot => run.push(entry),
-            _ => batch.runs.push(vec![entry]),
-        }
-        batch.slot = slot;
         batch.keys += 1;
         batch.bytes += bytes;
         Ok(())
@@ -209,12 +235,13 @@ pub async fn write_file(
     let mut marked = Instant::now();
     loop {
         let at = dump.place();
-        match dump.item()? {
-            Item::Key(entry) => writes.add(at, entry).await?,
+        match dump.item(|_| true)? {
+            Item::Key(key) => writes.add_of_file(at, key).await?,
             Item::Library(payload) => writes.beside(library(writes.job, &payload)).await?,
             Item::End => break,
         }
-        if marked.elapsed() >= MARKED {
+        // A look at the clock for each small key would take a tenth of the time.
+        if at.0 / LOOK_BYTES != dump.place().0 / LOOK_BYTES && marked.elapsed() >= MARKED {
             let first = writes.first().unwrap_or_else(|| dump.place());
             writes.beside(reached(first)).await?;
             marked = Instant::now();
@@ -232,5 +259,44 @@ pub async fn library(job: &Job<'_>, payload: &[u8]) -> Result<(), Failed> {
             Some(why) => job.leave_out(format!("a library of functions: {why}")),
             None => Err(error.into()),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::{oneshot, watch};
+
+    use super::*;
+    use crate::import::{Check, Existing, Follow, How, Show, Target};
+
+    struct Silent;
+
+    impl Show for Silent {
+        fn step(&self, _: &str, _: u64, _: Unit) {}
+        fn done(&self, _: u64) {}
+        fn state(&self, _: &str) {}
+        fn say(&self, _: &str) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn batches_go_on_while_the_mark_waits_for_one_of_them() {
+        let how = How {
+            existing: Existing::Refuse,
+            follow: Follow::No,
+            check: Check::None,
+            skips: false,
+            scans: false,
+            folder: ".".into(),
+        };
+        let job = Job::new(Target::new(Vec::new()), how, &Silent, watch::channel(0).1);
+        let mut writes = Writes::new(&job, 0);
+        let (connected, connection) = oneshot::channel();
+        writes.under_way.push(Box::pin(async move {
+            connected.send(()).expect("the mark waits");
+            ((0, 0), 0, Ok(Vec::new()))
+        }));
+        let mark = async { connection.await.map_err(|e| Failed::told(e.to_string())) };
+        let written = tokio::time::timeout(Duration::from_secs(60), writes.beside(mark)).await;
+        assert!(matches!(written, Ok(Ok(()))), "{written:?}");
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::base::{Error, Result};
 use crate::client::{Client, Frame};
@@ -15,11 +15,20 @@ use crate::client::{Client, Frame};
 const TRIES: usize = 20;
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// Clients that write the keys of a database, unless there are more nodes. A node reads from a connection only between its rounds to the
+/// disks, so with fewer the processors would wait. Each client has several connections, so only one database at a time has this many.
+const WRITERS: usize = 18;
+/// After this time without a batch, a database leaves its further writers to another one.
+const WRITERS_KEPT: Duration = Duration::from_millis(500);
+
 /// Clients of the cluster, for all databases.
 pub struct Target {
     /// One for each node, of database 0.
     nodes: Vec<Client>,
-    databases: Mutex<BTreeMap<u16, Vec<Client>>>,
+    /// By database and number. They are made when they are first needed.
+    clients: Mutex<BTreeMap<(u16, usize), Client>>,
+    /// The database that has [`WRITERS`] clients, and when it last used one.
+    busy: Mutex<Option<(u16, Instant)>>,
     turn: AtomicUsize,
 }
 
@@ -29,28 +38,49 @@ impl Target {
     pub fn new(nodes: Vec<Client>) -> Target {
         Target {
             nodes,
-            databases: Mutex::default(),
+            clients: Mutex::default(),
+            busy: Mutex::default(),
             turn: AtomicUsize::new(0),
         }
     }
 
     /// A client of a database, by the next node in turn.
     pub(super) async fn client(&self, database: u16) -> Result<Client> {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let known = self.databases.lock().get(&database).cloned();
-        let clients = match known {
-            Some(clients) => clients,
-            None => {
-                let mut clients = Vec::new();
-                for node in &self.nodes {
-                    clients.push(node.select(database).await?);
-                }
-                self.databases.lock().insert(database, clients.clone());
-                clients
-            }
-        };
-        let none = || Error::Invalid("the import has no node to write to".into());
-        clients.get(turn % clients.len().max(1)).cloned().ok_or_else(none)
+        self.one_of(self.nodes.len(), database).await
+    }
+
+    /// As [`Target::client`], for one of many batches that are written at the same time.
+    pub(super) async fn writer(&self, database: u16) -> Result<Client> {
+        self.one_of(self.writers(database), database).await
+    }
+
+    /// The number of clients that may write to a database now.
+    fn writers(&self, database: u16) -> usize {
+        let (mut busy, usual) = (self.busy.lock(), self.nodes.len());
+        if busy.is_some_and(|(other, used)| other != database && used.elapsed() < WRITERS_KEPT) {
+            return usual;
+        }
+        *busy = Some((database, Instant::now()));
+        let stays = |(of, number): (u16, usize)| of == database || number < usual;
+        self.clients.lock().retain(|&name, _| stays(name));
+        usual.max(WRITERS)
+    }
+
+    async fn one_of(&self, clients: usize, database: u16) -> Result<Client> {
+        if self.nodes.is_empty() {
+            return Err(Error::Invalid("the import has no node to write to".into()));
+        }
+        let number = self.turn.fetch_add(1, Ordering::Relaxed) % clients;
+        if let Some(known) = self.clients.lock().get(&(database, number)) {
+            return Ok(known.clone());
+        }
+        let new = self.nodes[number % self.nodes.len()].select(database).await?;
+        Ok(self
+            .clients
+            .lock()
+            .entry((database, number))
+            .or_insert(new)
+            .clone())
     }
 
     /// Executes commands as one transaction in a database, and returns a reply for each.

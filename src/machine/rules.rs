@@ -39,6 +39,8 @@ impl Rules {
     pub const LARGE_READS_END: Rules = Rules::REDIS_8;
     /// The writes of a transaction over shards get the version of its prepare, which [`Command::Stamp`] tells.
     pub const STAMPS: Rules = Rules(3);
+    /// The command `MRESTORE`. Of the same release as [`Rules::STAMPS`].
+    pub const MRESTORE: Rules = Rules::STAMPS;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::STAMPS;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -80,7 +82,7 @@ impl From<Rules> for u32 {
 }
 
 /// Data commands that came after wire version 16, in lower case, each with the rules since which logs may contain it.
-const LATER_COMMANDS: &[(&str, Rules)] = &[];
+const LATER_COMMANDS: &[(&str, Rules)] = &[("mrestore", Rules::MRESTORE)];
 
 impl Request {
     /// The rules since which logs may contain this request. Under older ones leaders refuse it, because a replica may run a release that

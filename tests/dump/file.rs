@@ -32,7 +32,7 @@ fn saved(redis: &mut Connection) -> Dump<File> {
     };
     let folder = String::from_utf8(folder).expect("a plain name");
     let file = File::open(format!("{folder}/dump.rdb")).expect("Redis has saved it");
-    Dump::open(file, true).expect("it is a file of Redis")
+    Dump::open(file).expect("it is a file of Redis")
 }
 
 /// Compares what the file has of a key with what Redis replies.
@@ -87,9 +87,9 @@ fn every_key_that_redis_has_saved_is_read() {
     let redis = &mut Connection::open(server.addr, Protocol::Resp3);
     let (mut quorate, mut keys, mut libraries) = (Machine::default(), 0, 0);
     loop {
-        match dump.item().expect("the file is whole") {
-            Item::Key(entry) => {
-                compare(&entry, redis, &mut quorate);
+        match dump.item(|_| true).expect("the file is whole") {
+            Item::Key(key) => {
+                compare(&key.into_entry(), redis, &mut quorate);
                 keys += 1;
             }
             Item::Library(payload) => {

@@ -70,10 +70,10 @@ pub fn entries(copy: &ShardCopy) -> (Vec<Entry>, usize) {
         next = part.next;
         parts += 1;
     }
-    let mut dump = Dump::open(Cursor::new(file.end()), true).expect("a file");
+    let mut dump = Dump::open(Cursor::new(file.end())).expect("a file");
     let mut all = Vec::new();
-    while let Item::Key(entry) = dump.item().expect("it is whole") {
-        all.push(entry);
+    while let Item::Key(key) = dump.item(|_| true).expect("it is whole") {
+        all.push(key.into_entry());
     }
     (all, parts)
 }

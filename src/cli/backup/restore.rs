@@ -1,7 +1,10 @@
 //! `quorate restore`: fills a cluster from a backup.
 
+use std::io;
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use clap::Args;
@@ -10,13 +13,15 @@ use quorate::host::system_clock;
 use quorate::import::{self, Check, Existing, Follow, How};
 
 use super::bar;
-use super::manifest::{self, Manifest};
+use super::manifest::{self, FileFacts, Manifest};
 use crate::cli::import::carry_out;
 use crate::cli::nodes::{NodeOptions, Nodes};
 use crate::cli::out;
 
 /// Time for a command, which includes elections of new leaders.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// Files whose checksums are computed at the same time.
+const CHECKS_AT_ONCE: usize = 4;
 const DEFAULT_USER: &str = "default";
 
 /// Options of `quorate restore`.
@@ -118,9 +123,21 @@ fn name(manifest: &Manifest) -> String {
 fn check(folder: &Path, manifest: &Manifest) -> Result<(), String> {
     let bar = bar("checking [{bar:40}] {bytes}/{total_bytes}, {eta} left");
     bar.set_length(manifest.bytes());
-    for file in &manifest.files {
-        file.check(folder, &|read| bar.inc(read))?;
-    }
+    let check = |files: &[FileFacts]| {
+        let check = |file: &FileFacts| file.check(folder, &|read| bar.inc(read)).map(drop);
+        files.iter().try_for_each(check)
+    };
+    let shares = manifest
+        .files
+        .chunks(manifest.files.len().div_ceil(CHECKS_AT_ONCE).max(1));
+    std::thread::scope(|scope| {
+        let spawn = |files| std::thread::Builder::new().spawn_scoped(scope, move || check(files));
+        let checks: io::Result<Vec<_>> = shares.map(spawn).collect();
+        let checks = checks.map_err(|e| format!("cannot check the files: {e}"))?;
+        let ended =
+            |check: ScopedJoinHandle<'_, _>| check.join().unwrap_or_else(|panic| resume_unwind(panic));
+        checks.into_iter().try_for_each(ended)
+    })?;
     bar.finish_and_clear();
     Ok(())
 }

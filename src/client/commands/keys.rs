@@ -37,6 +37,9 @@ commands! {
     read dump<R>(key) -> R { "DUMP" .key(key) }
     /// Makes a key of what `dump` has returned. `millis` until it expires, or 0.
     write restore(key, millis, dumped, options) -> () { "RESTORE" .key(key).arg(millis).arg(dumped).arg(options) }
+    /// Replaces several keys by what `dump` has returned, all or none. `triples`: each key, when it expires in milliseconds since the epoch
+    /// or 0, and its bytes.
+    write mrestore(triples) -> () { "MRESTORE" .triples(triples) }
     /// What is known of a key beside its value: `"ENCODING"`, `"REFCOUNT"`, `"IDLETIME"`, `"FREQ"`.
     read object<R>(what, key) -> R { "OBJECT" .arg(what).key(key) }
     /// The bytes that a key and its value take.

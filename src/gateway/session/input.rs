@@ -21,7 +21,7 @@ const REQUESTS_KEPT: usize = 32;
 
 /// The commands by which programs load data. Their replies are short.
 const STORES: &[&str] = &[
-    "hmset", "hset", "lpush", "mset", "restore", "rpush", "sadd", "set", "setex", "xadd", "zadd",
+    "hmset", "hset", "lpush", "mrestore", "mset", "restore", "rpush", "sadd", "set", "setex", "xadd", "zadd",
 ];
 
 /// Whether a request is one of [`STORES`], also under a number (`QUORATE CALL session seq below command …`).

@@ -1,9 +1,10 @@
 //! The bytes of an RDB file. Counts them, sums them up, and keeps those of one value.
 
+use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 
-use crate::base::limits::IMPORTED_BYTES_MAX;
-use crate::machine::rdb::{self, form, trailer};
+use crate::base::limits::{BULK_BYTES_MAX, IMPORTED_BYTES_MAX};
+use crate::machine::rdb::{self, trailer};
 
 /// Bytes that are read from the file at once.
 pub(super) const BUFFER_BYTES: usize = 1 << 20;
@@ -53,7 +54,7 @@ impl<R: Read> Input<R> {
     /// The checksum of all bytes that were read. `None` after [`Input::stop_summing`].
     pub fn sum(&self) -> Option<u64> {
         let (sum, summed) = self.sum?;
-        Some(crc64::crc64(sum, &self.buffer[summed..self.next]))
+        Some(trailer::checksum(sum, &self.buffer[summed..self.next]))
     }
 
     pub fn stop_summing(&mut self) {
@@ -153,34 +154,37 @@ impl<R: Read> Input<R> {
         self.kept = Some((Vec::new(), self.next));
     }
 
-    /// What was read since [`Input::keep`], after `first` and with room for a trailer. Beyond [`IMPORTED_BYTES_MAX`], parts are missing.
-    pub fn kept(&mut self, first: u8) -> Vec<u8> {
-        let Some((mut all, from)) = self.kept.take() else {
-            return Vec::new();
-        };
+    /// What was read since [`Input::keep`]. Beyond [`IMPORTED_BYTES_MAX`], parts are missing.
+    pub fn kept(&mut self) -> Cow<'_, [u8]> {
+        let (mut earlier, from) = self.kept.take().unwrap_or((Vec::new(), self.next));
         let rest = &self.buffer[from..self.next];
-        all.reserve_exact(1 + rest.len() + trailer::BYTES);
-        all.insert(0, first);
-        all.extend_from_slice(rest);
-        all
+        if earlier.is_empty() {
+            return Cow::Borrowed(rest);
+        }
+        earlier.extend_from_slice(rest);
+        Cow::Owned(earlier)
     }
 
-    /// A string of moderate length, such as the name of a key.
-    pub fn string(&mut self) -> io::Result<Vec<u8>> {
+    /// Reads the name of a key in place of the last one.
+    pub fn name(&mut self, name: &mut Vec<u8>) -> io::Result<()> {
+        name.clear();
         // Nearly all names have a length of one byte.
         if let Some((&length, rest)) = self.buffer[self.next..].split_first()
             && length >> 6 == 0
-            && let Some(name) = rest.get(..usize::from(length))
+            && let Some(short) = rest.get(..usize::from(length))
         {
-            self.next += 1 + name.len();
-            return Ok(name.to_vec());
+            self.next += 1 + short.len();
+            name.extend_from_slice(short);
+            return Ok(());
         }
         self.keep();
         self.skip_string()?;
-        let value =
-            rdb::load(&trailer::seal(self.kept(form::STRING))).map_err(|e| damaged(&e.to_string()))?;
-        let string = value.as_str().map(|string| string.to_vec());
-        string.ok_or_else(|| damaged("a name isn't a string"))
+        let stored = self.kept();
+        if stored.len() > BULK_BYTES_MAX {
+            return Err(damaged(&format!("a name has more than {BULK_BYTES_MAX} bytes")));
+        }
+        name.extend_from_slice(&rdb::string(&stored).map_err(|e| damaged(&e.to_string()))?);
+        Ok(())
     }
 }
 

@@ -10,13 +10,14 @@
 mod input;
 mod values;
 
+use std::borrow::Cow;
 use std::io::{self, Read, Seek};
 
 use bytes::Bytes;
 
 use crate::base::Millis;
 use crate::base::limits::{BULK_BYTES_MAX, IMPORTED_BYTES_MAX};
-use crate::machine::rdb::{form, trailer};
+use crate::machine::rdb::{self, form, trailer};
 use input::{Input, damaged};
 
 /// What a file has of a string besides its bytes: a length of 32 bits.
@@ -51,9 +52,60 @@ pub struct Entry {
     pub payload: Result<Bytes, String>,
 }
 
+/// A key while it is read. It borrows from the reader, since a copy of each key would take longer than the reading itself.
+#[derive(Debug)]
+pub struct Key<'a> {
+    pub database: u16,
+    pub name: &'a [u8],
+    /// When the key expires; 0: never.
+    pub expires: Millis,
+    /// The code of the value's type.
+    pub form: u8,
+    /// What the file has of the value, or why the cluster can't take it. Empty if it wasn't wanted.
+    pub value: Result<Cow<'a, [u8]>, String>,
+}
+
+impl Key<'_> {
+    /// The value, if it is a string of at most `most` bytes.
+    #[must_use]
+    pub fn string(&self, most: usize) -> Option<Cow<'_, [u8]>> {
+        let is_short = |stored: &&[u8]| self.form == form::STRING && stored.len() <= most;
+        let string = rdb::string(self.value.as_deref().ok().filter(is_short)?).ok()?;
+        (string.len() <= most).then_some(string)
+    }
+
+    #[must_use]
+    pub fn into_entry(self) -> Entry {
+        let payload = |value: Cow<'_, [u8]>| {
+            if value.is_empty() {
+                return Bytes::new();
+            }
+            payload(self.form, value)
+        };
+        Entry {
+            database: self.database,
+            key: Bytes::copy_from_slice(self.name),
+            expires: self.expires,
+            payload: self.value.map(payload),
+        }
+    }
+}
+
+/// Puts a code in front of what a file has, and a trailer behind it. A large value isn't copied for that.
+fn payload(code: u8, stored: Cow<'_, [u8]>) -> Bytes {
+    let (mut body, rest) = match stored {
+        Cow::Owned(large) => (large, &[][..]),
+        Cow::Borrowed(small) => (Vec::new(), small),
+    };
+    body.reserve_exact(1 + rest.len() + trailer::BYTES);
+    body.insert(0, code);
+    body.extend_from_slice(rest);
+    trailer::seal(body).into()
+}
+
 #[derive(Debug, PartialEq, Eq)]
-pub enum Item {
-    Key(Entry),
+pub enum Item<K> {
+    Key(K),
     /// A library of functions, as `FUNCTION RESTORE` takes it.
     Library(Bytes),
     End,
@@ -65,18 +117,18 @@ pub struct Dump<R> {
     version: u32,
     is_valkey: bool,
     database: u16,
-    /// Whether payloads are wanted. Without them, reading is faster.
-    keeps: bool,
+    /// The name of the last key.
+    name: Vec<u8>,
     /// The checksum of the whole file, once it is known.
     sum: u64,
 }
 
 impl<R: Read + Seek> Dump<R> {
-    /// Reads the header. Without `keeps`, payloads are empty.
+    /// Reads the header.
     ///
     /// # Errors
     /// This is no such file, or it can't be read.
-    pub fn open(from: R, keeps: bool) -> io::Result<Dump<R>> {
+    pub fn open(from: R) -> io::Result<Dump<R>> {
         let mut input = Input::new(from);
         let header: [u8; 9] = input.array()?;
         let text = std::str::from_utf8(&header).unwrap_or_default();
@@ -87,7 +139,7 @@ impl<R: Read + Seek> Dump<R> {
             version: version.ok_or_else(|| damaged("this isn't an RDB file of Redis or Valkey"))?,
             is_valkey: text.starts_with("VALKEY"),
             database: 0,
-            keeps,
+            name: Vec::new(),
             sum: 0,
         })
     }
@@ -116,25 +168,30 @@ impl<R: Read + Seek> Dump<R> {
         self.input.stop_summing();
     }
 
-    /// Reads the next key or library.
+    /// Reads the next key or library. A key has its value only if that is `wanted` for its name.
     ///
     /// # Errors
     /// The file is damaged, incomplete, or has something unknown.
-    pub fn item(&mut self) -> io::Result<Item> {
-        let keeps = self.keeps;
-        self.item_keeping(|_| keeps)
-    }
-
-    /// As [`Dump::item`]. The payload is empty unless it is `wanted` for the key.
-    ///
-    /// # Errors
-    /// As for [`Dump::item`].
-    pub fn item_keeping(&mut self, wanted: impl Fn(&[u8]) -> bool) -> io::Result<Item> {
+    pub fn item(&mut self, wanted: impl Fn(&[u8]) -> bool) -> io::Result<Item<Key<'_>>> {
         let item = self.read(wanted);
-        item.map_err(|e| io::Error::new(e.kind(), format!("byte {}: {e}", self.input.position())))
+        let item = item.map_err(|e| io::Error::new(e.kind(), format!("byte {}: {e}", self.input.position())));
+        Ok(match item? {
+            Item::Key(Passed { form, expires, bytes }) => {
+                let value = self.input.kept();
+                Item::Key(Key {
+                    database: self.database,
+                    name: &self.name,
+                    expires,
+                    form,
+                    value: refusal(form, bytes).map_or(Ok(value), Err),
+                })
+            }
+            Item::Library(payload) => Item::Library(payload),
+            Item::End => Item::End,
+        })
     }
 
-    fn read(&mut self, wanted: impl Fn(&[u8]) -> bool) -> io::Result<Item> {
+    fn read(&mut self, wanted: impl Fn(&[u8]) -> bool) -> io::Result<Item<Passed>> {
         let input = &mut self.input;
         let mut expires = 0;
         loop {
@@ -166,46 +223,24 @@ impl<R: Read + Seek> Dump<R> {
                 code::LIBRARY => {
                     input.keep();
                     input.skip_string()?;
-                    return Ok(Item::Library(trailer::seal(input.kept(code::LIBRARY)).into()));
+                    return Ok(Item::Library(payload(code::LIBRARY, input.kept())));
                 }
-                code::END => return self.end(),
-                code => return self.entry(code, expires, wanted).map(Item::Key),
+                code::END => return self.end().map(|()| Item::End),
+                form => {
+                    input.name(&mut self.name)?;
+                    let begin = input.position();
+                    if wanted(&self.name) {
+                        input.keep();
+                    }
+                    values::skip(input, form, self.is_valkey)?;
+                    let bytes = input.position() - begin;
+                    return Ok(Item::Key(Passed { form, expires, bytes }));
+                }
             }
         }
     }
 
-    fn entry(&mut self, code: u8, expires: Millis, wanted: impl Fn(&[u8]) -> bool) -> io::Result<Entry> {
-        let input = &mut self.input;
-        let key = input.string()?;
-        let begin = input.position();
-        let keeps = wanted(&key);
-        if keeps {
-            input.keep();
-        }
-        values::skip(input, code, self.is_valkey)?;
-        let (size, payload) = (input.position() - begin, input.kept(code));
-        let payload = if code == values::MODULE {
-            Err("a module of the old server has made it".into())
-        } else if code == form::STRING && size > BULK_BYTES_MAX as u64 + LENGTH_BYTES {
-            Err(format!("it has {size} bytes; a string may have {BULK_BYTES_MAX}"))
-        } else if size >= IMPORTED_BYTES_MAX as u64 {
-            Err(format!(
-                "it has {size} bytes; a value may have {IMPORTED_BYTES_MAX}"
-            ))
-        } else if keeps {
-            Ok(trailer::seal(payload).into())
-        } else {
-            Ok(Bytes::new())
-        };
-        Ok(Entry {
-            database: self.database,
-            key: key.into(),
-            expires,
-            payload,
-        })
-    }
-
-    fn end(&mut self) -> io::Result<Item> {
+    fn end(&mut self) -> io::Result<()> {
         let sum = self.input.sum();
         self.sum = sum.unwrap_or_default();
         if self.version >= SUMMED {
@@ -215,7 +250,32 @@ impl<R: Read + Seek> Dump<R> {
                 return Err(damaged("the checksum is wrong, so the file is damaged"));
             }
         }
-        Ok(Item::End)
+        Ok(())
+    }
+}
+
+/// A key that was read over.
+struct Passed {
+    form: u8,
+    expires: Millis,
+    /// The size of its value in the file.
+    bytes: u64,
+}
+
+/// Why the cluster can't take a value of this type and size, if it can't.
+fn refusal(form: u8, bytes: u64) -> Option<String> {
+    if form == values::MODULE {
+        Some("a module of the old server has made it".into())
+    } else if form == form::STRING && bytes > BULK_BYTES_MAX as u64 + LENGTH_BYTES {
+        Some(format!(
+            "it has {bytes} bytes; a string may have {BULK_BYTES_MAX}"
+        ))
+    } else if bytes >= IMPORTED_BYTES_MAX as u64 {
+        Some(format!(
+            "it has {bytes} bytes; a value may have {IMPORTED_BYTES_MAX}"
+        ))
+    } else {
+        None
     }
 }
 

@@ -3,7 +3,6 @@
 use std::io::Cursor;
 
 use super::*;
-use crate::machine::rdb;
 
 const HEADER: &[u8] = b"REDIS0011";
 
@@ -15,22 +14,17 @@ fn file(parts: &[&[u8]]) -> Vec<u8> {
     file
 }
 
-fn all(file: Vec<u8>) -> io::Result<Vec<Item>> {
-    let mut dump = Dump::open(Cursor::new(file), true)?;
-    let mut items = Vec::new();
-    loop {
-        match dump.item()? {
-            Item::End => return Ok(items),
-            item => items.push(item),
-        }
-    }
+fn next(dump: &mut Dump<Cursor<Vec<u8>>>) -> io::Result<Option<Entry>> {
+    Ok(match dump.item(|_| true)? {
+        Item::Key(key) => Some(key.into_entry()),
+        Item::Library(_) => panic!("these files have no libraries"),
+        Item::End => None,
+    })
 }
 
-fn entry(item: &Item) -> &Entry {
-    match item {
-        Item::Key(entry) => entry,
-        other => panic!("no key: {other:?}"),
-    }
+fn all(file: Vec<u8>) -> io::Result<Vec<Entry>> {
+    let mut dump = Dump::open(Cursor::new(file))?;
+    std::iter::from_fn(|| next(&mut dump).transpose()).collect()
 }
 
 fn string(entry: &Entry) -> Vec<u8> {
@@ -50,10 +44,7 @@ fn keys_have_their_database_expiry_and_value() {
         &long,
     ]));
     let items = items.expect("a file");
-    let told = |item| {
-        let entry = entry(item);
-        (entry.database, entry.key.to_vec(), entry.expires, string(entry))
-    };
+    let told = |entry: &Entry| (entry.database, entry.key.to_vec(), entry.expires, string(entry));
     assert_eq!(told(&items[0]), (0, b"k".to_vec(), 2000, b"v".to_vec()));
     assert_eq!(told(&items[1]), (0, b"5".to_vec(), 265, b"12345".to_vec()));
     assert_eq!(told(&items[2]), (7, vec![b'n'; 70], 0, b"x".to_vec()));
@@ -69,23 +60,32 @@ fn a_key_is_read_whole_wherever_the_buffer_ends_in_it() {
         let length = u32::try_from(bytes).expect("it is short").to_be_bytes();
         let filler = [&filler_begin[..], &length, &vec![b'x'; bytes]].concat();
         let items = all(file(&[&filler, &key])).expect("the checksum is right");
-        let last = entry(&items[1]);
+        let last = &items[1];
         assert_eq!(
             (&last.key[..], last.expires, &string(last)[..]),
             (&b"key"[..], 265, &b"ok"[..])
         );
-        assert_eq!(string(entry(&items[0])).len(), bytes);
+        assert_eq!(string(&items[0]).len(), bytes);
     }
 }
 
 #[test]
-fn only_strings_that_are_stored_as_they_are_count_as_plain() {
-    let plain = |body: &[u8]| rdb::plain_string(&trailer::seal(body.to_vec())).map(<[u8]>::len);
-    assert_eq!(plain(&[0, 0]), Some(0));
-    assert_eq!(plain(&[&[0, 0x41, 2][..], &[b'x'; 258]].concat()), Some(258));
-    for other in [&[0, 0xc0, 5][..], &[0, 2, b'x'], &[2, 1, b'x'], &[]] {
-        assert_eq!(plain(other), None, "{other:?}");
-    }
+fn short_strings_are_decoded_however_they_are_stored() {
+    let string = |form: u8, stored: &[u8], most: usize| {
+        let file = file(&[&[form, 1, b'k'], stored]);
+        let mut dump = Dump::open(Cursor::new(file)).expect("a file");
+        let Ok(Item::Key(key)) = dump.item(|_| true) else {
+            panic!("no key in {stored:?}");
+        };
+        key.string(most).map(Cow::into_owned)
+    };
+    // One byte, and a reference that repeats it 20 times.
+    let compressed = [0xc3, 5, 21, 0, b'x', 0xe0, 11, 0];
+    assert_eq!(string(0, &[0], 10), Some(Vec::new()));
+    assert_eq!(string(0, &[0xc0, 5], 10), Some(b"5".to_vec()));
+    assert_eq!(string(0, &compressed, 21), Some(vec![b'x'; 21]));
+    assert_eq!(string(0, &compressed, 20), None);
+    assert_eq!(string(form::SET_LISTPACK, &[1, b'x'], 10), None);
 }
 
 #[test]
@@ -98,9 +98,9 @@ fn what_cannot_be_taken_is_read_over_and_named() {
     let larger = [&[0, 1, b'l', 0x80][..], &length, &vec![b'x'; large]].concat();
     let items = all(file(&[&module, &larger, &[0, 1, b'k', 1, b'v']])).expect("a file");
     for item in &items[..2] {
-        assert!(entry(item).payload.is_err(), "{:?}", entry(item).key);
+        assert!(item.payload.is_err(), "{:?}", item.key);
     }
-    assert_eq!(string(entry(&items[2])), b"v");
+    assert_eq!(string(&items[2]), b"v");
 }
 
 #[test]
@@ -128,8 +128,8 @@ fn files_of_the_same_size_have_different_sums() {
             let end = file.len() - 8;
             file[end..].fill(0);
         }
-        let mut dump = Dump::open(Cursor::new(file), false).expect("a file");
-        while dump.item().expect("it is whole") != Item::End {}
+        let mut dump = Dump::open(Cursor::new(file)).expect("a file");
+        while next(&mut dump).expect("it is whole").is_some() {}
         dump.sum()
     };
     for is_summed in [true, false] {
@@ -141,13 +141,13 @@ fn files_of_the_same_size_have_different_sums() {
 #[test]
 fn reading_goes_on_at_a_place_of_an_earlier_run() {
     let file = file(&[&[254, 3], &[0, 1, b'a', 1, b'x'], &[0, 1, b'b', 1, b'y']]);
-    let mut first = Dump::open(Cursor::new(file.clone()), true).expect("a file");
-    first.item().expect("a key");
+    let mut first = Dump::open(Cursor::new(file.clone())).expect("a file");
+    next(&mut first).expect("a key");
     let place = first.place();
-    let next = first.item().expect("another key");
-    let mut again = Dump::open(Cursor::new(file), true).expect("a file");
+    let second = next(&mut first).expect("it is whole").expect("another key");
+    assert_eq!(second.database, 3);
+    let mut again = Dump::open(Cursor::new(file)).expect("a file");
     again.go_to(place).expect("it is in the file");
-    assert_eq!(again.item().expect("a key"), next);
-    assert_eq!(entry(&next).database, 3);
-    assert_eq!(again.item().expect("the end"), Item::End);
+    assert_eq!(next(&mut again).expect("a key"), Some(second));
+    assert_eq!(next(&mut again).expect("the end"), None);
 }

@@ -55,6 +55,7 @@ impl Command {
                 let has = |word: &[u8]| args.iter().any(|arg| arg.eq_ignore_ascii_case(word));
                 match name {
                     "msetex" | "increx" | "hgetex" | "hsetex" => has(b"exat") || has(b"pxat"),
+                    "mrestore" => true,
                     _ => name.starts_with("restore") && has(b"absttl"),
                 }
             }

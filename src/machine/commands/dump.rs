@@ -1,14 +1,15 @@
-//! DUMP and RESTORE: values as bytes, in Redis's own form.
+//! DUMP, RESTORE and MRESTORE: values as bytes, in Redis's own form.
 
 use bytes::Bytes;
 
-use super::args::{Args, parse_i64};
+use super::args::{Args, parse_i64, wrong_arity};
 use super::expiry::ExpireWhen;
 use super::{Done, View};
-use crate::base::Reply;
+use crate::base::limits::DUMPED_BYTES_MAX;
+use crate::base::{Millis, Reply};
 use crate::machine::Rules;
 use crate::machine::rdb::{self, Refused};
-use crate::machine::values::Kind;
+use crate::machine::values::{Kind, Value};
 
 /// `FREQ` is of one byte in Redis.
 const FREQUENCY_MAX: i64 = 255;
@@ -34,27 +35,52 @@ pub fn restore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if !options.replace && view.contains(&key) {
         return Err(Reply::err("BUSYKEY Target key name already exists."));
     }
-    let ttl = parse_i64(ttl).ok_or_else(Reply::not_an_integer)?;
-    let expires = match ttl {
-        ..0 => return Err(Reply::err("ERR Invalid TTL value, must be >= 0")),
-        0 => None,
-        at if options.absolute => Some(ExpireWhen::At(at).absolute(view.now())),
-        left => Some(ExpireWhen::In(left).absolute(view.now())),
-    };
+    let expires = expiry(ttl, options.absolute, view.now())?;
     if view.rules() < Rules::SETID_AND_LATER_DUMPS && rdb::is_later_than_redis_7_2(payload) {
         return Err(refusal(Refused::Trailer));
     }
     if view.rules() < Rules::REDIS_8 && rdb::is_of_redis_8(payload) {
         return Err(refusal(Refused::Format));
     }
-    let mut value = rdb::load(payload).map_err(refusal)?;
-    value.drop_expired(view.now());
-    if value.is_empty() && value.kind() == Some(Kind::Hash) {
-        view.remove(&key);
-    } else {
-        view.put(&key, value, expires);
+    put(view, &key, rdb::load(payload).map_err(refusal)?, expires);
+    Ok(Reply::ok())
+}
+
+/// `MRESTORE key unix-time-milliseconds payload [key …]`: as `RESTORE … REPLACE ABSTTL` for each key. After an error, none is written.
+pub fn mrestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+    if !a.remaining().is_multiple_of(3) {
+        return Err(wrong_arity(a.name()));
+    }
+    let mut keys = Vec::with_capacity(a.remaining() / 3);
+    while a.remaining() > 0 {
+        keys.push((a.next()?, expiry(a.next()?, true, view.now())?, a.next()?));
+    }
+    let payloads = keys.iter().map(|(_, _, payload)| &payload[..]);
+    let values = rdb::load_all(payloads, DUMPED_BYTES_MAX).map_err(refusal)?;
+    for ((key, expires, _), value) in keys.into_iter().zip(values) {
+        put(view, key, value, expires);
     }
     Ok(Reply::ok())
+}
+
+/// When a restored key expires.
+fn expiry(ttl: &[u8], is_absolute: bool, now: Millis) -> Result<Option<Millis>, Reply> {
+    Ok(match parse_i64(ttl).ok_or_else(Reply::not_an_integer)? {
+        ..0 => return Err(Reply::err("ERR Invalid TTL value, must be >= 0")),
+        0 => None,
+        at if is_absolute => Some(ExpireWhen::At(at).absolute(now)),
+        left => Some(ExpireWhen::In(left).absolute(now)),
+    })
+}
+
+/// Stores a value without the fields that have expired.
+fn put(view: View<'_, '_>, key: &Bytes, mut value: Value, expires: Option<Millis>) {
+    value.drop_expired(view.now());
+    if value.is_empty() && value.kind() == Some(Kind::Hash) {
+        view.remove(key);
+    } else {
+        view.put(key, value, expires);
+    }
 }
 
 fn options(a: &mut Args<'_>) -> Result<Options, Reply> {

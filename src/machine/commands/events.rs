@@ -7,6 +7,8 @@ mod hashes;
 mod moves;
 mod streams;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::expiry::Expiry;
@@ -34,6 +36,7 @@ const SIMPLE: &[(&str, Events, &str)] = &[
     ("msetnx", Events::STRING, "set"),
     ("persist", Events::GENERIC, "persist"),
     ("restore", Events::GENERIC, "restore"),
+    ("mrestore", Events::GENERIC, "restore"),
     ("rpush", Events::LIST, "rpush"),
     ("rpushx", Events::LIST, "rpush"),
     ("lpush", Events::LIST, "lpush"),
@@ -378,9 +381,13 @@ pub(super) fn run_recorded(command: &Command, view: &mut Overlay<'_>) -> Reply {
 
 /// Merges the writes of each key, in the order of the first ones.
 fn merged(touched: Vec<Touched>) -> Vec<Touched> {
-    let mut merged: Vec<Touched> = Vec::with_capacity(touched.len());
+    if touched.len() <= 1 {
+        return touched;
+    }
+    let (mut merged, mut places) = (Vec::<Touched>::with_capacity(touched.len()), BTreeMap::new());
     for one in touched {
-        match merged.iter_mut().find(|other| other.key == one.key) {
+        let place = *places.entry(one.key.clone()).or_insert(merged.len());
+        match merged.get_mut(place) {
             Some(other) => other.after = one.after,
             None => merged.push(one),
         }

@@ -62,7 +62,7 @@ pub use table::{
 use super::arrangement::Arrangement;
 use super::keyspace::{Blob, Value};
 use super::overlay::Overlay;
-use crate::base::{Millis, Reply};
+use crate::base::{Millis, Reply, codec};
 
 /// One parsed data command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -84,6 +84,7 @@ pub enum Command {
         keys: Vec<Bytes>,
     },
     MSet {
+        #[serde(deserialize_with = "codec::shared_pairs")]
         pairs: Vec<(Bytes, Bytes)>,
     },
     MSetNx {
@@ -352,10 +353,18 @@ impl Command {
 
     /// See [`crate::machine::Request::detach`].
     pub fn detach(&mut self) {
-        if let Command::Set(set) = self {
-            set.key = Bytes::copy_from_slice(&set.key);
-            set.value = Bytes::copy_from_slice(&set.value);
-            set.condition.detach();
+        let copy = |bytes: &mut Bytes| *bytes = Bytes::copy_from_slice(bytes);
+        match self {
+            Command::Set(set) => {
+                copy(&mut set.key);
+                copy(&mut set.value);
+                set.condition.detach();
+            }
+            Command::MSet { pairs } => pairs
+                .iter_mut()
+                .flat_map(|(key, value)| [key, value])
+                .for_each(copy),
+            _ => {}
         }
     }
 

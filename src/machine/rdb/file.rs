@@ -10,6 +10,7 @@
 //! in payloads, so a file has newer types only if the data has them. Servers decide by the type what they can read, not by the version in
 //! the header.
 
+use super::trailer::checksum;
 use super::writer::Writer;
 use super::{Refused, save};
 use crate::base::{Millis, REDIS_VERSION};
@@ -31,6 +32,8 @@ mod mark {
 #[derive(Debug)]
 pub struct FileWriter {
     new: Writer,
+    /// Encodes one value after another, in the same memory.
+    value: Writer,
     /// The checksum of everything that was taken.
     sum: u64,
 }
@@ -39,10 +42,7 @@ impl FileWriter {
     /// Begins a file at this time.
     #[must_use]
     pub fn begin(now: Millis) -> FileWriter {
-        let mut file = FileWriter {
-            new: Writer::without_limit(),
-            sum: 0,
-        };
+        let mut file = FileWriter::part(0);
         file.new.append(HEADER);
         let seconds = (now / 1000).to_string();
         for (name, fact) in [
@@ -57,11 +57,14 @@ impl FileWriter {
         file
     }
 
-    /// Begins a part of a file that is written elsewhere. [`FileWriter::add`] takes it.
+    /// Begins a part of about `bytes` bytes, for a file that is written elsewhere. [`FileWriter::add`] takes it.
     #[must_use]
-    pub fn part() -> FileWriter {
+    pub fn part(bytes: usize) -> FileWriter {
+        let mut new = Writer::without_limit();
+        new.reserve(bytes);
         FileWriter {
-            new: Writer::without_limit(),
+            new,
+            value: Writer::without_limit(),
             sum: 0,
         }
     }
@@ -74,7 +77,7 @@ impl FileWriter {
     /// The number of bytes that were written since the last [`FileWriter::take`].
     #[must_use]
     pub fn untaken(&self) -> usize {
-        self.new.untaken()
+        self.new.untaken().len()
     }
 
     /// Adds a library of functions. Redis wants them before the keys.
@@ -101,16 +104,16 @@ impl FileWriter {
     /// # Errors
     /// The value can't be encoded. Nothing was added.
     pub fn key(&mut self, name: &[u8], value: &Value, expires: Option<Millis>) -> Result<(), Refused> {
-        let mut body = Writer::without_limit();
-        save(&mut body, value)?;
-        let body = body.take();
-        let (form, value) = body.split_first().ok_or(Refused::Format)?;
+        self.value.clear();
+        save(&mut self.value, value)?;
+        let (form, value) = self.value.untaken().split_first().ok_or(Refused::Format)?;
         if let Some(at) = expires {
             self.new.form(mark::EXPIRY);
             self.new.append(&at.to_le_bytes());
         }
         self.new.form(*form);
-        self.string(name);
+        self.new.count(name.len());
+        self.new.append(name);
         self.new.append(value);
         Ok(())
     }
@@ -124,7 +127,7 @@ impl FileWriter {
     #[must_use]
     pub fn take(&mut self) -> Vec<u8> {
         let new = self.new.take();
-        self.sum = crc64::crc64(self.sum, &new);
+        self.sum = checksum(self.sum, &new);
         new
     }
 

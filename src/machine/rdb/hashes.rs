@@ -7,13 +7,15 @@
 //!  HASH_LISTPACK_EX  earliest  listpack of ( field  value  time, or 0 ) …, those that expire first, by time
 //! ```
 
+use std::borrow::Cow;
+
 use super::listpack::{self, Builder};
 use super::packing::{Items, Packing};
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{PACKED_ITEM_BYTES_MAX, Refused, form, ziplist};
 use crate::base::Millis;
-use crate::machine::values::{Item, Kind, Value, hash};
+use crate::machine::values::{Item, Kind, PACKED_BYTES_MAX, Value, hash};
 
 /// The most fields of a hash that Redis packs.
 const PACKED_FIELDS_MAX: usize = 512;
@@ -26,13 +28,38 @@ fn insert(value: &mut Value, field: &[u8], field_value: &[u8]) -> Result<(), Ref
 }
 
 fn pairs<P: Packing>(r: &mut Reader<'_>, mut items: Items<'_, P>, value: &mut Value) -> Result<(), Refused> {
-    while let Some(field) = items.next() {
-        let (field, field_value) = (field?.text(), items.want()?.text());
-        r.budget.take(field.len())?;
-        r.budget.take(field_value.len())?;
+    // Each insert into a small hash would copy all of it, so the first fields are packed at once.
+    let (mut first, mut bytes) = (Vec::new(), 0);
+    while bytes < PACKED_BYTES_MAX
+        && let Some(pair) = pair(r, &mut items)?
+    {
+        bytes += pair.iter().map(|item| item.len() + 1).sum::<usize>();
+        first.extend(pair);
+    }
+    match hash::packed(&first) {
+        Some(packed) => *value = packed,
+        None => first
+            .chunks_exact(2)
+            .try_for_each(|pair| insert(value, &pair[0], &pair[1]))?,
+    }
+    while let Some([field, field_value]) = pair(r, &mut items)? {
         insert(value, &field, &field_value)?;
     }
     Ok(())
+}
+
+/// The next field and its value.
+fn pair<'a, P: Packing>(
+    r: &mut Reader<'_>,
+    items: &mut Items<'a, P>,
+) -> Result<Option<[Cow<'a, [u8]>; 2]>, Refused> {
+    let Some(field) = items.next() else {
+        return Ok(None);
+    };
+    let (field, field_value) = (field?.text(), items.want()?.text());
+    r.budget.take(field.len())?;
+    r.budget.take(field_value.len())?;
+    Ok(Some([field, field_value]))
 }
 
 pub fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
@@ -225,5 +252,35 @@ mod tests {
             let value = loaded(&single(earliest, after));
             assert_eq!(value.is_ok(), earliest == 0, "{earliest} {after}");
         }
+    }
+
+    #[test]
+    fn a_loaded_hash_is_stored_as_if_its_fields_were_inserted_one_by_one() {
+        // The sizes go beyond the largest packed hash, and come close to it from both sides.
+        for (fields, bytes) in
+            (1..60).flat_map(|fields| (0..=PACKED_ITEM_BYTES_MAX).map(move |bytes| (fields, bytes)))
+        {
+            let mut inserted = Value::empty(Kind::Hash);
+            for field in (10..10 + fields).rev() {
+                assert!(hash::insert(
+                    &mut inserted,
+                    format!("f{field}").as_bytes(),
+                    &vec![b'x'; bytes]
+                ));
+            }
+            let payload = crate::machine::rdb::dump(&inserted).expect("it is small");
+            assert_eq!(payload[0], form::HASH_LISTPACK);
+            assert_eq!(
+                crate::machine::rdb::load(&payload),
+                Ok(inserted),
+                "{fields} fields of {bytes} bytes"
+            );
+        }
+    }
+
+    #[test]
+    fn a_hash_with_a_field_twice_is_not_packed() {
+        assert!(hash::packed(&["a", "b", "b", "a"]).is_some());
+        assert!(hash::packed(&["a", "1", "b", "2", "a", "3"]).is_none());
     }
 }

@@ -30,6 +30,8 @@ mod writer;
 mod ziplist;
 mod zsets;
 
+use std::borrow::Cow;
+
 use super::values::{Blob, Kind, Value, stream as streams};
 use crate::base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
 use reader::Reader;
@@ -76,7 +78,7 @@ pub mod form {
 const PACKED_ITEM_BYTES_MAX: usize = 64;
 
 /// Bytes that may still be packed or unpacked for this payload.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 struct Budget {
     left: usize,
     limit: usize,
@@ -168,9 +170,22 @@ pub fn load(payload: &[u8]) -> Result<Value, Refused> {
 /// # Errors
 /// The payload is malformed, or its value is larger than `limit`.
 pub fn load_within(payload: &[u8], limit: usize) -> Result<Value, Refused> {
+    load_from(payload, &mut Budget::of(limit))
+}
+
+/// As [`load`], for several payloads.
+///
+/// # Errors
+/// A payload is malformed, or the values together are larger than `limit`.
+pub fn load_all<'a>(payloads: impl Iterator<Item = &'a [u8]>, limit: usize) -> Result<Vec<Value>, Refused> {
+    let mut budget = Budget::of(limit);
+    payloads.map(|payload| load_from(payload, &mut budget)).collect()
+}
+
+fn load_from(payload: &[u8], budget: &mut Budget) -> Result<Value, Refused> {
     let body = trailer::open(payload).ok_or(Refused::Trailer)?;
     let mut r = Reader::new(body);
-    r.budget = Budget::of(limit);
+    r.budget = *budget;
     let value = match r.byte()? {
         form::STRING => {
             let string = r.string()?;
@@ -194,6 +209,7 @@ pub fn load_within(payload: &[u8], limit: usize) -> Result<Value, Refused> {
         | form::STREAM_LISTPACKS_5) => stream::load(&mut r, form)?,
         _ => return Err(Refused::Format),
     };
+    *budget = r.budget;
     if r.is_at_end() && !value.is_empty() {
         Ok(value)
     } else {
@@ -201,15 +217,12 @@ pub fn load_within(payload: &[u8], limit: usize) -> Result<Value, Refused> {
     }
 }
 
-/// The bytes of a string that is neither compressed nor stored as a number, if it is shorter than 16 KiB. Doesn't check the trailer.
-#[must_use]
-pub fn plain_string(payload: &[u8]) -> Option<&[u8]> {
-    let (length, bytes) = match payload.get(..payload.len().checked_sub(trailer::BYTES)?)? {
-        [form::STRING, length @ 0..0x40, bytes @ ..] => (usize::from(*length), bytes),
-        [form::STRING, high @ 0x40..0x80, low, bytes @ ..] => {
-            (usize::from(high & 0x3f) << 8 | usize::from(*low), bytes)
-        }
-        _ => return None,
-    };
-    (bytes.len() == length).then_some(bytes)
+/// Decodes a string as files store names and values: as it is, as a number, or compressed. There is no type code and no trailer.
+///
+/// # Errors
+/// It is malformed, or longer than a string may be.
+pub fn string(stored: &[u8]) -> Result<Cow<'_, [u8]>, Refused> {
+    let mut r = Reader::new(stored);
+    let string = r.string()?;
+    r.is_at_end().then_some(string).ok_or(Refused::Format)
 }

@@ -1,5 +1,7 @@
 //! The trailer of every payload: the RDB version (2 bytes) and a CRC-64 of everything before it (8 bytes), both little endian.
 
+use crc_fast::{CrcAlgorithm, Digest};
+
 use super::is_expiring_hash;
 
 /// The version of Redis 7.0, which refuses later ones.
@@ -12,6 +14,14 @@ const CHECKSUM_BYTES: usize = 8;
 /// The size of a trailer.
 pub const BYTES: usize = VERSION_BYTES + CHECKSUM_BYTES;
 
+/// Redis's checksum of payloads and files. `before` is that of the bytes in front of these, or 0.
+#[must_use]
+pub fn checksum(before: u64, bytes: &[u8]) -> u64 {
+    let mut sum = Digest::new_with_init_state(CrcAlgorithm::Crc64Redis, before);
+    sum.update(bytes);
+    sum.finalize()
+}
+
 /// Appends the trailer to a body.
 #[must_use]
 pub fn seal(mut body: Vec<u8>) -> Vec<u8> {
@@ -21,7 +31,7 @@ pub fn seal(mut body: Vec<u8>) -> Vec<u8> {
         WRITTEN
     };
     body.extend_from_slice(&version.to_le_bytes());
-    let sum = crc64::crc64(0, &body);
+    let sum = checksum(0, &body);
     body.extend_from_slice(&sum.to_le_bytes());
     body
 }
@@ -32,7 +42,7 @@ pub fn seal(mut body: Vec<u8>) -> Vec<u8> {
 pub fn open(payload: &[u8]) -> Option<&[u8]> {
     let (summed, sum) = payload.split_last_chunk::<CHECKSUM_BYTES>()?;
     let (body, _) = summed.split_last_chunk::<VERSION_BYTES>()?;
-    (crc64::crc64(0, summed) == u64::from_le_bytes(*sum)).then_some(body)
+    (checksum(0, summed) == u64::from_le_bytes(*sum)).then_some(body)
 }
 
 /// The version that a payload's trailer states; 0 if the payload is too short for one.
@@ -46,6 +56,16 @@ pub fn version(payload: &[u8]) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_checksum_is_the_same_wherever_the_bytes_are_cut() {
+        let bytes: Vec<u8> = (0..1500_u32).map(|at| (at * at % 251) as u8).collect();
+        for cut in 0..=bytes.len() {
+            let (first, second) = bytes.split_at(cut);
+            assert_eq!(checksum(0, first), crc64::crc64(0, first), "{cut}");
+            assert_eq!(checksum(checksum(0, first), second), crc64::crc64(0, &bytes));
+        }
+    }
 
     #[test]
     fn the_trailer_equals_redis_and_detects_damage() {

@@ -62,9 +62,18 @@ impl Writer {
         self.out.extend_from_slice(bytes);
     }
 
-    /// The number of bytes that were written since the last [`Writer::take`].
-    pub fn untaken(&self) -> usize {
-        self.out.len()
+    pub fn reserve(&mut self, bytes: usize) {
+        self.out.reserve(bytes);
+    }
+
+    /// What was written since the last [`Writer::take`].
+    pub fn untaken(&self) -> &[u8] {
+        &self.out
+    }
+
+    /// Forgets what was written, and keeps its memory.
+    pub fn clear(&mut self) {
+        self.out.clear();
     }
 
     /// Returns what was written since the last call.

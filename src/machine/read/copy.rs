@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::limits::COPY_PART_BYTES;
 use crate::base::{AttemptId, Millis};
 use crate::machine::Libraries;
+use crate::machine::keyspace::object::warm_values;
 use crate::machine::keyspace::slots::place_of;
 use crate::machine::keyspace::{FrozenDatabase, Object, Slot};
 use crate::machine::locks::Scope;
@@ -130,7 +131,8 @@ impl ShardCopy {
     /// # Errors
     /// A value can't be encoded.
     pub fn part(&self, from: PartStart) -> Result<Part, Refused> {
-        let mut file = FileWriter::part();
+        // The last key goes beyond the limit.
+        let mut file = FileWriter::part(COPY_PART_BYTES + COPY_PART_BYTES / 8);
         if from == PartStart::default() {
             for library in self.libraries.iter() {
                 file.library(&library.code);
@@ -185,6 +187,7 @@ impl ShardCopy {
         let mut next = Some(begin);
         while let Some(begin) = next {
             let page = slot.page(begin, PAGE_KEYS);
+            warm_values(page.keys.iter().map(|(_, object)| *object));
             let mut last = None;
             for (name, object) in page.keys {
                 let place = place_of(name);

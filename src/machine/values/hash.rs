@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::expiring::Expiring;
-use super::{Blob, Item, Large, Members, Packed, Value};
+use super::{Blob, Item, Kind, Large, Members, Packed, Value};
 use crate::base::Millis;
 
 fn members(hash: &Value) -> Option<&Members<Blob>> {
@@ -65,6 +65,15 @@ fn packed_pairs(packed: &Packed) -> Vec<(&[u8], &[u8])> {
 fn pack(pairs: &[(&[u8], &[u8])]) -> Packed {
     let items: Vec<&[u8]> = pairs.iter().flat_map(|(field, value)| [*field, *value]).collect();
     Packed::of(&items)
+}
+
+/// The hash that [`insert`] would make of these fields, in one step. `None` if it might not be packed, or a field comes twice.
+#[must_use]
+pub fn packed<T: AsRef<[u8]>>(fields_and_values: &[T]) -> Option<Value> {
+    let fields = || fields_and_values.iter().step_by(2).map(AsRef::as_ref);
+    let is_new = |(at, field)| fields().take(at).all(|earlier| earlier != field);
+    let packed = Packed::of(fields_and_values);
+    (packed.fits(5) && fields().enumerate().all(is_new)).then_some(Value::Packed(Kind::Hash, packed))
 }
 
 #[must_use]

@@ -39,7 +39,7 @@ pub use expiring::Expiring;
 pub use flagged::Flagged;
 pub use locked::Locked;
 pub use members::{Cursor, Members, Page};
-pub use packed::{Item, Packed};
+pub use packed::{Item, PACKED_BYTES_MAX, Packed};
 pub use stored::{Blob, Key};
 
 use list::Sequence;

@@ -51,6 +51,7 @@ const ONE: Keys = ((1, 1, 1), None);
 const TWO: Keys = ((1, 2, 1), None);
 const ALL: Keys = ((1, -1, 1), None);
 const PAIRS: Keys = ((1, -1, 2), None);
+const TRIPLES: Keys = ((1, -1, 3), None);
 const NONE: Keys = ((0, 0, 0), None);
 
 /// A count, and as many keys.
@@ -171,6 +172,8 @@ commands! {
     Called "generic" {
     "dump" 2 ReadOnly ONE, "Returns what a key holds as bytes, in Redis's form.", dump::dump;
     "restore" -4 Write ONE, "Makes a key of what DUMP has returned, here or in Redis.", dump::restore;
+    "mrestore" -4 Write TRIPLES, "Replaces keys by what DUMP has returned, all or none; `MRESTORE key unix-ms payload …`.",
+        dump::mrestore;
     }
     Called "server" {
     "restore-asking" -4 Write ONE, "As RESTORE, for Redis Cluster's own use.", dump::restore;
