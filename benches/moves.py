@@ -2,7 +2,7 @@
 """Measure what clients notice while replicas and slots move and backups are taken, and how fast these are.
 
     python3 benches/moves.py                        # about five minutes; starts and stops its own clusters on loopback; prints a table
-    python3 benches/moves.py slots --keys 100000    # only these parts; all: replicas, slots, backup
+    python3 benches/moves.py slots --keys 100000    # only these parts; all: replicas, slots, backup, mixed
 
 16 clients send `SET` to node 1 without a pause. Each change is compared with the mean of the same load before and after it.
 """
@@ -11,6 +11,7 @@ import argparse
 import contextlib
 import json
 import os
+import pathlib
 import shutil
 import signal
 import subprocess
@@ -27,6 +28,7 @@ QUIET_SECONDS = 6
 WARM_UP_SECONDS = 1.1  # `quorate bench` counts from its second second on
 POLL_SECONDS = 0.2
 REPLACE_AFTER_MS = 3000
+EXPIRES_MS = 1 << 42
 
 
 class Bench:
@@ -137,12 +139,44 @@ def backup(args: argparse.Namespace) -> None:
         with filled(args.binary, args.large, args.value) as old:
             alone(f"backup of {args.large:,} keys", lambda: old.run("backup", str(folder)))
             old.compare(f"backup of {args.large:,} keys", lambda: old.run("backup", str(folder), "--keep", "1"))
-        size = sum(map(os.path.getsize, folder.glob("*/*.rdb")))
-        alone(f"restore of its {size / 1e6:.0f} MB", lambda: new.run("restore", str(folder), "--replace"))
+        restore(new, folder)
+
+
+def restore(new: Bench, folder: pathlib.Path) -> None:
+    size = sum(map(os.path.getsize, folder.glob("*/*.rdb")))
+    alone(f"restore of its {size / 1e6:.0f} MB", lambda: new.run("restore", str(folder), "--replace"))
+
+
+def mixed_dump(keys: int) -> Iterator[bytes]:
+    """Yield an RDB file whose keys are in turn strings, strings that expire, and hashes of four fields."""
+
+    def string(text: bytes) -> bytes:
+        return (0x4000 | len(text)).to_bytes(2, "big") + text
+
+    fields = b"".join(string(b"field%d" % field) + string(b"v" * (VALUE // 5)) for field in range(4))
+    yield b"REDIS0010\xfe\x00"
+    for key in range(keys):
+        name = string(b"key:%012d" % key)
+        if key % 3 == 1:
+            yield b"\xfc" + (EXPIRES_MS + key).to_bytes(8, "little")
+        yield b"\x04" + name + b"\x04" + fields if key % 3 == 2 else b"\x00" + name + string(b"v" * VALUE)
+    yield b"\xff" + bytes(8)
+
+
+def mixed(args: argparse.Namespace) -> None:
+    with filled(args.binary, 0) as new:
+        dump, folder = new.cluster.dir / "dump.rdb", new.cluster.dir / "backups"
+        with dump.open("wb") as file:
+            file.writelines(mixed_dump(args.keys))
+        with filled(args.binary, 0) as old:
+            alone(f"import of {args.keys:,} mixed keys", lambda: old.run("import", str(dump), "--replace"))
+            old.cluster.rest()
+            alone("their backup", lambda: old.run("backup", str(folder)))
+        restore(new, folder)
 
 
 def main() -> None:
-    parts = {"replicas": replicas, "slots": slots, "backup": backup}
+    parts = {"replicas": replicas, "slots": slots, "backup": backup, "mixed": mixed}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("part", nargs="*", choices=[[], *parts], help="what to measure; all, if nothing is named")
     parser.add_argument("--binary", default="target/release/quorate")
