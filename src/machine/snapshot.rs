@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::keyspace::object::warm_values;
+use super::keyspace::object::warm_strings;
 use super::keyspace::{FrozenDatabase, Key, Keyspace, Object, Slot, Value};
 use super::map::ClusterMap;
 use super::shard::{Head, Shard};
@@ -251,7 +251,7 @@ fn write_slot<E>(slot: &Slot, write: &mut impl FnMut(&Out<'_>) -> Result<(), E>)
     let mut keys = Vec::new();
     let mut bytes = 0;
     if let Slot::Small(tree) = slot {
-        warm_values(tree.values());
+        warm_strings(tree.values());
     }
     for (key, object) in slot.in_order() {
         let is_large = object.value().weight() > SNAPSHOT_SECTION_BYTES;

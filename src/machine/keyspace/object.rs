@@ -38,6 +38,16 @@ pub fn warm_values<'a>(objects: impl Iterator<Item = &'a Object>) {
     }
 }
 
+/// As [`warm_values`], for a caller that is about to copy the bytes: loads both ends of each string, since its length is at the
+/// beginning.
+pub fn warm_strings<'a>(objects: impl Iterator<Item = &'a Object>) {
+    for object in objects {
+        if let Value::Str(blob) = object.value() {
+            std::hint::black_box(blob.last().copied());
+        }
+    }
+}
+
 impl Object {
     #[must_use]
     pub fn new(value: Value, expires: Option<Millis>, version: u64) -> Object {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::limits::COPY_PART_BYTES;
 use crate::base::{AttemptId, Millis};
 use crate::machine::Libraries;
-use crate::machine::keyspace::object::warm_values;
+use crate::machine::keyspace::object::warm_strings;
 use crate::machine::keyspace::slots::place_of;
 use crate::machine::keyspace::{FrozenDatabase, Object, Slot};
 use crate::machine::locks::Scope;
@@ -187,7 +187,7 @@ impl ShardCopy {
         let mut next = Some(begin);
         while let Some(begin) = next {
             let page = slot.page(begin, PAGE_KEYS);
-            warm_values(page.keys.iter().map(|(_, object)| *object));
+            warm_strings(page.keys.iter().map(|(_, object)| *object));
             let mut last = None;
             for (name, object) in page.keys {
                 let place = place_of(name);
