@@ -175,7 +175,7 @@ async fn write(files: &[BackupFile], job: &Job<'_>, mark: Mark) -> Result<(), Fa
 
 /// Compares the number of keys in the cluster with that in the backup. Some may have expired since.
 async fn count(files: &[BackupFile], keys: &BTreeMap<u16, u64>, job: &Job<'_>) -> Result<(), Failed> {
-    compare::sizes(job, keys.clone().into_iter().collect(), "in the backup").await?;
+    let fewer = compare::sizes(job, keys.clone().into_iter().collect(), "in the backup").await?;
     let refused = files
         .iter()
         .map(|file| file.contents.refused.len() as u64)
@@ -188,6 +188,10 @@ async fn count(files: &[BackupFile], keys: &BTreeMap<u16, u64>, job: &Job<'_>) -
                  may be why"
             )));
         }
+    }
+    if !fewer.is_empty() && job.left_out().told.is_empty() {
+        job.show
+            .say("keys that have expired since the backup are not restored");
     }
     Ok(())
 }

@@ -162,6 +162,31 @@ fn backups_right_after_each_other_are_all_kept() {
     assert_eq!(paths.filter(|path| path.is_dir()).count(), BACKUPS);
 }
 
+#[test]
+fn a_restore_says_why_the_cluster_has_fewer_keys_than_the_backup() {
+    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    let cluster = Cluster::start(1, 1).expect("a cluster");
+    let node = cluster.addrs()[0];
+    let client = &mut Connection::open(node, Protocol::Resp3);
+    // On a busy machine, a short time may be over before the backup is taken.
+    for millis in ["500", "4000", "30000"] {
+        ask(client, &["SET", "brief", "1", "PX", millis]);
+        succeed(&["backup"], folder.path(), Some(node));
+        if ask(client, &["EXISTS", "brief"]) == "(integer) 1" {
+            break;
+        }
+    }
+    while ask(client, &["EXISTS", "brief"]) == "(integer) 1" {
+        thread::yield_now();
+    }
+    let ran = quorate(&["restore", "--replace"], folder.path(), Some(node));
+    let said = String::from_utf8_lossy(&ran.stdout);
+    assert!(
+        ran.status.success() && said.contains("have expired since"),
+        "{said}"
+    );
+}
+
 /// Changes a byte in the largest file of a backup.
 fn damage(folder: &Path) {
     let backup = std::fs::read_dir(folder)
