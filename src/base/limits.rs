@@ -48,8 +48,10 @@ pub const WATCHED_KEYS_MAX: usize = 64 << 10;
 pub const WATCHED_BYTES_MAX: usize = 8 << 20;
 /// The commands and conditions of one transaction; also what a command that reads first has to write.
 pub const WORK_BYTES_MAX: usize = 84 << 20;
-/// All replies to one request or transaction. A reply that exceeds the limit is replaced by an error.
+/// The reply to one command, or all replies to one transaction. Beyond it, the command or transaction is refused and has no effect.
 pub const REPLIES_BYTES_MAX: usize = 132 << 20;
+/// Once the replies to a pipeline reach this size, they are sent before its further commands run.
+pub const PIPELINE_REPLIES_BYTES: usize = 16 << 20;
 /// A page of `SCAN`, `HSCAN`, `SSCAN` or `ZSCAN` ends at this size, whatever `COUNT` says. It contains at
 /// least one key or element.
 pub const SCAN_PAGE_BYTES_MAX: usize = 16 << 20;
@@ -273,6 +275,7 @@ const _: () = assert!(TXN_BYTES_MAX + WATCHED_BYTES_MAX + WATCHED_KEYS_MAX * 32 
 // replies.
 const _: () = assert!(2 * WORK_BYTES_MAX + BATCH_BYTES_MAX < ENTRY_BYTES_MAX);
 const _: () = assert!(REPLIES_BYTES_MAX + BATCH_BYTES_MAX < ENTRY_BYTES_MAX);
+const _: () = assert!(REPLIES_BYTES_MAX + PIPELINE_REPLIES_BYTES < FRAME_BYTES_MAX);
 // A client that sends a whole transaction before it reads anything still gets all replies.
 const _: () = assert!(OUTPUT_BYTES_MAX > REPLIES_BYTES_MAX && OUTPUTS_BYTES_MAX >= OUTPUT_BYTES_MAX);
 const _: () = assert!(FILES_RESERVED > FILES_LEFT_BY_CLIENTS && FILES_LEFT_BY_CLIENTS > FILES_LEFT_BY_ADMIN);

@@ -24,6 +24,7 @@
 //! - P6: expired keys stay expired.
 //! - P7: everything is bounded, waiting included.
 //! - P8: replicas of a group are equal.
+//! - P12: the commands of a connection take effect in their order.
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -288,6 +289,14 @@ mutants! {
     RecordsFollowKeys "records-follow-keys" "P4" Both;
     /// An unknown outcome is reported to the client as a refusal.
     UnknownToldAsRefused "unknown-told-as-refused" "P5" Nodes;
+
+    // ── Pipelines
+    /// The commands of a pipeline go to all their shards at once.
+    PipelinesUnordered "pipelines-unordered" "P12" Nodes;
+    /// The reads of a pipeline count although their keys have changed while the shards were asked.
+    PipelineReadsUnchecked "pipeline-reads-unchecked" "P12" Nodes;
+    /// The writes of a pipeline run although an earlier command has failed.
+    WritesFollowFailure "writes-follow-failure" "P12" Nodes;
 
     // ── The gateway's part, again
     /// A gateway that has asked two leaders trusts the second one's "no".

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Millis;
 
+const TOO_LARGE: &str = "ERR the reply would have more than";
+
 /// A reply of any type that Redis has. RESP2 lacks some of them; their documentation says what is sent
 /// instead.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -98,8 +100,22 @@ impl Reply {
         }
     }
 
+    /// The error for a command or transaction that had no effect, because its reply would have more than `most` bytes.
+    #[must_use]
+    pub fn too_large(most: usize) -> Reply {
+        Reply::err(format!(
+            "{TOO_LARGE} {most} bytes, so nothing was executed. Ask for less at once, for example with COUNT"
+        ))
+    }
+
+    /// True for [`Reply::too_large`].
+    #[must_use]
+    pub fn is_too_large(&self) -> bool {
+        matches!(self, Reply::Error(why) if why.starts_with(TOO_LARGE))
+    }
+
     /// Limits the total size of `replies` to `most` bytes: replaces each reply that would exceed it by an
-    /// error. The commands of these replies have still taken effect.
+    /// error. Only for reads, and for logs under rules that didn't refuse such requests.
     pub fn leave_out<'a>(replies: impl Iterator<Item = &'a mut Reply>, most: usize) {
         let mut left = most;
         for reply in replies {

@@ -61,7 +61,7 @@ mod visits;
 pub use blocking::queued_client::QueuedClient;
 pub use commit::outcomes::Outcomes;
 pub use execute::copying::{ClusterCopy, CopiedShard};
-pub use execute::{Execution, Known, Outcome};
+pub use execute::{Answered, Execution, Known, Outcome, Waits as MoveWaits};
 pub use joining::newcomer::{JoinError, announce, join};
 pub use joining::remembered::{Joined, keep_map, last_map, member_of, remembered};
 pub use map::shards::{Giving, ShardRow, SlotsRow};

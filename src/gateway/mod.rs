@@ -2,12 +2,9 @@
 //! commands about connections and the server itself, and passes commands on data to the cluster layer.
 //!
 //! ```text
-//!  socket ─▶ all complete requests ─┬▶ data commands: one request for each shard, all at once ─┬▶ replies in order ─▶ socket
-//!                                   └▶ MULTI … EXEC: one transaction ───────────────────────────┘
+//!  socket ─▶ all complete requests ─┬▶ data commands: a burst ──────────┬▶ replies in order ─▶ socket
+//!                                   └▶ MULTI … EXEC: one transaction ───┘
 //! ```
-//!
-//! Consecutive commands on one shard form a single request, so their order survives retries. A command on several shards, or `EXEC`,
-//! starts when all commands before it have been answered.
 //!
 //! Each module imports only those above it, and names them in full, not through re-exports here:
 //!
@@ -18,7 +15,7 @@
 //! | `observe/` | counters, latencies, slow commands, `MONITOR` |
 //! | `connections/` | the list of clients, and the limits for them |
 //! | `shared.rs` | the state that all sessions share |
-//! | `burst.rs` | data commands, sent to their shards |
+//! | `burst/` | data commands, sent to their shards in order |
 //! | `commands/` | the gateway's own commands that need no session |
 //! | `session/` | a connection with Redis's protocol, and the commands about it |
 //! | `memcached/` | a connection with memcached's protocol |

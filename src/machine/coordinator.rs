@@ -268,7 +268,9 @@ impl Coordinator {
                 let is_news = self.users.version() != *version;
                 Seen::Users(is_news.then(|| Arc::clone(&self.users)))
             }
-            Read::Run { .. } | Read::Values { .. } | Read::Functions(_) => Seen::Nothing,
+            Read::Run { .. } | Read::Pipeline { .. } | Read::Values { .. } | Read::Functions(_) => {
+                Seen::Nothing
+            }
         })
     }
 

@@ -96,6 +96,7 @@ impl Read {
             Read::Run {
                 commands, conditions, ..
             } => are_long(commands, conditions),
+            Read::Pipeline { commands, .. } => are_long(commands, &[]),
             Read::Values { keys, .. } => keys.len() > LONG_WORK_ITEMS,
             _ => false,
         }

@@ -60,6 +60,7 @@ pub use rules::Rules;
 pub use shard::departing::SlotsCopy;
 pub use shard::eviction::{Candidate, Walk};
 pub use shard::listing::{Listing, Row, State, Wait};
+pub use shard::replies::{LARGE_VOTE, ReplySize};
 pub use shard::stamps::Stamp;
 pub use shard::strict::Failed;
 pub use shard::{Fate, Shard};

@@ -2,6 +2,7 @@
 //! yet needs that to be logged first.
 
 mod copy;
+mod pipeline;
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use super::locks::{Scope, scope_of};
 use super::map::ClusterMap;
 use super::overlay::Overlay;
 use super::request::Condition;
-use super::shard::run::replies;
+use super::shard::replies;
 use super::shard::{Fate, Shard};
 use super::users::Users;
 use super::{Command, Decision, Libraries, Rules};
@@ -44,6 +45,16 @@ pub enum Read {
     Map(u64),
     /// For the first coordinator: the users, unless they still have this version.
     Users(u64),
+    /// For a shard: runs independent read-only commands until their replies are large. Only under [`Rules::WHOLE_REPLIES`].
+    Pipeline {
+        commands: Vec<Command>,
+        seed: u64,
+        /// As in [`Read::Run`].
+        misses: bool,
+        /// What [`Shard::settled`] was on some replica before the read was sent, or less. `None`: the order among shards doesn't matter, and
+        /// `unchanged` and `settled` are 0.
+        since: Option<u64>,
+    },
 }
 
 /// The value and expiry of a key, or `None` if it is absent.
@@ -79,6 +90,15 @@ pub enum Seen {
     Users(Option<Arc<Users>>),
     /// As [`Refusal::Moved`](super::Refusal::Moved).
     Moved,
+    Pipeline {
+        /// The replies to the first commands.
+        replies: Vec<Reply>,
+        missed: Vec<Bytes>,
+        /// So many of the first commands have read keys that have not changed since the read was sent.
+        unchanged: usize,
+        /// [`Shard::settled`], for the next read.
+        settled: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -103,6 +123,15 @@ impl Shard {
                 let run = (commands.as_slice(), conditions.as_slice());
                 self.read_run(run, *seed, (*versions, *misses), now, asked)
             }
+            Read::Pipeline {
+                commands,
+                seed,
+                misses,
+                since,
+            } => match self.ready_for((commands, &[]), false, now, asked) {
+                Ok(_) => ReadOutcome::Ready(self.read_pipeline(commands, (*seed, *misses), *since, now)),
+                Err(outcome) => *outcome,
+            },
             Read::Status(id) => ReadOutcome::Ready(Seen::Request(self.fate(*id))),
             Read::Staged(_) | Read::Map(_) | Read::Users(_) => ReadOutcome::Ready(Seen::Nothing),
             Read::Values { keys, most } => self.read_values(keys, *most, now, asked),
@@ -114,6 +143,56 @@ impl Shard {
         }
     }
 
+    /// Checks that a read can be answered now. Returns its scope, at least if that is `wanted`.
+    ///
+    /// # Errors
+    /// The outcome of a read that has to wait, or to ask another shard.
+    fn ready_for(
+        &self,
+        (commands, conditions): (&[Command], &[Condition]),
+        wanted: bool,
+        now: Millis,
+        asked: u64,
+    ) -> Result<Option<Scope>, Box<ReadOutcome>> {
+        debug_assert!(
+            commands.iter().all(|command| !command.is_write()),
+            "a read contains a write command"
+        );
+        if self.is_moved(commands, conditions, true) {
+            return Err(Box::new(ReadOutcome::Ready(Seen::Moved)));
+        }
+        let now = now.max(self.time());
+        // Usually there are no locks and no expired keys, so the scope isn't needed.
+        if !wanted && !self.keyspace().has_expired(now) && self.locks().is_free() {
+            return Ok(None);
+        }
+        let scope = scope_of(commands, conditions);
+        if !self.is_decided(&scope, asked) {
+            return Err(Box::new(ReadOutcome::Locked));
+        }
+        if self.sees_unlogged_expiry(&scope, now) {
+            return Err(Box::new(self.until_logged(&scope)));
+        }
+        Ok(Some(scope))
+    }
+
+    /// Runs read-only commands by `run`, and counts their lookups. Also returns the keys that they have missed, if `misses` is set.
+    fn look(
+        &self,
+        (seed, misses): (u64, bool),
+        now: Millis,
+        run: impl FnOnce(&mut Overlay<'_>) -> Vec<Reply>,
+    ) -> (Vec<Reply>, Vec<Bytes>) {
+        let mut view = Overlay::new(self.keyspace(), now.max(self.time()), seed);
+        view.record(misses);
+        let replies = run(&mut view);
+        let missed = view.take_notices().into_iter().map(|notice| notice.key).collect();
+        let ((hits, misses), tally) = (view.looked(), &self.keyspace().tally);
+        tally.hits.add(hits);
+        tally.misses.add(misses);
+        (replies, missed)
+    }
+
     fn read_run(
         &self,
         (commands, conditions): (&[Command], &[Condition]),
@@ -122,36 +201,15 @@ impl Shard {
         now: Millis,
         asked: u64,
     ) -> ReadOutcome {
-        debug_assert!(
-            commands.iter().all(|command| !command.is_write()),
-            "a read contains a write command"
-        );
-        if self.is_moved(commands, conditions, true) {
-            return ReadOutcome::Ready(Seen::Moved);
-        }
-        let now = now.max(self.time());
-        let nothing_expires = !self.keyspace().has_expired(now);
-        // Usually there are no locks and no expired keys, so the scope isn't needed.
-        let scope =
-            (versions || !nothing_expires || !self.locks().is_free()).then(|| scope_of(commands, conditions));
-        if let Some(scope) = &scope {
-            if !self.is_decided(scope, asked) {
-                return ReadOutcome::Locked;
-            }
-            if self.sees_unlogged_expiry(scope, now) {
-                return self.until_logged(scope);
-            }
-        }
+        let scope = match self.ready_for((commands, conditions), versions, now, asked) {
+            Ok(scope) => scope,
+            Err(outcome) => return *outcome,
+        };
         if !self.hold(conditions) {
             return ReadOutcome::Ready(Seen::Conflict);
         }
-        let mut view = Overlay::new(self.keyspace(), now, seed);
-        view.record(misses);
-        let replies = replies(commands, &mut view, false);
-        let missed = view.take_notices().into_iter().map(|notice| notice.key).collect();
-        let ((hits, misses), tally) = (view.looked(), &self.keyspace().tally);
-        tally.hits.add(hits);
-        tally.misses.add(misses);
+        let run = |view: &mut Overlay<'_>| replies::truncated(commands, view, false);
+        let (replies, missed) = self.look((seed, misses), now, run);
         let touched = match scope.filter(|_| versions) {
             None => Vec::new(),
             Some(Scope::All) => vec![Condition::Whole {
@@ -285,12 +343,17 @@ impl Shard {
             .keyspace()
             .get_versioned(&key)
             .map_or(0, |(_, version)| version);
-        let removed = self.head.removals.last(&key);
+        let removed = self.last_removal(&key);
         Condition::Absent {
             key,
             expired,
             removed,
         }
+    }
+
+    /// The version of the last log entry that may have removed the key.
+    fn last_removal(&self, key: &[u8]) -> u64 {
+        self.head.removals.last(key)
     }
 
     /// The answer to a read that has to wait until an expiry is logged.

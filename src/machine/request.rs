@@ -96,7 +96,7 @@ pub enum Body {
 /// How the commands of a [`Body::Run`] depend on each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// They are independent requests of a pipeline.
+    /// They are independent requests of a pipeline. If their replies are large, only the first ones are executed and answered.
     Each,
     /// They are a strict transaction: if one fails, none has an effect.
     Strict,
@@ -297,7 +297,7 @@ pub enum Response {
     Replies(Vec<Reply>),
     /// A condition of [`Body::Run`] didn't hold, or a change was about older data.
     Conflict,
-    /// A command of a strict [`Body::Run`] failed, so none had an effect.
+    /// A command of a strict [`Body::Run`] failed, or the replies to a transaction would be too large, so no command had an effect.
     Failed(Failed),
     Vote(Vote),
     Done,

@@ -41,8 +41,11 @@ impl Rules {
     pub const STAMPS: Rules = Rules(3);
     /// The command `MRESTORE`. Of the same release as [`Rules::STAMPS`].
     pub const MRESTORE: Rules = Rules::STAMPS;
+    /// A request whose reply would be too large has no effect, and a shard may answer only the first commands of a pipeline. All nodes
+    /// know [`Read::Pipeline`](super::Read::Pipeline).
+    pub const WHOLE_REPLIES: Rules = Rules(4);
     /// The newest rules that this program knows.
-    pub const NEWEST: Rules = Rules::STAMPS;
+    pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
     pub const KNOWN_TO_ALL: Rules = Rules::REDIS_8;
 

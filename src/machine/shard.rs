@@ -12,7 +12,7 @@
 //! Wait-die (Rosenkrantz, Stearns, Lewis, 1978): a prepare waits only for younger transactions, so waits cannot form a cycle. A `Run`
 //! holds no locks while it waits, so it may wait for any.
 //!
-//! Submodules: `run` and `strict` execute commands, `first_phase` prepares transactions, `second_phase` commits and aborts them. `parked`,
+//! Submodules: `run`, `replies` and `strict` execute commands, `first_phase` prepares transactions, `second_phase` commits and aborts them. `parked`,
 //! `finished` and `removals` are parts of the state. `eviction` also removes expired keys. `serving` is for blocking commands, `listing`
 //! for `TXN`. `slots` and `departing` move slots to other shards. `stamps` has the versions of commits.
 
@@ -23,6 +23,7 @@ mod first_phase;
 pub mod listing;
 pub mod parked;
 pub mod removals;
+pub mod replies;
 pub mod run;
 pub mod second_phase;
 pub mod serving;

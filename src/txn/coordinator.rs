@@ -10,6 +10,7 @@ use super::moved::Moved;
 use super::now::Now;
 use super::resolving::Resolving;
 use super::telling::{Telling, remembered};
+use crate::base::limits::REPLIES_BYTES_MAX;
 use crate::base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
 use crate::machine::{
     Command, Condition, Decide, Failed, Finish, No, Prepare, Scope, Stage, Staged, Vote, are_long,
@@ -275,7 +276,10 @@ impl Coordinator {
         let Some(votes) = active.take_votes() else {
             return Vec::new();
         };
-        let participants = remembered(votes);
+        let Some(participants) = remembered(votes) else {
+            let (shard, reply) = (active.txn.parts[0].shard, Reply::too_large(REPLIES_BYTES_MAX));
+            return self.end_refused(attempt, shard, No::Failed(Failed { at: 0, reply }), now);
+        };
         let (deadline, below) = (active.txn.deadline, active.txn.below);
         let telling = Telling::unrecorded(attempt, participants.clone(), deadline, below);
         let mut effects = self.tell(attempt.txn, telling, now);

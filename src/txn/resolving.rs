@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  staged ─▶ Inquire each participant ─┬─ all have prepared ─▶ commit
-//!                                      └─ one refuses ─▶ abort
+//!                                      └─ one refuses, or their replies are too large ─▶ abort
 //! ```
 //!
 //! A participant that refuses records that, so it can never prepare the attempt later.
@@ -85,12 +85,18 @@ impl Resolving {
                 if asked.votes.len() < asked.staged.participants.len() {
                     return None;
                 }
-                let commit = Decision::Commit {
-                    attempt,
-                    participants: remembered(std::mem::take(&mut asked.votes)),
-                    deadline: asked.staged.deadline,
-                };
-                (commit, None)
+                match remembered(std::mem::take(&mut asked.votes)) {
+                    Some(participants) => {
+                        let deadline = asked.staged.deadline;
+                        let commit = Decision::Commit {
+                            attempt,
+                            participants,
+                            deadline,
+                        };
+                        (commit, None)
+                    }
+                    None => (Decision::Abort, Some(attempt)),
+                }
             }
             Vote::No(_) => (Decision::Abort, Some(attempt)),
         };

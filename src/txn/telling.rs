@@ -15,7 +15,7 @@ use super::coordinator::{Coordinator, Effect};
 use super::now::Now;
 use crate::base::limits::REPLIES_BYTES_MAX;
 use crate::base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
-use crate::machine::{Decide, Decision, Finish, Staged};
+use crate::machine::{Decide, Decision, Finish, LARGE_VOTE, Staged};
 
 /// Interval at which commit records are written, many in one log entry. No client waits for them.
 const RECORD_EVERY_MS: Millis = 50;
@@ -84,12 +84,24 @@ impl Telling {
     }
 }
 
-/// The participants' replies, cut to the size limit that applies to commit records and answers.
-pub(super) fn remembered(votes: BTreeMap<GroupId, Vec<Reply>>) -> Vec<(GroupId, Vec<Reply>)> {
+/// The replies of an attempt that all participants have prepared. `None`: they don't fit into a commit record, so the attempt is aborted.
+/// This depends only on the votes, so every leader that finds the attempt staged decides alike.
+pub(super) fn remembered(votes: BTreeMap<GroupId, Vec<Reply>>) -> Option<Vec<(GroupId, Vec<Reply>)>> {
     let mut participants: Vec<_> = votes.into_iter().collect();
-    let replies = participants.iter_mut().flat_map(|(_, replies)| replies);
-    Reply::leave_out(replies, REPLIES_BYTES_MAX);
-    participants
+    let mut may_abort = false;
+    for (_, replies) in &mut participants {
+        may_abort |= replies.pop_if(|last| *last == LARGE_VOTE).is_some();
+    }
+    let replies = participants.iter().flat_map(|(_, replies)| replies);
+    if replies.map(Reply::weight).sum::<usize>() > REPLIES_BYTES_MAX {
+        if may_abort {
+            return None;
+        }
+        // The participants follow rules under which a coordinator of the release before may have committed it.
+        let replies = participants.iter_mut().flat_map(|(_, replies)| replies);
+        Reply::leave_out(replies, REPLIES_BYTES_MAX);
+    }
+    Some(participants)
 }
 
 impl Coordinator {

@@ -12,10 +12,8 @@ use tokio::time::Instant;
 use crate::base::limits::{REPLIES_BYTES_MAX, SMALL_VALUES_BYTES};
 use crate::base::{Error, GroupId, Millis, Result};
 use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::{busy, unexpected};
+use crate::cluster::rpc::errors::unexpected;
 use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::RouteError;
-use crate::cluster::rpc::sent::{self, Sent};
 use crate::machine::{Body, Condition, Held, Read, ReadOutcome, Request, Seen};
 use crate::raft::Group;
 use crate::txn::Stamped;
@@ -161,16 +159,7 @@ impl Node {
     }
 
     async fn read_values(&self, group: GroupId, read: Read, deadline: Instant) -> Result<Seen> {
-        sent::note(Sent::Read(group));
-        match self.router().ask(group, &PeerRequest::Read(read), deadline).await {
-            Ok(PeerReply::Seen(seen)) => Ok(seen),
-            Ok(other) => Err(unexpected(&other)),
-            Err(RouteError::Busy) => Err(busy()),
-            // A read has no effect, so its outcome is never unknown.
-            Err(RouteError::NotDone(why) | RouteError::NoRoom(why) | RouteError::Unknown(why)) => {
-                Err(Error::Unavailable(why))
-            }
-        }
+        self.ask_to_read(group, &PeerRequest::Read(read), deadline).await
     }
 }
 

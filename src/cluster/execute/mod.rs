@@ -9,6 +9,7 @@ mod first_failure;
 mod full_disks;
 mod functions;
 mod home;
+mod independent;
 mod moved;
 mod numbered;
 mod outcome;
@@ -30,17 +31,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use self::moved::{Waits, is_moved};
+pub use self::independent::Answered;
+pub use self::moved::Waits;
+use self::moved::is_moved;
 pub use self::outcome::Known;
 use self::reads::ReadOptions;
-use crate::base::{Error, GroupId, Mutant, Reply, RequestId, Result, mutant};
+use crate::base::{GroupId, Mutant, Reply, RequestId, Result, mutant};
 use crate::cluster::commit::numbering::Numbered;
 use crate::cluster::node::Node;
 use crate::cluster::rpc::messages::PeerRequest;
 use crate::cluster::rpc::sent::{self, Sent};
 use crate::cluster::rpc::work_time::time_for_commands;
 use crate::cluster::tracking;
-use crate::machine::{Body, Command, Condition, Failed, Mode, Read, Request};
+use crate::machine::{Body, Command, Condition, Failed, Mode, Read, Request, Rules};
 pub use crate::txn::{Execution, Outcome};
 use crate::txn::{Optimistic, Plan, Work};
 
@@ -55,18 +58,12 @@ enum Ran {
 }
 
 pub(in crate::cluster) enum ShardOutcome {
-    Replies(Vec<Reply>),
+    /// Also gives back what was asked, since independent commands may have been answered only in part.
+    Replies(Vec<Reply>, Work),
     Conflict,
     Failed(Failed),
     /// Nothing was executed: the shard doesn't have all of the keys any more.
     Moved(Work),
-}
-
-/// The result of independent commands on one shard.
-enum Each {
-    Replies(Vec<Reply>),
-    /// As [`ShardOutcome::Moved`].
-    Moved(Vec<Command>),
 }
 
 #[derive(Clone, Copy)]
@@ -115,7 +112,7 @@ impl Node {
     /// Runs commands atomically. Several shards are read as a snapshot, or written by two-phase commit.
     ///
     /// # Errors
-    /// After every [`Error`] except `Unknown`, nothing was executed.
+    /// After every error except `Unknown`, nothing was executed.
     pub async fn execute(&self, request: Execution) -> Result<Outcome> {
         let more = time_for_commands(&request.commands);
         let deadline = Instant::now() + self.request_timeout() + more;
@@ -156,6 +153,11 @@ impl Node {
                 return done;
             }
         }
+    }
+
+    /// The rules that all groups follow, or are about to.
+    pub(super) fn agreed_rules(&self) -> Rules {
+        self.node_state().leader_watch.agreed().get()
     }
 
     /// Sends a request to the shards of its plan.
@@ -217,65 +219,6 @@ impl Node {
                 }
             }
         })
-    }
-
-    /// Runs independent commands that use only this shard, in order. Most requests are like that, so they skip the plan.
-    ///
-    /// # Errors
-    /// As for [`Node::execute`].
-    pub async fn execute_on(&self, shard: u16, commands: Vec<Command>) -> Result<Vec<Reply>> {
-        let more = time_for_commands(&commands);
-        let time = (more, Instant::now() + self.request_timeout() + more);
-        match self.run_on(shard, commands, time).await? {
-            Each::Replies(replies) => Ok(replies),
-            Each::Moved(commands) => Ok(Box::pin(self.execute_apart(commands, time)).await),
-        }
-    }
-
-    /// As [`Node::execute_on`], once.
-    async fn run_on(
-        &self,
-        shard: u16,
-        commands: Vec<Command>,
-        (more, deadline): (Duration, Instant),
-    ) -> Result<Each> {
-        let (count, read_only) = (commands.len(), commands.iter().all(|command| !command.is_write()));
-        let work = Work {
-            commands,
-            conditions: Vec::new(),
-        };
-        let replies = if read_only {
-            let request = self.read_request(work, ReadOptions::REPLIES);
-            match self.read_by(shard, &request, deadline).await {
-                Err(error) if error.is_moved() => return Ok(Each::Moved(work_of(request).commands)),
-                read => read?.map(|(replies, _)| replies),
-            }
-        } else {
-            // Only the leader knows how much memory keys take that its clients have deleted.
-            if self.node_state().memory.refuses(&work.commands)
-                && self
-                    .group(GroupId::Shard(shard))
-                    .is_some_and(|group| group.is_leader())
-            {
-                let refusal = Reply::err(Error::OutOfMemory.to_string());
-                return Ok(Each::Replies(vec![refusal; count]));
-            }
-            let asked = WriteOptions {
-                id: None,
-                mode: Mode::Each,
-                more,
-                deadline,
-            };
-            match self.write_one(shard, work, asked).await? {
-                ShardOutcome::Replies(replies) => Some(replies),
-                ShardOutcome::Conflict | ShardOutcome::Failed(_) => None,
-                ShardOutcome::Moved(work) => return Ok(Each::Moved(work.commands)),
-            }
-        };
-        // If a reply were missing, the client would wait for it forever.
-        let answered = replies.filter(|replies| replies.len() == count);
-        let text = || format!("shard {shard} did not answer each of {count} commands");
-        answered.map(Each::Replies).ok_or_else(|| Error::Stopped(text()))
     }
 
     pub(in crate::cluster) fn plan_for(
@@ -362,7 +305,7 @@ fn is_page(commands: &[Command]) -> bool {
     matches!(commands, [one] if matches!(one.plain(), Command::Scan(_)))
 }
 
-/// Takes the commands and conditions back from a request that was not executed.
+/// Takes the commands and conditions back from a request.
 fn work_of(request: PeerRequest) -> Work {
     match request {
         PeerRequest::Propose(Request {
@@ -374,6 +317,10 @@ fn work_of(request: PeerRequest) -> Work {
         | PeerRequest::Read(Read::Run {
             commands, conditions, ..
         }) => Work { commands, conditions },
+        PeerRequest::Read(Read::Pipeline { commands, .. }) => Work {
+            commands,
+            conditions: Vec::new(),
+        },
         _ => Work::default(),
     }
 }

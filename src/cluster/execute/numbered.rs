@@ -31,7 +31,7 @@ impl Node {
                 deadline: Instant::now() + self.request_timeout() + more,
             };
             work = match self.write_one(shard, work, asked).await? {
-                ShardOutcome::Replies(replies) => return Ok(Outcome::Replies(replies)),
+                ShardOutcome::Replies(replies, _) => return Ok(Outcome::Replies(replies)),
                 ShardOutcome::Failed(failed) => return Ok(Outcome::Replies(vec![failed.reply])),
                 ShardOutcome::Conflict => return Ok(Outcome::Conflict),
                 ShardOutcome::Moved(work) => work,

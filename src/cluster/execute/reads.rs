@@ -69,41 +69,41 @@ impl Node {
         wanted: ReadOptions,
         deadline: Instant,
     ) -> Result<Option<(Vec<Reply>, Vec<Condition>)>> {
-        let request = self.read_request(work, wanted);
-        self.read_by(shard, &request, deadline).await
-    }
-
-    /// A request for [`Node::read_by`].
-    pub(super) fn read_request(&self, work: Work, wanted: ReadOptions) -> PeerRequest {
-        PeerRequest::Read(Read::Run {
+        let request = PeerRequest::Read(Read::Run {
             commands: work.commands,
             conditions: work.conditions,
             seed: random_u64(),
             versions: wanted.versions,
-            misses: wanted.misses && self.settings().notify_keyspace_events().tells(Events::MISS),
-        })
-    }
-
-    /// As [`Node::read_one`].
-    pub(super) async fn read_by(
-        &self,
-        shard: u16,
-        request: &PeerRequest,
-        deadline: Instant,
-    ) -> Result<Option<(Vec<Reply>, Vec<Condition>)>> {
-        let group = GroupId::Shard(shard);
-        sent::note(Sent::Read(group));
-        match self.router().ask(group, request, deadline).await {
-            Ok(PeerReply::Seen(Seen::Run {
+            misses: wanted.misses && self.reports_misses(),
+        });
+        match self
+            .ask_to_read(GroupId::Shard(shard), &request, deadline)
+            .await?
+        {
+            Seen::Run {
                 replies,
                 touched,
                 missed,
-            })) => {
+            } => {
                 self.node_state().missed.add(missed);
                 Ok(Some((replies, touched)))
             }
-            Ok(PeerReply::Seen(Seen::Conflict)) => Ok(None),
-            Ok(PeerReply::Seen(Seen::Moved)) => Err(Error::moved()),
+            Seen::Conflict => Ok(None),
+            Seen::Moved => Err(Error::moved()),
+            other => Err(unexpected(&PeerReply::Seen(other))),
+        }
+    }
+
+    /// Sends a read of any kind to a shard.
+    pub(super) async fn ask_to_read(
+        &self,
+        group: GroupId,
+        request: &PeerRequest,
+        deadline: Instant,
+    ) -> Result<Seen> {
+        sent::note(Sent::Read(group));
+        match self.router().ask(group, request, deadline).await {
+            Ok(PeerReply::Seen(seen)) => Ok(seen),
             Ok(other) => Err(unexpected(&other)),
             Err(RouteError::Busy) => Err(busy()),
             // A read has no effect, so its outcome is never unknown.
@@ -111,5 +111,10 @@ impl Node {
                 Err(Error::Unavailable(why))
             }
         }
+    }
+
+    /// Whether reads have to tell the keys that they don't find.
+    pub(super) fn reports_misses(&self) -> bool {
+        self.settings().notify_keyspace_events().tells(Events::MISS)
     }
 }

@@ -91,7 +91,7 @@ impl Node {
                 deadline,
             };
             return match self.write_one(shard, Work::default(), asked).await? {
-                ShardOutcome::Replies(replies) => Ok(Some(Outcome::Replies(Optimistic::replies(replies)))),
+                ShardOutcome::Replies(replies, _) => Ok(Some(Outcome::Replies(Optimistic::replies(replies)))),
                 ShardOutcome::Conflict => Err(Error::Aborted("its keys changed while it ran".into())),
                 ShardOutcome::Failed(failed) => {
                     let failed = Optimistic::failed(&Optimistic::replies(vec![failed.reply]));

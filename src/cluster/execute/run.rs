@@ -138,7 +138,7 @@ impl Node {
             records: self.settings().selects_events(),
             shared,
             databases: self.databases(),
-            rules: self.node_state().leader_watch.agreed().get(),
+            rules: self.agreed_rules(),
             habits: Arc::clone(&self.node_state().habits),
         }
     }

@@ -18,34 +18,11 @@ use crate::cluster::batches::Merged;
 use crate::cluster::node::Node;
 use crate::cluster::rpc::{sent, traces};
 use crate::cluster::tracking;
-use crate::machine::commands::SetReply;
-use crate::machine::{Command, Mode, Touches};
+use crate::machine::{Command, Mode, ReplySize, Rules, Touches};
 use crate::txn::Work;
 
 /// Larger transactions run alone.
 const BYTES_MAX: usize = 64 << 10;
-
-/// Commands of the table that reply briefly, whatever their keys hold.
-const BRIEF: &[&str] = &[
-    "hdel", "hincrby", "hset", "hsetnx", "lpush", "lpushx", "ltrim", "rpush", "rpushx", "sadd", "srem",
-    "xadd", "xdel", "zadd", "zincrby", "zrem",
-];
-
-/// Whether the command may be merged with those of other clients. All replies of a transaction have a common limit, above which they are
-/// left out, so none may be long.
-fn replies_briefly(command: &Command) -> bool {
-    match command {
-        Command::Set(set) => matches!(set.reply, SetReply::Ok | SetReply::Flag),
-        Command::Call(call) => BRIEF.contains(&call.parts().0),
-        Command::MSet { .. }
-        | Command::Del { .. }
-        | Command::IncrBy { .. }
-        | Command::Append { .. }
-        | Command::Expire(_)
-        | Command::Persist { .. } => true,
-        _ => false,
-    }
-}
 
 /// A transaction's place among those under way. When it is dropped, the waiting ones follow.
 struct Place(Node);
@@ -62,21 +39,25 @@ impl Drop for Place {
 
 impl Node {
     /// Whether the shard has a leader, as far as this node knows.
-    pub(super) fn is_led(&self, shard: u16) -> bool {
+    #[must_use]
+    pub fn is_led(&self, shard: u16) -> bool {
         let group = self.group(GroupId::Shard(shard));
         group.is_none_or(|group| group.leader().0.is_some())
     }
 
     /// Whether the request may be committed together with others.
     pub(super) fn may_merge(&self, request: &Execution, work: &BTreeMap<u16, Work>) -> bool {
-        request.commands.iter().all(replies_briefly) && self.is_plain(request, work)
+        // Under older rules, the large replies of one transaction would displace those of others.
+        let is_short = |command: &Command| command.reply_size() == ReplySize::Short;
+        (self.agreed_rules() >= Rules::WHOLE_REPLIES || request.commands.iter().all(is_short))
+            && self.is_plain(request, work)
     }
 
     /// Whether the request can run with others: nothing in it can fail as a whole, and all its shards have leaders.
     pub(super) fn is_plain(&self, request: &Execution, work: &BTreeMap<u16, Work>) -> bool {
         let is_plain = |command: &Command| {
             matches!(command.touches(), Touches::Keys(_))
-                && !matches!(command, Command::Memcached(_))
+                && !matches!(command, Command::Memcached(memcached) if memcached.uses_cas())
                 && !command.takes_lock()
         };
         request.id.is_none()
@@ -158,37 +139,6 @@ impl Node {
             let own = own.collect();
             // Fails if the client has gone.
             let _ = merged.answer.send(Some((Ok(own), Arc::clone(&sent))));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::machine::commands::parsed;
-
-    #[test]
-    fn commands_that_may_reply_with_large_values_are_not_merged() {
-        for line in [
-            "SET a b",
-            "SETNX a b",
-            "MSET a 1 b 2",
-            "INCR a",
-            "HSET h f v",
-            "RPUSH l x",
-        ] {
-            assert!(replies_briefly(&parsed(line)), "{line}");
-        }
-        for line in [
-            "GET a",
-            "GETSET a b",
-            "GETDEL a",
-            "MGET a b",
-            "LPOP l",
-            "LRANGE l 0 -1",
-            "HGETALL h",
-        ] {
-            assert!(!replies_briefly(&parsed(line)), "{line}");
         }
     }
 }

@@ -54,8 +54,7 @@ impl Node {
         steps::transaction(id, coordinator, outcome, took);
         match answer? {
             Answer::Conflict => Ok(Ran::Conflict),
-            Answer::Failed(_, failed) if failed.for_memory() => Err(Error::OutOfMemory),
-            Answer::Failed(GroupId::Shard(shard), failed) => Ok(Ran::Failed(shard, failed)),
+            Answer::Failed(GroupId::Shard(shard), failed) => Ok(Ran::Failed(shard, failed.of_command()?)),
             Answer::Failed(group, _) => Err(Error::Stopped(format!("{group} takes part in a transaction"))),
             Answer::Committed(parts) => {
                 let of_shards = work

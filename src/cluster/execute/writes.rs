@@ -16,7 +16,7 @@ impl ShardOutcome {
     /// The result of a plan that has only this shard.
     pub(super) fn of_plan(self, shard: u16) -> Result<Ran> {
         Ok(match self {
-            ShardOutcome::Replies(replies) => Ran::Replies(BTreeMap::from([(shard, replies)])),
+            ShardOutcome::Replies(replies, _) => Ran::Replies(BTreeMap::from([(shard, replies)])),
             ShardOutcome::Conflict => Ran::Conflict,
             ShardOutcome::Failed(failed) => Ran::Failed(shard, failed),
             ShardOutcome::Moved(_) => return Err(Error::moved()),
@@ -68,13 +68,12 @@ impl Node {
         match replied {
             Ok(PeerReply::Response(Response::Replies(replies))) => {
                 tracking::wrote(number.id(), written);
-                Ok(ShardOutcome::Replies(replies))
+                Ok(ShardOutcome::Replies(replies, work_of(ask)))
             }
             Ok(PeerReply::Response(Response::Conflict)) => Ok(ShardOutcome::Conflict),
-            Ok(PeerReply::Response(Response::Failed(failed))) if failed.for_memory() => {
-                Err(Error::OutOfMemory)
+            Ok(PeerReply::Response(Response::Failed(failed))) => {
+                failed.of_command().map(ShardOutcome::Failed)
             }
-            Ok(PeerReply::Response(Response::Failed(failed))) => Ok(ShardOutcome::Failed(failed)),
             Ok(PeerReply::Response(Response::Refused(Refusal::Moved))) => {
                 Ok(ShardOutcome::Moved(work_of(ask)))
             }

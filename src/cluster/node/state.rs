@@ -1,6 +1,7 @@
 //! The state of a node that is only in its memory: settings, subscriptions, wait queues, scripts and statistics. It
 //! is lost when the process ends, and nothing durable depends on it.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -43,6 +44,9 @@ pub struct NodeState {
     pub lagging: Arc<Contention>,
     /// Values that this gateway's last batches have written.
     pub recent: Arc<Recent>,
+    /// For each shard: the epoch of the cluster map, and the [settled](crate::machine::Shard::settled) version that the shard has told
+    /// then. A version of another epoch may be that of a group which is gone.
+    pub settled: Arc<Mutex<BTreeMap<u16, (u64, u64)>>>,
     /// How scripts have behaved in their last runs.
     pub habits: Arc<Habits>,
     /// Transactions that gateways have sent here, because this node is the home of their keys.
@@ -99,6 +103,7 @@ impl NodeState {
             contention: Arc::default(),
             lagging: Arc::default(),
             recent: Arc::default(),
+            settled: Arc::default(),
             habits: Arc::default(),
             visits: Arc::default(),
             far_time: Arc::default(),

@@ -160,6 +160,7 @@ impl PeerRequest {
     #[must_use]
     pub fn since(&self) -> u32 {
         match self {
+            PeerRequest::Read(Read::Pipeline { .. }) => 18,
             PeerRequest::Propose(_)
             | PeerRequest::Read(_)
             | PeerRequest::Begin(_)
@@ -288,7 +289,8 @@ impl PeerReply {
     #[must_use]
     pub fn weight(&self) -> usize {
         match self {
-            PeerReply::Response(Response::Replies(replies)) | PeerReply::Seen(Seen::Run { replies, .. }) => {
+            PeerReply::Response(Response::Replies(replies))
+            | PeerReply::Seen(Seen::Run { replies, .. } | Seen::Pipeline { replies, .. }) => {
                 replies.iter().map(Reply::weight).sum()
             }
             PeerReply::Seen(Seen::Values { held, .. }) => {

@@ -264,8 +264,10 @@ impl Router {
     /// Whether to read from the follower on this node, because it is probably up to date and answers sooner than the
     /// leader.
     fn reads_here(&self, group: GroupId, leader: NodeId, ask: &PeerRequest) -> bool {
-        matches!(ask, PeerRequest::Read(Read::Run { .. } | Read::Values { .. }))
-            && leader != self.inner.me
+        matches!(
+            ask,
+            PeerRequest::Read(Read::Run { .. } | Read::Pipeline { .. } | Read::Values { .. })
+        ) && leader != self.inner.me
             && self.follower(group).is_some_and(|group| group.seems_current())
     }
 

@@ -46,6 +46,7 @@ impl PeerRequest {
             PeerRequest::Read(Read::Run {
                 commands, conditions, ..
             }) => time_for_commands(commands) + time_for_keys(conditions.len()),
+            PeerRequest::Read(Read::Pipeline { commands, .. }) => time_for_commands(commands),
             PeerRequest::Read(Read::Values { keys, .. }) => time_for_keys(keys.len()),
             _ => time_for(self.weight()),
         }

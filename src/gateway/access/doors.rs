@@ -39,6 +39,12 @@ impl Refused {
         matches!(self, Refused::Gone | Refused::Limited(Limited::Connections))
     }
 
+    /// Whether the next request may be accepted, although nothing about the connection has changed. Redis has no such refusals.
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, Refused::Unsure | Refused::Limited(_))
+    }
+
     /// The reply to a request that is refused before it runs or is queued.
     #[must_use]
     pub fn reply(&self) -> Reply {

@@ -50,6 +50,7 @@ const OTHERS: &[(&str, &[&str])] = &[
     ("quorate|keep", ADMIN),
     ("quorate|nodes", TELLS),
     ("quorate|once", &["fast", "connection"]),
+    ("quorate|pipeline", &["fast", "connection"]),
     ("quorate|plan", TELLS),
     ("quorate|remove", ADMIN),
     ("quorate|routes", &["fast", "connection"]),

@@ -1,6 +1,6 @@
 //! The connection of one memcached client: reads requests, runs those that arrive together, and writes their replies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::base::Reply;
 use crate::base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, LARGE_BYTES};
 use crate::cluster::{Node, sent, traces};
 use crate::gateway::access::accounts::Login;
-use crate::gateway::burst::{self, Item};
+use crate::gateway::burst::{self, Item, Order};
 use crate::gateway::connections::clients::Client;
 use crate::gateway::connections::large::Ticket;
 use crate::gateway::connections::output::{Exchanged, Output};
@@ -43,23 +43,33 @@ pub struct Session {
     had_ticket: bool,
     out: Output,
     pub(super) closing: bool,
+    order: Order,
+    /// The requests that run together. Some stay here while large replies are sent.
+    burst: Burst,
+    /// The requests behind them.
+    waiting: VecDeque<Request>,
 }
 
 /// Requests that run together.
 #[derive(Default)]
 struct Burst {
-    requests: Vec<Request>,
+    /// Each with the number of its commands.
+    requests: VecDeque<(Request, usize)>,
+    /// The commands that have not run, and the replies of those before them.
+    items: Vec<Item>,
+    replies: Vec<Reply>,
     /// Keys of `mg` commands that run as reads and may turn out to have to write.
     looked: BTreeSet<Bytes>,
 }
 
 impl Burst {
-    /// Whether the command must run after this burst, because an `mg` of the burst may have to write one of its keys.
+    /// Whether the command must run after this burst, because an `mg` of the burst may have to write before it.
     fn delays(&self, command: &Command) -> bool {
         if self.looked.is_empty() {
             return false;
         }
         match command.touches() {
+            _ if command.is_write() => true,
             Touches::Keys(keys) => keys.into_iter().any(|key| self.looked.contains(key)),
             Touches::Everything | Touches::Shard(_) => true,
         }
@@ -99,6 +109,9 @@ impl Session {
             had_ticket: false,
             out,
             closing: false,
+            order: Order::default(),
+            burst: Burst::default(),
+            waiting: VecDeque::new(),
         }
     }
 
@@ -115,9 +128,9 @@ impl Session {
     }
 
     /// As [`Session::run`], in other threads. Boxed here, so that connections need no memory for it while they don't use it.
-    fn run_elsewhere(mut self, requests: Vec<Request>) -> BoxFuture<'static, Self> {
+    fn run_elsewhere(mut self) -> BoxFuture<'static, Self> {
         Box::pin(elsewhere(async move {
-            self.run(requests).await;
+            self.run().await;
             self
         }))
     }
@@ -128,12 +141,23 @@ impl Session {
             if self.client.has_to_end() {
                 return self.out.end(stream).await;
             }
-            let requests = self.take();
-            let has_none = requests.is_empty();
-            if requests.iter().any(|request| are_long(&request.commands, &[])) {
-                self = self.run_elsewhere(requests).await;
-            } else {
-                self.run(requests).await;
+            self.take();
+            let mut has_none = self.waiting.is_empty();
+            if self
+                .waiting
+                .iter()
+                .any(|request| are_long(&request.commands, &[]))
+            {
+                self = self.run_elsewhere().await;
+            } else if !has_none {
+                self.run().await;
+            }
+            while !self.burst.requests.is_empty() {
+                self.write(stream).await?;
+                Box::pin(self.run()).await;
+            }
+            if self.order.has_failed() && self.buffer.is_empty() && self.reader.unfinished() == 0 {
+                has_none &= !self.order.resume(stream, &mut self.buffer).await;
             }
             self.write(stream).await?;
             let needs_more = has_none || self.buffer.is_empty();
@@ -144,8 +168,8 @@ impl Session {
     }
 
     /// Takes complete requests from the buffer, up to the limits of a burst.
-    fn take(&mut self) -> Vec<Request> {
-        let mut all = Vec::new();
+    fn take(&mut self) {
+        let mut all = VecDeque::new();
         let (mut commands, mut bytes) = (0, 0);
         while all.len() < BURST_COMMANDS_MAX && commands < BURST_COMMANDS_MAX && bytes < BURST_BYTES_MAX {
             let Some(request) = self.reader.next(&mut self.buffer) else {
@@ -154,7 +178,7 @@ impl Session {
             commands += request.commands.len();
             bytes += request.commands.iter().map(Command::weight).sum::<usize>();
             let last = matches!(request.form, Form::Close(_));
-            all.push(request);
+            all.push_back(request);
             if last {
                 break;
             }
@@ -163,38 +187,42 @@ impl Session {
             // The ticket was for the first of these requests. An unfinished one after them needs another.
             self.had_ticket |= self.ticket.take().is_some();
         }
-        all
-    }
-
-    async fn run(&mut self, all: Vec<Request>) {
-        if !all.is_empty() {
-            self.client.runs.begin();
-            self.run_all(all).await;
-            self.client.runs.end(&self.shared.pause);
-        }
-    }
-
-    async fn run_all(&mut self, all: Vec<Request>) {
         self.shared.stats.commands.add(all.len());
+        self.waiting = all;
+    }
+
+    /// Runs the waiting requests, until large replies have to be sent first. Then the burst is not empty.
+    async fn run(&mut self) {
+        self.client.runs.begin();
         self.client.note(|seen| seen.at = Instant::now());
-        let mut burst = Burst::default();
-        for request in all {
-            self.pass_login(&request).await;
-            let request = self.admit(request);
-            if self.shared.pause.is_on() {
-                self.flush(std::mem::take(&mut burst)).await;
-                if !self.pass(request.commands.iter().any(Command::is_write)).await {
-                    self.closing = true;
-                    return;
-                }
-            }
-            if request.commands.iter().any(|command| burst.delays(command)) {
-                self.flush(std::mem::take(&mut burst)).await;
-            }
-            burst.looked.extend(request.look().map(|look| look.key.clone()));
-            burst.requests.push(request);
+        while self.flush().await && !self.waiting.is_empty() {
+            self.gather().await;
         }
-        self.flush(burst).await;
+        self.client.runs.end(&self.shared.pause);
+    }
+
+    /// Moves the waiting requests that can run together to the empty burst.
+    async fn gather(&mut self) {
+        while let Some(request) = self.waiting.pop_front() {
+            let is_paused = self.shared.pause.is_on();
+            let waits = is_paused || request.commands.iter().any(|command| self.burst.delays(command));
+            if waits && !self.burst.requests.is_empty() {
+                return self.waiting.push_front(request);
+            }
+            self.pass_login(&request).await;
+            let mut request = self.admit(request);
+            if is_paused && !self.pass(request.commands.iter().any(Command::is_write)).await {
+                self.closing = true;
+                return self.waiting.clear();
+            }
+            let commands = std::mem::take(&mut request.commands);
+            self.shared.hot_keys.look_at(&commands);
+            self.burst
+                .looked
+                .extend(request.look().map(|look| look.key.clone()));
+            self.burst.requests.push_back((request, commands.len()));
+            self.burst.items.extend(items(&self.node, commands));
+        }
     }
 
     /// Waits while clients are paused (`CLIENT PAUSE`). Returns `false` if this client is killed.
@@ -215,49 +243,59 @@ impl Session {
         true
     }
 
-    /// Runs the requests of a burst and answers them.
-    async fn flush(&mut self, Burst { mut requests, .. }: Burst) {
-        let mut counts = Vec::with_capacity(requests.len());
-        let mut commands = Vec::with_capacity(requests.len());
-        for request in &mut requests {
-            counts.push(request.commands.len());
-            commands.append(&mut request.commands);
+    /// Runs the requests of the burst and answers them. Returns false if some are left, because the replies are large.
+    async fn flush(&mut self) -> bool {
+        if self.burst.requests.is_empty() {
+            return true;
         }
-        self.shared.hot_keys.look_at(&commands);
-        let (begun, count) = (Instant::now(), commands.len());
-        let mut replies = run(&self.node, commands).await;
-        self.shared.history.took(begun.elapsed(), count);
-        self.run_again_as_writes(&requests, &counts, &mut replies).await;
-        traces::command(b"memcached", begun.elapsed());
-        sent::forget();
-        let mut rest = &replies[..];
-        for (request, count) in requests.into_iter().zip(counts) {
-            let (mine, others) = rest.split_at(count.min(rest.len()));
-            rest = others;
-            self.answer(request, mine);
+        let mut burst = std::mem::take(&mut self.burst);
+        let begun = Instant::now();
+        let replies = burst::run(
+            &self.node,
+            &mut burst.items,
+            &mut self.order,
+            &mut BTreeSet::new(),
+        )
+        .await;
+        self.shared.history.took(begun.elapsed(), replies.len());
+        burst.replies.extend(replies);
+        let mut at = 0;
+        while burst
+            .requests
+            .front()
+            .is_some_and(|(_, count)| at + count <= burst.replies.len())
+            && let Some((request, count)) = burst.requests.pop_front()
+        {
+            let replies = &mut burst.replies[at..at + count];
+            at += count;
+            if let (Some(look), [reply]) = (request.look(), &mut *replies)
+                && Word::of(reply) == Some(Word::Writes)
+            {
+                Box::pin(self.run_again_as_write(look, reply)).await;
+            }
+            self.answer(request, replies);
             if self.out.set_aside() {
                 tokio::task::yield_now().await;
             }
         }
+        traces::command(b"memcached", begun.elapsed());
+        sent::forget();
+        if !burst.requests.is_empty() {
+            burst.replies.drain(..at);
+            self.burst = burst;
+        }
+        self.burst.requests.is_empty()
     }
 
-    /// Runs each `mg` again, now as a write, that has found something to write.
-    async fn run_again_as_writes(&self, requests: &[Request], counts: &[usize], replies: &mut [Reply]) {
-        let (mut places, mut commands) = (Vec::new(), Vec::new());
-        let mut at = 0;
-        for (request, count) in requests.iter().zip(counts) {
-            let seen = replies.get(at).and_then(Word::of);
-            if let (Some(look), Some(Word::Writes)) = (request.look(), seen) {
-                places.push(at);
-                commands.push(writing(look));
-            }
-            at += count;
-        }
-        if !commands.is_empty() && self.shared.pause.is_on() && !self.pass(true).await {
+    /// Runs an `mg` again that has found something to write.
+    async fn run_again_as_write(&mut self, look: &Look, reply: &mut Reply) {
+        if self.shared.pause.is_on() && !self.pass(true).await {
             return;
         }
-        for (place, reply) in places.into_iter().zip(run(&self.node, commands).await) {
-            replies[place] = reply;
+        let mut items = items(&self.node, vec![writing(look)]).collect();
+        let replies = burst::run(&self.node, &mut items, &mut self.order, &mut BTreeSet::new()).await;
+        if let Some(written) = replies.into_iter().next() {
+            *reply = written;
         }
     }
 
@@ -357,13 +395,8 @@ impl Session {
     }
 }
 
-async fn run(node: &Node, commands: Vec<Command>) -> Vec<Reply> {
-    if commands.is_empty() {
-        return Vec::new();
-    }
+fn items(node: &Node, commands: Vec<Command>) -> impl Iterator<Item = Item> + use<> {
     let database = node.config().cluster.memcached_database;
-    let items = commands
-        .into_iter()
-        .map(|command| Item::Run(command.of_memcached_in(database)));
-    burst::run(node, items.collect(), None).await
+    let item = move |command: Command| Item::Run(command.of_memcached_in(database));
+    commands.into_iter().map(item)
 }

@@ -30,6 +30,7 @@ impl Session {
     #[must_use]
     pub fn in_cluster_mode(mut self) -> Session {
         self.state.in_cluster_mode = true;
+        self.order.is_by_shard = true;
         self
     }
 
@@ -43,7 +44,7 @@ impl Session {
     }
 
     /// Whether a request may write data, change functions or publish messages.
-    fn may_write(&self, request: &[Bytes]) -> bool {
+    pub(super) fn may_write(&self, request: &[Bytes]) -> bool {
         let request = numbered::called(request).unwrap_or(request);
         let Some((name, args)) = request.split_first() else {
             return false;

@@ -127,7 +127,7 @@ async fn ask_in(node: &Node, database: u16, name: &str, args: &[&Bytes]) -> Repl
     };
     let command = commands::parse(spec, &args).map(|command| command.within(name, database));
     let item = command.map_or_else(Item::Ready, Item::Run);
-    let replies = burst::run(node, vec![item], None).await;
+    let replies = burst::run_all(node, vec![item]).await;
     replies.into_iter().next().unwrap_or(Reply::Nil)
 }
 

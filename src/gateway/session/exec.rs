@@ -68,7 +68,7 @@ impl Session {
             Ok(Outcome::Replies(replies)) => replies.into_iter(),
             Ok(Outcome::Conflict) => return self.explain_conflict(Reply::NilArray, checks).await,
             Ok(Outcome::Failed(_, reply)) => return reply,
-            Err(error) => return failed(&error),
+            Err(error) => return self.exec_failed(&error),
         };
         let places: Vec<_> = multi
             .queue
@@ -194,7 +194,7 @@ impl Session {
                 };
                 return rolled_back(at, name, why);
             }
-            Err(error) => return failed(&error),
+            Err(error) => return self.exec_failed(&error),
         };
         let mut answers = Vec::with_capacity(all.len());
         for (reply, (name, queued)) in all.into_iter().zip(&queue) {
@@ -208,14 +208,14 @@ impl Session {
         self.count_queued(&places, &answers, begun);
         Reply::Array(answers)
     }
-}
 
-fn failed(error: &Error) -> Reply {
-    match error {
-        error if *error == Error::OutOfMemory || error.is_disk_full() => {
-            Reply::err(format!("EXECABORT Transaction discarded because of: {error}"))
+    /// The reply to an `EXEC` that the cluster could not run.
+    fn exec_failed(&mut self, error: &Error) -> Reply {
+        let reply = self.order.reply_to(error, None);
+        if *error == Error::OutOfMemory || error.is_disk_full() {
+            return Reply::err(format!("EXECABORT Transaction discarded because of: {error}"));
         }
-        _ => Reply::err(error.to_string()),
+        reply
     }
 }
 

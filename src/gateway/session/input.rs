@@ -19,25 +19,6 @@ const FLOOD_BYTES: usize = 256 << 10;
 /// Number of requests for which a connection keeps memory while it is idle.
 const REQUESTS_KEPT: usize = 32;
 
-/// The commands by which programs load data. Their replies are short.
-const STORES: &[&str] = &[
-    "hmset", "hset", "lpush", "mrestore", "mset", "restore", "rpush", "sadd", "set", "setex", "xadd", "zadd",
-];
-
-/// Whether a request is one of [`STORES`], also under a number (`QUORATE CALL session seq below command …`).
-fn only_stores(request: &[Bytes]) -> bool {
-    let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-    let (name, args) = match request {
-        [first, second, _, _, _, name, args @ ..] if is(first, "quorate") && is(second, "call") => {
-            (name, args)
-        }
-        [name, args @ ..] => (name, args),
-        [] => return true,
-    };
-    let replies_old_value = is(name, "set") && args.iter().skip(2).any(|option| is(option, "get"));
-    STORES.iter().any(|store| is(name, store)) && !replies_old_value
-}
-
 /// What has come from the socket.
 pub(super) struct Input {
     pub reader: RequestReader,
@@ -107,15 +88,8 @@ impl Input {
     /// Moves complete requests to `requests`, up to the size of a burst. Returns the error if the next one is malformed.
     pub fn take(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<String> {
         requests.shrink_to(REQUESTS_KEPT);
-        let (mut taken, mut checked, before) = (0, 0, self.buffer.len());
+        let mut taken = 0;
         while requests.len() < BURST_COMMANDS_MAX && taken < BURST_BYTES_MAX {
-            // The replies to a burst are in memory together, and have a common limit. So a burst is only long if they are short.
-            if before - self.buffer.len() > BUFFER_BYTES {
-                if !requests.range(checked..).all(|request| only_stores(request)) {
-                    break;
-                }
-                checked = requests.len();
-            }
             match self.reader.next(&mut self.buffer) {
                 Ok(Some(request)) => {
                     taken += request.iter().map(Bytes::len).sum::<usize>();
@@ -155,26 +129,6 @@ mod tests {
         assert_eq!((rounds.len(), rounds.iter().sum()), (3, 600), "{rounds:?}");
         input.make_room();
         assert!(input.buffer.capacity() <= 2 * BUFFER_BYTES);
-    }
-
-    /// Fails if the replies to a pipeline of pops exceed their common limit sooner because more of it was read at once.
-    #[test]
-    fn only_commands_with_short_replies_make_a_long_burst() {
-        let key = "k".repeat(200);
-        for (request, is_long) in [
-            (format!("LPOP {key}"), false),
-            (format!("SET {key} v GET"), false),
-            (format!("QUORATE CALL a 1 1 GETDEL {key}"), false),
-            (format!("SET {key} v NX"), true),
-            (format!("QUORATE CALL a 1 1 MSET {key} v"), true),
-        ] {
-            let (mut input, mut requests) = (Input::new(), VecDeque::new());
-            input
-                .buffer
-                .extend_from_slice(format!("{request}\r\n").repeat(500).as_bytes());
-            assert_eq!(input.take(&mut requests), None);
-            assert_eq!(requests.len() > 100, is_long, "{request}");
-        }
     }
 
     /// Fails if every other pipeline of a client is cut in two, whether or not earlier requests are still in use.

@@ -52,7 +52,7 @@ impl Drop for Leases {
         // There is no runtime when the process ends.
         if let (false, Ok(runtime)) = (releases.is_empty(), Handle::try_current()) {
             let node = self.node.clone();
-            runtime.spawn(async move { burst::run(&node, releases, None).await });
+            runtime.spawn(async move { burst::run_all(&node, releases).await });
         }
     }
 }

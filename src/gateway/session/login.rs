@@ -13,6 +13,7 @@ use crate::cluster::{Kind, Node};
 use crate::gateway::access::accounts::{Accounts, DEFAULT, Login};
 use crate::gateway::access::doors::Refused;
 use crate::gateway::access::refusals::{Context, Refusal, kept};
+use crate::gateway::burst::Item;
 use crate::gateway::connections::clients::Client;
 use crate::gateway::shared::Shared;
 use crate::machine::commands::Guard;
@@ -127,16 +128,34 @@ impl Session {
     /// # Errors
     /// The reply if it may not.
     pub(super) fn permit(&mut self, request: &[Bytes]) -> Result<(), Reply> {
+        self.check_rights(request).map_err(|refused| {
+            if refused.is_temporary() {
+                self.order.fail(None);
+            }
+            refused.reply()
+        })
+    }
+
+    /// As [`Session::permit`], for a request of a burst. The commands before it have not run yet.
+    pub(super) fn permit_item(&mut self, request: &[Bytes]) -> Result<(), Item> {
+        self.check_rights(request).map_err(|refused| {
+            if refused.is_temporary() {
+                return Item::Refused(refused.reply());
+            }
+            Item::Ready(refused.reply())
+        })
+    }
+
+    pub(super) fn check_rights(&mut self, request: &[Bytes]) -> Result<(), Refused> {
         let context = self.context();
         let admitted = self.admit(request, context);
         let counted = admitted.and_then(|()| self.shared.doors.count(&mut self.state.login, request));
-        counted.map_err(|refused| {
+        counted.inspect_err(|refused| {
             // The commands that were sent with it would run all the same, without their number or one by one.
             let is_followed = numbered::is_once(request)
-                || (refused == Refused::Unsure || self.next_number.is_some())
+                || (*refused == Refused::Unsure || self.next_number.is_some())
                     && request[0].eq_ignore_ascii_case(b"multi");
             self.closing |= refused.is_last() || is_followed;
-            refused.reply()
         })
     }
 

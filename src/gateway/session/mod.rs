@@ -2,13 +2,14 @@
 //! gateway but `memcached` and `server`.
 //!
 //! ```text
-//!  socket ─▶ requests ─┬▶ data commands: a burst
-//!                      ├▶ MULTI: multi ─▶ exec
-//!                      └▶ the gateway's own commands: here, or in `commands/`
+//!  socket ─▶ bursts ─┬▶ data commands: a burst
+//!                    └▶ requests ─┬▶ MULTI: multi ─▶ exec
+//!                                 └▶ the gateway's own commands: here, or in `commands/`
 //! ```
 
 mod blocking;
 mod bookkeeping;
+mod bursts;
 mod client_state;
 mod control;
 mod debug;

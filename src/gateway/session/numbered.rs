@@ -65,7 +65,8 @@ impl Session {
         burst: &mut Burst,
     ) -> Option<&'static str> {
         let number = self
-            .permit(&request)
+            .check_rights(&request)
+            .map_err(|refused| refused.reply())
             .and_then(|()| self.clients_number("CALL", &request[2..WORDS]));
         let request = request.split_off(WORDS);
         let Some(spec) = commands::find(&request[0]) else {
@@ -77,7 +78,7 @@ impl Session {
         let name = facts::full_name(spec.name, args);
         let allowed = number.and_then(|number| {
             commands::check_arity(spec, args)?;
-            self.permit(&request)?;
+            self.check_rights(&request).map_err(|refused| refused.reply())?;
             Ok(number)
         });
         let number = match allowed {
@@ -111,7 +112,10 @@ impl Session {
             id: self.next_number.take(),
             ..Execution::default()
         };
-        burst::only(run_for_client(asker, Box::pin(self.node.execute(wish))).await)
+        match run_for_client(asker, Box::pin(self.node.execute(wish))).await {
+            Err(error) => self.order.reply_to(&error, None),
+            outcome => burst::only(outcome),
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! `QUORATE`: commands that Redis doesn't have. `STATUS` and `DIGEST` show this node's groups. `ONCE` numbers the next write, so that a
-//! retry doesn't execute it twice; `CALL` does so in one request (`numbered.rs`). `UPGRADE` shows the nodes' releases, `SLOWLOG` slow
-//! commands with where their time went. `BACKUP` is for `quorate backup`. The others are about the cluster's shards (`commands/shards.rs`)
-//! and nodes (`commands/nodes.rs`).
+//! retry doesn't execute it twice; `CALL` does so in one request (`numbered.rs`). `PIPELINE` tells whether commands on different
+//! slots have an order. `UPGRADE` shows the nodes' releases, `SLOWLOG` slow commands with where their time went. `BACKUP` is for
+//! `quorate backup`. The others are about the cluster's shards (`commands/shards.rs`) and nodes (`commands/nodes.rs`).
 
 use bytes::Bytes;
 
@@ -44,6 +44,7 @@ impl Session {
                 self.node.wait_until_free().await;
                 Box::pin(upgrade::upgrade(&self.node, rest)).await
             }
+            [sub, order] if sub.eq_ignore_ascii_case(b"pipeline") => self.set_order(order),
             [sub, number @ ..] if number.len() == 3 && sub.eq_ignore_ascii_case(b"once") => {
                 match self.clients_number("ONCE", number) {
                     Ok(number) => {
@@ -59,6 +60,16 @@ impl Session {
             ),
             _ => Reply::err("ERR unknown subcommand or wrong number of arguments for 'quorate'"),
         }
+    }
+
+    /// `QUORATE PIPELINE ORDERED|UNORDERED`.
+    fn set_order(&mut self, order: &[u8]) -> Reply {
+        self.order.is_by_shard = match order.to_ascii_lowercase().as_slice() {
+            b"ordered" => false,
+            b"unordered" => true,
+            _ => return Reply::err("ERR PIPELINE takes ORDERED or UNORDERED"),
+        };
+        Reply::ok()
     }
 }
 

@@ -1,30 +1,26 @@
-//! The state of a client connection, and how it runs requests: consecutive data commands together in a [`Burst`], all others one by one.
-//! `socket.rs` has the loop that reads and writes the socket.
+//! The state of a client connection, and how it runs the requests that can't join a burst (`bursts.rs`). `socket.rs` has the loop that
+//! reads and writes the socket.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::blocking::Blocking;
 use super::client_state::{self, ClientState};
 use super::leases::Leases;
 use super::multi::{Multi, Queued};
-use super::numbered;
-use super::socket::Stop;
 use crate::base::{Reply, RequestId};
 use crate::cluster::{Listener, Node};
-use crate::gateway::burst::{Burst, Item};
+use crate::gateway::burst::{self, Burst, Order};
 use crate::gateway::catalogue::table::{self, GatewayCommand};
-use crate::gateway::catalogue::{command, errors, facts};
-use crate::gateway::commands::{acl, cluster, functions, object, pubsub, scripts, txn};
+use crate::gateway::catalogue::{command, errors};
+use crate::gateway::commands::{acl, cluster, functions, pubsub, scripts, txn};
 use crate::gateway::connections::clients::{self, Client};
 use crate::gateway::connections::output::Output;
 use crate::gateway::connections::tracking_options::On;
 use crate::gateway::observe::stats::Place;
 use crate::gateway::shared::Shared;
-use crate::machine::commands::with_keys;
 use crate::machine::{Command, Condition, commands};
 
 pub struct Session {
@@ -48,6 +44,9 @@ pub struct Session {
     pub(super) muted: u8,
     /// Shards that this connection has written to, for `WAIT`.
     pub(super) wrote: BTreeSet<u16>,
+    pub(super) order: Order,
+    /// The rest of a burst, which runs when the replies to its beginning are sent.
+    pub(super) unfinished: Option<Box<Burst>>,
     /// The last request was refused before it could run.
     refused: bool,
     /// The request that blocks, for another check of its client's rights.
@@ -55,7 +54,7 @@ pub struct Session {
     leases: Leases,
 }
 
-const SELECT: &str = "select";
+pub(super) const SELECT: &str = "select";
 
 /// Commands that are refused in `MULTI` and make its `EXEC` fail.
 const NOT_IN_MULTI: &[&str] = &["psync", "save", "shutdown", "sync"];
@@ -85,144 +84,21 @@ impl Session {
             monitors: false,
             muted: 0,
             wrote: BTreeSet::new(),
+            order: Order::default(),
+            unfinished: None,
             refused: false,
             blocked: None,
         }
     }
 
-    /// Runs requests in order; consecutive data commands run together. Stops at a blocking command, or at one that `CLIENT PAUSE` holds
-    /// up.
-    pub(super) async fn run(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<Stop> {
-        self.client.runs.begin();
-        let stop = self.run_until(requests).await;
-        self.client.runs.end(&self.shared.pause);
-        stop
-    }
-
-    async fn run_until(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<Stop> {
-        let mut burst = Burst::for_requests(requests.len());
-        let mut command = None;
-        let mut count = 0;
-        let mut stop = None;
-        while let Some(request) = requests.pop_front() {
-            if self.closing {
-                break;
-            }
-            let Some(name) = request.first() else {
-                continue;
-            };
-            if self.shared.is_looked_after() {
-                self.flush(&mut burst).await;
-                stop = self.is_held_up(&request);
-                if stop.is_some() {
-                    requests.push_front(request);
-                    break;
-                }
-                self.show_to_monitors(&request);
-            }
-            count += 1;
-            let gathers = self.gathers();
-            if gathers && numbered::called(&request).is_some() {
-                command = self.take_call(request, &mut burst).await.or(command);
-                self.forget_caching();
-                continue;
-            }
-            if gathers && let Some(spec) = commands::find(name) {
-                command = Some(facts::full_name(spec.name, &request[1..]));
-                stop = self.take(spec, request, &mut burst).await;
-                if stop.is_some() {
-                    break;
-                }
-                self.forget_caching();
-                continue;
-            }
-            if gathers && let Some(own) = table::find(name).filter(|own| own.name == SELECT) {
-                command = Some(SELECT);
-                self.take_select(own, request, &mut burst);
-                self.forget_caching();
-                continue;
-            }
-            self.flush(&mut burst).await;
-            let request = table::renamed(request);
-            command = table::full_name(&request).or(command);
-            self.show(command);
-            self.answer(&request).await;
-            if self.multi.is_none() && !request[0].eq_ignore_ascii_case(b"client") {
-                self.forget_caching();
-            }
-        }
-        self.shared.stats.commands.add(count);
-        let now = self.show(command);
-        self.flush_since(now, &mut burst).await;
-        stop
-    }
-
-    /// Whether data commands can join a burst.
-    fn gathers(&self) -> bool {
-        self.multi.is_none()
-            && self.next_number.is_none()
-            && !self.only_listens()
-            && !self.monitors
-            && !self.state.no_database
-    }
-
-    /// Adds the reply to `SELECT` to the burst. The commands before it needn't run first, since their keys name their database.
-    fn take_select(&mut self, own: &'static GatewayCommand, request: Vec<Bytes>, burst: &mut Burst) {
-        let (place, args) = (Place::of_own(own.name, &request[1..]), &request[1..]);
-        match table::check(own, args).and_then(|()| self.permit(&request)) {
-            Ok(()) => {
-                let reply = self.select(&args[0]);
-                burst.push(Item::Ready(reply), Some(place), request);
-            }
-            Err(reply) => {
-                self.shared.stats.rejected(place);
-                burst.push(Item::Ready(reply), None, request);
-            }
-        }
-    }
-
-    fn select(&mut self, index: &Bytes) -> Reply {
+    pub(super) fn select(&mut self, index: &Bytes) -> Reply {
         let reply = self.state.select(index, self.node.databases());
         self.show_state();
         reply
     }
 
-    /// Adds a data command to the burst, or returns it if it is a blocking one.
-    async fn take(
-        &mut self,
-        spec: &'static commands::Spec,
-        request: Vec<Bytes>,
-        burst: &mut Burst,
-    ) -> Option<Stop> {
-        let (place, args) = (Place::of(spec), &request[1..]);
-        if let Err(reply) = commands::check_arity(spec, args).and_then(|()| self.permit(&request)) {
-            self.shared.stats.rejected(place);
-            burst.push(Item::Ready(reply), None, request);
-            return None;
-        }
-        scripts::look_up(&self.node, spec, args).await;
-        if spec.name == "object" && object::is_access(args) {
-            self.flush(burst).await;
-            let args = with_keys(spec, args, self.state.database);
-            let reply = Box::pin(object::access(&self.node, &args)).await;
-            burst.push(Item::Ready(reply), Some(place), request);
-            return None;
-        }
-        let parsed = self.parse(spec, args);
-        if let Ok(command) = &parsed {
-            if let Some(blocking) = Blocking::of(spec, command) {
-                self.keep_blocked(&request);
-                return Some(Stop::Waits(Box::new(blocking)));
-            }
-            burst.remember.add(self.tracking.as_ref(), spec.name, command);
-        }
-        let item = parsed.map_or_else(Item::Ready, |command| self.item(command));
-        burst.push(item, Some(place), request);
-        None
-    }
-
     /// Runs one request and replies. Counts it, unless `MULTI` has only queued it.
-    async fn answer(&mut self, request: &[Bytes]) {
+    pub(super) async fn answer(&mut self, request: &[Bytes]) {
         let (begun, queues) = (Instant::now(), self.multi.is_some());
         let reply = self.dispatch(request).await;
         let took = begun.elapsed();
@@ -249,7 +125,7 @@ impl Session {
     }
 
     /// Updates what `CLIENT LIST` shows of the last command. Returns the current time.
-    fn show(&self, command: Option<&'static str>) -> Instant {
+    pub(super) fn show(&self, command: Option<&'static str>) -> Instant {
         let now = Instant::now();
         let queued = self.multi.as_ref().map_or(0, Multi::memory);
         let replies = self.out.unwritten();
@@ -275,30 +151,6 @@ impl Session {
         }
         self.leases.note(spec, &command);
         Ok(command)
-    }
-
-    async fn flush(&mut self, burst: &mut Burst) {
-        if !burst.items.is_empty() {
-            self.flush_since(Instant::now(), burst).await;
-        }
-    }
-
-    /// Runs the commands of the burst. `begun` is the current time.
-    async fn flush_since(&mut self, begun: Instant, burst: &mut Burst) {
-        if burst.items.is_empty() {
-            return;
-        }
-        let items = std::mem::take(&mut burst.items);
-        let remember = std::mem::take(&mut burst.remember);
-        self.note_keys(&items);
-        let replies = self.run_items(items, remember).await;
-        let took = begun.elapsed();
-        self.shared.history.took(took, replies.len());
-        self.count(&burst.places, &replies, took);
-        self.note_if_slow(&burst.first, burst.places.len() - 1, took);
-        burst.places.clear();
-        self.reply_to_all(replies).await;
-        self.tell_stale();
     }
 
     /// Returns the reply to a request that can't join a burst: a data command in `MULTI` or with the client's number, or one of the
@@ -338,6 +190,20 @@ impl Session {
         if self.has_no_database() && table::is_about_data(request) {
             return self.refuse(own, Reply::err(client_state::NO_DATABASE));
         }
+        let is_queued = self.multi.is_some() && !own.is_some_and(|own| own.immediate);
+        if self.order.has_failed() && !is_queued && self.may_write(request) {
+            return self.refuse(own, burst::after_failure());
+        }
+        self.run_or_queue(data, own, request).await
+    }
+
+    async fn run_or_queue(
+        &mut self,
+        data: Option<&'static commands::Spec>,
+        own: Option<&'static GatewayCommand>,
+        request: &[Bytes],
+    ) -> Reply {
+        let (name, args) = (&request[0], &request[1..]);
         match (data, own) {
             (Some(spec), _) => {
                 scripts::look_up(&self.node, spec, args).await;
@@ -437,6 +303,7 @@ impl Session {
                 self.stop_listening();
                 self.track_no_more();
                 self.muted = 0;
+                self.order.is_by_shard = self.state.in_cluster_mode;
                 self.state.reset();
                 self.state.login = Session::first_login(&self.node, &self.shared, &self.client);
                 self.show_state();

@@ -18,7 +18,7 @@ use super::requests::Session;
 use super::subscriptions::shown;
 use crate::base::Reply;
 use crate::base::limits::{LARGE_BYTES, LONG_WORK_ITEMS};
-use crate::cluster::{Listener, Message, run_for_client, sent};
+use crate::cluster::{Listener, Message, sent};
 use crate::gateway::burst::{self, Item};
 use crate::gateway::catalogue::errors::text;
 use crate::gateway::connections::large::{STALLED, Ticket};
@@ -71,8 +71,8 @@ impl Session {
                 return self.out.end(&mut stream).await;
             }
             let failed = input.take(&mut requests);
-            let has_none = requests.is_empty();
-            while !requests.is_empty() {
+            let mut has_none = requests.is_empty();
+            while !requests.is_empty() && !self.closing {
                 let stop = if input.had_ticket || self.takes_long(&requests) {
                     let stop;
                     (self, requests, stop) = self.run_elsewhere(requests).await;
@@ -80,7 +80,11 @@ impl Session {
                 } else {
                     self.run(&mut requests).await
                 };
-                let Some(stop) = stop else { break };
+                while self.unfinished.is_some() {
+                    self.write(&mut stream).await?;
+                    Box::pin(self.resume()).await;
+                }
+                let Some(stop) = stop else { continue };
                 self.write(&mut stream).await?;
                 let waited = match stop {
                     Stop::Waits(blocking) => self.wait(*blocking, &mut stream, &mut input.buffer).await?,
@@ -108,6 +112,9 @@ impl Session {
             if let Some(error) = failed {
                 self.reply(&Reply::err(error));
                 self.closing = true;
+            }
+            if self.order.has_failed() && input.buffer.is_empty() && input.reader.unfinished() == 0 {
+                has_none &= !self.order.resume(&mut stream, &mut input.buffer).await;
             }
             self.write(&mut stream).await?;
             let needs_more = has_none || input.buffer.is_empty();
@@ -303,6 +310,9 @@ impl Session {
         stream: &mut Stream,
         buffer: &mut BytesMut,
     ) -> io::Result<Waited> {
+        if self.order.has_failed() && blocking.command.is_write() {
+            return Ok(Waited::Answered(burst::after_failure()));
+        }
         let arrived = blocking.arrived;
         let Blocking {
             command, waits, name, ..
@@ -373,10 +383,7 @@ impl Session {
         }
         let mut remember = ToRemember::default();
         remember.add(self.tracking.as_ref(), name, command);
-        let asker = self.asker(&remember).await;
-        let items = vec![Item::Run(command.clone())];
-        let run = burst::run(&self.node, items, Some(&mut self.wrote));
-        Box::pin(run_for_client(asker, run)).await
+        Box::pin(self.run_items(&mut vec![Item::Run(command.clone())], &remember)).await
     }
 
     /// Replaces `$` in `XREAD` by the streams' last ids, so that it means the same moment each time the command is run.
@@ -385,7 +392,7 @@ impl Session {
         if looks.is_empty() {
             return Ok(blocking);
         }
-        let replies = burst::run(&self.node, looks.into_iter().map(Item::Run).collect(), None).await;
+        let replies = burst::run_all(&self.node, looks.into_iter().map(Item::Run).collect()).await;
         let command = blocking.command.resolved(replies)?;
         let waits = command.waits().ok_or_else(Reply::syntax)?;
         Ok(Blocking {
@@ -398,7 +405,7 @@ impl Session {
     /// Undoes a command whose client has disconnected before it got the reply.
     async fn put_back(&self, command: &Command, reply: &Reply) {
         let Some(undo) = command.undone(reply) else { return };
-        let replies = burst::run(&self.node, vec![Item::Run(undo)], None).await;
+        let replies = burst::run_all(&self.node, vec![Item::Run(undo)]).await;
         if let Some(Reply::Error(why)) = replies.first() {
             tracing::warn!(
                 "a client disconnected before it got the elements that it had popped, and they cannot be put back: {why}"

@@ -155,17 +155,14 @@ impl Session {
     }
 
     /// Runs a burst for this client, and tracks what it reads.
-    pub(super) async fn run_items(&mut self, items: Vec<Item>, remember: ToRemember) -> Vec<Reply> {
-        if self.tracking.is_none() {
-            return burst::run(&self.node, items, Some(&mut self.wrote)).await;
+    pub(super) async fn run_items(&mut self, items: &mut Vec<Item>, remember: &ToRemember) -> Vec<Reply> {
+        let asker = self.asker(remember).await;
+        let (node, order, wrote) = (&self.node, &mut self.order, &mut self.wrote);
+        if asker.is_none() {
+            return burst::run(node, items, order, wrote).await;
         }
-        let asker = self.asker(&remember).await;
         // Boxed, because otherwise the future would be larger for clients that don't track, too.
-        Box::pin(run_for_client(
-            asker,
-            burst::run(&self.node, items, Some(&mut self.wrote)),
-        ))
-        .await
+        Box::pin(run_for_client(asker, burst::run(node, items, order, wrote))).await
     }
 
     /// Registers the keys that are about to be read, so that later writes invalidate them. Returns what the cluster layer must know about

@@ -1,6 +1,6 @@
 //! The first phase of two-phase commit at a participant: runs the commands of an attempt into a buffer, locks its keys, and votes.
 
-use super::run::replies;
+use super::replies;
 use super::stamps::stamp;
 use super::strict::failed;
 use super::{Applying, Intent, Shard};
@@ -112,12 +112,16 @@ impl Shard {
         // The key is locked from now on, so no other grant can come between this entry and that of the commit.
         view.grants = self.keyspace.grants.within(applying.version);
         view.record(self.keyspace.interest.notices.collects());
-        let mut replies = replies(&prepare.commands, &mut view, false);
+        let mut replies = match replies::of_buffered(&prepare.commands, &mut view) {
+            Ok(replies) => replies,
+            Err(failed) => return self.refuse(prepare, No::Failed(failed)),
+        };
         stamp(&prepare.commands, &mut replies, &view.writes, applying.version);
         let notices = view.take_notices();
         if let Some(failed) = failed(prepare.strict, &prepare.commands, &replies) {
             return self.refuse(prepare, No::Failed(failed));
         }
+        replies::mark_if_large(&mut replies, self.keyspace.rules);
         let grants = view.grants;
         let intent = Intent {
             age: prepare.age,

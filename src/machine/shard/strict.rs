@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::{Mutant, Reply, mutant};
+use crate::base::{Error, Mutant, Reply, mutant};
 use crate::machine::Command;
 
 /// Why a strict transaction was rolled back: the first failed command of one shard.
@@ -20,6 +20,20 @@ impl Failed {
     #[must_use]
     pub fn for_memory(&self) -> bool {
         matches!(&self.reply, Reply::Error(why) if why.starts_with("OOM "))
+    }
+
+    /// Tells the failure of a command from the refusal of the whole request.
+    ///
+    /// # Errors
+    /// Memory is full, or the replies would be too large.
+    pub fn of_command(self) -> Result<Failed, Error> {
+        match &self.reply {
+            _ if self.for_memory() => Err(Error::OutOfMemory),
+            Reply::Error(why) if self.reply.is_too_large() => {
+                Err(Error::Invalid(why.trim_start_matches("ERR ").into()))
+            }
+            _ => Ok(self),
+        }
     }
 }
 

@@ -79,7 +79,9 @@ pub(in crate::machine) fn warm_for_reads<'a>(keyspace: &Keyspace, reads: impl It
     let (mut places, finder) = (Places::new(), Finder(keyspace));
     for read in reads {
         match read {
-            Read::Run { commands, .. } => finder.touched(commands, &mut places),
+            Read::Run { commands, .. } | Read::Pipeline { commands, .. } => {
+                finder.touched(commands, &mut places)
+            }
             Read::Values { keys, .. } => places.extend(keys.iter().filter_map(|key| finder.place(key))),
             _ => {}
         }

@@ -53,7 +53,7 @@ async fn in_slot(node: &Node, slot: u16, most: usize) -> Result<Vec<Reply>, Repl
     let (mut cursor, mut found) = (cursor_at(slot), Vec::new());
     while found.len() < most && slot_at(cursor) == Some(slot) {
         let scan = scan(node, cursor, most.min(PAGE))?;
-        let mut replies = burst::run(node, vec![Item::Run(scan)], None).await;
+        let mut replies = burst::run_all(node, vec![Item::Run(scan)]).await;
         let (next, names) = page(replies.pop().unwrap_or(Reply::Nil))?;
         cursor = next;
         // The page goes on with the shard's next slots.

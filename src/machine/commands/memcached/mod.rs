@@ -141,6 +141,19 @@ impl Memcached {
         }
     }
 
+    /// Whether the command compares or replies CAS numbers. They come from the log entry, so buffered writes have none yet.
+    #[must_use]
+    pub fn uses_cas(&self) -> bool {
+        match self {
+            Memcached::Get { cas, .. } | Memcached::Look(Look { cas, .. }) => *cas,
+            Memcached::Store(Store { cas, tell, .. }) | Memcached::Delta(Delta { cas, tell, .. }) => {
+                cas.is_some() || *tell
+            }
+            Memcached::Delete(delete) => delete.cas.is_some(),
+            Memcached::Touch { .. } => false,
+        }
+    }
+
     /// Whether the command may need more memory.
     #[must_use]
     pub fn grows(&self) -> bool {

@@ -1,0 +1,141 @@
+//! Runs the data commands that have arrived together on a connection, so that they take effect in their order.
+//!
+//! ```text
+//!  commands on one shard ───────▶ one request                                      ┐
+//!  reads on several shards ─────▶ all shards at once; again where keys have changed ┴ `shards.rs`
+//!  more than two such steps ────▶ one transaction; if it is refused, step by step
+//!  scripts, numbered commands and commands over shards: each kind by itself
+//! ```
+//!
+//! A step begins when the one before it has ended. Connections that expect no order between slots send to all shards at once. `order.rs`
+//! has what happens after a failure.
+
+mod order;
+mod run;
+mod shards;
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+pub use self::order::{Order, after_failure};
+pub use self::run::run;
+use crate::base::{Reply, RequestId, Result};
+use crate::cluster::{Node, Outcome};
+use crate::gateway::connections::tracking_options::ToRemember;
+use crate::gateway::observe::stats::Place;
+use crate::machine::{Command, Touches};
+
+/// A client's number for a request, and the smallest number whose reply the client may still ask for.
+pub type Number = (RequestId, u64);
+
+/// A command to run, or a reply that is known already, such as a parse error.
+#[derive(Debug)]
+pub enum Item {
+    Run(Command),
+    /// A command that is executed only once, however often the client sends it.
+    Numbered(Command, Number),
+    /// A command on all keys that reads only these shards.
+    OnShards(Command, Vec<u16>),
+    Ready(Reply),
+    /// The error for a command that Redis would have run. See [`Order`].
+    Refused(Reply),
+}
+
+/// Data commands that were received together and haven't run yet.
+#[derive(Default)]
+pub struct Burst {
+    pub items: Vec<Item>,
+    /// Where each command is counted, or `None` if it was refused.
+    pub places: SmallVec<[Option<Place>; 16]>,
+    /// The first request that has to run, for the slow log.
+    pub first: Vec<Bytes>,
+    /// What the client may cache of the replies.
+    pub remember: ToRemember,
+    /// The most commands that may be added, so that memory is reserved once.
+    expected: usize,
+    /// Whether `first` has to run. Replies that are known already, as those to `SELECT`, take no time.
+    runs: bool,
+}
+
+impl Burst {
+    /// A burst for at most this many requests. It allocates only when the first command is added, which those inside `MULTI` never are.
+    pub fn for_requests(expected: usize) -> Burst {
+        Burst {
+            expected,
+            ..Burst::default()
+        }
+    }
+
+    pub fn push(&mut self, item: Item, place: Option<Place>, request: Vec<Bytes>) {
+        if self.items.is_empty() {
+            self.items.reserve_exact(self.expected);
+            self.runs = false;
+        }
+        if !self.runs {
+            self.runs = !matches!(item, Item::Ready(_) | Item::Refused(_));
+            self.first = request;
+        }
+        self.items.push(item);
+        self.places.push(place);
+    }
+}
+
+/// Adds the shards that the commands may write to.
+pub fn note_writes(node: &Node, commands: &[Command], wrote: &mut BTreeSet<u16>) {
+    let ring = node.ring();
+    for command in commands.iter().filter(|command| command.is_write()) {
+        match command.touches() {
+            Touches::Keys(keys) => wrote.extend(keys.into_iter().map(|key| ring.shard_of(key))),
+            Touches::Shard(shard) => drop(wrote.insert(shard)),
+            Touches::Everything => wrote.extend(0..ring.shards()),
+        }
+    }
+}
+
+/// Runs commands that the gateway needs for itself. Those of different shards run in no particular order.
+pub async fn run_all(node: &Node, mut items: Vec<Item>) -> Vec<Reply> {
+    let (mut order, mut replies) = (Order::by_shard(), Vec::new());
+    while !items.is_empty() {
+        replies.extend(run(node, &mut items, &mut order, &mut BTreeSet::new()).await);
+    }
+    replies
+}
+
+/// The reply to the only command of a request.
+#[must_use]
+pub fn only(outcome: Result<Outcome>) -> Reply {
+    match outcome {
+        Ok(Outcome::Replies(replies)) => replies.into_iter().next().unwrap_or(Reply::Nil),
+        Ok(Outcome::Conflict) => Reply::Nil,
+        Ok(Outcome::Failed(_, reply)) => reply,
+        Err(error) => Reply::err(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::commands::parsed;
+
+    #[test]
+    fn the_slow_log_gets_the_first_command_that_runs() {
+        let request = |text: &str| -> Vec<Bytes> {
+            let words = text.split(' ');
+            words
+                .map(|word| Bytes::copy_from_slice(word.as_bytes()))
+                .collect()
+        };
+        let mut burst = Burst::for_requests(3);
+        burst.push(Item::Ready(Reply::ok()), None, request("SELECT 1"));
+        assert_eq!(burst.first, request("SELECT 1"));
+        for text in ["GET a", "GET b"] {
+            burst.push(Item::Run(parsed(text)), None, request(text));
+        }
+        assert_eq!(burst.first, request("GET a"));
+        burst.items.clear();
+        burst.push(Item::Ready(Reply::ok()), None, request("SELECT 2"));
+        assert_eq!(burst.first, request("SELECT 2"));
+    }
+}

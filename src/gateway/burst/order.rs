@@ -1,0 +1,83 @@
+//! The order that a connection expects, and its commands after a failure.
+//!
+//! A client that sends `HSET job …; LPUSH queue …` relies on the first command to succeed, as it would in Redis. So after a command has
+//! failed for a reason that Redis doesn't have, the writes behind it are refused. That ends with the last request that has arrived before
+//! the client can know of the failure. Reads go on.
+
+use std::collections::BTreeSet;
+
+use bytes::BytesMut;
+use futures::FutureExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use crate::base::{Error, Mutant, Reply, mutant};
+
+#[derive(Debug, Default)]
+pub struct Order {
+    /// Only commands on the same shard have an order: at the port for cluster mode, and after `QUORATE PIPELINE UNORDERED`.
+    pub is_by_shard: bool,
+    /// The shards of the commands that have failed. `None` stands for all.
+    failed: BTreeSet<Option<u16>>,
+}
+
+/// The reply to a write that is refused because of an earlier failure.
+#[must_use]
+pub fn after_failure() -> Reply {
+    let why =
+        "this command was not executed, because one that was sent before it in the same pipeline has failed";
+    Reply::err(Error::Retry(why.into()).to_string())
+}
+
+impl Order {
+    #[must_use]
+    pub fn by_shard() -> Order {
+        Order {
+            is_by_shard: true,
+            ..Order::default()
+        }
+    }
+
+    /// Whether commands on different shards have an order.
+    pub(super) fn is_total(&self) -> bool {
+        !self.is_by_shard && !mutant::is(Mutant::PipelinesUnordered)
+    }
+
+    /// Notes that a command has failed. `shard` is `None` unless it has used only one.
+    pub fn fail(&mut self, shard: Option<u16>) {
+        if !mutant::is(Mutant::WritesFollowFailure) {
+            self.failed.insert(shard.filter(|_| !self.is_total()));
+        }
+    }
+
+    /// Notes that a request has failed, and returns its reply.
+    pub fn reply_to(&mut self, error: &Error, shard: Option<u16>) -> Reply {
+        // Redis goes on with a pipeline when its memory is full, and the commands that free some must run.
+        if *error != Error::OutOfMemory {
+            self.fail(shard);
+        }
+        Reply::err(error.to_string())
+    }
+
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        !self.failed.is_empty()
+    }
+
+    /// Whether a write has to be refused. `shard` is as for [`Order::fail`].
+    pub(super) fn refuses(&self, shard: Option<u16>) -> bool {
+        self.has_failed() && (shard.is_none() || self.failed.contains(&None) || self.failed.contains(&shard))
+    }
+
+    /// Accepts writes again, unless more requests have arrived. Returns whether it has read some into `buffer`. To be called when all
+    /// known requests have run, and before their replies are written: a client that sends a command again after the error must succeed.
+    pub async fn resume(&mut self, stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> bool {
+        // Lets the runtime look at its sockets.
+        tokio::task::yield_now().await;
+        // If the stream has ended or failed, the next read finds the end.
+        let has_more = matches!(stream.read_buf(buffer).now_or_never(), Some(Ok(1..)));
+        if !has_more {
+            self.failed.clear();
+        }
+        has_more
+    }
+}

@@ -1,0 +1,263 @@
+//! Divides a burst into steps, and runs them one after another.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+
+use super::order::{Order, after_failure};
+use super::{Item, note_writes, only};
+use crate::base::Reply;
+use crate::base::limits::{BURST_COMMANDS_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
+use crate::cluster::{Execution, MoveWaits, Node, Outcome};
+use crate::machine::{Command, Touches};
+use crate::ring::Ring;
+
+/// Most scripts of one client that run together.
+const SCRIPTS_MAX: usize = 100;
+/// Most commands with numbers that run together.
+const NUMBERED_MAX: usize = 256;
+/// Most steps that run one after another where they could be one transaction. That takes about as long as two steps.
+const STEPS_MAX: usize = 2;
+
+/// A burst while it runs. The items that have run are [`Item::Ready`].
+pub(super) struct Running<'a> {
+    pub node: &'a Node,
+    pub items: &'a mut [Item],
+    /// The first item without a reply.
+    pub at: usize,
+    pub order: &'a mut Order,
+    /// The shards that may have been written to.
+    pub wrote: &'a mut BTreeSet<u16>,
+    /// The size of the replies so far.
+    pub bytes: usize,
+    /// Most reads of the next step on several shards.
+    pub reads_max: usize,
+    /// Set while keys move to another shard.
+    pub waits: Option<MoveWaits>,
+    /// False once a transaction of several items was refused. They run apart then, so that the error concerns only the one that causes it.
+    may_join: bool,
+}
+
+/// Runs the items, removes them, and returns their replies in order. If the replies are large, some items are left, to be run when these
+/// are sent. Adds the shards that may have been written to `wrote`.
+pub async fn run(
+    node: &Node,
+    items: &mut Vec<Item>,
+    order: &mut Order,
+    wrote: &mut BTreeSet<u16>,
+) -> Vec<Reply> {
+    let mut running = Running {
+        node,
+        items,
+        at: 0,
+        order,
+        wrote,
+        bytes: 0,
+        reads_max: BURST_COMMANDS_MAX,
+        waits: None,
+        may_join: true,
+    };
+    while running.advance() && (running.bytes < PIPELINE_REPLIES_BYTES || running.at == 0) {
+        running.step().await;
+    }
+    let done = running.at;
+    let reply = |item| match item {
+        Item::Ready(reply) | Item::Refused(reply) => reply,
+        _ => Reply::err("ERR stopped: a reply is missing"),
+    };
+    items.drain(..done).map(reply).collect()
+}
+
+impl Running<'_> {
+    /// Goes to the next item that has to run. Returns false if there is none.
+    fn advance(&mut self) -> bool {
+        loop {
+            match self.items.get(self.at) {
+                None => return false,
+                Some(Item::Ready(_)) => {}
+                Some(Item::Refused(_)) => self.order.fail(None),
+                Some(_) => {
+                    if !(self.order.has_failed() && self.refuse_writes()) {
+                        return true;
+                    }
+                    continue;
+                }
+            }
+            self.at += 1;
+        }
+    }
+
+    /// Refuses the writes that follow a failure. Returns whether there were any.
+    fn refuse_writes(&mut self) -> bool {
+        let (ring, mut any) = (self.node.ring(), false);
+        for item in &mut self.items[self.at..] {
+            if let Item::Run(command) = item
+                && command.is_write()
+                && self.order.refuses(self.node.shard_of(command, &ring))
+            {
+                (*item, any) = (Item::Ready(after_failure()), true);
+            }
+        }
+        any
+    }
+
+    /// Runs the next item, and those that can run with it. The rarer futures are boxed, because each connection has memory for this one.
+    async fn step(&mut self) {
+        match &self.items[self.at] {
+            Item::Numbered(..) => Box::pin(self.run_numbered()).await,
+            Item::Run(Command::Eval(_)) if self.may_join => {
+                let is_script = |item: &&Item| matches!(item, Item::Run(Command::Eval(_)));
+                let scripts = self.items[self.at..].iter().take(SCRIPTS_MAX);
+                let places: Vec<usize> = (self.at..).take(scripts.take_while(is_script).count()).collect();
+                Box::pin(self.run_as_transaction(&places)).await;
+            }
+            _ => {
+                let mut next = self.next_on_shards(&self.node.ring());
+                let first = self.first_step(&next);
+                let joined = self.to_join(&next, first);
+                if next.is_empty() {
+                    Box::pin(self.run_as_transaction(&[self.at])).await;
+                } else if joined > 0 {
+                    let places: Vec<usize> = next[..joined].iter().map(|one| one.at).collect();
+                    Box::pin(self.run_as_transaction(&places)).await;
+                } else {
+                    next.truncate(first);
+                    self.run_on_shards(&next).await;
+                }
+            }
+        }
+    }
+
+    /// The next commands, as far as each needs only one shard.
+    fn next_on_shards(&self, ring: &Ring) -> OnShards {
+        let mut next = OnShards::new();
+        for (at, item) in self.items.iter().enumerate().skip(self.at) {
+            let command = match item {
+                Item::Ready(_) => continue,
+                Item::Run(command) => command,
+                _ => break,
+            };
+            let Some(shard) = self.node.shard_of(command, ring) else {
+                break;
+            };
+            let is_write = command.is_write();
+            next.push(OnShard { at, shard, is_write });
+        }
+        next
+    }
+
+    /// How many of these commands can be sent at once.
+    fn first_step(&self, commands: &[OnShard]) -> usize {
+        if !self.order.is_total() || commands.len() < 2 {
+            return commands.len();
+        }
+        let on_one = commands.iter().take_while(|one| one.shard == commands[0].shard);
+        let reads_max = if self.node.reads_pipelines() {
+            self.reads_max
+        } else {
+            0
+        };
+        let reads = commands.iter().take(reads_max).take_while(|one| !one.is_write);
+        on_one.count().max(reads.count())
+    }
+
+    /// How many of these commands to run as one transaction; 0 if they take few steps. The first step has `first` of them.
+    fn to_join(&self, commands: &[OnShard], first: usize) -> usize {
+        if first == commands.len() || !self.may_join {
+            return 0;
+        }
+        let can_join =
+            |one: &&OnShard| matches!(&self.items[one.at], Item::Run(command) if can_join(command));
+        let commands = &commands[..commands.iter().take_while(can_join).count()];
+        let mut rest = commands;
+        for _ in 0..STEPS_MAX {
+            rest = &rest[self.first_step(rest)..];
+        }
+        if rest.is_empty() || self.node.reads_pipelines() && commands.iter().all(|one| !one.is_write) {
+            return 0;
+        }
+        // A shard without a leader would hold up the commands before its own, and keep their keys locked.
+        let shards: BTreeSet<u16> = commands.iter().map(|one| one.shard).collect();
+        let are_led = shards.into_iter().all(|shard| self.node.is_led(shard));
+        if are_led { commands.len() } else { 0 }
+    }
+
+    /// Runs the items at these places atomically.
+    async fn run_as_transaction(&mut self, places: &[usize]) {
+        let mut request = Execution::default();
+        for &at in places {
+            match &self.items[at] {
+                Item::Run(command) => request.commands.push(command.clone()),
+                Item::OnShards(command, shards) => {
+                    request.commands.push(command.clone());
+                    request.shards = Some(shards.clone());
+                }
+                _ => {}
+            }
+        }
+        note_writes(self.node, &request.commands, self.wrote);
+        let replies = match self.node.execute(request).await {
+            Ok(Outcome::Replies(replies)) if replies.len() == places.len() => replies,
+            Err(error) if places.len() == 1 || !error.is_definite() => {
+                vec![self.order.reply_to(&error, None); places.len()]
+            }
+            outcome if places.len() == 1 => vec![only(outcome)],
+            _ => {
+                self.may_join = false;
+                return;
+            }
+        };
+        for (&at, reply) in places.iter().zip(replies) {
+            self.answer(at, reply, None);
+        }
+    }
+
+    /// Runs the next numbered commands at the same time, in no particular order: each is a request of its own, since the cluster records
+    /// their replies one by one.
+    async fn run_numbered(&mut self) {
+        let mut runs = Vec::new();
+        for item in self.items[self.at..].iter_mut().take(NUMBERED_MAX) {
+            match std::mem::replace(item, Item::Ready(Reply::Nil)) {
+                Item::Numbered(command, number) => {
+                    note_writes(self.node, std::slice::from_ref(&command), self.wrote);
+                    runs.push(Box::pin(self.node.execute_numbered(command, number)));
+                }
+                other => {
+                    *item = other;
+                    break;
+                }
+            }
+        }
+        for (item, outcome) in self.items[self.at..].iter_mut().zip(join_all(runs).await) {
+            let reply = only(outcome);
+            self.bytes += reply.weight();
+            *item = Item::Ready(reply);
+        }
+    }
+
+    /// Gives an item its reply. `shard` is as for [`Order::fail`].
+    pub fn answer(&mut self, at: usize, reply: Reply, shard: Option<u16>) {
+        if reply.is_too_large() {
+            self.order.fail(shard);
+        }
+        self.bytes += reply.weight();
+        self.items[at] = Item::Ready(reply);
+    }
+}
+
+/// A command that needs only one shard.
+pub(super) struct OnShard {
+    /// Its place among the items.
+    pub at: usize,
+    pub shard: u16,
+    pub is_write: bool,
+}
+
+type OnShards = smallvec::SmallVec<[OnShard; 1]>;
+
+/// Whether a command does the same in a transaction as by itself, and costs about as much there.
+fn can_join(command: &Command) -> bool {
+    matches!(command.touches(), Touches::Keys(_))
+        && !matches!(command, Command::Memcached(memcached) if memcached.uses_cas())
+        && command.weight() <= LARGE_BYTES
+}

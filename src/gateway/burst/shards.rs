@@ -1,0 +1,126 @@
+//! A step of a burst that sends one request to each of its shards, all at the same time.
+//!
+//! On a connection that expects an order, only reads go to several shards at once. Those whose keys have not changed since before the step
+//! were all right when it began, so they are in order. The first one with a changed key was right later, when its shard answered, and so
+//! were those of the same shard that come next. The reads behind them may show an older state, so they are sent again.
+
+use std::vec::IntoIter;
+
+use futures::future::join_all;
+use smallvec::SmallVec;
+
+use super::Item;
+use super::run::{OnShard, Running};
+use crate::base::{Error, Mutant, Reply, Result, mutant};
+use crate::cluster::{Answered, MoveWaits};
+use crate::machine::Command;
+
+/// After reads had to be sent again, the next step has this many times the reads that counted, and at least [`READS_MIN`]. So keys that
+/// change all the time cost work in proportion to the pipeline's length.
+const READS_GROWTH: usize = 4;
+const READS_MIN: usize = 128;
+
+/// What a shard has answered, as far as that has not been given to the items yet.
+struct Part {
+    shard: u16,
+    replies: IntoIter<Reply>,
+    commands: IntoIter<Command>,
+    unchanged: usize,
+    /// The error of the whole request.
+    error: Option<Error>,
+    has_moved: bool,
+}
+
+impl Part {
+    fn new(shard: u16, answered: Result<Answered>) -> Part {
+        let error = answered.as_ref().err().cloned();
+        let (replies, commands, unchanged) = answered
+            .map(|answered| (answered.replies, answered.commands, answered.unchanged))
+            .unwrap_or_default();
+        Part {
+            shard,
+            has_moved: error.is_none() && replies.is_empty(),
+            replies: replies.into_iter(),
+            commands: commands.into_iter(),
+            unchanged,
+            error,
+        }
+    }
+}
+
+impl Running<'_> {
+    /// Runs the commands. Those that are not answered stay among the items.
+    pub(super) async fn run_on_shards(&mut self, step: &[OnShard]) {
+        let mut by_shard: SmallVec<[(u16, Vec<Command>); 1]> = SmallVec::new();
+        for one in step {
+            let Item::Run(command) = std::mem::replace(&mut self.items[one.at], Item::Ready(Reply::Nil))
+            else {
+                continue;
+            };
+            if one.is_write {
+                self.wrote.insert(one.shard);
+            }
+            match by_shard.binary_search_by_key(&one.shard, |(shard, _)| *shard) {
+                Ok(at) => by_shard[at].1.push(command),
+                Err(at) => by_shard.insert(at, (one.shard, vec![command])),
+            }
+        }
+        let (node, is_checked) = (self.node, by_shard.len() > 1 && self.order.is_total());
+        // `settled` is called for all shards before the first request is sent.
+        let requests = by_shard.into_iter().map(|(shard, commands)| {
+            let since = is_checked.then(|| node.settled(shard));
+            async move { Part::new(shard, node.execute_on(shard, commands, since).await) }
+        });
+        let mut parts = all(requests).await;
+        if !parts.iter().any(|part| part.has_moved) {
+            self.waits = None;
+        } else if !Box::pin(self.waits.get_or_insert_with(|| MoveWaits::of(node)).wait(node)).await {
+            for part in parts.iter_mut().filter(|part| part.has_moved) {
+                part.error = Some(Error::moved());
+            }
+        }
+        self.take_replies(step, &mut parts, is_checked);
+    }
+
+    /// Gives the items their replies, or their commands back. With `is_checked`, only replies that are in order count.
+    fn take_replies(&mut self, step: &[OnShard], parts: &mut [Part], is_checked: bool) {
+        let (mut changed, mut in_order) = (None, true);
+        for (count, one) in step.iter().enumerate() {
+            let Ok(part) = parts.binary_search_by_key(&one.shard, |part| part.shard) else {
+                continue;
+            };
+            let part = &mut parts[part];
+            if let Some(error) = &part.error {
+                let reply = self.order.reply_to(error, Some(one.shard));
+                self.answer(one.at, reply, Some(one.shard));
+                continue;
+            }
+            let (reply, command) = (part.replies.next(), part.commands.next());
+            if is_checked && in_order && (reply.is_none() || changed.is_some_and(|shard| shard != one.shard))
+            {
+                in_order = false;
+                self.reads_max = READS_MIN.max(READS_GROWTH * count);
+            }
+            match part.unchanged.checked_sub(1) {
+                Some(left) => part.unchanged = left,
+                None if mutant::is(Mutant::PipelineReadsUnchecked) => {}
+                None => changed = Some(one.shard),
+            }
+            match (reply.filter(|_| in_order), command) {
+                (Some(reply), _) => self.answer(one.at, reply, Some(one.shard)),
+                (None, Some(command)) => self.items[one.at] = Item::Run(command),
+                (None, None) => self.answer(one.at, Reply::err("ERR stopped: a command is missing"), None),
+            }
+        }
+    }
+}
+
+/// Creates all futures, and then runs them at the same time. A single one needs no allocation.
+async fn all<F: Future>(mut futures: impl ExactSizeIterator<Item = F>) -> SmallVec<[F::Output; 1]> {
+    if futures.len() == 1
+        && let Some(only) = futures.next()
+    {
+        return SmallVec::from_buf([only.await]);
+    }
+    join_all(futures).await.into()
+}

@@ -1,0 +1,208 @@
+//! Runs the requests that have arrived together: consecutive data commands in a [`Burst`], all others one by one.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::blocking::Blocking;
+use super::numbered;
+use super::requests::{SELECT, Session};
+use super::socket::Stop;
+use crate::base::Reply;
+use crate::gateway::burst::{Burst, Item};
+use crate::gateway::catalogue::facts;
+use crate::gateway::catalogue::table::{self, GatewayCommand};
+use crate::gateway::commands::{object, scripts};
+use crate::gateway::connections::tracking_options::ToRemember;
+use crate::gateway::observe::stats::Place;
+use crate::machine::commands::{self, Spec, with_keys};
+
+/// What a request is to a burst.
+#[derive(Clone, Copy)]
+enum Kind {
+    /// `QUORATE CALL`.
+    Call,
+    Data(&'static Spec),
+    /// `OBJECT IDLETIME` or `FREQ`, which the gateway answers when the commands before it have run.
+    Access(&'static Spec),
+    Select(&'static GatewayCommand),
+    /// It can't join a burst.
+    Other,
+}
+
+impl Session {
+    /// Runs requests in order. Stops at a blocking command, at one that `CLIENT PAUSE` holds up, or when large replies have to be sent
+    /// first; see [`Session::unfinished`].
+    pub(super) async fn run(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<Stop> {
+        self.client.runs.begin();
+        let stop = self.run_until(requests).await;
+        self.client.runs.end(&self.shared.pause);
+        stop
+    }
+
+    /// Goes on with the unfinished burst.
+    pub(super) async fn resume(&mut self) {
+        let Some(mut burst) = self.unfinished.take() else {
+            return;
+        };
+        self.client.runs.begin();
+        self.flush(Instant::now(), &mut burst).await;
+        self.client.runs.end(&self.shared.pause);
+    }
+
+    async fn run_until(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<Stop> {
+        let mut burst = Burst::for_requests(requests.len());
+        let (mut command, mut count, mut stop) = (None, 0, None);
+        while stop.is_none()
+            && !self.closing
+            && let Some(request) = requests.pop_front()
+        {
+            if request.is_empty() {
+                continue;
+            }
+            let (kind, is_looked_after) = (self.kind_of(&request), self.shared.is_looked_after());
+            if (is_looked_after || matches!(kind, Kind::Access(_) | Kind::Other)) && !burst.items.is_empty() {
+                self.flush(Instant::now(), &mut burst).await;
+            }
+            stop = is_looked_after.then(|| self.is_held_up(&request)).flatten();
+            if stop.is_some() || self.unfinished.is_some() {
+                requests.push_front(request);
+                break;
+            }
+            if is_looked_after {
+                self.show_to_monitors(&request);
+            }
+            count += 1;
+            match kind {
+                Kind::Call => command = self.take_call(request, &mut burst).await.or(command),
+                Kind::Data(spec) | Kind::Access(spec) => {
+                    command = Some(facts::full_name(spec.name, &request[1..]));
+                    stop = self.take(spec, kind, request, &mut burst).await;
+                }
+                Kind::Select(own) => {
+                    command = Some(SELECT);
+                    self.take_select(own, request, &mut burst);
+                }
+                Kind::Other => {
+                    let request = table::renamed(request);
+                    command = table::full_name(&request).or(command);
+                    self.show(command);
+                    self.answer(&request).await;
+                    if self.multi.is_some() || request[0].eq_ignore_ascii_case(b"client") {
+                        continue;
+                    }
+                }
+            }
+            if stop.is_none() {
+                self.forget_caching();
+            }
+        }
+        self.shared.stats.commands.add(count);
+        let now = self.show(command);
+        self.flush(now, &mut burst).await;
+        stop
+    }
+
+    fn kind_of(&self, request: &[Bytes]) -> Kind {
+        let gathers = self.multi.is_none()
+            && self.next_number.is_none()
+            && !self.only_listens()
+            && !self.monitors
+            && !self.state.no_database;
+        if !gathers {
+            return Kind::Other;
+        }
+        if numbered::called(request).is_some() {
+            return Kind::Call;
+        }
+        match commands::find(&request[0]) {
+            Some(spec) if spec.name == "object" && object::is_access(&request[1..]) => Kind::Access(spec),
+            Some(spec) => Kind::Data(spec),
+            None => table::find(&request[0])
+                .filter(|own| own.name == SELECT)
+                .map_or(Kind::Other, Kind::Select),
+        }
+    }
+
+    /// Checks a request for a burst. Returns false if it is refused, and then adds the error to the burst.
+    fn admits(
+        &mut self,
+        arity: Result<(), Reply>,
+        place: Place,
+        request: &[Bytes],
+        burst: &mut Burst,
+    ) -> bool {
+        let Err(item) = arity
+            .map_err(Item::Ready)
+            .and_then(|()| self.permit_item(request))
+        else {
+            return true;
+        };
+        self.shared.stats.rejected(place);
+        burst.push(item, None, request.to_vec());
+        false
+    }
+
+    /// Adds the reply to `SELECT` to the burst. The commands before it needn't run first, since their keys name their database.
+    fn take_select(&mut self, own: &'static GatewayCommand, request: Vec<Bytes>, burst: &mut Burst) {
+        let (place, args) = (Place::of_own(own.name, &request[1..]), &request[1..]);
+        if self.admits(table::check(own, args), place, &request, burst) {
+            let reply = self.select(&args[0]);
+            burst.push(Item::Ready(reply), Some(place), request);
+        }
+    }
+
+    /// Adds a data command to the burst, or returns it if it is a blocking one.
+    async fn take(
+        &mut self,
+        spec: &'static Spec,
+        kind: Kind,
+        request: Vec<Bytes>,
+        burst: &mut Burst,
+    ) -> Option<Stop> {
+        let (place, args) = (Place::of(spec), &request[1..]);
+        if !self.admits(commands::check_arity(spec, args), place, &request, burst) {
+            return None;
+        }
+        scripts::look_up(&self.node, spec, args).await;
+        if let Kind::Access(_) = kind {
+            let args = with_keys(spec, args, self.state.database);
+            let reply = Box::pin(object::access(&self.node, &args)).await;
+            burst.push(Item::Ready(reply), Some(place), request);
+            return None;
+        }
+        let parsed = self.parse(spec, args);
+        if let Ok(command) = &parsed {
+            if let Some(blocking) = Blocking::of(spec, command) {
+                self.keep_blocked(&request);
+                return Some(Stop::Waits(Box::new(blocking)));
+            }
+            burst.remember.add(self.tracking.as_ref(), spec.name, command);
+        }
+        let item = parsed.map_or_else(Item::Ready, |command| self.item(command));
+        burst.push(item, Some(place), request);
+        None
+    }
+
+    /// Runs the commands of the burst, and leaves it empty. `begun` is the current time.
+    async fn flush(&mut self, begun: Instant, burst: &mut Burst) {
+        if burst.items.is_empty() {
+            return;
+        }
+        self.note_keys(&burst.items);
+        let replies = self.run_items(&mut burst.items, &burst.remember).await;
+        let took = begun.elapsed();
+        self.shared.history.took(took, replies.len());
+        self.count(&burst.places[..replies.len()], &replies, took);
+        self.note_if_slow(&burst.first, replies.len() - 1, took);
+        burst.places.drain(..replies.len());
+        if burst.items.is_empty() {
+            burst.remember = ToRemember::default();
+        } else {
+            self.unfinished = Some(Box::new(std::mem::take(burst)));
+        }
+        self.reply_to_all(replies).await;
+        self.tell_stale();
+    }
+}

@@ -1,0 +1,301 @@
+//! Keeps replies within [`REPLIES_BYTES_MAX`] without hiding a write: a request whose reply would be larger has no effect.
+//!
+//! | request | how |
+//! |---|---|
+//! | independent commands | They run until their replies are large, and the gateway sends the rest again. A write that may reply with very much is tried on a buffer first. |
+//! | a transaction | If it may reply with very much, it writes to a buffer, which is dropped if it does. |
+//! | a transaction over shards | Each participant does so. The coordinator aborts it if all replies together are too large (`txn/telling.rs`). |
+
+use bytes::Bytes;
+
+use super::eviction::out_of_memory;
+use super::strict::Failed;
+use crate::base::Reply;
+use crate::base::limits::{
+    BULK_BYTES_MAX, LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES, REPLIES_BYTES_MAX, SHARDS_MAX,
+};
+use crate::machine::commands::{Command, Memcached, SetReply, Touches};
+use crate::machine::keyspace::Keyspace;
+use crate::machine::overlay::Overlay;
+use crate::machine::rules::Rules;
+
+/// A write replies with at most so many times the weight of its keys' values and its arguments.
+const REPLY_PER_VALUE: usize = 32;
+
+/// Commands of the table whose reply is short, or about as long as their arguments.
+#[rustfmt::skip]
+const SHORT: &[&str] = &[
+    "bitfield", "getbit", "hdel", "hexists", "hincrby", "hincrbyfloat", "hlen", "hmset", "hset", "hsetnx",
+    "linsert", "llen", "lock", "lockcheck", "lpush", "lpushx", "lrem", "lset", "ltrim", "mrestore",
+    "pfadd", "restore", "rpush", "rpushx", "sadd", "scard", "setbit", "sismember", "smove", "srem",
+    "unlock", "xack", "xadd", "xdel", "xlen", "xtrim", "zadd", "zcard", "zcount", "zincrby", "zrank",
+    "zrem", "zremrangebylex", "zremrangebyrank", "zremrangebyscore", "zrevrank", "zscore",
+];
+/// Commands of the table that reply with one element.
+const ONE_ELEMENT: &[&str] = &[
+    "blmove",
+    "blpop",
+    "brpop",
+    "brpoplpush",
+    "bzpopmax",
+    "bzpopmin",
+    "hget",
+    "lindex",
+    "lmove",
+    "rpoplpush",
+];
+/// Commands of the table that do so unless they have a count.
+const POPS: &[&str] = &["lpop", "rpop", "spop", "zpopmax", "zpopmin"];
+
+/// How large the reply to a command can be, whatever its keys hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplySize {
+    Short,
+    /// One string, of at most [`BULK_BYTES_MAX`].
+    OneValue,
+    Any,
+}
+
+const _: () = assert!(2 * BULK_BYTES_MAX < REPLIES_BYTES_MAX);
+
+impl Command {
+    #[must_use]
+    pub fn reply_size(&self) -> ReplySize {
+        use Command as C;
+        match self {
+            C::Set(set) if matches!(set.reply, SetReply::Ok | SetReply::Flag) => ReplySize::Short,
+            C::Set(_) | C::Get { .. } | C::GetDel { .. } | C::GetEx { .. } | C::GetRange { .. } => {
+                ReplySize::OneValue
+            }
+            C::MSet { .. }
+            | C::MSetNx { .. }
+            | C::Append { .. }
+            | C::StrLen { .. }
+            | C::IncrBy { .. }
+            | C::IncrByFloat { .. }
+            | C::SetRange { .. }
+            | C::Del { .. }
+            | C::Exists { .. }
+            | C::Touch { .. }
+            | C::Type { .. }
+            | C::Expire(_)
+            | C::Ttl { .. }
+            | C::Persist { .. }
+            | C::Rename { .. }
+            | C::Copy(_)
+            | C::Move { .. }
+            | C::DbSize
+            | C::Flush
+            | C::Arrange(_)
+            | C::Put { .. }
+            | C::RecordedReplies { .. }
+            | C::Stamp { .. } => ReplySize::Short,
+            C::Memcached(memcached) => match **memcached {
+                Memcached::Get { .. } => ReplySize::Any,
+                Memcached::Look(_) => ReplySize::OneValue,
+                _ => ReplySize::Short,
+            },
+            C::Call(call) => {
+                let (name, args) = call.parts();
+                if SHORT.contains(&name) {
+                    ReplySize::Short
+                } else if ONE_ELEMENT.contains(&name) || args.len() == 1 && POPS.contains(&name) {
+                    ReplySize::OneValue
+                } else {
+                    ReplySize::Any
+                }
+            }
+            _ => ReplySize::Any,
+        }
+    }
+}
+
+/// Whether the replies to a transaction may exceed the limit.
+pub(super) fn may_be_too_large(commands: &[Command], keyspace: &Keyspace) -> bool {
+    if let [command] = commands {
+        return may_reply_too_much(command, keyspace);
+    }
+    // The values tell nothing here, since one command may create what the next one replies with.
+    let values = commands.iter().map(|command| match command.reply_size() {
+        ReplySize::Short => 0,
+        ReplySize::OneValue => 1,
+        ReplySize::Any => 2,
+    });
+    values.sum::<usize>() > 1
+}
+
+fn may_reply_too_much(command: &Command, keyspace: &Keyspace) -> bool {
+    if command.reply_size() != ReplySize::Any {
+        return false;
+    }
+    let (true, Touches::Keys(keys)) = (command.is_write(), command.touches()) else {
+        return true;
+    };
+    let values = keys.into_iter().filter_map(|key| keyspace.get(key));
+    let bytes: usize = values.map(|object| object.value().weight()).sum();
+    bytes + command.weight() > REPLIES_BYTES_MAX / REPLY_PER_VALUE
+}
+
+/// If memory is `full`, a command that may need more is refused.
+fn run_one(command: &Command, view: &mut Overlay<'_>, full: bool) -> Reply {
+    if full && command.grows() {
+        return out_of_memory();
+    }
+    view.uses(command.is_access());
+    command.run(view)
+}
+
+/// Runs independent commands until their replies are large, or one is refused for the size of its reply. At least one gets a reply. The
+/// view must have no buffered writes.
+pub(in crate::machine) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool) -> Vec<Reply> {
+    let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
+    for command in commands {
+        let tried = || command.run(&mut Overlay::new(view.base(), view.now(), view.seed));
+        let is_write = command.is_write();
+        let refused =
+            is_write && may_reply_too_much(command, view.base()) && tried().weight() > REPLIES_BYTES_MAX;
+        let reply = (!refused).then(|| run_one(command, view, full));
+        let weight = reply.as_ref().map_or(0, Reply::weight);
+        let Some(reply) = reply.filter(|_| is_write || weight <= REPLIES_BYTES_MAX) else {
+            replies.push(Reply::too_large(REPLIES_BYTES_MAX));
+            break;
+        };
+        replies.push(reply);
+        bytes += weight;
+        if bytes >= PIPELINE_REPLIES_BYTES {
+            break;
+        }
+    }
+    replies
+}
+
+/// Runs a transaction for which [`may_be_too_large`] is false.
+pub(super) fn of_all(commands: &[Command], view: &mut Overlay<'_>) -> Vec<Reply> {
+    let run = |command| run_one(command, view, false);
+    commands.iter().map(run).collect()
+}
+
+/// Runs a transaction on a view that buffers its writes.
+///
+/// # Errors
+/// The replies are too large, so the writes must be dropped.
+pub(super) fn of_buffered(commands: &[Command], view: &mut Overlay<'_>) -> Result<Vec<Reply>, Failed> {
+    if view.rules() < Rules::WHOLE_REPLIES {
+        return Ok(truncated(commands, view, false));
+    }
+    let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
+    for (at, command) in (0..).zip(commands) {
+        let reply = run_one(command, view, false);
+        bytes += reply.weight();
+        if bytes > REPLIES_BYTES_MAX {
+            let reply = Reply::too_large(REPLIES_BYTES_MAX);
+            return Err(Failed { at, reply });
+        }
+        replies.push(reply);
+    }
+    Ok(replies)
+}
+
+/// The last element of a large vote under [`Rules::WHOLE_REPLIES`]; no command replies with it. It tells the coordinator to abort the
+/// attempt if all votes together are too large. Being part of the vote, it leads every later coordinator to the same outcome, also during
+/// an upgrade.
+pub const LARGE_VOTE: Reply = Reply::Push(Vec::new());
+
+/// Appends [`LARGE_VOTE`] if so many bytes from each shard would be too many.
+pub(super) fn mark_if_large(replies: &mut Vec<Reply>, rules: Rules) {
+    let bytes = || replies.iter().map(Reply::weight).sum::<usize>();
+    if rules >= Rules::WHOLE_REPLIES && bytes() > REPLIES_BYTES_MAX / usize::from(SHARDS_MAX) {
+        replies.push(LARGE_VOTE);
+    }
+}
+
+/// Runs all commands, and replaces the replies that don't fit into one response by errors. That suits reads. Logs before
+/// [`Rules::WHOLE_REPLIES`] have treated writes so, too.
+pub(in crate::machine) fn truncated(commands: &[Command], view: &mut Overlay<'_>, full: bool) -> Vec<Reply> {
+    truncated_to(REPLIES_BYTES_MAX, commands, view, full)
+}
+
+fn truncated_to(most: usize, commands: &[Command], view: &mut Overlay<'_>, full: bool) -> Vec<Reply> {
+    let may_skip = view.rules() >= Rules::LARGE_READS_END;
+    let (mut left, mut all_fit) = (most, true);
+    let run = |command: &Command| {
+        let mut reply = if may_skip && !all_fit && reads_much(command, view) {
+            // It would hold up other clients for a reply that is dropped.
+            Reply::err(format!(
+                "ERR this read was not run: the replies to one request may have {most} bytes in all, and those before it have more"
+            ))
+        } else {
+            run_one(command, view, full)
+        };
+        all_fit &= reply.fit(&mut left, most);
+        reply
+    };
+    commands.iter().map(run).collect()
+}
+
+/// Whether a command only reads, and its reply may have very many elements. Long strings don't count, because replies share their bytes.
+fn reads_much(command: &Command, view: &Overlay<'_>) -> bool {
+    if command.is_write() || matches!(command.plain(), Command::RecordedReplies { .. }) {
+        return false;
+    }
+    let items: usize = match command.touches() {
+        Touches::Keys(keys) => keys.into_iter().map(|key| 1 + elements(view, key)).sum(),
+        Touches::Everything | Touches::Shard(_) => command.items(),
+    };
+    items > LONG_WORK_ITEMS
+}
+
+/// The number of elements at a key.
+fn elements(view: &Overlay<'_>, key: &Bytes) -> usize {
+    match view.writes.keys.get(key) {
+        Some(written) => written.as_ref().map_or(0, |(value, _)| value.len()),
+        None => view.kept(key).map_or(0, |object| object.value().len()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::commands::parsed;
+    use crate::machine::keyspace::Keyspace;
+
+    /// What became of each command: `ran`, `left out` after it ran, or `not run`.
+    fn outcomes(rules: Rules) -> Vec<&'static str> {
+        let mut keyspace = Keyspace::default();
+        keyspace.rules = rules;
+        let mut view = Overlay::direct(&mut keyspace, 1, 0, 0);
+        let push = format!("RPUSH big{}", " element".repeat(LONG_WORK_ITEMS + 1));
+        let lines = [
+            push.as_str(),
+            "LRANGE big 0 -1",
+            "LRANGE big 0 -1",
+            "LRANGE big 0 -1",
+            "SET small v",
+            "GET small",
+            "RPOP big",
+        ];
+        let commands = lines.map(parsed);
+        let most = 40 * LONG_WORK_ITEMS;
+        let outcome = |reply: &Reply| match reply {
+            Reply::Error(why) if why.contains("left out") => "left out",
+            Reply::Error(why) if why.contains("not run") => "not run",
+            _ => "ran",
+        };
+        truncated_to(most, &commands, &mut view, false)
+            .iter()
+            .map(outcome)
+            .collect()
+    }
+
+    #[test]
+    fn large_reads_end_when_the_replies_are_too_large() {
+        let ran = ["ran", "ran", "left out", "not run", "ran", "ran", "ran"];
+        assert_eq!(outcomes(Rules::NEWEST), ran);
+    }
+
+    #[test]
+    fn logs_of_older_releases_run_every_read() {
+        let ran = ["ran", "ran", "left out", "left out", "ran", "ran", "ran"];
+        assert_eq!(outcomes(Rules::SETID_AND_LATER_DUMPS), ran);
+    }
+}
