@@ -146,6 +146,12 @@ impl Condition {
         }
     }
 
+    /// Whether the condition is that a key is absent.
+    #[must_use]
+    pub fn is_of_absent_key(&self) -> bool {
+        matches!(self, Condition::Absent { .. } | Condition::Key { version: 0, .. })
+    }
+
     /// Weakens the condition for a commit. A commit checks all conditions under locks, so a key that was absent only has to be absent
     /// again, even if it existed in the meantime.
     #[must_use]

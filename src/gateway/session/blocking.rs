@@ -1,10 +1,15 @@
 //! Commands that wait until their keys have something for them.
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::requests::Session;
+use crate::base::Reply;
+use crate::gateway::burst::{self, Item};
+use crate::gateway::connections::tracking_options::ToRemember;
 use crate::gateway::observe::stats::Place;
-use crate::machine::Command;
-use crate::machine::commands::{Spec, Waits};
+use crate::machine::commands::{Need, Spec, Waits};
+use crate::machine::{Command, Condition};
 
 /// A blocking command, and the keys that it waits for.
 pub struct Blocking {
@@ -26,5 +31,60 @@ impl Blocking {
             name: spec.name,
             arrived: Instant::now(),
         })
+    }
+}
+
+impl Session {
+    /// Runs a blocking command once.
+    pub(super) async fn run_waiting(&mut self, name: &str, command: &Command) -> Reply {
+        if let Err(reply) = self.permit_again() {
+            return reply;
+        }
+        let mut remember = ToRemember::default();
+        remember.add(self.tracking.as_ref(), name, command);
+        let mut items = vec![Item::Run(command.clone())];
+        let mut replies = Box::pin(self.run_items(&mut items, &remember)).await;
+        replies.pop().unwrap_or(Reply::Nil)
+    }
+
+    /// Runs it for the last time. A pop whose keys are absent needs only a read, so that idle workers cause no log entries.
+    pub(super) async fn run_at_timeout(&mut self, name: &str, command: &Command, waits: &Waits) -> Reply {
+        let pops = |(_, need): &(Bytes, Need)| matches!(need, Need::List | Need::SortedSet);
+        if waits.keys.iter().all(pops) {
+            let keys: Vec<Bytes> = waits.keys.iter().map(|(key, _)| key.clone()).collect();
+            match Box::pin(self.node.versions(&keys)).await {
+                Ok(seen) if seen.iter().all(Condition::is_of_absent_key) => return Reply::NilArray,
+                Ok(_) => {}
+                Err(error) => return self.order.reply_to(&error, None),
+            }
+        }
+        self.run_waiting(name, command).await
+    }
+
+    /// Replaces `$` in `XREAD` by the streams' last ids, so that it means the same moment each time the command is run.
+    pub(super) async fn resolve(&self, blocking: Blocking) -> Result<Blocking, Reply> {
+        let looks = blocking.command.looks_before_waiting();
+        if looks.is_empty() {
+            return Ok(blocking);
+        }
+        let replies = burst::run_all(&self.node, looks.into_iter().map(Item::Run).collect()).await;
+        let command = blocking.command.resolved(replies)?;
+        let waits = command.waits().ok_or_else(Reply::syntax)?;
+        Ok(Blocking {
+            command,
+            waits,
+            ..blocking
+        })
+    }
+
+    /// Undoes a command whose client has disconnected before it got the reply.
+    pub(super) async fn put_back(&self, command: &Command, reply: &Reply) {
+        let Some(undo) = command.undone(reply) else { return };
+        let replies = burst::run_all(&self.node, vec![Item::Run(undo)]).await;
+        if let Some(Reply::Error(why)) = replies.first() {
+            tracing::warn!(
+                "a client disconnected before it got the elements that it had popped, and they cannot be put back: {why}"
+            );
+        }
     }
 }

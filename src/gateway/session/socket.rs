@@ -19,12 +19,11 @@ use super::subscriptions::shown;
 use crate::base::Reply;
 use crate::base::limits::{LARGE_BYTES, LONG_WORK_ITEMS};
 use crate::cluster::{Listener, Message, sent};
-use crate::gateway::burst::{self, Item};
+use crate::gateway::burst;
 use crate::gateway::catalogue::errors::text;
 use crate::gateway::connections::large::{STALLED, Ticket};
 use crate::gateway::connections::output::Exchanged;
 use crate::gateway::connections::signal::Signal;
-use crate::gateway::connections::tracking_options::ToRemember;
 use crate::host::{Stream, elsewhere};
 use crate::machine::Command;
 
@@ -34,8 +33,6 @@ const WRITE_BYTES: usize = 256 << 10;
 
 /// Bytes to read from a client while its command blocks. If it has sent more, its disconnection is noticed late.
 const AHEAD_BYTES: usize = 64 << 10;
-/// With a shorter timeout, a blocked command is run once at the end, because the leader may not have answered by then.
-const SHORT_WAIT: Duration = Duration::from_secs(1);
 
 type Requests = VecDeque<Vec<Bytes>>;
 
@@ -323,8 +320,6 @@ impl Session {
         let timeout = waits.timeout_ms.map(Duration::from_millis);
         let until = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let mut queued = self.node.join_wait_queues(&waits, arrived);
-        // Set if the command has to run once more after the timeout. See [`SHORT_WAIT`].
-        let mut owed = timeout.is_some_and(|timeout| timeout < SHORT_WAIT);
         loop {
             let (ahead, hears) = (room_ahead(buffer), self.hears());
             let group = tokio::select! {
@@ -356,16 +351,16 @@ impl Session {
                 }
                 () = sleep_until(until) => None,
             };
-            if group.is_none() && !owed {
-                return Ok(Waited::Answered(Reply::NilArray));
-            }
-            owed = false;
-            let replies = self.run_waiting(name, &command).await;
-            let reply = replies.into_iter().next().unwrap_or(Reply::Nil);
+            // No call is no proof that there is nothing: the leader may be gone. So the shards are asked at the timeout.
+            let reply = match group {
+                None => self.run_at_timeout(name, &command, &waits).await,
+                Some(_) => self.run_waiting(name, &command).await,
+            };
             if Command::found_nothing(&reply) {
-                if let Some(group) = group {
-                    queued.back_to(group);
-                }
+                let Some(group) = group else {
+                    return Ok(Waited::Answered(Reply::NilArray));
+                };
+                queued.back_to(group);
                 continue;
             }
             let ended = stream.read_buf(buffer).now_or_never();
@@ -374,42 +369,6 @@ impl Session {
                 return Ok(Waited::Gone);
             }
             return Ok(Waited::Answered(reply));
-        }
-    }
-
-    async fn run_waiting(&mut self, name: &str, command: &Command) -> Vec<Reply> {
-        if let Err(reply) = self.permit_again() {
-            return vec![reply];
-        }
-        let mut remember = ToRemember::default();
-        remember.add(self.tracking.as_ref(), name, command);
-        Box::pin(self.run_items(&mut vec![Item::Run(command.clone())], &remember)).await
-    }
-
-    /// Replaces `$` in `XREAD` by the streams' last ids, so that it means the same moment each time the command is run.
-    async fn resolve(&self, blocking: Blocking) -> Result<Blocking, Reply> {
-        let looks = blocking.command.looks_before_waiting();
-        if looks.is_empty() {
-            return Ok(blocking);
-        }
-        let replies = burst::run_all(&self.node, looks.into_iter().map(Item::Run).collect()).await;
-        let command = blocking.command.resolved(replies)?;
-        let waits = command.waits().ok_or_else(Reply::syntax)?;
-        Ok(Blocking {
-            command,
-            waits,
-            ..blocking
-        })
-    }
-
-    /// Undoes a command whose client has disconnected before it got the reply.
-    async fn put_back(&self, command: &Command, reply: &Reply) {
-        let Some(undo) = command.undone(reply) else { return };
-        let replies = burst::run_all(&self.node, vec![Item::Run(undo)]).await;
-        if let Some(Reply::Error(why)) = replies.first() {
-            tracing::warn!(
-                "a client disconnected before it got the elements that it had popped, and they cannot be put back: {why}"
-            );
         }
     }
 }

@@ -153,6 +153,8 @@ impl Command {
         };
         if name == "zadd" {
             elements.chunks_exact_mut(2).for_each(<[Bytes]>::reverse);
+            // A member that was added again meanwhile keeps its newer score.
+            elements.insert(0, Bytes::from_static(b"NX"));
         } else {
             elements.reverse();
         }
@@ -322,6 +324,21 @@ mod tests {
             .collect();
         let spec = find(&words[0]).expect("a command");
         parse(spec, &words[1..]).expect("arguments that fit")
+    }
+
+    #[test]
+    fn a_member_that_is_put_back_keeps_a_newer_score() {
+        let nothing = Keyspace::default();
+        let mut view = Overlay::new(&nothing, 1, 1);
+        command(&["zadd", "z", "100", "m"]).run(&mut view);
+        let pop = command(&["bzpopmin", "z", "0"]);
+        let undo = pop.undone(&pop.run(&mut view)).expect("something was taken");
+        command(&["zadd", "z", "200", "m"]).run(&mut view);
+        undo.run(&mut view);
+        assert_eq!(
+            command(&["zscore", "z", "m"]).run(&mut view),
+            Reply::Double(200.0)
+        );
     }
 
     #[test]
