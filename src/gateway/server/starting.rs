@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -20,6 +21,7 @@ use super::peers;
 use crate::base::REDIS_VERSION;
 use crate::base::limits::INLINE_BYTES_MAX;
 use crate::cluster::Node;
+use crate::gateway::catalogue::table;
 use crate::gateway::memcached;
 use crate::gateway::observe::readiness::in_words;
 use crate::host::Stream;
@@ -192,15 +194,22 @@ impl Starting {
     }
 
     /// Answers requests with what the start waits for. Returns `true` when the node serves clients and no request is half read, `false`
-    /// when the connection has ended.
+    /// when the connection has ended. It ends then if a request was refused that may have set its state, such as `SELECT`: the client
+    /// connects anew and repeats that request, whereas its next commands here would run as if it had not been sent.
     async fn refuse(&self, stream: &mut Stream, protocol: ClientProtocol) -> io::Result<bool> {
         let mut open = self.inner.open.subscribe();
         let (mut reader, mut buffer) = (RequestReader::default(), BytesMut::new());
+        let mut lacks_state = false;
         loop {
             let idle = buffer.is_empty() && reader.unfinished() == 0;
             tokio::select! {
                 biased;
-                _ = open.wait_for(|&open| open), if idle => return Ok(true),
+                () = open.wait_for(|&open| open).map(drop), if idle => {
+                    if lacks_state {
+                        stream.shutdown().await?;
+                    }
+                    return Ok(!lacks_state);
+                }
                 read = stream.read_buf(&mut buffer) => if read? == 0 {
                     return Ok(false);
                 },
@@ -222,7 +231,10 @@ impl Starting {
             let mut ends = false;
             while !ends {
                 match reader.next(&mut buffer) {
-                    Ok(Some(request)) => ends = answer(&request, mode, &why, &mut out),
+                    Ok(Some(request)) => {
+                        lacks_state |= may_set_state(&request);
+                        ends = answer(&request, mode, &why, &mut out);
+                    }
                     Ok(None) => break,
                     Err(error) => {
                         let _ = write!(out, "-{error}\r\n");
@@ -242,6 +254,11 @@ impl Starting {
             }
         }
     }
+}
+
+fn may_set_state(request: &[bytes::Bytes]) -> bool {
+    let own = request.first().and_then(|name| table::find(name));
+    own.is_some_and(|own| !["echo", "info", "ping", "time"].contains(&own.name))
 }
 
 /// Answers a request as Redis does while it loads its data. Returns `true` after `QUIT`.

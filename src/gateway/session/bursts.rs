@@ -109,7 +109,8 @@ impl Session {
             && self.next_number.is_none()
             && !self.only_listens()
             && !self.monitors
-            && !self.state.no_database;
+            && !self.state.no_database
+            && !self.refused_state.holds_up_data();
         if !gathers {
             return Kind::Other;
         }
@@ -150,6 +151,8 @@ impl Session {
         if self.admits(table::check(own, args), place, &request, burst) {
             let reply = self.select(&args[0]);
             burst.push(Item::Ready(reply), Some(place), request);
+        } else {
+            self.refuse_database(args);
         }
     }
 

@@ -14,7 +14,7 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::multi::Queued;
+use super::multi::{Multi, Queued};
 use super::requests::Session;
 use crate::base::{Error, Reply, RequestId};
 use crate::cluster::{Execution, Outcome, run_for_client};
@@ -30,17 +30,34 @@ type Queue = Vec<(&'static str, Queued)>;
 
 impl Session {
     pub(super) async fn exec(&mut self) -> Reply {
-        let mut conditions = std::mem::take(&mut self.watched);
         let id = self.next_number.take();
-        let Some(mut multi) = self.end_multi() else {
+        let Some(mut multi) = self.multi.take() else {
             return Reply::err("ERR EXEC without MULTI");
         };
+        let (conditions, refused) = (std::mem::take(&mut self.watched), self.refused_state.watch.take());
         if multi.is_spoilt() {
             return Reply::err("EXECABORT Transaction discarded because of previous errors.");
         }
-        if let Err(reply) = self.permit_queue(&mut multi) {
+        if let Some(reply) = refused {
             return reply;
         }
+        let (selected, is_strict) = (multi.database(), multi.strict);
+        let reply = match self.permit_queue(&mut multi) {
+            Ok(()) => self.run_queue(multi, conditions, id).await,
+            Err(reply) => reply,
+        };
+        // Redis would have run a queued `SELECT`, unless a watched key has changed.
+        let is_undone = reply == Reply::NilArray || is_strict && !self.order.has_failed();
+        self.state.no_database |= selected != self.state.database && !is_undone;
+        reply
+    }
+
+    async fn run_queue(
+        &mut self,
+        mut multi: Multi,
+        mut conditions: Vec<Condition>,
+        id: Option<(RequestId, u64)>,
+    ) -> Reply {
         let _room = multi.take_room();
         let checks = match checks(&multi.queue) {
             Ok(checks) => checks,
@@ -118,6 +135,7 @@ impl Session {
     async fn own_queued(&mut self, name: &str, request: &[Bytes]) -> Reply {
         let tracked = self.tracking.is_some();
         let reply = Box::pin(self.simple(name, request.get(1..).unwrap_or_default())).await;
+        self.note_outcome(name, request, &reply);
         if self.tracking.is_some() && !tracked {
             // The data commands ran before tracking was on, so the client must not cache what they have read.
             self.node.tracking().distrust(self.state.id);
@@ -137,7 +155,7 @@ impl Session {
         let answer = self.try_strict(queue, conditions, id).await;
         if !matches!(answer, Reply::Array(_)) {
             (self.state, self.next_number) = before;
-            self.watched.clear();
+            self.unwatch();
             // Among others the user, by whom a change of the users decides which connections to close.
             self.show_state();
         }

@@ -12,6 +12,7 @@ use crate::base::Reply;
 use crate::cluster::{Kind, Node};
 use crate::gateway::access::accounts::{Accounts, DEFAULT, Login};
 use crate::gateway::access::doors::Refused;
+use crate::gateway::access::index;
 use crate::gateway::access::refusals::{Context, Refusal, kept};
 use crate::gateway::burst::Item;
 use crate::gateway::connections::clients::Client;
@@ -20,6 +21,9 @@ use crate::machine::commands::Guard;
 
 /// The largest request of a client that has to authenticate first, in bytes.
 const STRANGERS_BYTES_MAX: usize = 16 << 10;
+
+/// Commands that change what a connection is sent.
+const MODES: &[&str] = &["client|caching", "client|reply", "client|tracking"];
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
@@ -155,7 +159,10 @@ impl Session {
             let is_followed = numbered::is_once(request)
                 || (*refused == Refused::Unsure || self.next_number.is_some())
                     && request[0].eq_ignore_ascii_case(b"multi");
-            self.closing |= refused.is_last() || is_followed;
+            // The client would cache values that nothing invalidates, or wait for other replies than it gets.
+            let sets_mode = refused.is_temporary()
+                && index::called(request).is_some_and(|entry| MODES.contains(&entry.name));
+            self.closing |= refused.is_last() || is_followed || sets_mode;
         })
     }
 

@@ -21,6 +21,7 @@ mod monitor;
 mod multi;
 mod numbered;
 mod quorate;
+mod refused_state;
 mod replica;
 mod replies;
 mod requests;

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::client_state::{self, ClientState};
+use super::client_state::ClientState;
 use super::leases::Leases;
 use super::multi::{Multi, Queued};
+use super::refused_state::RefusedState;
 use crate::base::{Reply, RequestId};
 use crate::cluster::{Listener, Node};
 use crate::gateway::burst::{self, Burst, Order};
@@ -45,6 +46,7 @@ pub struct Session {
     /// Shards that this connection has written to, for `WAIT`.
     pub(super) wrote: BTreeSet<u16>,
     pub(super) order: Order,
+    pub(super) refused_state: RefusedState,
     /// The rest of a burst, which runs when the replies to its beginning are sent.
     pub(super) unfinished: Option<Box<Burst>>,
     /// The last request was refused before it could run.
@@ -85,6 +87,7 @@ impl Session {
             muted: 0,
             wrote: BTreeSet::new(),
             order: Order::default(),
+            refused_state: RefusedState::default(),
             unfinished: None,
             refused: false,
             blocked: None,
@@ -108,7 +111,11 @@ impl Session {
             // The number belonged to this command, even if the command was refused.
             self.next_number = None;
         }
-        let place = match (data, table::find(&request[0])) {
+        let own = table::find(&request[0]).filter(|_| data.is_none());
+        if let Some(own) = own.filter(|own| !queues || own.immediate || reply.is_error()) {
+            self.note_outcome(own.name, request, &reply);
+        }
+        let place = match (data, own) {
             (Some(spec), _) => Some(Place::of(spec)),
             (None, own) => own.map(|own| Place::of_own(own.name, args)),
         };
@@ -187,8 +194,8 @@ impl Session {
                  context"
             ));
         }
-        if self.has_no_database() && table::is_about_data(request) {
-            return self.refuse(own, Reply::err(client_state::NO_DATABASE));
+        if let Err(reply) = self.check_refused_state(request) {
+            return self.refuse(own, reply);
         }
         let is_queued = self.multi.is_some() && !own.is_some_and(|own| own.immediate);
         if self.order.has_failed() && !is_queued && self.may_write(request) {
@@ -239,12 +246,6 @@ impl Session {
         }
     }
 
-    /// Whether the last `SELECT` was refused, or will be, if `MULTI` has queued it.
-    fn has_no_database(&self) -> bool {
-        let queued = self.multi.as_ref().map(|multi| multi.no_database);
-        queued.unwrap_or(self.state.no_database)
-    }
-
     /// Refuses a request. In `MULTI`, that makes `EXEC` fail.
     fn refuse(&mut self, own: Option<&GatewayCommand>, reply: Reply) -> Reply {
         self.refused = true;
@@ -269,7 +270,7 @@ impl Session {
     }
 
     pub(super) fn end_multi(&mut self) -> Option<Multi> {
-        self.watched.clear();
+        self.unwatch();
         self.multi.take()
     }
 
@@ -343,7 +344,7 @@ impl Session {
             "pubsub" => pubsub::pubsub(&self.node, args, self.state.in_cluster_mode).await,
             "time" => scripts::time(&self.node),
             "unwatch" => {
-                self.watched.clear();
+                self.unwatch();
                 Reply::ok()
             }
             "txn" => txn::txn(&self.node, args).await,

@@ -39,7 +39,16 @@ impl Session {
                     .extend(conditions.into_iter().filter(|condition| !watched(condition)));
                 Reply::ok()
             }
-            Err(error) => Reply::err(error.to_string()),
+            Err(error) => {
+                // The keys may have changed. Programs run their transaction again after nil, and that may succeed.
+                self.refused_state.watch.get_or_insert(Reply::NilArray);
+                Reply::err(error.to_string())
+            }
         }
+    }
+
+    pub(super) fn unwatch(&mut self) {
+        self.watched.clear();
+        self.refused_state.watch = None;
     }
 }
