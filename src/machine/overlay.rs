@@ -12,11 +12,11 @@ use super::keyspace::{Blob, Edited, Keyspace, Object, Value};
 use super::notices::{Before, Notice, Recorder, Touched};
 use super::read::Held;
 use super::rules::Rules;
+use super::shard::removals::bucket_of;
 use super::values::Kind;
 use super::writes::{Writes, version_after, write_key};
 use super::{Command, Touches};
 use crate::base::database::split;
-use crate::base::slot::slot_of;
 use crate::base::{Millis, Mutant, Reply, mutant};
 
 /// The keyspace below an overlay.
@@ -37,7 +37,7 @@ enum Base<'a> {
 #[derive(Debug, Default)]
 pub struct Done {
     pub flushed: bool,
-    /// The slots of removed keys.
+    /// The buckets of removed keys.
     pub removed: Vec<u16>,
     pub changed: bool,
 }
@@ -226,7 +226,7 @@ impl<'a> Overlay<'a> {
             } => {
                 done.changed = true;
                 if write.is_none() {
-                    done.removed.push(slot_of(key));
+                    done.removed.push(bucket_of(key, keyspace.rules));
                 }
                 write_key(keyspace, key, write, *version);
             }
@@ -354,7 +354,7 @@ impl<'a> Overlay<'a> {
         };
         done.changed |= edited != Edited::Nothing;
         if edited == Edited::Removed {
-            done.removed.push(slot_of(key));
+            done.removed.push(bucket_of(key, keyspace.rules));
         }
         if edited != Edited::Nothing {
             self.touch(key, Before::There, edited == Edited::Changed);

@@ -353,7 +353,7 @@ impl Shard {
 
     /// The version of the last log entry that may have removed the key.
     fn last_removal(&self, key: &[u8]) -> u64 {
-        self.head.removals.last(key)
+        self.head.removals.last(key, self.keyspace.rules)
     }
 
     /// The answer to a read that has to wait until an expiry is logged.

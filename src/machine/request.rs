@@ -115,7 +115,7 @@ pub enum Condition {
         key: Bytes,
         /// Version of an expired object that was not removed yet. 0: there is none.
         expired: u64,
-        /// Version of the last removal in the key's slot.
+        /// Version of the last removal in the key's bucket (`shard/removals.rs`).
         removed: u64,
     },
     /// No key of the shard was written after the log entry `version`.

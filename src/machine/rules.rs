@@ -44,6 +44,8 @@ impl Rules {
     /// A request whose reply would be too large has no effect, and a shard may answer only the first commands of a pipeline. All nodes
     /// know [`Read::Pipeline`](super::Read::Pipeline).
     pub const WHOLE_REPLIES: Rules = Rules(4);
+    /// Removals are recorded by a hash of the whole key instead of by slot. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const REMOVALS_BY_HASH: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

@@ -49,6 +49,7 @@ use super::keyspace::tally::Tally;
 use super::keyspace::{Garbage, Keyspace};
 use super::locks::{Locks, Scope, scope_of};
 use super::request::{Age, Batch, Body, Condition, No, Prepared, Refusal, Request, Response, Ticket, Vote};
+use super::rules::Rules;
 use super::sessions::{Known, Sessions};
 use super::slots::SlotState;
 use super::writes::Writes;
@@ -310,7 +311,7 @@ impl Shard {
                 self.remember(request.id, &response);
                 Some(response)
             }
-            Body::Rules(rules) => Some(self.keyspace.follow(*rules)),
+            Body::Rules(rules) => Some(self.follow(*rules, applying.version)),
             Body::Functions(change) => Some(self.change_functions(change, request.id, applying.index)),
             Body::Slots(_) => self.move_slots(request, applying),
             Body::Forget(attempts) => {
@@ -322,6 +323,18 @@ impl Shard {
             }
         };
         applying.out.extend(response.map(|response| (ticket, response)));
+    }
+
+    fn follow(&mut self, rules: Rules, version: u64) -> Response {
+        if self.keyspace.rules < Rules::REMOVALS_BY_HASH
+            && rules >= Rules::REMOVALS_BY_HASH
+            && self.head.last_write > 0
+        {
+            // Keys are in other buckets from now on.
+            self.head.removals.note_buckets(true, [], version);
+            self.head.last_write = version;
+        }
+        self.keyspace.follow(rules)
     }
 
     /// Answers a request whose number forbids to execute it: it is a copy of an earlier one, its session has finished the number, or the
@@ -430,7 +443,7 @@ impl Shard {
     fn write_as(&mut self, writes: Writes, version: u64, now: u64) {
         if !writes.is_empty() {
             self.head.last_write = now;
-            self.head.removals.note(&writes, now);
+            self.head.removals.note(&writes, now, self.keyspace.rules);
             writes.apply(&mut self.keyspace, version);
         }
     }

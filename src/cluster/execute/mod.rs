@@ -251,8 +251,7 @@ impl Node {
                 continue;
             }
             let touched = seen?.map(|(_, touched)| touched).unwrap_or_default();
-            let touched = touched.into_values().flatten();
-            return Ok(touched.map(Condition::for_commit).collect());
+            return Ok(touched.into_values().flatten().collect());
         }
     }
 

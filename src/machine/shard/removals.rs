@@ -6,39 +6,61 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::base::slot::slot_of;
-use crate::machine::Writes;
+use crate::machine::{Rules, Writes};
 
-/// The version of the last removal in each slot. Kept by slot instead of by key, so that it has at most 16384 numbers.
+/// Number of groups of keys under [`Rules::REMOVALS_BY_HASH`].
+const BUCKETS: u64 = 4096;
+
+/// The group of keys whose removals are recorded together with this one's. Under older rules it is the slot, so that all keys with the
+/// same hash tag are in one.
+#[must_use]
+pub fn bucket_of(key: &[u8], rules: Rules) -> u16 {
+    if rules < Rules::REMOVALS_BY_HASH {
+        return slot_of(key);
+    }
+    (xxhash_rust::xxh3::xxh3_64(key) % BUCKETS) as u16
+}
+
+/// The version of the last removal in each [bucket](bucket_of). Not kept by key, so that it has a bounded size.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removals {
-    /// Version of the last command that has removed or exchanged whole databases.
+    /// Version of the last log entry that may have removed any key, for example with its whole database.
     all: u64,
-    slots: BTreeMap<u16, u64>,
+    buckets: BTreeMap<u16, u64>,
 }
 
 impl Removals {
     /// Records the removals among the writes of the log entry `version`.
-    pub fn note(&mut self, writes: &Writes, version: u64) {
+    pub fn note(&mut self, writes: &Writes, version: u64, rules: Rules) {
         let gone = writes.keys.iter().filter(|(_, write)| write.is_none());
-        self.note_slots(
-            !writes.databases.is_unchanged(),
-            gone.map(|(key, _)| slot_of(key)),
-            version,
-        );
+        let buckets = gone.map(|(key, _)| bucket_of(key, rules));
+        self.note_buckets(!writes.databases.is_unchanged(), buckets, version);
     }
 
-    /// Records that keys of these slots were removed. `flushed`: before that, all keys of some databases were.
-    pub fn note_slots(&mut self, flushed: bool, slots: impl IntoIterator<Item = u16>, version: u64) {
-        if flushed {
+    /// Records that keys of these buckets were removed. `any`: before that, keys of all buckets may have been.
+    pub fn note_buckets(&mut self, any: bool, buckets: impl IntoIterator<Item = u16>, version: u64) {
+        if any {
             self.all = version;
-            self.slots.clear();
+            self.buckets.clear();
         }
-        self.slots.extend(slots.into_iter().map(|slot| (slot, version)));
+        self.buckets
+            .extend(buckets.into_iter().map(|bucket| (bucket, version)));
     }
 
-    /// The version of the last removal in a key's slot. 0: there was none.
+    /// Records that any key of these slots may have been removed.
+    pub fn note_slots(&mut self, slots: impl IntoIterator<Item = u16>, version: u64, rules: Rules) {
+        if rules < Rules::REMOVALS_BY_HASH {
+            return self.note_buckets(false, slots, version);
+        }
+        self.note_buckets(true, [], version);
+    }
+
+    /// The version of the last removal in a key's bucket. 0: there was none.
     #[must_use]
-    pub fn last(&self, key: &[u8]) -> u64 {
-        self.slots.get(&slot_of(key)).copied().unwrap_or(self.all)
+    pub fn last(&self, key: &[u8], rules: Rules) -> u64 {
+        self.buckets
+            .get(&bucket_of(key, rules))
+            .copied()
+            .unwrap_or(self.all)
     }
 }

@@ -73,7 +73,9 @@ impl Shard {
     pub(super) fn note_done(&mut self, done: Done, version: u64) {
         if done.changed {
             self.head.last_write = version;
-            self.head.removals.note_slots(done.flushed, done.removed, version);
+            self.head
+                .removals
+                .note_buckets(done.flushed, done.removed, version);
         }
     }
 

@@ -316,7 +316,7 @@ impl Shard {
             // Only the other shard knows when keys were removed. Here each slot may have lost one, so reads of absent keys are repeated.
             self.head
                 .removals
-                .note_slots(false, arrived.slots.iter(), applying.version);
+                .note_slots(arrived.slots.iter(), applying.version, self.keyspace.rules);
         }
         self.note_moved(applying.version);
         true
