@@ -150,6 +150,8 @@ pub const TXN_WAIT_MS_MAX: u64 = 60_000;
 /// Largest difference between a node's clock and the median of all nodes' clocks. A node beyond it leads no
 /// group, and no log entry gets a time further from the median.
 pub const CLOCK_OFF_MS: i64 = 10_000;
+/// How far the time of a script may be ahead of a node's or a shard's time: as far as two clocks may differ.
+pub const SCRIPT_TIME_AHEAD_MS: u64 = 2 * CLOCK_OFF_MS.unsigned_abs();
 /// Keys removed by one expiry entry in the log.
 pub const EXPIRE_KEYS_MAX: usize = 512;
 /// Keys that one log entry evicts because memory was already above its limit.

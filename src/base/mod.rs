@@ -52,6 +52,8 @@ pub use spent::Spent;
 /// Milliseconds since the Unix epoch. The deterministic layers (`machine`, `txn`) get the time only from log
 /// entries and events.
 pub type Millis = u64;
+/// Microseconds since the Unix epoch.
+pub type Micros = u64;
 
 /// The Redis version whose behaviour this server follows, as reported to clients and scripts.
 pub const REDIS_VERSION: &str = "7.0.15";

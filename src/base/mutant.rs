@@ -298,6 +298,10 @@ mutants! {
     /// The writes of a pipeline run although an earlier command has failed.
     WritesFollowFailure "writes-follow-failure" "P12" Nodes;
 
+    // ── Time in scripts
+    /// A script's time ignores that of the script whose writes it reads.
+    ScriptTimeUnseen "script-time-unseen" "P1" Nodes;
+
     // ── The gateway's part, again
     /// A gateway that has asked two leaders trusts the second one's "no".
     NoBelievedAfterAskingTwice "no-believed-after-asking-twice" "P5" Logs;

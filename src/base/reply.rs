@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Millis;
+use super::{Micros, Millis};
 
 const TOO_LARGE: &str = "ERR the reply would have more than";
 
@@ -70,7 +70,13 @@ impl Reply {
     /// The reply to `TIME`: Unix time in seconds, and the microseconds within the second.
     #[must_use]
     pub fn time(now: Millis) -> Reply {
-        let parts = [now / 1000, now % 1000 * 1000];
+        Reply::precise_time(now * 1000)
+    }
+
+    /// As [`Reply::time`].
+    #[must_use]
+    pub fn precise_time(now: Micros) -> Reply {
+        let parts = [now / 1_000_000, now % 1_000_000];
         Reply::Array(parts.map(|part| Reply::bulk(part.to_string())).into())
     }
 

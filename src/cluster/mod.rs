@@ -23,6 +23,7 @@
 //! | `habits` | how scripts have behaved in their last runs |
 //! | `batches` | transactions that wait to run at this gateway |
 //! | `recent` | values that its last transactions have written |
+//! | `time` | the time that clients and scripts see |
 //! | `commit` | two-phase commit: coordinators and recovery |
 //! | `visits` | transactions that other gateways have sent to run here |
 //! | `upkeep` | work in the background |
@@ -54,6 +55,7 @@ mod scripts;
 mod settings;
 mod start;
 mod status;
+mod time;
 mod tracking;
 mod upkeep;
 mod visits;

@@ -57,7 +57,7 @@ pub use renewal::{Renewable, keep_fresh};
 pub use secret::{PROOF_MARK, Secrets};
 
 #[cfg(feature = "server")]
-use crate::base::Millis;
+use crate::base::{Micros, Millis};
 
 /// A future behind a pointer, as [`Network`] returns them.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -70,15 +70,27 @@ pub type Clock = Arc<dyn Fn() -> Millis + Send + Sync>;
 #[cfg(feature = "server")]
 #[must_use]
 pub fn system_clock() -> Clock {
-    Arc::new(|| {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the one place where wall-clock time enters the program"
-        )]
-        let now = std::time::SystemTime::now();
-        let since = now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-    })
+    Arc::new(|| system_micros() / 1000)
+}
+
+#[cfg(feature = "server")]
+fn system_micros() -> Micros {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the one place where wall-clock time enters the program"
+    )]
+    let now = std::time::SystemTime::now();
+    let since = now.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// A time that was just read from a [`Clock`], with the microseconds of the machine's clock if that shows the same time.
+#[cfg(feature = "server")]
+#[must_use]
+pub fn micros_at(now: Millis) -> Micros {
+    let precise = (!is_simulated()).then(system_micros);
+    let same = precise.filter(|precise| (now..=now + 1).contains(&(precise / 1000)));
+    same.unwrap_or(now * 1000)
 }
 
 /// Turns off huge pages. With them, the p99 latency of SET with 64 clients is 11 ms instead of 6 (GET is 5 % faster), and a few small

@@ -78,6 +78,7 @@ pub enum Seen {
     Nothing,
     Values {
         held: Vec<Held>,
+        /// A condition for each key. If scripts may have seen a time here, a [`Condition::Time`] with the latest one follows.
         touched: Vec<Condition>,
     },
     /// The requested values have this many bytes, which is more than `most`.
@@ -256,7 +257,7 @@ impl Shard {
         let touched = keys.iter().map(|key| self.touched(key.clone()));
         ReadOutcome::Ready(Seen::Values {
             held: held.collect(),
-            touched: touched.collect(),
+            touched: touched.chain(self.script_time()).collect(),
         })
     }
 
@@ -268,8 +269,8 @@ impl Shard {
             }
             Condition::Whole { version } => self.head.last_write == *version && !self.keeps_expired(),
             Condition::Held { key, token } => self.token(key) == Some(*token),
-            // Checked before, see `Shard::is_moved`.
-            Condition::Given(_) => true,
+            // The first is checked before, see `Shard::is_moved`.
+            Condition::Given(_) | Condition::Time(_) => true,
             Condition::Absent { .. } => {
                 self.touched(condition.key().cloned().unwrap_or_default()) == *condition
             }

@@ -9,7 +9,7 @@ use super::map::{MapChange, MapRefusal};
 use super::slots::SlotStep;
 use super::users::UsersChange;
 use super::{Command, Failed, FunctionChange, Rules, Scope, Touches};
-use crate::base::{AttemptId, GroupId, Millis, NodeId, Reply, RequestId, TxnId};
+use crate::base::{AttemptId, GroupId, Micros, Millis, NodeId, Reply, RequestId, TxnId};
 
 /// Identifies a request by its position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -126,6 +126,8 @@ pub enum Condition {
     /// the keys that have left. If it doesn't hold, the answer is `Moved` and not `Conflict`. Without it, a request on the whole shard
     /// means 0.
     Given(u64),
+    /// A script has seen this time. That always holds, and the shard remembers it for later scripts (`shard/script_time.rs`).
+    Time(Micros),
 }
 
 impl Condition {
@@ -142,7 +144,7 @@ impl Condition {
             Condition::Key { key, .. } | Condition::Absent { key, .. } | Condition::Held { key, .. } => {
                 Some(key)
             }
-            Condition::Whole { .. } | Condition::Given(_) => None,
+            Condition::Whole { .. } | Condition::Given(_) | Condition::Time(_) => None,
         }
     }
 

@@ -46,6 +46,8 @@ impl Rules {
     pub const WHOLE_REPLIES: Rules = Rules(4);
     /// Removals are recorded by a hash of the whole key instead of by slot. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const REMOVALS_BY_HASH: Rules = Rules::WHOLE_REPLIES;
+    /// [`Condition::Time`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const SCRIPT_TIME: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -102,10 +104,13 @@ impl Request {
             Body::Slots(_) => return Rules::MOVING_SLOTS,
             _ => return Rules::FIRST,
         };
-        let is_given = |condition: &Condition| matches!(condition, Condition::Given(_));
-        let given = conditions.iter().any(is_given).then_some(Rules::MOVING_SLOTS);
+        let conditions = conditions.iter().map(|condition| match condition {
+            Condition::Given(_) => Rules::MOVING_SLOTS,
+            Condition::Time(_) => Rules::SCRIPT_TIME,
+            _ => Rules::FIRST,
+        });
         let since = commands.iter().map(|command| since(command, LATER_COMMANDS));
-        since.chain(given).max().unwrap_or(Rules::FIRST)
+        since.chain(conditions).max().unwrap_or(Rules::FIRST)
     }
 }
 

@@ -25,6 +25,7 @@ pub mod parked;
 pub mod removals;
 pub mod replies;
 pub mod run;
+mod script_time;
 pub mod second_phase;
 pub mod serving;
 mod slots;
@@ -54,7 +55,7 @@ use super::sessions::{Known, Sessions};
 use super::slots::SlotState;
 use super::writes::Writes;
 use crate::base::limits::PARKED_MAX;
-use crate::base::{AttemptId, GroupId, Millis, Mutant, Reply, RequestId, gateway_of, mutant};
+use crate::base::{AttemptId, GroupId, Micros, Millis, Mutant, Reply, RequestId, gateway_of, mutant};
 
 /// A prepared transaction: its buffered writes, its scope, which is locked, and its vote.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -113,6 +114,8 @@ pub struct Shard {
     slots: SlotState,
     /// Whether requests may be for slots that the shard doesn't serve. Follows from `slots`.
     is_partial: bool,
+    /// See `script_time.rs`.
+    script_time: Micros,
 }
 
 /// The log entry that is being applied, and the responses so far.
@@ -120,6 +123,8 @@ pub(super) struct Applying {
     pub(super) index: u64,
     /// The version of what the entry writes: its index, plus [`SlotState::ahead`].
     pub(super) version: u64,
+    /// Replicated time at the start of the entry.
+    time: Millis,
     pub(super) seed: u64,
     /// Memory is full, so commands that may need more are refused.
     pub(super) full: bool,
@@ -133,6 +138,7 @@ impl Shard {
     pub fn from_parts(keyspace: Keyspace, head: Head, libraries: Libraries, slots: SlotState) -> Shard {
         Shard {
             is_partial: slots.are_partial(),
+            script_time: script_time::end_of(head.time),
             keyspace,
             head,
             libraries,
@@ -240,6 +246,7 @@ impl Shard {
         let mut applying = Applying {
             index,
             version: index + self.slots.ahead,
+            time: self.head.time,
             seed: batch.seed,
             full: false,
             heard,

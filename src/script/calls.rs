@@ -213,7 +213,7 @@ impl<'a, 'b> Calls<'a, 'b> {
                 let reached = self.around.outside.subscribers(channel);
                 Ok(Reply::Int(i64::try_from(reached).unwrap_or(i64::MAX)))
             }
-            (b"time", []) => Ok(Reply::time(self.view.now())),
+            (b"time", []) => Ok(Reply::precise_time(self.around.outside.time())),
             (b"select", [index]) => {
                 self.no_database = true;
                 self.at.database = self.at.select(index)?;

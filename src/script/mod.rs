@@ -2,8 +2,8 @@
 //! ([`Overlay`]) and those that [`Outside`] gets for it on the way. Its writes stay in the overlay until `cluster::execute` commits them, if
 //! no value that was read has changed.
 //!
-//! Invariant: a run depends only on the script, the values, the overlay's time and a seed. Scripts have no access to a clock or to another
-//! source of randomness, so a repeated run does the same.
+//! Invariant: a run depends only on the script, the values, the times that it is given and a seed. Scripts have no access to a clock or to
+//! another source of randomness.
 
 mod bits;
 mod budget;
@@ -34,7 +34,7 @@ pub use library::load;
 pub use random::Random;
 pub use shebang::library_name;
 
-use crate::base::Reply;
+use crate::base::{Micros, Reply};
 use crate::machine::commands::{Eval, choose_random_key};
 use crate::machine::overlay::Overlay;
 use crate::machine::{Command, Effects, Held, Libraries, Touches};
@@ -54,6 +54,9 @@ pub fn sha1_hex(body: &[u8]) -> String {
 pub trait Outside {
     /// The values of these keys, which the overlay doesn't have yet. `None`: they can't be read now.
     fn values(&self, keys: &[Bytes]) -> Option<Vec<Held>>;
+
+    /// The reply to `TIME`. It stays the same while a script runs.
+    fn time(&self) -> Micros;
 
     /// How many subscribers a message on this channel would reach.
     fn subscribers(&self, channel: &Bytes) -> u64;

@@ -105,6 +105,11 @@ impl Plan {
                 plan.add_condition(shard, condition.clone());
             }
         }
+        if let Some(time) = conditions.iter().find(|one| matches!(one, Condition::Time(_))) {
+            for work in plan.work.values_mut() {
+                work.conditions.push(time.clone());
+            }
+        }
         Some(plan)
     }
 

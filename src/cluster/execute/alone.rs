@@ -161,6 +161,12 @@ impl Node {
         {
             return Ok(moved);
         }
+        // Before the values, which tell the time of the scripts that have written it.
+        let whole = if needs_all {
+            Some(self.read_whole(deadline).await?)
+        } else {
+            None
+        };
         let (values, libraries, known) = tokio::join!(
             Values::read(self, keys, Fresh::Newest, deadline),
             self.libraries_for(std::iter::once(request), deadline),
@@ -169,11 +175,6 @@ impl Node {
         if let Some(outcome) = known? {
             return Ok(Here::Known(outcome));
         }
-        let whole = if needs_all {
-            Some(self.read_whole(deadline).await?)
-        } else {
-            None
-        };
         let mut results = self
             .run_single(Task::of(job), (values?, whole), libraries?)
             .await?;

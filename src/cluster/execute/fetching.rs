@@ -66,7 +66,7 @@ impl Node {
             if let Some(group) = &here {
                 group.wait_until_free().await;
             }
-            let (held, touched) = match here.and_then(|group| peek(&group, &keys)) {
+            let (held, touched) = match here.and_then(|group| self.peek(&group, &keys)) {
                 Some(seen) => seen,
                 None => self.fetch_of(group, keys.clone(), deadline).await?,
             };
@@ -149,7 +149,7 @@ impl Node {
             };
         }
         match seen {
-            Seen::Values { held, touched } => Ok((held, touched)),
+            Seen::Values { held, touched } => Ok(self.observed(held, touched)),
             Seen::TooMuch(bytes) => Err(Error::Invalid(format!(
                 "its keys hold {bytes} bytes, which cannot be read at once: {REPLIES_BYTES_MAX} can"
             ))),
@@ -161,18 +161,27 @@ impl Node {
     async fn read_values(&self, group: GroupId, read: Read, deadline: Instant) -> Result<Seen> {
         self.ask_to_read(group, &PeerRequest::Read(read), deadline).await
     }
-}
 
-/// The values that this replica has now. `None` if one of the keys is locked, has moved, or has expired and this isn't logged yet.
-pub(super) fn peek(group: &Group, keys: &[Bytes]) -> Option<(Vec<Held>, Vec<Condition>)> {
-    let read = Read::Values {
-        keys: keys.to_vec(),
-        most: u64::MAX,
-    };
-    let now = group.now();
-    match group.peek(|machine| machine.read(&read, now, u64::MAX)) {
-        ReadOutcome::Ready(Seen::Values { held, touched }) => Some((held, touched)),
-        _ => None,
+    /// The values that this replica has now. `None` if one of the keys is locked, has moved, or has expired and this isn't logged yet.
+    pub(super) fn peek(&self, group: &Group, keys: &[Bytes]) -> Option<(Vec<Held>, Vec<Condition>)> {
+        let read = Read::Values {
+            keys: keys.to_vec(),
+            most: u64::MAX,
+        };
+        let now = group.now();
+        match group.peek(|machine| machine.read(&read, now, u64::MAX)) {
+            ReadOutcome::Ready(Seen::Values { held, touched }) => Some(self.observed(held, touched)),
+            _ => None,
+        }
+    }
+
+    /// Takes the time of the shard's last script from its answer.
+    fn observed(&self, held: Vec<Held>, mut touched: Vec<Condition>) -> (Vec<Held>, Vec<Condition>) {
+        if let Some(&Condition::Time(time)) = touched.last() {
+            self.node_state().time.observe(time);
+            touched.pop();
+        }
+        (held, touched)
     }
 }
 

@@ -213,11 +213,14 @@ impl Run {
         scratch.follow(self.rules);
         let done = self.run_each(&values, &known, &mut scratch, place)?;
         let (commands, notices) = scratch.commit();
-        let ring = values.ring();
+        let (ring, time) = (values.ring(), values.latest_time());
         touched.extend(values.into_touched());
         let mut used = Used::default();
         if self.shared && touched.len() <= RECENT_KEYS_MAX && self.rules >= Rules::STAMPS {
             used = Used::new((&touched, &commands), scratch.values(), |key| ring.shard_of(key));
+        }
+        if !commands.is_empty() && self.rules >= Rules::SCRIPT_TIME {
+            touched.extend(time.map(Condition::Time));
         }
         if let Some(known) = known.into_inner() {
             SPARE.set(scratch.into_values().emptied(known.iter()));
@@ -265,7 +268,7 @@ impl Run {
                 effects: RefCell::default(),
             };
             let began = Instant::now();
-            let ran = run_one(task, &around, scratch);
+            let ran = run_one(task, (&around, values), scratch);
             // One that had to leave has nothing left of its budget.
             if matches!(ran, Done::Ran(..) | Done::Left(Left::Slow)) {
                 spent += most - around.budget.left();
@@ -286,13 +289,14 @@ impl Run {
     }
 }
 
-fn run_one(task: &Task, around: &RunContext<'_>, scratch: &mut Scratch) -> Done {
+fn run_one(task: &Task, (around, values): (&RunContext<'_>, &Values), scratch: &mut Scratch) -> Done {
     let (mut left, mut messages) = (None, Vec::new());
     let execute = |command: &Command, view: &mut Overlay<'_>| {
         let ran = match command {
             Command::Eval(eval) => script::run(eval, view, around),
             command => script::run_command(command, view, around),
         };
+        values.end_script();
         match ran {
             // The reply of a stopped script is only the error that has stopped it.
             _ if around.stop.load(Ordering::Relaxed) => None,

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::fetching::{Fetched, Fresh, peek, soonest};
-use crate::base::{GroupId, Millis, Result};
+use super::fetching::{Fetched, Fresh, soonest};
+use crate::base::{GroupId, Micros, Millis, Result};
 use crate::cluster::node::Node;
 use crate::host::is_simulated;
 use crate::machine::{Condition, Held};
@@ -38,6 +38,9 @@ pub(super) struct Values {
     has_thread: bool,
     /// Whether a script has waited or got a large value, or would have.
     is_heavy: Cell<bool>,
+    /// The time that the running script has seen, and the latest one that any has.
+    script_time: Cell<Option<Micros>>,
+    latest_time: Cell<Option<Micros>>,
 }
 
 impl Values {
@@ -48,7 +51,7 @@ impl Values {
     pub async fn read(node: &Node, keys: &[Bytes], fresh: Fresh, deadline: Instant) -> Result<Values> {
         let ready = node.fetch(keys, fresh, deadline).await?;
         Ok(Values {
-            now: moment(node.now(), ready.values().map(|(held, _)| held)),
+            now: moment(node.precise_now() / 1000, ready.values().map(|(held, _)| held)),
             node: node.clone(),
             runtime: Handle::current(),
             deadline,
@@ -58,6 +61,8 @@ impl Values {
             failed: Cell::default(),
             has_thread: true,
             is_heavy: Cell::default(),
+            script_time: Cell::default(),
+            latest_time: Cell::default(),
         })
     }
 
@@ -74,6 +79,8 @@ impl Values {
             failed: Cell::default(),
             has_thread: false,
             is_heavy: Cell::default(),
+            script_time: Cell::default(),
+            latest_time: Cell::default(),
             ..*self
         })
     }
@@ -102,6 +109,24 @@ impl Values {
     pub fn has_all(&self, keys: &[Bytes]) -> bool {
         let ready = self.ready.borrow();
         keys.iter().all(|key| ready.contains_key(key))
+    }
+
+    /// Lets the next script see a later time.
+    pub fn end_script(&self) {
+        self.script_time.set(None);
+    }
+
+    /// The latest time that a script has seen.
+    pub fn latest_time(&self) -> Option<Micros> {
+        self.latest_time.get()
+    }
+
+    /// Whether one of these keys, which were just read, may have been written by a script with a later time than the running one has seen.
+    fn may_be_later(&self, keys: &[Bytes]) -> bool {
+        let ready = self.ready.borrow();
+        let exists = |key| ready.get(key).is_some_and(|(held, _)| held.is_some());
+        let is_past = |time| self.node.node_state().time.has_observed(time);
+        self.script_time.get().is_some_and(is_past) && keys.iter().any(exists)
     }
 
     /// The conditions under which the run is valid.
@@ -143,7 +168,7 @@ impl Values {
             .node
             .group(id)
             .filter(|group| !group.is_occupied() || self.may_wait());
-        if let Some(seen) = group.and_then(|group| peek(&group, keys)) {
+        if let Some(seen) = group.and_then(|group| self.node.peek(&group, keys)) {
             return Some(seen);
         }
         if !self.may_wait() {
@@ -163,7 +188,11 @@ impl Outside for Values {
         };
         if !missing.is_empty() {
             self.found.borrow_mut().extend(missing.iter().cloned());
-            self.read_now(missing)?;
+            self.read_now(missing.clone())?;
+            if self.may_be_later(&missing) {
+                // The next run reads them before it looks at the time.
+                return None;
+            }
         }
         let (mut ready, mut touched) = (self.ready.borrow_mut(), self.touched.borrow_mut());
         let mut all = Vec::with_capacity(keys.len());
@@ -186,6 +215,14 @@ impl Outside for Values {
             all.push(held);
         }
         Some(all)
+    }
+
+    fn time(&self) -> Micros {
+        let next = || self.node.node_state().time.next();
+        let time = self.script_time.get().unwrap_or_else(next);
+        self.script_time.set(Some(time));
+        self.latest_time.set(Some(time));
+        time
     }
 
     fn subscribers(&self, channel: &Bytes) -> u64 {

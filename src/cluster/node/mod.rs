@@ -110,6 +110,12 @@ impl Node {
         self.inner.groups.now((self.inner.clock)())
     }
 
+    /// As [`Node::now`], but later than any time that a client or script has got here.
+    #[must_use]
+    pub fn precise_now(&self) -> crate::base::Micros {
+        self.node_state().time.tick(self.now())
+    }
+
     #[must_use]
     pub fn group(&self, id: GroupId) -> Option<Group> {
         self.inner.groups.get(id)

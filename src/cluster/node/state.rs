@@ -23,6 +23,7 @@ use crate::cluster::rpc::known_users::KnownUsers;
 use crate::cluster::rpc::router::Router;
 use crate::cluster::scripts::Scripts;
 use crate::cluster::settings::{Setting, Settings};
+use crate::cluster::time::HybridClock;
 use crate::cluster::tracking::{Sources, Tracking};
 use crate::cluster::upkeep::leader_watch::LeaderWatch;
 use crate::cluster::upkeep::moving::Progress;
@@ -47,6 +48,7 @@ pub struct NodeState {
     /// For each shard: the epoch of the cluster map, and the [settled](crate::machine::Shard::settled) version that the shard has told
     /// then. A version of another epoch may be that of a group which is gone.
     pub settled: Arc<Mutex<BTreeMap<u16, (u64, u64)>>>,
+    pub time: Arc<HybridClock>,
     /// How scripts have behaved in their last runs.
     pub habits: Arc<Habits>,
     /// Transactions that gateways have sent here, because this node is the home of their keys.
@@ -104,6 +106,7 @@ impl NodeState {
             lagging: Arc::default(),
             recent: Arc::default(),
             settled: Arc::default(),
+            time: Arc::default(),
             habits: Arc::default(),
             visits: Arc::default(),
             far_time: Arc::default(),

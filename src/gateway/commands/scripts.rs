@@ -91,5 +91,5 @@ async fn flush(node: &Node) -> Reply {
 
 /// `TIME`. Never earlier than the time that a command has seen.
 pub fn time(node: &Node) -> Reply {
-    Reply::time(node.now())
+    Reply::precise_time(node.precise_now())
 }

@@ -134,6 +134,7 @@ impl Shard {
             replies: replies.clone(),
         };
         self.keyspace.grants = grants;
+        self.note_script_time(&prepare.conditions, applying.time);
         self.store(prepare.attempt, intent);
         self.keyspace.interest.notices.prepared(prepare.attempt, notices);
         Response::Vote(Vote::Yes(replies))

@@ -30,6 +30,7 @@ impl Shard {
         if let Some(failed) = applying.left_out(commands).filter(|_| mode != Mode::Each) {
             return Response::Failed(failed);
         }
+        self.note_script_time(conditions, applying.time);
         let publishes = self.keyspace.interest.notices.publishes();
         let is_bounded = self.keyspace.rules >= Rules::WHOLE_REPLIES;
         let may_roll_back = match mode {

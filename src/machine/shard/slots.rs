@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::script_time::end_of;
 use super::{Answered, Applying, Intent, Shard};
 use crate::base::limits::CLOSED_MS_MAX;
 use crate::base::slot::slot_of;
@@ -61,6 +62,7 @@ impl SlotState {
                 }
                 Condition::Whole { .. } => refuses_whole,
                 Condition::Given(_) => is_outdated,
+                Condition::Time(_) => false,
             })
     }
 
@@ -307,6 +309,7 @@ impl Shard {
         };
         if !mutant::is(Mutant::TimeLeftBehind) {
             self.head.time = self.head.time.max(time);
+            self.script_time = self.script_time.max(end_of(time));
         }
         self.raise(version, applying);
         self.slots.adopted = id;

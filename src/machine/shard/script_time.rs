@@ -1,0 +1,35 @@
+//! The latest time that a script has seen whose writes were committed here. Gateways get it with the values that they read, and give the
+//! next script a later one (`cluster/time.rs`).
+//!
+//! Snapshots don't contain it. But it is never past the millisecond of replicated time, so a replica that has loaded one takes the end of
+//! that millisecond. Replicas may therefore differ in it, and nothing that they store depends on it.
+
+use super::Shard;
+use crate::base::limits::SCRIPT_TIME_AHEAD_MS;
+use crate::base::{Micros, Millis};
+use crate::machine::{Condition, Rules};
+
+/// The last microsecond of a millisecond.
+pub(super) fn end_of(time: Millis) -> Micros {
+    time.saturating_mul(1000).saturating_add(999)
+}
+
+impl Shard {
+    /// Remembers the time among the conditions of a request that has run.
+    pub(super) fn note_script_time(&mut self, conditions: &[Condition], entry_time: Millis) {
+        for condition in conditions {
+            let &Condition::Time(time) = condition else {
+                continue;
+            };
+            // A gateway whose clock is far ahead must not let keys expire.
+            let time = time.min(end_of(entry_time.saturating_add(SCRIPT_TIME_AHEAD_MS)));
+            self.script_time = self.script_time.max(time);
+            self.head.time = self.head.time.max(time / 1000);
+        }
+    }
+
+    pub(in crate::machine) fn script_time(&self) -> Option<Condition> {
+        let is_known = self.script_time > 0 && self.keyspace.rules >= Rules::SCRIPT_TIME;
+        is_known.then_some(Condition::Time(self.script_time))
+    }
+}
