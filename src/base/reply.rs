@@ -8,6 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::{Micros, Millis};
 
 const TOO_LARGE: &str = "ERR the reply would have more than";
+/// The start of the error for a key that is too long.
+pub const LONG_KEY: &str = "ERR key exceeds the limit of";
+/// The start of the error for a value that is too large to be packed or unpacked.
+pub const LARGE_DUMP: &str = "ERR the value is too large for DUMP and RESTORE:";
+const OVER_LIMIT: [&str; 3] = [TOO_LARGE, LONG_KEY, LARGE_DUMP];
 
 /// A reply of any type that Redis has. RESP2 lacks some of them; their documentation says what is sent
 /// instead.
@@ -114,10 +119,10 @@ impl Reply {
         ))
     }
 
-    /// True for [`Reply::too_large`].
+    /// Whether a command was refused by a limit that Redis doesn't have. The commands that rely on it must not run.
     #[must_use]
-    pub fn is_too_large(&self) -> bool {
-        matches!(self, Reply::Error(why) if why.starts_with(TOO_LARGE))
+    pub fn is_over_limit(&self) -> bool {
+        matches!(self, Reply::Error(why) if OVER_LIMIT.iter().any(|start| why.starts_with(start)))
     }
 
     /// Limits the total size of `replies` to `most` bytes: replaces each reply that would exceed it by an

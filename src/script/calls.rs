@@ -64,6 +64,9 @@ const NOT_FOR_SCRIPTS: &[&str] = &[
 /// Commands of the gateway that scripts may use. [`Calls::own`] executes them.
 const FOR_SCRIPTS: &[&str] = &["echo", "ping", "publish", "select", "time"];
 
+const WRITES_TOO_MUCH: &str = "a script may write and publish 75497472 bytes at the most";
+const _: () = assert!(TXN_BYTES_MAX == 75_497_472);
+
 /// True if a command has this name, whether scripts may use it or not.
 pub fn knows(name: &[u8]) -> bool {
     let mut own = NOT_FOR_SCRIPTS.iter().chain(FOR_SCRIPTS);
@@ -116,7 +119,13 @@ impl<'a, 'b> Calls<'a, 'b> {
     /// Runs a command. Errors are returned as a [`Reply::Error`].
     pub fn call(&mut self, args: &MultiValue) -> Reply {
         match args.iter().map(argument).collect::<Option<Vec<Bytes>>>() {
-            Some(args) => self.run(&args).unwrap_or_else(|error| error),
+            Some(args) => {
+                let reply = self.run(&args).unwrap_or_else(|error| error);
+                if reply.is_over_limit() {
+                    self.undo("a script has used a key, or a value for DUMP or RESTORE, that is too large");
+                }
+                reply
+            }
             None => Reply::err("ERR Lua redis lib command arguments must be strings or integers"),
         }
     }
@@ -191,9 +200,14 @@ impl<'a, 'b> Calls<'a, 'b> {
         if self.written <= TXN_BYTES_MAX {
             return Ok(());
         }
-        Err(Reply::err(format!(
-            "ERR a script may write and publish {TXN_BYTES_MAX} bytes at the most"
-        )))
+        Err(self.leave(Left::Limit(WRITES_TOO_MUCH)))
+    }
+
+    /// Ends a run that has met a limit, if it has written something. Otherwise the script's error tells all.
+    pub fn undo(&mut self, limit: &'static str) {
+        if self.written > 0 && self.left.is_none() {
+            self.leave(Left::Limit(limit));
+        }
     }
 
     /// Runs a command of the gateway: one that doesn't access keys.

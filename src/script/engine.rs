@@ -428,7 +428,7 @@ impl Engine {
             })
         });
         let result = self.unwatch().and(result);
-        let calls = calls.into_inner();
+        let mut calls = calls.into_inner();
         let has_failed = self.has_caught.get() || !matches!(result, Ok(Ok(_)));
         let is_slow = around.budget.is_spent() || around.budget.is_brief() && has_failed;
         if let Some(left) = calls.left.or(is_slow.then_some(Left::Slow)) {
@@ -439,7 +439,11 @@ impl Engine {
             Ok(Err(raised)) => raised,
             Err(error) => text_of(&error),
         };
+        if raised.contains("not enough memory") {
+            calls.undo("a script has needed more memory than it may have");
+        }
         let line = self.line.get().or(place.only_line.then_some(1));
-        Ran::Replied(failure(&raised, place, line), calls.messages)
+        let failed = Ran::Replied(failure(&raised, place, line), calls.messages);
+        calls.left.map_or(failed, Ran::Left)
     }
 }

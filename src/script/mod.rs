@@ -130,6 +130,8 @@ pub enum Left {
     Unread,
     /// It has called a command on the whole key space, and [`RunContext::known`] isn't `None`.
     NeedsAll,
+    /// It has written something, and then met a limit that Redis doesn't have. Tells which.
+    Limit(&'static str),
 }
 
 /// Runs a script or a function on `view`, which has the values of all [`RunContext::known`] keys and takes the writes.

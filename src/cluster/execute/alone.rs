@@ -192,6 +192,9 @@ impl Node {
             }
             Done::Left(Left::NeedsAll) => Here::NeedsAll,
             Done::Left(Left::Slow | Left::Unread) | Done::Waits => Here::Again(found),
+            Done::Left(Left::Limit(why)) => {
+                return Err(Error::Invalid(format!("{why}; nothing has happened")));
+            }
             Done::Killed => return Err(killed()),
         })
     }

@@ -133,7 +133,11 @@ impl Node {
                     answer
                 })
             }
-            Ok((other, _)) => Err(unexpected(&other)),
+            Ok((other, _)) => {
+                let why = unexpected(&other).to_string();
+                self.resolve(coordinator, number, txn_deadline, deadline, why)
+                    .await
+            }
             Err(RouteError::Busy) => Err(busy()),
             Err(RouteError::NotDone(why) | RouteError::NoRoom(why)) => Err(Error::Unavailable(why)),
             Err(RouteError::Unknown(why)) => {

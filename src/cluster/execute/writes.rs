@@ -78,7 +78,7 @@ impl Node {
                 Ok(ShardOutcome::Moved(work_of(ask)))
             }
             Ok(PeerReply::Response(Response::Refused(refusal))) => Err(refused(refusal, number.id())),
-            Ok(other) => Err(unexpected(&other)),
+            Ok(other) => Err(self.unknown(group, number, unexpected(&other).to_string())),
             Err(RouteError::NotDone(why) | RouteError::NoRoom(why)) => Err(Error::Unavailable(why)),
             Err(RouteError::Busy) => Err(busy()),
             Err(RouteError::Unknown(why)) => Err(self.unknown(group, number, why)),

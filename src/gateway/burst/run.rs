@@ -237,7 +237,7 @@ impl Running<'_> {
 
     /// Gives an item its reply. `shard` is as for [`Order::fail`].
     pub fn answer(&mut self, at: usize, reply: Reply, shard: Option<u16>) {
-        if reply.is_too_large() {
+        if reply.is_over_limit() {
             self.order.fail(shard);
         }
         self.bytes += reply.weight();

@@ -183,7 +183,11 @@ impl Session {
             }
             burst.remember.add(self.tracking.as_ref(), spec.name, command);
         }
-        let item = parsed.map_or_else(Item::Ready, |command| self.item(command));
+        let item = match parsed {
+            Ok(command) => self.item(command),
+            Err(reply) if reply.is_over_limit() => Item::Refused(reply),
+            Err(reply) => Item::Ready(reply),
+        };
         burst.push(item, Some(place), request);
         None
     }

@@ -18,12 +18,20 @@ use super::multi::{Multi, Queued};
 use super::requests::Session;
 use crate::base::{Error, Reply, RequestId};
 use crate::cluster::{Execution, Outcome, run_for_client};
+use crate::gateway::access::index;
 use crate::gateway::burst;
 use crate::gateway::catalogue::table::PUBLISHES;
 use crate::gateway::commands::functions;
 use crate::gateway::connections::tracking_options::{On, ToRemember};
 use crate::gateway::observe::stats::Place;
 use crate::machine::{Command, Condition};
+
+#[rustfmt::skip]
+const CHANGE_SERVER: &[&str] = &[
+    "acl|deluser", "acl|load", "acl|save", "acl|setuser", "client|kill", "client|pause", "client|unblock", "client|unpause",
+    "config|resetstat", "config|rewrite", "config|set", "quorate|backup", "quorate|cancel", "quorate|keep", "quorate|remove",
+    "script|flush", "script|kill", "txn|resolve",
+];
 
 /// Queued commands with their names.
 type Queue = Vec<(&'static str, Queued)>;
@@ -177,6 +185,9 @@ impl Session {
                 Queued::Own(request) if *name == "function" && !functions::only_looks(&request[1..]) => {
                     Some(Reply::err("ERR changes of functions cannot be rolled back"))
                 }
+                Queued::Own(request) if changes_server(request) => {
+                    Some(Reply::err("ERR changes of the server cannot be rolled back"))
+                }
                 // Retries of this request fail here, too, so none can have committed.
                 Queued::Failed(reply) => Some(reply.clone()),
                 Queued::Own(request) => Some(self.own_queued(name, request).await),
@@ -234,6 +245,16 @@ impl Session {
             return Reply::err(format!("EXECABORT Transaction discarded because of: {error}"));
         }
         reply
+    }
+}
+
+/// Whether one of the gateway's own commands changes more than its connection.
+fn changes_server(request: &[Bytes]) -> bool {
+    let name = index::called(request).map(|entry| entry.name);
+    match name.unwrap_or_default() {
+        // Without arguments they only tell.
+        "quorate|shards" | "quorate|upgrade" => request.len() > 2 && !request[2].eq_ignore_ascii_case(b"of"),
+        name => CHANGE_SERVER.contains(&name),
     }
 }
 

@@ -82,6 +82,34 @@ impl Multi {
         Ok(())
     }
 
+    /// Queues a data command, or the error of one that can't be parsed.
+    ///
+    /// # Errors
+    /// As for [`Multi::push`]; also if the transaction would do something else here than in Redis.
+    pub fn push_data(
+        &mut self,
+        name: &'static str,
+        command: Result<Command, Reply>,
+        request: &[Bytes],
+    ) -> Result<(), Reply> {
+        let refusal = match command {
+            // Functions change after the commit, so it would run the old code.
+            Ok(Command::Eval(eval)) if eval.function.is_some() && self.changes_functions() => Reply::err(
+                "ERR a transaction can't call a function after it has changed the libraries: change them before MULTI",
+            ),
+            Err(reply) if reply.is_over_limit() => reply,
+            command => return self.push(name, command.map_or_else(Queued::Failed, Queued::Data), request),
+        };
+        self.spoil();
+        Err(refusal)
+    }
+
+    fn changes_functions(&self) -> bool {
+        self.queue.iter().any(|(name, queued)| {
+            matches!(queued, Queued::Own(request) if *name == "function" && !functions::only_looks(&request[1..]))
+        })
+    }
+
     /// The database that the next queued command will use.
     #[must_use]
     pub fn database(&self) -> u16 {

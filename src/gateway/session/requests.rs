@@ -217,8 +217,7 @@ impl Session {
                 let command = self.parse(spec, args);
                 match &mut self.multi {
                     Some(multi) => {
-                        let queued = command.map_or_else(Queued::Failed, Queued::Data);
-                        let queued = multi.push(spec.name, queued, request);
+                        let queued = multi.push_data(spec.name, command, request);
                         queued.map_or_else(|reply| reply, |()| Reply::Simple("QUEUED".into()))
                     }
                     None => match command {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::args::{Args, parse_i64, wrong_arity};
 use super::expiry::ExpireWhen;
 use super::{Done, View};
+use crate::base::LARGE_DUMP;
 use crate::base::limits::DUMPED_BYTES_MAX;
 use crate::base::{Millis, Reply};
 use crate::machine::Rules;
@@ -122,8 +123,6 @@ fn refusal(refused: Refused) -> Reply {
     match refused {
         Refused::Trailer => Reply::err("ERR DUMP payload version or checksum are wrong"),
         Refused::Format => Reply::err("ERR Bad data format"),
-        Refused::TooLarge(most) => Reply::err(format!(
-            "ERR the value is too large for DUMP and RESTORE: the limit is {most} bytes"
-        )),
+        Refused::TooLarge(most) => Reply::err(format!("{LARGE_DUMP} the limit is {most} bytes")),
     }
 }

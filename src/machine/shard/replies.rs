@@ -27,7 +27,7 @@ const REPLY_PER_VALUE: usize = 32;
 const SHORT: &[&str] = &[
     "bitfield", "getbit", "hdel", "hexists", "hincrby", "hincrbyfloat", "hlen", "hmset", "hset", "hsetnx",
     "linsert", "llen", "lock", "lockcheck", "lpush", "lpushx", "lrem", "lset", "ltrim", "mrestore",
-    "pfadd", "restore", "rpush", "rpushx", "sadd", "scard", "setbit", "sismember", "smove", "srem",
+    "pfadd", "rpush", "rpushx", "sadd", "scard", "setbit", "sismember", "smove", "srem",
     "unlock", "xack", "xadd", "xdel", "xlen", "xtrim", "zadd", "zcard", "zcount", "zincrby", "zrank",
     "zrem", "zremrangebylex", "zremrangebyrank", "zremrangebyscore", "zrevrank", "zscore",
 ];
@@ -145,7 +145,7 @@ fn run_one(command: &Command, view: &mut Overlay<'_>, full: bool) -> Reply {
     command.run(view)
 }
 
-/// Runs independent commands until their replies are large, or one is refused for the size of its reply. At least one gets a reply. The
+/// Runs independent commands until their replies are large, or one is refused by a limit. At least one gets a reply. The
 /// view must have no buffered writes.
 pub(in crate::machine) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool) -> Vec<Reply> {
     let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
@@ -160,9 +160,10 @@ pub(in crate::machine) fn of_first(commands: &[Command], view: &mut Overlay<'_>,
             replies.push(Reply::too_large(REPLIES_BYTES_MAX));
             break;
         };
-        replies.push(reply);
         bytes += weight;
-        if bytes >= PIPELINE_REPLIES_BYTES {
+        let is_last = bytes >= PIPELINE_REPLIES_BYTES || reply.is_over_limit();
+        replies.push(reply);
+        if is_last {
             break;
         }
     }
@@ -178,17 +179,19 @@ pub(super) fn of_all(commands: &[Command], view: &mut Overlay<'_>) -> Vec<Reply>
 /// Runs a transaction on a view that buffers its writes.
 ///
 /// # Errors
-/// The replies are too large, so the writes must be dropped.
+/// The replies are too large, or a command is beyond a limit, so the writes must be dropped.
 pub(super) fn of_buffered(commands: &[Command], view: &mut Overlay<'_>) -> Result<Vec<Reply>, Failed> {
     if view.rules() < Rules::WHOLE_REPLIES {
         return Ok(truncated(commands, view, false));
     }
     let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for (at, command) in (0..).zip(commands) {
-        let reply = run_one(command, view, false);
+        let mut reply = run_one(command, view, false);
         bytes += reply.weight();
         if bytes > REPLIES_BYTES_MAX {
-            let reply = Reply::too_large(REPLIES_BYTES_MAX);
+            reply = Reply::too_large(REPLIES_BYTES_MAX);
+        }
+        if reply.is_over_limit() {
             return Err(Failed { at, reply });
         }
         replies.push(reply);

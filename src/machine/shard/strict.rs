@@ -25,11 +25,11 @@ impl Failed {
     /// Tells the failure of a command from the refusal of the whole request.
     ///
     /// # Errors
-    /// Memory is full, or the replies would be too large.
+    /// Memory is full, or the request is beyond a limit.
     pub fn of_command(self) -> Result<Failed, Error> {
         match &self.reply {
             _ if self.for_memory() => Err(Error::OutOfMemory),
-            Reply::Error(why) if self.reply.is_too_large() => {
+            Reply::Error(why) if self.reply.is_over_limit() => {
                 Err(Error::Invalid(why.trim_start_matches("ERR ").into()))
             }
             _ => Ok(self),

@@ -14,6 +14,7 @@ use super::args::{Args, check_subcommand, fits, wrong_arity};
 use super::blocking::Waiting;
 use super::call::{Call, Run};
 use super::{Command, Touches};
+use crate::base::LONG_KEY;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::{Names, Reply};
 
@@ -157,9 +158,7 @@ fn checked(command: Command) -> Result<Command, Reply> {
     if let Touches::Keys(keys) = command.touches()
         && keys.iter().any(|key| key.len() > KEY_BYTES_MAX)
     {
-        return Err(Reply::err(format!(
-            "ERR key exceeds the limit of {KEY_BYTES_MAX} bytes"
-        )));
+        return Err(Reply::err(format!("{LONG_KEY} {KEY_BYTES_MAX} bytes")));
     }
     Ok(command)
 }
