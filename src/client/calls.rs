@@ -103,7 +103,14 @@ impl<'a> Tries<'a> {
     async fn judge_error(&mut self, error: Error, is_refusal: bool) -> Option<Result<Value>> {
         let is_unknown = matches!(error, Error::Unknown { .. }) && self.number.is_some();
         if !is_unknown && !may_retry(&error) {
-            return Some(Err(error));
+            // Such a refusal says nothing about an earlier copy, which another node may have executed.
+            let is_unchecked =
+                matches!(&error, Error::Invalid(why) if UNCHECKED.iter().any(|code| why.starts_with(code)));
+            return Some(Err(if is_unchecked {
+                self.last_error(error)
+            } else {
+                error
+            }));
         }
         if self.is_last() {
             return Some(Err(self.last_error(error)));
@@ -138,6 +145,9 @@ impl<'a> Tries<'a> {
         }
     }
 }
+
+/// The codes of errors that a node gives before it looks at a request's number.
+const UNCHECKED: [&str; 3] = ["NOAUTH ", "NOPERM ", "NOSCRIPT "];
 
 /// Boxed, because asking is a call itself.
 fn status_of(client: &Client, id: RequestId) -> BoxFuture<'_, Result<String>> {

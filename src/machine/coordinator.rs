@@ -85,8 +85,10 @@ impl Coordinator {
                     self.rules = self.rules.max(rules);
                     Response::Done
                 }
-                Body::Map(change) => self.change_map(*change),
-                Body::Users(change) => self.change_users(*change),
+                Body::Map(change) => self.once((request.id, request.below), |this| this.change_map(*change)),
+                Body::Users(change) => {
+                    self.once((request.id, request.below), |this| this.change_users(*change))
+                }
                 Body::Sweep | Body::Digest => Response::Done,
                 Body::Withdraw => self.withdraw(request.id),
                 Body::Run { .. }
@@ -102,6 +104,37 @@ impl Coordinator {
             (Ticket { index, at }, response)
         };
         (0..).zip(batch.requests).map(answer).collect()
+    }
+
+    /// Makes a change at most once, if it has a number, and records its outcome as that of a transaction without participants.
+    fn once(
+        &mut self,
+        (id, below): (Option<TxnId>, u64),
+        change: impl FnOnce(&mut Self) -> Response,
+    ) -> Response {
+        let Some(txn) = id else { return change(self) };
+        match self.outcomes.look_up(txn, below, self.time) {
+            Known::Seen(Decision::Commit { .. }) => return Response::Done,
+            Known::Seen(Decision::Abort) => return Response::Refused(Refusal::Deadline),
+            Known::Finished => return Response::Refused(Refusal::Finished),
+            Known::Full => return Response::Refused(Refusal::Full),
+            Known::New => {}
+        }
+        let response = change(self);
+        let decision = match response {
+            Response::Done => Decision::Commit {
+                attempt: AttemptId {
+                    txn,
+                    term: 0,
+                    number: 0,
+                },
+                participants: Vec::new(),
+                deadline: self.time,
+            },
+            _ => Decision::Abort,
+        };
+        self.outcomes.record(txn, decision);
+        response
     }
 
     fn change_map(&mut self, change: MapChange) -> Response {

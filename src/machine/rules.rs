@@ -48,6 +48,8 @@ impl Rules {
     pub const REMOVALS_BY_HASH: Rules = Rules::WHOLE_REPLIES;
     /// [`Condition::Time`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const SCRIPT_TIME: Rules = Rules::WHOLE_REPLIES;
+    /// Changes of the map and of the users may have numbers. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const NUMBERED_CHANGES: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -102,6 +104,7 @@ impl Request {
             } => (commands, conditions),
             Body::Prepare(prepare) => (&prepare.commands, &prepare.conditions),
             Body::Slots(_) => return Rules::MOVING_SLOTS,
+            Body::Map(_) | Body::Users(_) if self.id.is_some() => return Rules::NUMBERED_CHANGES,
             _ => return Rules::FIRST,
         };
         let conditions = conditions.iter().map(|condition| match condition {

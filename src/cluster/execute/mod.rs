@@ -2,6 +2,7 @@
 
 mod alone;
 mod batch;
+mod changes;
 pub(super) mod copying;
 mod far_time;
 mod fetching;

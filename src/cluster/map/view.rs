@@ -103,21 +103,12 @@ impl Node {
     /// Changes the cluster map.
     ///
     /// # Errors
-    /// [`Error::Invalid`] with the reason if the map refuses the change. After [`Error::Unavailable`] the change may still be made. It has
-    /// no id to ask for, because it does no harm to send it again.
+    /// [`Error::Invalid`] with the reason if the map refuses the change. All but [`Error::Unknown`] mean that nothing was changed.
     pub async fn change_map(&self, change: MapChange) -> Result<()> {
-        let request = PeerRequest::Propose(Request::anonymous(Body::Map(Box::new(change))));
-        let deadline = Instant::now() + self.request_timeout();
-        match self.router().ask(HOME, &request, deadline).await {
-            Ok(PeerReply::Response(Response::Done)) => Ok(()),
-            Ok(PeerReply::Response(Response::MapRefused(why))) => Err(Error::Invalid(why.to_string())),
-            Ok(other) => Err(unexpected(&other)),
-            Err(RouteError::Busy) => Err(busy()),
-            Err(RouteError::NoRoom(why)) => Err(Error::disk_full(&why)),
-            Err(RouteError::NotDone(why)) => Err(Error::Unavailable(why)),
-            Err(RouteError::Unknown(why)) => Err(Error::Unavailable(format!(
-                "{why}. The change may still be made; it does no harm to repeat it"
-            ))),
+        match self.change(Body::Map(Box::new(change))).await? {
+            Response::Done => Ok(()),
+            Response::MapRefused(why) => Err(Error::Invalid(why.to_string())),
+            other => Err(unexpected(&PeerReply::Response(other))),
         }
     }
 

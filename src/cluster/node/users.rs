@@ -14,7 +14,7 @@ use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
 use crate::cluster::rpc::router::RouteError;
 use crate::cluster::upkeep::rules::HOME;
 use crate::machine::users::{Users, UsersChange};
-use crate::machine::{Body, Read, Request, Response, Seen};
+use crate::machine::{Body, Read, Response, Seen};
 
 /// Added to [`LASTS`], since the nodes' clocks don't run equally fast.
 const MARGIN: Duration = Duration::from_millis(500);
@@ -69,29 +69,23 @@ impl Node {
     /// clients. Returns false, and changes nothing, if the change is about older users.
     ///
     /// # Errors
-    /// After [`Error::Unavailable`] the change may still be made.
+    /// All but [`Error::Unknown`] mean that nothing was changed.
     pub async fn change_users(&self, change: UsersChange) -> Result<bool> {
-        let request = PeerRequest::Propose(Request::anonymous(Body::Users(Box::new(change))));
-        let deadline = Instant::now() + self.request_timeout();
-        match self.router().ask(HOME, &request, deadline).await {
-            Ok(PeerReply::Response(Response::Done)) => {}
-            Ok(PeerReply::Response(Response::Conflict)) => return Ok(false),
-            Ok(other) => return Err(unexpected(&other)),
-            Err(RouteError::Busy) => return Err(busy()),
-            Err(RouteError::NoRoom(why)) => return Err(Error::disk_full(&why)),
-            Err(RouteError::NotDone(why)) => return Err(Error::Unavailable(why)),
-            Err(RouteError::Unknown(why)) => {
-                let why = format!("{why}. The change may still be made; ACL LIST shows it");
-                return Err(Error::Unavailable(why));
-            }
+        match self.change(Body::Users(Box::new(change))).await? {
+            Response::Done => {}
+            Response::Conflict => return Ok(false),
+            other => return Err(unexpected(&PeerReply::Response(other))),
         }
         let silent_until = Instant::now() + LASTS + MARGIN;
-        let users = self.newest_users().await.map_err(|error| {
-            Error::Unavailable(format!(
-                "the users are changed, but some nodes may serve by the old ones for some seconds: {error}"
-            ))
-        })?;
-        self.spread(users, silent_until).await;
+        match self.newest_users().await {
+            Ok(users) => self.spread(users, silent_until).await,
+            Err(error) => {
+                tracing::warn!(
+                    "the users are changed, and each node has to find that out by itself: {error}"
+                );
+                tokio::time::sleep_until(silent_until).await;
+            }
+        }
         Ok(true)
     }
 
