@@ -72,7 +72,7 @@ pub use map::view::{NodeRow, PlanRow, Presence, Reason};
 pub use node::Node;
 pub use pubsub::{Listener, Message, PubSub};
 pub use rpc::known_users::KnownUsers;
-pub use rpc::payloads::{About, Kind, Release, ShardLoad, Size};
+pub use rpc::payloads::{About, ClientPause, Kind, Release, ShardLoad, Size};
 pub use rpc::{sent, traces};
 pub use settings::{Setting, Settings};
 pub use start::env::{Env, OpenDisk};

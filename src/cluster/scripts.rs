@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::FutureExt;
+use futures::future::{OptionFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -26,6 +27,8 @@ use crate::script::sha1_hex;
 
 /// Time for other nodes to answer about a script.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// How often to look whether calls of functions have ended.
+const LOOK: Duration = Duration::from_millis(1);
 
 /// Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -211,8 +214,10 @@ impl Scripts {
     }
 
     /// Answers a request of another node.
-    pub fn answer(&self, request: ScriptRequest) -> PeerReply {
-        PeerReply::Script(match request {
+    pub fn answer(&self, request: ScriptRequest) -> impl Future<Output = PeerReply> {
+        let ended = matches!(request, ScriptRequest::EndCalls).then(|| self.end_calls());
+        let reply = PeerReply::Script(match request {
+            ScriptRequest::EndCalls => None,
             ScriptRequest::Load(body) => {
                 self.learn(&body);
                 None
@@ -222,7 +227,20 @@ impl Scripts {
                 self.forget_all();
                 None
             }
-        })
+        });
+        OptionFuture::from(ended).map(|_| reply)
+    }
+
+    /// Waits until the calls of functions that run here now have ended.
+    async fn end_calls(&self) {
+        let later = self.inner.runs.load(Ordering::Relaxed);
+        let is_running = || {
+            let running = self.inner.running.lock();
+            running.range(..later).any(|(_, run)| run.function.is_some())
+        };
+        while is_running() {
+            tokio::time::sleep(LOOK).await;
+        }
     }
 }
 
@@ -246,6 +264,14 @@ pub async fn run_within<T: Send + 'static>(
 
 /// Scripts on all nodes.
 impl Scripts {
+    /// Waits until the calls of functions that run now have ended, on this node and all linked ones, but not beyond `limit`.
+    pub async fn end_all_calls(&self, router: &Router, limit: Instant) {
+        let request = PeerRequest::Script(ScriptRequest::EndCalls);
+        // Any group will do, because the request isn't about one.
+        let ask = |node| router.ask_member(node, GroupId::Coordinator(0), &request, limit);
+        join_all(router.linked().into_iter().chain([router.me()]).map(ask)).await;
+    }
+
     /// Stores a script on this node and all linked ones. Returns its SHA-1, or `None` if there is no room for it.
     pub async fn load(&self, body: &Bytes, router: &Router) -> Option<String> {
         let name = self.learn(body)?;

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::base::Millis;
+use crate::cluster::ClientPause;
 use crate::gateway::access::doors::Doors;
 use crate::gateway::connections::clients::Clients;
 use crate::gateway::connections::large::Large;
@@ -101,6 +102,16 @@ struct Save {
 }
 
 impl Shared {
+    /// Begins or ends a pause of this node's clients. Returns when the requests that were running have ended.
+    pub async fn pause_clients(&self, pause: Option<ClientPause>) {
+        let Some(ClientPause { millis, writes_only }) = pause else {
+            return self.pause.end();
+        };
+        self.pause
+            .begin(std::time::Duration::from_millis(millis), writes_only);
+        self.pause.settled(self.clients.runs()).await;
+    }
+
     #[must_use]
     pub fn new(started_at: Millis) -> Shared {
         Shared {

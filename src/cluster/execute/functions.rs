@@ -1,8 +1,8 @@
 //! Reads and changes the function libraries, which the first shard stores.
 //!
 //! A node caches them. Each call of a function asks the first shard whether the cached version is still
-//! current, at the same time as it reads its keys. So a call that begins after a change runs the new code,
-//! while one that has already begun may run the old code.
+//! current, at the same time as it reads its keys. So a call that begins after a change runs the new code.
+//! One that has already begun may run the old code, so the change is answered when these have ended.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::base::limits::FUNCTION_LOAD_MS_MAX;
+use crate::base::limits::{FUNCTION_LOAD_MS_MAX, SCRIPT_MS_MAX};
 use crate::base::{Error, GroupId, Reply, Result};
 use crate::cluster::node::Node;
 use crate::cluster::rpc::errors::{busy, refused, unexpected};
@@ -83,6 +83,11 @@ impl Node {
         match self.router().ask(HOME, &request, deadline).await {
             Ok(PeerReply::Response(Response::Replies(replies))) => {
                 let reply = replies.into_iter().next();
+                if reply.as_ref().is_some_and(|reply| !reply.is_error()) {
+                    let limit =
+                        Instant::now() + self.request_timeout() + Duration::from_millis(SCRIPT_MS_MAX);
+                    self.scripts().end_all_calls(self.router(), limit).await;
+                }
                 reply.ok_or_else(|| Error::Stopped("a change of the function libraries has no reply".into()))
             }
             Ok(PeerReply::Response(Response::Refused(refusal))) => Err(refused(refusal, number.id())),

@@ -16,7 +16,7 @@ use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
 use crate::cluster::rpc::payloads::About;
 use crate::cluster::rpc::router::RouteError;
 use crate::machine::map::{ClusterMap, MapChange, Member, Move, Why};
-use crate::machine::{Body, Read, Request, Response, Seen};
+use crate::machine::{Body, Read, Response, Seen};
 use crate::ring::planner;
 
 /// The group that stores the map.

@@ -9,12 +9,13 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::Node;
+use super::state::Pauser;
 use crate::base::{GroupId, NodeId};
 use crate::cluster::blocking::queued_client::QueuedClient;
 use crate::cluster::memory::nodes_here;
 use crate::cluster::pubsub::PubSub;
 use crate::cluster::rpc::messages::PeerRequest;
-use crate::cluster::rpc::payloads::Kind;
+use crate::cluster::rpc::payloads::{ClientPause, Kind};
 use crate::cluster::scripts::Scripts;
 use crate::cluster::settings::{Setting, Settings};
 use crate::cluster::tracking::{Inbox, Placed, Tracking, TrackingOptions};
@@ -44,6 +45,28 @@ impl Node {
         let missed = reply.iter().filter(|reply| !**reply).count();
         if missed > 0 {
             tracing::warn!("{missed} node(s) have missed a change of settings");
+        }
+    }
+
+    /// Lets other nodes pause the clients of this one.
+    pub fn pause_clients_by(&self, pauser: Pauser) {
+        // Can't fail: this is called once.
+        let _ = self.node_state().pauser.set(pauser);
+    }
+
+    /// Begins or ends a pause of the clients of all other linked nodes. Returns when the requests that were running there have ended.
+    pub async fn pause_others(&self, pause: Option<ClientPause>) {
+        let (request, limit) = (
+            PeerRequest::Pause(pause),
+            Instant::now() + 2 * self.request_timeout(),
+        );
+        let router = self.router();
+        // Any group will do, because the request isn't about one.
+        let ask = |node| router.ask_member(node, GroupId::Coordinator(0), &request, limit);
+        let replies = join_all(router.linked().into_iter().map(ask)).await;
+        let missed = replies.iter().filter(|reply| reply.is_none()).count();
+        if missed > 0 {
+            tracing::warn!("{missed} node(s) have not confirmed a CLIENT PAUSE or UNPAUSE");
         }
     }
 

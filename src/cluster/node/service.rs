@@ -31,7 +31,11 @@ impl Service for NodeState {
         request: PeerRequest,
     ) -> BoxFuture<'a, PeerReply> {
         match request {
-            PeerRequest::Script(request) => done(self.scripts.answer(request)),
+            PeerRequest::Script(request) => Box::pin(self.scripts.answer(request)),
+            PeerRequest::Pause(pause) => match self.pauser.get() {
+                Some(pauser) => Box::pin(pauser(pause).map(|()| PeerReply::Set)),
+                None => done(PeerReply::Set),
+            },
             PeerRequest::PubSub(request) => done(PeerReply::PubSub(self.pubsub.answer(request))),
             PeerRequest::Track(request) => {
                 Box::pin(self.sources.answer(router, request).map(PeerReply::Track))

@@ -20,6 +20,7 @@ use crate::cluster::pubsub::{PubSub, gaps};
 use crate::cluster::recent::Recent;
 use crate::cluster::rpc::known_map::KnownMap;
 use crate::cluster::rpc::known_users::KnownUsers;
+use crate::cluster::rpc::payloads::ClientPause;
 use crate::cluster::rpc::router::Router;
 use crate::cluster::scripts::Scripts;
 use crate::cluster::settings::{Setting, Settings};
@@ -29,9 +30,12 @@ use crate::cluster::upkeep::leader_watch::LeaderWatch;
 use crate::cluster::upkeep::moving::Progress;
 use crate::cluster::visits::Visits;
 use crate::config::Config;
-use crate::host::LookAtMemory;
 use crate::host::tls::Credentials;
+use crate::host::{BoxFuture, LookAtMemory};
 use crate::raft::{Clocks, Group};
+
+/// Begins or ends a pause of a node's clients. The future ends when the requests that were running have.
+pub type Pauser = Box<dyn Fn(Option<ClientPause>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -57,6 +61,8 @@ pub struct NodeState {
     pub far_time: Arc<Mutex<Option<(Millis, Instant)>>>,
     /// Loaded scripts, and those that are running.
     pub scripts: Scripts,
+    /// Pauses this node's clients. Set when it begins to serve them.
+    pub pauser: Arc<OnceLock<Pauser>>,
     /// Subscriptions of this node's clients.
     pub pubsub: PubSub,
     /// Gateways that get reports of writes, for `CLIENT TRACKING`.
@@ -111,6 +117,7 @@ impl NodeState {
             visits: Arc::default(),
             far_time: Arc::default(),
             scripts: Scripts::default(),
+            pauser: Arc::default(),
             pubsub: PubSub::default(),
             sources: Sources::default(),
             tracking,

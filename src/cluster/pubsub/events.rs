@@ -49,6 +49,7 @@ pub async fn run(pubsub: PubSub, router: Router, settings: Settings, group: Grou
         if lost > 0 {
             tracing::warn!(group = %group.id(), lost, "keyspace events are lost: they come faster than they can be published");
             messages.push((MISSED_CHANNEL.into(), "overflow".into()));
+            pubsub.note_dropped(&router);
         }
         pubsub.publish_all(messages, &router).await;
     }

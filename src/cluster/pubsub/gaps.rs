@@ -1,20 +1,113 @@
 //! Tells subscribers that they may have missed something. Messages and keyspace events of other nodes come over the links, so they are lost
-//! while a link is down, although the subscriber's own connection goes on.
+//! while a link is down. In Redis a subscriber misses nothing while its connection lasts, so the connection has to end:
+//!
+//! ```text
+//!  a node doesn't confirm a message ─▶ its channel is noted ─▶ the node is linked again ─▶ it disconnects the channel's subscribers
+//! ```
+//!
+//! Those that listen to [`MISSED_CHANNEL`] stay, and get a message there instead.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::PubSub;
-use crate::base::MISSED_CHANNEL;
+use super::{PATIENCE, PubSub, State};
+use crate::base::{GroupId, MISSED_CHANNEL, NodeId};
+use crate::cluster::rpc::messages::PeerRequest;
+use crate::cluster::rpc::payloads::{Kind, PubSubRequest};
 use crate::cluster::rpc::router::Router;
 
 /// How often to look for lost links.
 const LOOK: Duration = Duration::from_millis(100);
+/// Most channels that are noted for one node, and the longest name of one. Beyond these, all channels count.
+const CHANNELS_MAX: usize = 1024;
+const CHANNEL_BYTES_MAX: usize = 1024;
 
-/// Publishes a message on [`MISSED_CHANNEL`] at this node when a link ends or begins, as long as the node runs.
+/// The channels whose messages a node may have missed.
+#[derive(Debug, Default)]
+pub(super) struct Undelivered {
+    channels: BTreeSet<(Kind, Bytes)>,
+    is_all: bool,
+}
+
+impl Undelivered {
+    fn add(&mut self, kind: Kind, channel: &[u8]) {
+        self.is_all |= self.channels.len() >= CHANNELS_MAX || channel.len() > CHANNEL_BYTES_MAX;
+        if !self.is_all {
+            self.channels.insert((kind, Bytes::copy_from_slice(channel)));
+        }
+    }
+}
+
+impl State {
+    /// Ends the connections of the clients that would have got a message on one of these channels, or on any. Returns their number.
+    pub(super) fn disconnect(&mut self, channels: Option<Vec<(Kind, Bytes)>>) -> u64 {
+        let mut ids: BTreeSet<u64> = match channels {
+            None => self.names.values().flatten().copied().collect(),
+            Some(channels) => {
+                let subscribers = channels
+                    .iter()
+                    .flat_map(|(kind, channel)| self.subscribers(*kind, channel));
+                subscribers.map(|(id, _)| id).collect()
+            }
+        };
+        let missed = Bytes::from_static(MISSED_CHANNEL);
+        self.publish_each(Kind::Channel, &missed, |id| {
+            ids.contains(&id).then(|| "links".into())
+        });
+        for (id, _) in self.subscribers(Kind::Channel, &missed) {
+            ids.remove(&id);
+        }
+        let queues = ids.iter().filter_map(|id| self.queues.remove(id));
+        queues.map(|queue| queue.overflowed.notify_one()).count() as u64
+    }
+}
+
+impl PubSub {
+    /// Notes that a node has not confirmed a request, if that has messages.
+    pub(super) fn note_undelivered(&self, node: NodeId, request: &PeerRequest) {
+        let PeerRequest::PubSub(request) = request else {
+            return;
+        };
+        let mut state = self.inner.lock();
+        let undelivered = state.undelivered.entry(node).or_default();
+        match request {
+            PubSubRequest::Publish { kind, channel, .. } => undelivered.add(*kind, channel),
+            PubSubRequest::PublishAll(all) => all
+                .iter()
+                .for_each(|(channel, _)| undelivered.add(Kind::Channel, channel)),
+            PubSubRequest::Undelivered(Some(all)) => all
+                .iter()
+                .for_each(|(kind, channel)| undelivered.add(*kind, channel)),
+            PubSubRequest::Undelivered(None) => undelivered.is_all = true,
+            PubSubRequest::Listening(_) | PubSubRequest::Subscribers(_) => {}
+        }
+    }
+
+    /// Notes that no node has got some messages, whose channels are not known.
+    pub(super) fn note_dropped(&self, router: &Router) {
+        let request = PeerRequest::PubSub(PubSubRequest::Undelivered(None));
+        for &node in router.map().get().nodes.keys() {
+            self.note_undelivered(node, &request);
+        }
+    }
+
+    /// Tells a node what it may have missed.
+    async fn report(self, node: NodeId, undelivered: Undelivered, router: Router) {
+        let channels = (!undelivered.is_all).then(|| undelivered.channels.into_iter().collect());
+        let request = PeerRequest::PubSub(PubSubRequest::Undelivered(channels));
+        // Any group will do, because the request isn't about one.
+        let reply = router.ask_member(node, GroupId::Coordinator(0), &request, Instant::now() + PATIENCE);
+        if reply.await.is_none() {
+            self.note_undelivered(node, &request);
+        }
+    }
+}
+
+/// Publishes a message on [`MISSED_CHANNEL`] at this node when a link ends or begins, and tells linked nodes what they may have missed, as
+/// long as the node runs.
 pub async fn run(pubsub: PubSub, router: Router) {
     let mut new_links = router.watch_links();
     let mut before = BTreeSet::new();
@@ -28,6 +121,12 @@ pub async fn run(pubsub: PubSub, router: Router) {
         let now = BTreeSet::from_iter(router.linked());
         if is_new || now != before {
             pubsub.tell(&Bytes::from_static(MISSED_CHANNEL), &Bytes::from_static(b"links"));
+        }
+        for &node in now.iter().chain([&router.me()]) {
+            let undelivered = pubsub.inner.lock().undelivered.remove(&node);
+            if let Some(undelivered) = undelivered.filter(|all| all.is_all || !all.channels.is_empty()) {
+                tokio::spawn(pubsub.clone().report(node, undelivered, router.clone()));
+            }
         }
         before = now;
     }

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use self::events::Messages;
+use self::gaps::Undelivered;
 use crate::base::limits::{LISTENED_BYTES_MAX, LISTENED_COST, PUSHES_BYTES_MAX, PUSHES_MAX};
 use crate::base::{GroupId, MISSED_CHANNEL, NodeId};
 use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
@@ -63,7 +64,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// The next message. `None`: some were dropped, because the client reads too slowly.
+    /// The next message. `None`: some were dropped, because the client reads too slowly or a link was down.
     pub async fn next(&mut self) -> Option<Message> {
         loop {
             let message = self.messages.recv().await?;
@@ -75,7 +76,7 @@ impl Listener {
         }
     }
 
-    /// Waits until messages are dropped because the client reads too slowly.
+    /// Waits until messages are dropped.
     pub async fn overflowed(&self) {
         self.overflowed.notified().await;
     }
@@ -131,6 +132,8 @@ struct State {
     queues: BTreeMap<u64, Queue>,
     /// Memory of all subscriptions.
     bytes: usize,
+    /// What other nodes have not confirmed.
+    undelivered: BTreeMap<NodeId, Undelivered>,
 }
 
 #[derive(Debug)]
@@ -301,6 +304,7 @@ impl PubSub {
                 PubSubReply::Received(state.subscribers(Kind::Channel, &channel).len() as u64)
             }
             PubSubRequest::Listening(kind) => PubSubReply::Listening(state.listening(kind)),
+            PubSubRequest::Undelivered(channels) => PubSubReply::Received(state.disconnect(channels)),
         }
     }
 }
@@ -313,8 +317,23 @@ impl PubSub {
         let request = PeerRequest::PubSub(request);
         // Any group will do, because the request isn't about one.
         let asked = |node: NodeId| router.ask_member(node, GroupId::Coordinator(0), &request, limit);
-        let reply = join_all(router.linked().into_iter().map(asked)).await;
-        let there = reply.into_iter().filter_map(|reply| match reply {
+        let linked = router.linked();
+        let replies = join_all(linked.iter().copied().map(asked)).await;
+        let answered = |node: &NodeId| {
+            linked
+                .iter()
+                .zip(&replies)
+                .any(|(asked, reply)| asked == node && reply.is_some())
+        };
+        let map = router.map().get();
+        for &node in map
+            .nodes
+            .keys()
+            .filter(|node| **node != router.me() && !answered(node))
+        {
+            self.note_undelivered(node, &request);
+        }
+        let there = replies.into_iter().filter_map(|reply| match reply {
             Some(PeerReply::PubSub(reply)) => Some(reply),
             _ => None,
         });

@@ -17,7 +17,7 @@ use super::payloads::ScriptRequest;
 use super::payloads::ShardLoad;
 use super::payloads::Size;
 use super::payloads::WaiterId;
-use super::payloads::{Admission, Applicant};
+use super::payloads::{Admission, Applicant, ClientPause};
 use super::payloads::{CopyReply, CopyRequest};
 use super::payloads::{PubSubReply, PubSubRequest};
 use super::payloads::{TrackReply, TrackRequest};
@@ -135,6 +135,8 @@ pub enum PeerRequest {
     Time,
     /// Shard: transactions on contended keys, for their home. Unlike the others, it must not be sent again.
     Home(HomeRequest),
+    /// Any node: `CLIENT PAUSE`, or with `None`, `CLIENT UNPAUSE`.
+    Pause(Option<ClientPause>),
 }
 
 impl PeerRequest {
@@ -160,7 +162,10 @@ impl PeerRequest {
     #[must_use]
     pub fn since(&self) -> u32 {
         match self {
-            PeerRequest::Read(Read::Pipeline { .. }) => 18,
+            PeerRequest::Read(Read::Pipeline { .. })
+            | PeerRequest::PubSub(PubSubRequest::Undelivered(_))
+            | PeerRequest::Script(ScriptRequest::EndCalls)
+            | PeerRequest::Pause(_) => 18,
             PeerRequest::Propose(_)
             | PeerRequest::Read(_)
             | PeerRequest::Begin(_)
@@ -378,6 +383,7 @@ mod tests {
             (PeerRequest::SlotLoads, &[1, 3, 33]),
             (PeerRequest::Time, &[1, 3, 34]),
             (PeerRequest::Home(HomeRequest::Accept(9)), &[1, 3, 35, 1, 9]),
+            (PeerRequest::Pause(None), &[1, 3, 36, 0]),
         ];
         for (ask, bytes) in cases {
             assert_eq!(of(ask), bytes);

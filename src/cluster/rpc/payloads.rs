@@ -251,6 +251,8 @@ pub enum PubSubRequest {
     Listening(Kind),
     /// Return how many subscribers a message on this channel would reach.
     Subscribers(Bytes),
+    /// Messages on these channels may not have arrived: disconnect their subscribers. `None`: on any channel.
+    Undelivered(Option<Vec<(Kind, Bytes)>>),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -259,12 +261,21 @@ pub enum PubSubReply {
     Listening(Vec<(Bytes, u64)>),
 }
 
+/// The arguments of `CLIENT PAUSE`.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct ClientPause {
+    pub millis: u64,
+    pub writes_only: bool,
+}
+
 /// Requests about cached scripts.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ScriptRequest {
     Load(Bytes),
     Find(String),
     Forget,
+    /// Answer when the calls of functions that run now have ended.
+    EndCalls,
 }
 
 /// Requests of a gateway to a source.

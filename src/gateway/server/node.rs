@@ -387,6 +387,11 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
     if let Some(certificate) = shared.certificate.get() {
         node.show_certificate(Arc::clone(certificate));
     }
+    let paused = Arc::clone(&shared);
+    node.pause_clients_by(Box::new(move |pause| {
+        let shared = Arc::clone(&paused);
+        Box::pin(async move { shared.pause_clients(pause).await })
+    }));
     loop {
         tick.tick().await;
         shared.stats.sample();

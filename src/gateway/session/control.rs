@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{OptionFuture, join};
 
 use super::client_state::switch;
 use super::replies::ALWAYS;
 use super::requests::Session;
 use crate::base::Reply;
 use crate::base::limits::WAIT_MS_MAX;
+use crate::cluster::ClientPause;
 use crate::gateway::catalogue::errors::text;
 use crate::gateway::commands::{cluster, sentinel, server};
 use crate::machine::commands::parse_i64;
@@ -31,7 +33,7 @@ impl Session {
             b"trackinginfo" => self.tracking_info(),
             b"pause" => self.pause(rest).await,
             b"unpause" => {
-                self.shared.pause.end();
+                self.pause_all(None).await;
                 Reply::ok()
             }
             b"reply" => self.switch_replies(&args[1]),
@@ -49,23 +51,27 @@ impl Session {
         }
     }
 
-    /// `CLIENT PAUSE timeout [WRITE | ALL]`, for the clients of this node.
+    /// `CLIENT PAUSE timeout [WRITE | ALL]`.
     pub(super) async fn pause(&self, args: &[Bytes]) -> Reply {
         let writes_only = match args.get(1).map(|mode| mode.to_ascii_lowercase()).as_deref() {
             None | Some(b"all") => false,
             Some(b"write") => true,
             Some(_) => return Reply::err("ERR CLIENT PAUSE mode must be WRITE or ALL"),
         };
-        let timeout = match args.first().and_then(|timeout| parse_i64(timeout)) {
+        let millis = match args.first().and_then(|timeout| parse_i64(timeout)) {
             None => return Reply::err("ERR timeout is not an integer or out of range"),
             Some(timeout) if timeout < 0 => return Reply::err("ERR timeout is negative"),
-            Some(timeout) => Duration::from_millis(timeout.cast_unsigned()),
+            Some(timeout) => timeout.cast_unsigned(),
         };
-        let pause = &self.shared.pause;
-        pause.begin(timeout, writes_only);
-        self.aside(async { pause.settled(self.shared.clients.runs()).await })
-            .await;
+        self.pause_all(Some(ClientPause { millis, writes_only })).await;
         Reply::ok()
+    }
+
+    /// Begins or ends a pause at all nodes. Clients in cluster mode send the command to each node that they mean.
+    async fn pause_all(&self, pause: Option<ClientPause>) {
+        let here = self.shared.pause_clients(pause);
+        let others = (!self.state.in_cluster_mode).then(|| self.node.pause_others(pause));
+        self.aside(Box::pin(join(here, OptionFuture::from(others)))).await;
     }
 
     /// Awaits something that writes no data and may take long. `CLIENT PAUSE` of another client doesn't wait for it.

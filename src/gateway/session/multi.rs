@@ -23,6 +23,7 @@ pub enum Queued {
 
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Multi {
     /// With the commands' names.
     pub queue: Vec<(&'static str, Queued)>,
@@ -36,6 +37,8 @@ pub struct Multi {
     large: Large,
     room: Option<Room>,
     spoilt: bool,
+    /// Whether a change of the function libraries is queued.
+    changes_functions: bool,
     /// The queued requests, for a check at `EXEC`. `None`: everybody may do everything.
     pub requests: Option<Vec<Vec<Bytes>>>,
 }
@@ -75,6 +78,7 @@ impl Multi {
             self.spoil();
             return Err(full);
         }
+        self.changes_functions |= name == "function" && !functions::only_looks(&request[1..]);
         self.queue.push((name, queued));
         if let Some(requests) = &mut self.requests {
             requests.push(request.to_vec());
@@ -94,7 +98,7 @@ impl Multi {
     ) -> Result<(), Reply> {
         let refusal = match command {
             // Functions change after the commit, so it would run the old code.
-            Ok(Command::Eval(eval)) if eval.function.is_some() && self.changes_functions() => Reply::err(
+            Ok(Command::Eval(eval)) if eval.function.is_some() && self.changes_functions => Reply::err(
                 "ERR a transaction can't call a function after it has changed the libraries: change them before MULTI",
             ),
             Err(reply) if reply.is_over_limit() => reply,
@@ -102,12 +106,6 @@ impl Multi {
         };
         self.spoil();
         Err(refusal)
-    }
-
-    fn changes_functions(&self) -> bool {
-        self.queue.iter().any(|(name, queued)| {
-            matches!(queued, Queued::Own(request) if *name == "function" && !functions::only_looks(&request[1..]))
-        })
     }
 
     /// The database that the next queued command will use.

@@ -221,7 +221,7 @@ impl Session {
             let Some(heard) = message else {
                 tracing::warn!(
                     client = self.state.id,
-                    "disconnected: it reads its messages too slowly"
+                    "disconnected: it reads its messages too slowly, or another node could not deliver some"
                 );
                 self.out.forget();
                 return false;
