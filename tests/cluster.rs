@@ -36,6 +36,8 @@ mod disk;
 mod events;
 #[path = "cluster/eviction.rs"]
 mod eviction;
+#[path = "cluster/exact/mod.rs"]
+mod exact;
 #[path = "cluster/exactly_once.rs"]
 mod exactly_once;
 #[path = "cluster/failpoints.rs"]

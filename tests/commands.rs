@@ -178,20 +178,19 @@ fn page() -> String {
          argument is wrong. `DUMPED_BYTES_MAX` limits all values together. `quorate restore` uses it.\n\
          - `OBJECT ENCODING` depends on the current size: a collection that has shrunk counts as small again.\n\
          - `SETBIT`, `BITFIELD` and `PFADD` rewrite the whole string, which is slow for bitmaps of several megabytes.\n\
-         - After a refused `SELECT`, the \
-         connection refuses data commands until a `SELECT` succeeds.\n\
+         - After a refused `SELECT`, `AUTH`, `WATCH` or `MULTI`, the commands that rely on it \
+         [are refused](connections.md#refused-commands-that-set-state).\n\
          - `CONFIG SET` changes all nodes that are linked, or get linked within a second. A node that is down misses the change, and a \
          restarted node uses its config file. Settings that tune Redis's encodings, background work, append-only file and replication are \
          kept, but have no effect. Others that can't be changed are refused with the reason, as is `CONFIG REWRITE`.\n\
-         - `INFO`, `SLOWLOG`, `LATENCY`, `MONITOR`, `CLIENT LIST` and `CLIENT PAUSE` concern the node that gets the command; `# Keyspace` \
+         - `INFO`, `SLOWLOG`, `LATENCY`, `MONITOR` and `CLIENT LIST` concern the node that gets the command; `# Keyspace` \
          and `DBSIZE` concern the cluster. Memory and processor time are those of the process. `expired_keys` and similar fields count on \
          all replicas of the node. `keyspace_hits` and `keyspace_misses` count where a read is answered, usually at the shard's leader. \
          `rdb_changes_since_last_save` is in bytes of log.\n\
-         - Pipelined commands that arrive together run together. `LATENCY HISTOGRAM` and `SLOWLOG` show the time of all for each of them, \
+         - Pipelined commands that arrive together are timed together. `LATENCY HISTOGRAM` and `SLOWLOG` show the time of all for each of them, \
          and `SLOWLOG` has one entry for all; `usec` in `# Commandstats` is a command's share.\n\
          - `MONITOR` shows requests when they arrive, also in MULTI, but no commands of scripts. `CLIENT PAUSE` does not delay `CLIENT` \
-         commands. It replies when all earlier requests of this node's clients have ended, or when the pause is over. Clients that are \
-         blocked in `BLPOP` and similar commands still get what clients of other nodes push.\n\
+         commands. It concerns all linked nodes, and replies when all earlier requests there have ended, or when the pause is over.\n\
          - `SAVE` and `BGSAVE` write snapshots of the node's replicas; acknowledged writes are on disk without them. `WAIT` returns how \
          many other replicas have the connection's writes, for the shard with the fewest, and waits for at most 60 s (`WAIT_MS_MAX`). \
          With three replicas, at least one of the two others has every acknowledged write.\n\
@@ -199,8 +198,8 @@ fn page() -> String {
          - `WAITAOF` counts like `WAIT`, since acknowledged writes are on disk. `SUNIONCARD … APPROX` counts exactly.\n\
          - `MEMORY USAGE` returns Quorate's bytes, and samples nothing. `DEBUG` needs `debug_commands = true` in the config file and has \
          few subcommands; its digests are not those of Redis.\n\
-         - A reply that would be larger than `REPLIES_BYTES_MAX` (`src/base/limits.rs`) is refused, for example that of `SRANDMEMBER key \
-         -1000000000`.\n\
+         - A command or transaction whose reply would be larger than `REPLIES_BYTES_MAX` (`src/base/limits.rs`) is refused, and has no \
+         effect.\n\
          - If a command's keys lie on several shards and it has to read all their values, it is refused when these don't fit into a \
          reply.\n",
     );

@@ -22,6 +22,8 @@ mod eviction;
 mod expiry;
 #[path = "machine/functions.rs"]
 mod functions;
+#[path = "machine/large_replies.rs"]
+mod large_replies;
 #[path = "machine/locks.rs"]
 mod locks;
 #[path = "machine/memcached.rs"]
@@ -32,6 +34,8 @@ mod moving;
 mod parking;
 #[path = "machine/past.rs"]
 mod past;
+#[path = "machine/pipelines.rs"]
+mod pipelines;
 #[path = "machine/prepare.rs"]
 mod prepare;
 #[path = "machine/reads.rs"]

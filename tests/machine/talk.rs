@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate::base::{AttemptId, GroupId, Millis, Reply, RequestId, TxnId};
 use quorate::machine::{
     Age, Batch, Body, Command, Condition, Decide, Decision, Finish, Machine, Mode, No, Origin, Prepare, Read,
-    ReadOutcome, Refusal, Request, Response, Seen, Ticket, Vote, commands, scope_of,
+    ReadOutcome, Refusal, Request, Response, Rules, Seen, Ticket, Vote, commands, scope_of,
 };
 
 /// A state machine with the index of its last log entry and the time on its leader's clock.
@@ -22,6 +22,13 @@ pub const FAR: Millis = 1_000_000;
 impl Talk {
     pub fn shard() -> Talk {
         Talk::new(SHARD)
+    }
+
+    /// A group that follows these rules.
+    pub fn under(group: GroupId, rules: Rules) -> Talk {
+        let mut talk = Talk::new(group);
+        talk.ask(Request::anonymous(Body::Rules(rules)));
+        talk
     }
 
     pub fn new(group: GroupId) -> Talk {

@@ -3,7 +3,8 @@
 
 use quorate::base::limits::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
 use quorate::base::{GroupId, Reply, RequestId};
-use quorate::machine::{Body, Decision, Fate, Refusal, Request, Response, Stage, Staged, State, Wait};
+use quorate::machine::users::UsersChange;
+use quorate::machine::{Body, Decision, Fate, Refusal, Request, Response, Rules, Stage, Staged, State, Wait};
 
 use crate::talk::*;
 
@@ -272,4 +273,26 @@ fn a_listing_shows_the_state_of_each_transaction_and_what_it_waits_for() {
     );
     talk.entry(vec![finish(attempt(1, 1), false)]);
     assert_eq!(states(&talk, single), [State::Executed]);
+}
+
+#[test]
+fn a_numbered_change_of_the_users_is_made_once_or_refused_for_good() {
+    let mut talk = Talk::under(COORDINATOR, Rules::NEWEST);
+    let users = UsersChange {
+        number: 1,
+        from: 0,
+        removed: Vec::new(),
+        put: [].into(),
+    };
+    let change = |seq| Request::anonymous(Body::Users(Box::new(users.clone()))).numbered(seq, 1);
+    assert_eq!(
+        [talk.ask(change(1)), talk.ask(change(1))],
+        [Response::Done, Response::Done]
+    );
+    assert!(matches!(
+        talk.ask(withdraw(1)),
+        Response::Decision(Decision::Commit { .. })
+    ));
+    assert_eq!(talk.ask(withdraw(2)), Response::Decision(Decision::Abort));
+    assert_eq!(talk.ask(change(2)), refused(Refusal::Deadline));
 }

@@ -186,3 +186,14 @@ async fn a_refused_copy_leaves_the_outcome_of_the_first_one_unknown() {
     let ended = client.write_until(&[&multi, &exec], deadline).await;
     assert!(matches!(ended, Err(Error::Unknown { .. })), "{ended:?}");
 }
+
+/// Fails if a program may send the script again with `EVAL`, although the first node may have run it.
+#[tokio::test(start_paused = true)]
+async fn a_refused_copy_of_a_write_leaves_its_outcome_unknown() {
+    let play: Play = |address, _| (address != "a:1").then_some("-NOSCRIPT No matching script\r\n");
+    let (client, _) = Played::connect(&["a:1", "b:1"], play).await;
+    let answer = client
+        .call::<Value>(Request::write("EVALSHA").arg("abc").arg("0"))
+        .await;
+    assert!(matches!(answer, Err(Error::Unknown { .. })), "{answer:?}");
+}

@@ -1,0 +1,63 @@
+//! What one Redis does for all its clients at once holds for the clients of all nodes.
+
+use quorate::testing::Cluster;
+
+use super::{pipe, say};
+use crate::eventually;
+use crate::nodes::{Nodes, READY};
+use crate::wire::{Client, Reply, encode};
+
+#[test]
+fn a_subscriber_that_has_missed_a_message_is_disconnected() {
+    let cluster = Cluster::start(3, 1).expect("the cluster starts");
+    let open = |at: usize| Client::open(cluster.addrs()[at]).expect("it connects");
+    let (mut publisher, mut missing, mut idle) = (open(0), open(2), open(2));
+    say(&mut missing, "SUBSCRIBE news");
+    say(&mut idle, "SUBSCRIBE other");
+    cluster.cut_off(3, true);
+    assert_eq!(say(&mut publisher, "PUBLISH news lost"), Reply::Int(0));
+    cluster.cut_off(3, false);
+    // The message may have been only late.
+    let end = std::iter::repeat_with(|| missing.receive()).find_map(Result::err);
+    assert_eq!(
+        end.map(|error| error.kind()),
+        Some(std::io::ErrorKind::UnexpectedEof)
+    );
+    let hears = || (say(&mut publisher, "PUBLISH other here") == Reply::Int(1)).then_some(());
+    eventually("the other subscriber is still there", READY, hears);
+}
+
+#[test]
+fn client_pause_holds_the_writes_of_all_nodes() {
+    let nodes = Nodes::start(|config| config);
+    let (mut operator, mut writer) = (nodes.client(1), nodes.client(2));
+    assert!(say(&mut operator, "CLIENT PAUSE 600000 WRITE").is_ok());
+    writer
+        .send(&[encode(&["PING"]), encode(&["SET", "k", "1"])].concat())
+        .expect("it is sent");
+    writer.receive().expect("the node has the requests");
+    assert_eq!(say(&mut operator, "GET k"), Reply::Nil);
+    assert!(say(&mut nodes.client(3), "CLIENT UNPAUSE").is_ok());
+    assert!(writer.receive().expect("it answers").is_ok());
+}
+
+#[test]
+fn no_call_of_a_function_commits_after_its_library_is_gone() {
+    const LIBRARY: &str = "#!lua name=slow
+        redis.register_function('push', function(keys) for i = 1, 3e7 do end return redis.call('RPUSH', keys[1], 1) end)";
+    let nodes = Nodes::start(|config| config);
+    let (mut operator, mut caller, mut beside) = (nodes.client(1), nodes.client(2), nodes.client(2));
+    operator.call(&["FUNCTION", "LOAD", LIBRARY]).expect("it answers");
+    caller
+        .send(&encode(&["FCALL", "push", "1", "jobs"]))
+        .expect("it is sent");
+    let has_begun = || {
+        let shown = format!("{:?}", say(&mut beside, "FUNCTION STATS"));
+        let name = format!("{:?}", Reply::Bulk("push".into()));
+        (shown.contains(&name) || say(&mut beside, "LLEN jobs") == Reply::Int(1)).then_some(())
+    };
+    eventually("the call runs", READY, has_begun);
+    let seen = pipe(&mut operator, "FUNCTION FLUSH; LLEN jobs").remove(1);
+    caller.receive().expect("it answers");
+    assert_eq!(say(&mut operator, "LLEN jobs"), seen);
+}

@@ -1,0 +1,107 @@
+//! An error that Redis would not give means that nothing has happened, and nil from a blocking command that there was nothing.
+
+use quorate::base::limits::{KEY_BYTES_MAX, REPLIES_BYTES_MAX, TXN_BYTES_MAX};
+
+use super::{assert_error, pipe, request, say, with_short_timeouts};
+use crate::nodes::Nodes;
+use crate::wire::{Reply, words};
+
+const MIB: usize = 1 << 20;
+
+#[test]
+fn the_commands_of_a_pipeline_share_no_limit_and_a_transaction_beyond_it_has_no_effect() {
+    let nodes = Nodes::start(|config| config);
+    let (keys, mut client) = (nodes.key_per_shard("k"), nodes.client(1));
+    for key in &keys[..2] {
+        say(&mut client, &format!("SETRANGE {key} {} x", MIB - 1));
+    }
+    let count = REPLIES_BYTES_MAX / MIB + 2;
+    // Writes, so that all replies pass through the log of one shard.
+    let gets = vec![request(&format!("GETEX {} PERSIST", keys[0])); count];
+    let is_whole = |reply: &Reply| matches!(reply, Reply::Bulk(value) if value.len() == MIB);
+    assert!(client.pipeline(&gets).expect("it answers").iter().all(is_whole));
+    for shards in [1, 2] {
+        let read = |at: usize| request(&format!("GET {}", keys[at % shards]));
+        let mut commands: Vec<_> = (0..count).map(read).collect();
+        commands.push(request(&format!("DEL {}", keys[0])));
+        let reply = client.multi(&commands).expect("it answers");
+        assert_error(&reply, "nothing was executed");
+        assert!(is_whole(&say(&mut client, &format!("GET {}", keys[0]))));
+    }
+    let mut read = vec!["MGET"];
+    read.extend(vec![keys[0].as_str(); count]);
+    let replies = client.pipeline(&[words(&read), words(&["DEL", &keys[0]])]);
+    let replies = replies.expect("it answers");
+    assert_error(&replies[0], "nothing was executed");
+    assert_error(&replies[1], "TRYAGAIN");
+    assert_eq!(say(&mut client, &format!("DEL {}", keys[0])), Reply::Int(1));
+}
+
+#[test]
+fn a_script_or_transaction_that_meets_a_limit_has_no_effect() {
+    let nodes = Nodes::start(|config| config);
+    let mut client = nodes.client(1);
+    say(&mut client, "RPUSH jobs a");
+    for (rest, limit) in [
+        ("return string.rep('x', 2^28)", "memory".to_owned()),
+        (
+            "local s = string.rep('x', 2^20) for i = 1, 80 do redis.call('SET', 'k', s) end",
+            TXN_BYTES_MAX.to_string(),
+        ),
+        (
+            "return redis.pcall('SET', string.rep('k', 2^21), 1)",
+            "too large".to_owned(),
+        ),
+    ] {
+        let script = format!("redis.call('LPOP', 'jobs') {rest}");
+        assert_error(&client.call(&["EVAL", &script, "0"]).expect("it answers"), &limit);
+        assert_eq!(say(&mut client, "LLEN jobs"), Reply::Int(1), "{rest}");
+    }
+    let long = format!("SET {} 1", "k".repeat(KEY_BYTES_MAX + 1));
+    assert_error(
+        &pipe(&mut client, &format!("MULTI; {long}; DEL jobs; EXEC"))[3],
+        "EXECABORT",
+    );
+    let strict = pipe(
+        &mut client,
+        "MULTI STRICT; CONFIG SET slowlog-max-len 7; INCR jobs; EXEC",
+    );
+    assert_error(&strict[3], "cannot be rolled back");
+    assert_error(
+        &pipe(&mut client, "MULTI; FUNCTION FLUSH; FCALL f 0; DEL jobs; EXEC")[4],
+        "EXECABORT",
+    );
+    assert_eq!(say(&mut client, "LLEN jobs"), Reply::Int(1));
+}
+
+#[test]
+fn without_a_quorum_blocking_commands_fail_and_no_change_hides_behind_clusterdown() {
+    let mut nodes = with_short_timeouts();
+    let home = nodes.confirmed_leader(1, "coordinator-0");
+    let mut client = nodes.client(home);
+    assert_eq!(say(&mut client, "BLPOP jobs 0.01"), Reply::NilArray);
+    pipe(&mut client, "RPUSH jobs a; XADD events 1-1 f v");
+    let others: Vec<u64> = crate::nodes::NODES
+        .into_iter()
+        .filter(|node| *node != home)
+        .collect();
+    others.iter().for_each(|&node| nodes.signal(node, "STOP"));
+    let change = say(&mut client, "QUORATE KEEP 1");
+    assert!(
+        matches!(&change, Reply::Error(why) if !why.contains("may still be made")),
+        "{change:?}"
+    );
+    others.iter().for_each(|&node| nodes.kill(node));
+    let mut clients = [nodes.client(home), nodes.client(home)];
+    for (client, line) in clients
+        .iter_mut()
+        .zip(["BLPOP jobs 1", "XREAD BLOCK 1000 STREAMS events 0"])
+    {
+        client
+            .send(&crate::wire::encode(&request(line)))
+            .expect("it is sent");
+    }
+    for client in &mut clients {
+        assert_error(&client.receive().expect("it answers"), "");
+    }
+}

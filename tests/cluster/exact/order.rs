@@ -1,0 +1,111 @@
+//! The commands of a pipeline take effect in their order, whatever their shards.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use super::{assert_error, pipe, request, say, with_short_timeouts};
+use crate::nodes::Nodes;
+use crate::wire::{Reply, encode};
+
+const ROUNDS: i64 = 150;
+
+fn numbers(replies: &[Reply]) -> Vec<i64> {
+    let number = |reply: &Reply| reply.number().unwrap_or_else(|| panic!("{reply:?} is no number"));
+    replies.iter().map(number).collect()
+}
+
+/// A writer counts up in each key, from the first to the last. So whoever reads from the last to the first sees numbers that don't fall.
+#[test]
+fn no_reader_sees_a_later_write_without_the_earlier_ones() {
+    let nodes = Nodes::start(|config| config);
+    for (count, writes_at_once, reads_at_once) in [
+        (2, true, false),
+        (4, true, false),
+        (4, false, true),
+        (4, true, true),
+    ] {
+        let keys = &nodes.key_per_shard(&format!("k-{count}-{writes_at_once}-{reads_at_once}-"))[..count];
+        let run = |client: &mut _, lines: &[String], at_once: bool| -> Vec<Reply> {
+            if at_once {
+                return pipe(client, &lines.join("; "));
+            }
+            lines.iter().map(|line| say(client, line)).collect()
+        };
+        let done = AtomicBool::new(false);
+        thread::scope(|scope| {
+            for node in [2, 3] {
+                let (mut reader, done) = (nodes.client(node), &done);
+                let reads: Vec<String> = keys.iter().rev().map(|key| format!("GET {key}")).collect();
+                scope.spawn(move || {
+                    while !done.load(Ordering::Relaxed) {
+                        let seen = numbers(&run(&mut reader, &reads, reads_at_once));
+                        assert!(seen.is_sorted(), "{reads:?} gave {seen:?}");
+                    }
+                });
+            }
+            let mut writer = nodes.client(1);
+            let writes: Vec<String> = keys.iter().map(|key| format!("INCR {key}")).collect();
+            let counted: Vec<_> = (0..ROUNDS)
+                .map(|_| run(&mut writer, &writes, writes_at_once))
+                .collect();
+            done.store(true, Ordering::Relaxed);
+            assert_eq!(counted.last(), Some(&vec![Reply::Int(ROUNDS); count]));
+        });
+    }
+}
+
+#[test]
+fn an_error_of_one_command_leaves_the_others_alone() {
+    let nodes = Nodes::start(|config| config);
+    let ([a, b, c, d], mut client) = (&nodes.key_per_shard("k")[..], nodes.client(1)) else {
+        panic!("four shards");
+    };
+    for order in ["ORDERED", "UNORDERED"] {
+        assert!(say(&mut client, &format!("QUORATE PIPELINE {order}")).is_ok());
+        let lines = format!(
+            "DEL {a} {b} {c} {d}; SET {a} x; RPUSH {b} 1 2; INCR {a}; LPOP {b}; INCR {c}; GET {c}; APPEND {d} yz"
+        );
+        let replies = pipe(&mut client, &lines);
+        assert_error(&replies[3], "not an integer");
+        assert_eq!(numbers(&replies[4..]), [1, 1, 1, 2]);
+    }
+    assert_error(
+        &say(&mut client, "QUORATE PIPELINE SOMETIMES"),
+        "ORDERED or UNORDERED",
+    );
+}
+
+#[test]
+fn writes_behind_a_failed_command_are_refused_until_the_client_can_know() {
+    let mut nodes = with_short_timeouts();
+    let keys = nodes.key_per_shard("k");
+    let mut client = nodes.client(1);
+    assert!(say(&mut client, &format!("SET {} held", keys[1])).is_ok());
+    for node in [2, 3] {
+        nodes.signal(node, "STOP");
+    }
+    let lines = format!(
+        "GET {0}; DEL {1}; PUBLISH news x; MULTI; DEL {1}; EXEC; BLPOP queue 0; PING",
+        keys[0], keys[1]
+    );
+    let requests: Vec<u8> = lines
+        .split("; ")
+        .flat_map(|line| encode(&request(line)))
+        .collect();
+    client.send(&requests).expect("it is sent");
+    let replies: Vec<Reply> = (0..8).map(|_| client.receive().expect("it answers")).collect();
+    for node in [2, 3] {
+        nodes.signal(node, "CONT");
+    }
+    assert_error(&replies[0], "CLUSTERDOWN");
+    for at in [1, 2, 5, 6] {
+        assert_error(&replies[at], "before it in the same pipeline has failed");
+    }
+    assert_eq!(replies[7], Reply::Simple("PONG".into()));
+    assert_eq!(say(&mut client, "PUBLISH news x"), Reply::Int(0));
+    let held = || say(&mut client, &format!("GET {}", keys[1])).text();
+    assert_eq!(
+        crate::eventually("the cluster serves", crate::nodes::READY, held),
+        "held"
+    );
+}
