@@ -17,6 +17,8 @@ mod linear_oracle;
 mod list_cases;
 #[path = "checker/list_oracle.rs"]
 mod list_oracle;
+#[path = "checker/pipeline_cases.rs"]
+mod pipeline_cases;
 #[path = "txn_sim/rng.rs"]
 mod rng;
 #[path = "checker/stores.rs"]

@@ -268,6 +268,7 @@ fn a_cycle_of_1_000_000_transactions_is_found() {
             client: n,
             invoked: 0,
             outcome: list_append::Outcome::Committed { at: 1 },
+            follows: None,
             ops: vec![
                 Op::Append { key: n, element: 1 },
                 Op::Read {

@@ -3,16 +3,17 @@
 use crate::checker::list_append::{Cycle, Kind, Op, Outcome, Txn, check};
 
 /// A committed transaction. All of them are concurrent; [`during`] makes one with other times.
-fn txn(ops: &[Op]) -> Txn {
+pub fn txn(ops: &[Op]) -> Txn {
     Txn {
         client: 0,
         invoked: 0,
         outcome: Outcome::Committed { at: 100 },
         ops: ops.to_vec(),
+        follows: None,
     }
 }
 
-fn during(invoked: u64, at: u64, ops: &[Op]) -> Txn {
+pub fn during(invoked: u64, at: u64, ops: &[Op]) -> Txn {
     Txn {
         invoked,
         outcome: Outcome::Committed { at },
@@ -20,14 +21,14 @@ fn during(invoked: u64, at: u64, ops: &[Op]) -> Txn {
     }
 }
 
-fn aborted(ops: &[Op]) -> Txn {
+pub fn aborted(ops: &[Op]) -> Txn {
     Txn {
         outcome: Outcome::Aborted { at: 100 },
         ..txn(ops)
     }
 }
 
-fn unknown(invoked: u64, ops: &[Op]) -> Txn {
+pub fn unknown(invoked: u64, ops: &[Op]) -> Txn {
     Txn {
         invoked,
         outcome: Outcome::Unknown,
@@ -35,11 +36,11 @@ fn unknown(invoked: u64, ops: &[Op]) -> Txn {
     }
 }
 
-fn a(key: u64, element: u64) -> Op {
+pub fn a(key: u64, element: u64) -> Op {
     Op::Append { key, element }
 }
 
-fn r(key: u64, list: &[u64]) -> Op {
+pub fn r(key: u64, list: &[u64]) -> Op {
     Op::Read {
         key,
         list: Some(list.to_vec()),
@@ -47,7 +48,7 @@ fn r(key: u64, list: &[u64]) -> Op {
 }
 
 #[track_caller]
-fn legal(history: &[Txn]) {
+pub fn legal(history: &[Txn]) {
     if let Err(violations) = check(history) {
         panic!("a valid history was rejected: {violations}");
     }
@@ -55,7 +56,7 @@ fn legal(history: &[Txn]) {
 
 /// The checker must find one anomaly, of this kind and between just these transactions, with a message that contains all `words`.
 #[track_caller]
-fn illegal(history: &[Txn], kind: Kind, txns: &[usize], words: &[&str]) {
+pub fn illegal(history: &[Txn], kind: Kind, txns: &[usize], words: &[&str]) {
     let violations = check(history).expect_err("an invalid history is rejected");
     let text = violations.to_string();
     let [anomaly] = &*violations.anomalies else {

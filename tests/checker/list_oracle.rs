@@ -12,11 +12,22 @@ type Lists = BTreeMap<u64, Vec<u64>>;
 
 /// Whether any order explains the history: of all committed transactions and any subset of the unknown ones.
 fn any_order(history: &[Txn]) -> bool {
-    let mut left: Vec<&Txn> = history
-        .iter()
-        .filter(|txn| !matches!(txn.outcome, Outcome::Aborted { .. }))
+    let mut left: Vec<usize> = (0..history.len())
+        .filter(|txn| !matches!(history[*txn].outcome, Outcome::Aborted { .. }))
         .collect();
-    try_all(&mut left, &Lists::new())
+    try_all(history, &mut left, &Lists::new())
+}
+
+/// Whether its pipeline lets `txn` take effect before those in `left`.
+fn has_its_turn(history: &[Txn], txn: &Txn, left: &[usize]) -> bool {
+    let writes = txn.ops.iter().any(|op| element(op).is_some());
+    let mut earlier = std::iter::successors(txn.follows, |earlier| history[*earlier].follows);
+    earlier.all(|earlier| match history[earlier].outcome {
+        Outcome::Aborted { .. } => !writes,
+        _ if !left.contains(&earlier) => true,
+        Outcome::Committed { at } => !writes && (at > end(txn) || txn.outcome == Outcome::Unknown),
+        Outcome::Unknown => !writes,
+    })
 }
 
 fn end(txn: &Txn) -> u64 {
@@ -26,19 +37,19 @@ fn end(txn: &Txn) -> u64 {
     }
 }
 
-fn try_all(left: &mut Vec<&Txn>, lists: &Lists) -> bool {
-    if left.iter().all(|txn| txn.outcome == Outcome::Unknown) {
+fn try_all(history: &[Txn], left: &mut Vec<usize>, lists: &Lists) -> bool {
+    if left.iter().all(|txn| history[*txn].outcome == Outcome::Unknown) {
         return true;
     }
     for index in 0..left.len() {
-        let txn = left[index];
-        if left.iter().any(|other| end(other) < txn.invoked) {
+        let txn = &history[left[index]];
+        if left.iter().any(|other| end(&history[*other]) < txn.invoked) || !has_its_turn(history, txn, left) {
             continue;
         }
         if let Some(after) = run(txn, lists) {
-            left.remove(index);
-            let found = try_all(left, &after);
-            left.insert(index, txn);
+            let taken = left.remove(index);
+            let found = try_all(history, left, &after);
+            left.insert(index, taken);
             if found {
                 return true;
             }
@@ -169,6 +180,11 @@ fn the_transaction_checker_agrees_with_trying_all_orders() {
         if rng.per_mille(600) {
             corrupt(rng, &mut history);
         }
+        if rng.per_mille(250) {
+            for (number, txn) in history.iter_mut().enumerate().skip(1) {
+                txn.follows = rng.per_mille(500).then(|| rng.index(number));
+            }
+        }
         let wanted = any_order(&history);
         match check(&history) {
             Ok(_) => {
@@ -206,6 +222,8 @@ fn every_kind() -> Vec<Kind> {
         Kind::AbortedRead,
         Kind::IntermediateRead,
         Kind::LostAppend,
+        Kind::Gap,
+        Kind::Overtaking,
     ];
     for cycle in [Cycle::G0, Cycle::G1c, Cycle::GSingle, Cycle::G2] {
         kinds.extend([true, false].map(|real_time| Kind::Cycle { cycle, real_time }));

@@ -171,6 +171,7 @@ fn draft(rng: &mut Rng, shape: Shape, client: usize, ops: Vec<Op>, (invoked, at)
             invoked,
             outcome,
             ops,
+            follows: None,
         },
         happens,
         points,

@@ -58,6 +58,7 @@ impl World {
             invoked: self.moment(),
             outcome: ListOutcome::Committed { at: self.moment() },
             ops: last,
+            follows: None,
         });
         history
     }
@@ -130,6 +131,7 @@ fn transaction(n: OpId, op: &Op, number_of: &dyn Fn(&Bytes) -> u64) -> Txn {
             _ => ListOutcome::Unknown,
         },
         ops: ops.collect(),
+        follows: None,
     }
 }
 

@@ -13,8 +13,8 @@ use super::{Txn, explain};
 const EDGES_MAX: u64 = 30_000_000;
 
 /// Subgraphs by their edge types, the worst anomalies first: (edge types, anomaly, whether real time is needed). A cycle gets the anomaly
-/// of the first subgraph that contains it.
-const LEVELS: [(Labels, Cycle, bool); 6] = {
+/// of the first subgraph that contains it. Only the last one has connection order.
+const LEVELS: [(Labels, Cycle, bool); 7] = {
     let g1c = Labels::WW.or(Labels::WR);
     let g2 = g1c.or(Labels::RW);
     [
@@ -24,6 +24,7 @@ const LEVELS: [(Labels, Cycle, bool); 6] = {
         (Labels::WW.or(Labels::RT), Cycle::G0, true),
         (g1c.or(Labels::RT), Cycle::G1c, true),
         (g2.or(Labels::RT), Cycle::G2, true),
+        (g2.or(Labels::RT).or(Labels::CO), Cycle::G2, true),
     ]
 };
 
@@ -48,7 +49,12 @@ pub(super) fn find(history: &[Txn], orders: &Orders, graph: &Graph, violations: 
     let mut walker = Walker::new(graph);
     for component in components {
         let mut shortest = usize::MAX;
+        let mut edges = component.iter().flat_map(|node| graph.edges(*node));
+        let has_pipelines = edges.any(|edge| edge.label == Labels::CO);
         for (level, (labels, cycle, real_time)) in LEVELS.into_iter().enumerate() {
+            if labels.has(Labels::CO) && !has_pipelines {
+                continue;
+            }
             let labels = labels.or(Labels::THROUGH);
             let inside = |node: u32| component.binary_search(&node).is_ok();
             let parts = graph.components(component.iter().copied(), labels, inside, &mut scratch);
@@ -76,6 +82,9 @@ pub(super) fn find(history: &[Txn], orders: &Orders, graph: &Graph, violations: 
 
 /// The kind of a cycle. A stale read whose missing element nobody else has read either is a lost append.
 fn kind(orders: &Orders, steps: &[Step], cycle: Cycle, real_time: bool) -> Kind {
+    if steps.iter().any(|step| step.why.label == Labels::CO) {
+        return Kind::Overtaking;
+    }
     let mut labels = steps.iter().map(|step| step.why.label);
     let is_lost = |step: &Step| {
         step.why.label == Labels::RW

@@ -15,12 +15,12 @@
 
 use super::graph::{Builder, Graph, Labels};
 use super::orders::Orders;
-use super::{Outcome, Txn};
+use super::{Outcome, Txn, pipelines};
 
 /// Key and position for edges that don't come from a key.
 const NO_KEY: (usize, usize) = (0, 0);
 
-/// Builds the graph from the order of elements in each key and from real time.
+/// Builds the graph from the order of elements in each key, from real time and from the order of pipelines.
 pub(super) fn build(history: &[Txn], orders: &Orders) -> Graph {
     let mut builder = Builder::new(history.len());
     for (number, key) in orders.keys.iter().enumerate() {
@@ -29,6 +29,11 @@ pub(super) fn build(history: &[Txn], orders: &Orders) -> Graph {
         }
     }
     add_real_time(&mut builder, history, orders);
+    for later in (0..history.len()).filter(|txn| orders.happened[*txn]) {
+        for earlier in pipelines::ordered_before(history, later).filter(|txn| orders.happened[*txn]) {
+            builder.add(earlier, later, Labels::CO, NO_KEY);
+        }
+    }
     builder.build()
 }
 

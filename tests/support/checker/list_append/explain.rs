@@ -121,6 +121,10 @@ pub(super) fn swapped(read: &Read, first: &Append, second: &Append) -> String {
     )
 }
 
+pub(super) fn gap(aborted: usize, write: usize) -> String {
+    format!("T{write} wrote, although T{aborted} was sent before it in one pipeline and had no effect.")
+}
+
 /// One sentence for each step of a cycle, and one with the conclusion.
 pub(super) fn cycle(history: &[Txn], orders: &Orders, steps: &[Step]) -> Vec<String> {
     let last = steps.len() - 1;
@@ -147,6 +151,9 @@ pub(super) fn cycle(history: &[Txn], orders: &Orders, steps: &[Step]) -> Vec<Str
 
 fn tell(history: &[Txn], orders: &Orders, step: &Step) -> String {
     let Step { from, to, why } = *step;
+    if why.label == Labels::CO {
+        return format!("T{from} was sent before T{to} in one pipeline, so T{to} comes after T{from}.");
+    }
     if why.label == Labels::RT {
         let over = match history[from].outcome {
             Outcome::Committed { at } | Outcome::Aborted { at } => at,

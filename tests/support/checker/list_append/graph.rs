@@ -13,6 +13,8 @@ impl Labels {
     pub(super) const RT: Labels = Labels(8);
     /// An edge from an auxiliary node. It continues the edge by which the node was reached, and belongs to every subgraph.
     pub(super) const THROUGH: Labels = Labels(16);
+    /// Connection order.
+    pub(super) const CO: Labels = Labels(32);
 
     pub(super) const fn or(self, other: Labels) -> Labels {
         Labels(self.0 | other.0)

@@ -11,10 +11,12 @@
 //!   wr  b read a list that ends with a's element
 //!   rw  a read a list to which b appended later
 //!   rt  a had ended before b began (real time)
+//!   co  a was sent before b in one pipeline (connection order; see `pipelines`)
 //! ```
 //!
 //! The history is strictly serializable if and only if, for each key, all lists that were read are prefixes of one list, and the graph has
-//! no cycle. (The topological order of a graph without cycles is a serial order that explains every read.)
+//! no cycle. (The topological order of a graph without cycles is a serial order that explains every read.) In addition, no write of a
+//! pipeline may take effect after one of its transactions that had none.
 //!
 //! Takes O(n log n) for n operations and read elements if there is no violation, and about 200 bytes of memory per operation.
 //!
@@ -26,6 +28,7 @@ mod explain;
 mod graph;
 mod internal;
 mod orders;
+mod pipelines;
 mod report;
 
 pub use report::{Anomaly, Cycle, Kind, Violations};
@@ -39,6 +42,8 @@ pub struct Txn {
     pub invoked: u64,
     pub outcome: Outcome,
     pub ops: Vec<Op>,
+    /// The index of the transaction that was sent directly before this one in the same pipeline. It must be less than this one's.
+    pub follows: Option<usize>,
 }
 
 /// The outcome of a transaction as its client saw it. Times are nanoseconds.
@@ -66,10 +71,13 @@ pub enum Op {
 pub struct Summary {
     pub committed: usize,
     pub aborted: usize,
-    /// Transactions with unknown outcome of which an element was read. They count as committed, at any time after their invocation.
+    /// Transactions with unknown outcome of which an element was read, or after which a write of their pipeline took effect. They count as
+    /// committed, at any time after their invocation.
     pub unknown_seen: usize,
-    /// Transactions with unknown outcome of which no element was read. They are ignored.
+    /// The other transactions with unknown outcome. They are ignored.
     pub unknown_unseen: usize,
+    /// Transactions that took effect and follow another one in a pipeline.
+    pub pipelined: usize,
     pub keys: usize,
     /// Reads by committed transactions, including `unknown_seen`.
     pub reads: usize,
@@ -77,23 +85,25 @@ pub struct Summary {
     pub elements_read: usize,
 }
 
-/// Checks that a serial order of the committed transactions, and of some of the unknown ones, explains every read and has every transaction
-/// between its invocation and its end.
+/// Checks that a serial order of the committed transactions, and of some of the unknown ones, explains every read has every transaction
+/// between its invocation and its end, and keeps the order of pipelines.
 ///
 /// # Errors
 /// There is no such order. The violations contain a few anomalies of each kind that was found, with explanations.
 ///
 /// # Panics
-/// If a transaction ended before it was invoked, if an element was appended to a key twice, or if the history has 2^31
-/// operations or more.
+/// If a transaction ended before it was invoked or follows a later one, if an element was appended to a key twice, or if the history has
+/// 2^31 operations or more.
 pub fn check(history: &[Txn]) -> Result<Summary, Box<Violations>> {
-    for txn in history {
+    for (number, txn) in history.iter().enumerate() {
+        assert!(txn.follows < Some(number), "a transaction follows a later one");
         if let Outcome::Committed { at } | Outcome::Aborted { at } = txn.outcome {
             assert!(txn.invoked <= at, "a transaction ended before it was invoked");
         }
     }
     let mut violations = Violations::default();
     let orders = orders::Orders::infer(history, &mut violations);
+    pipelines::find_gaps(history, &orders, &mut violations);
     let graph = edges::build(history, &orders);
     cycles::find(history, &orders, &graph, &mut violations);
     if violations.is_empty() {

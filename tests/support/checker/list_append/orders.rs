@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::internal::{self, Read};
 use super::report::{Anomaly, Kind, Violations};
-use super::{Op, Outcome, Summary, Txn, explain};
+use super::{Op, Outcome, Summary, Txn, explain, pipelines};
 
 /// An append operation. `txn` is the index of its transaction.
 #[derive(Debug, Clone, Copy)]
@@ -49,7 +49,7 @@ pub(super) struct Orders<'a> {
     reads: Vec<Read<'a>>,
     pub(super) keys: Vec<Key<'a>>,
     /// For each transaction, whether it took effect: it was committed, or its outcome is unknown and one that took effect read an element
-    /// of it.
+    /// of it or is a later write of its pipeline.
     pub(super) happened: Vec<bool>,
 }
 
@@ -117,8 +117,8 @@ impl<'a> Orders<'a> {
             .map(|append| append.element)
     }
 
-    /// Finds the unknown transactions that took effect: one that took effect has read an element of theirs. Their own reads count from then
-    /// on and may reveal further ones.
+    /// Finds the unknown transactions that took effect: one that took effect has read an element of theirs, or is a later write of
+    /// their pipeline. Their own reads count from then on and may reveal further ones.
     fn find_out_what_happened(&mut self, history: &[Txn]) {
         let is_unknown = |txn: usize| history[txn].outcome == Outcome::Unknown;
         // `late`: reads of unknown transactions, sorted by transaction; usually there are few, since their replies are lost. `found`:
@@ -137,7 +137,13 @@ impl<'a> Orders<'a> {
             }
         }
         late.sort_unstable();
+        for txn in 0..history.len() {
+            if matches!(history[txn].outcome, Outcome::Committed { .. }) {
+                self.complete_pipeline(history, txn, &mut found);
+            }
+        }
         while let Some(txn) = found.pop() {
+            self.complete_pipeline(history, txn, &mut found);
             let first = late.partition_point(|(reader, _)| *reader < txn);
             for (_, at) in late[first..].iter().take_while(|(reader, _)| *reader == txn) {
                 let Read { key, list, .. } = self.reads[*at];
@@ -146,6 +152,16 @@ impl<'a> Orders<'a> {
                     .binary_search_by_key(&key, |known| known.name)
                     .expect("a key that was read is known");
                 self.see(key, list, &mut found);
+            }
+        }
+    }
+
+    /// Adds the unknown transactions to `found` without which `txn` can't have taken effect.
+    fn complete_pipeline(&mut self, history: &[Txn], txn: usize, found: &mut Vec<usize>) {
+        for earlier in pipelines::required_by(history, txn) {
+            if history[earlier].outcome == Outcome::Unknown && !self.happened[earlier] {
+                self.happened[earlier] = true;
+                found.push(earlier);
             }
         }
     }
@@ -288,6 +304,7 @@ impl<'a> Orders<'a> {
                 (Outcome::Unknown, false) => &mut summary.unknown_unseen,
             };
             *count += 1;
+            summary.pipelined += usize::from(*happened && txn.follows.is_some());
         }
         summary
     }

@@ -6,7 +6,7 @@ use std::fmt;
 /// Maximum number of anomalies of each kind that are explained: a broken store tends to produce the same one thousands of times.
 const TOLD_PER_KIND: usize = 4;
 
-/// The kind of an anomaly, named as by Adya (1999) and in Elle.
+/// The kind of an anomaly, named as by Adya (1999) and in Elle, except for those of pipelines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// A transaction's read contradicts its own earlier appends or reads.
@@ -24,6 +24,10 @@ pub enum Kind {
     IntermediateRead,
     /// No list contains an element that a committed transaction appended, although the key was read later.
     LostAppend,
+    /// A write took effect although an earlier transaction of its pipeline was aborted.
+    Gap,
+    /// A cycle with connection order: a transaction took effect before an earlier one of its pipeline, or without it.
+    Overtaking,
     /// Each transaction in the cycle comes before the next one, so none can be the first.
     Cycle {
         cycle: Cycle,
@@ -55,6 +59,8 @@ impl fmt::Display for Kind {
             Kind::AbortedRead => "G1a (aborted read)",
             Kind::IntermediateRead => "G1b (intermediate read)",
             Kind::LostAppend => "lost append",
+            Kind::Gap => "gap in a pipeline",
+            Kind::Overtaking => "overtaking in a pipeline",
             Kind::Cycle { cycle, real_time } => {
                 let name = match cycle {
                     Cycle::G0 => "G0 (write cycle)",
