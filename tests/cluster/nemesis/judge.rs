@@ -19,6 +19,9 @@ use crate::wait::now;
 /// How many violations of one kind are reported. A serious bug causes thousands.
 const FINDINGS: usize = 5;
 
+/// How many commands of an epoch must have taken effect after another of their pipeline.
+const PIPELINED_MIN: usize = 20;
+
 /// The client that reads everything at the end.
 const LAST_READER: u64 = 9999;
 /// How many configurations the check of one register may try; far more than a history of its length needs.
@@ -52,6 +55,15 @@ pub fn judge(world: &World, loads: &Loads, report: &mut Report) {
                 summary.unknown_unseen as u64,
             );
             report.count("elements read", summary.elements_read as u64);
+            report.count(
+                "commands judged after another of their pipeline",
+                summary.pipelined as u64,
+            );
+            if summary.pipelined < PIPELINED_MIN && world.findings().is_empty() {
+                world.found(format!(
+                    "too few pipelines, so the run proves nothing: {summary:?}"
+                ));
+            }
         }
         Err(violations) => world.found(format!("lists: {violations}")),
     }

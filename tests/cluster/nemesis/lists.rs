@@ -1,5 +1,6 @@
 //! Transactions that append to lists and read them, on keys of all shards. The order of a list's elements shows in which order the
-//! transactions were executed, so that the checker can find cycles.
+//! transactions were executed, so that the checker can find cycles. In a pipeline, each command is a transaction that follows the one
+//! before it.
 //!
 //! A list is a string: `APPEND key "7,"` appends 7. After `LENGTH` elements, a new key takes the list's place.
 
@@ -117,6 +118,7 @@ impl Lists {
                 let reads = (0..count).map(|_| self.read(session)).collect();
                 self.transaction(session, reads);
             }
+            8..=9 => self.pipeline(session),
             _ => {
                 let count = session.rng.random_range(1..=4);
                 let op = |_| {
@@ -141,11 +143,35 @@ impl Lists {
         let invoked = session.world.time();
         let request = command(session.world, &op);
         let request: Vec<&str> = request.iter().map(String::as_str).collect();
-        let fate = match session.call(&request) {
-            Fate::Done(reply) => Fate::Done(Reply::Array(vec![reply])),
-            fate => fate,
-        };
+        let fate = as_transaction(session.call(&request));
         self.note(session, invoked, vec![op], fate, 0);
+    }
+
+    /// 2 commands, or 6 to 12, in one write and without MULTI: only reads, only appends, or both.
+    fn pipeline(&self, session: &mut Session) {
+        let count = if session.random_u64(40) {
+            session.rng.random_range(6..=12)
+        } else {
+            2
+        };
+        let appends = [0, 50, 100][session.rng.random_range(0..3)];
+        let op = |_| {
+            if session.random_u64(appends) {
+                self.append(session)
+            } else {
+                self.read(session)
+            }
+        };
+        let ops: Vec<Op> = (0..count).map(op).collect();
+        let requests: Vec<_> = ops.iter().map(|op| command(session.world, op)).collect();
+        let invoked = session.world.time();
+        let fates = session.pipeline(&requests);
+        let mut follows = None;
+        for (op, fate) in ops.into_iter().zip(fates) {
+            if let Some(index) = self.note(session, invoked, vec![op], as_transaction(fate), 0) {
+                lock(&self.history).txns[index].follows = follows.replace(index);
+            }
+        }
     }
 
     fn transaction(&self, session: &mut Session, ops: Vec<Op>) {
@@ -189,8 +215,16 @@ impl Lists {
         self.note(session, invoked, ops, fate, read);
     }
 
-    /// Adds a transaction to the history. `before`: how many of its ops were reads before MULTI.
-    fn note(&self, session: &Session, invoked: u64, mut ops: Vec<Op>, fate: Fate, before: usize) {
+    /// Adds a transaction to the history and returns its index, unless its reply is malformed. `before`: how many of its ops were reads
+    /// before MULTI.
+    fn note(
+        &self,
+        session: &Session,
+        invoked: u64,
+        mut ops: Vec<Op>,
+        fate: Fate,
+        before: usize,
+    ) -> Option<usize> {
         let at = session.world.time();
         let mut id = None;
         let outcome = match fate {
@@ -204,7 +238,10 @@ impl Lists {
                 }
                 Outcome::Committed { at }
             }
-            Fate::Done(reply) => return session.world.found(format!("{ops:?} got {reply:?}")),
+            Fate::Done(reply) => {
+                session.world.found(format!("{ops:?} got {reply:?}"));
+                return None;
+            }
             Fate::Conflict | Fate::Refused(_) => Outcome::Aborted { at },
             Fate::Open(open) => {
                 id = Some(open);
@@ -228,7 +265,9 @@ impl Lists {
             invoked,
             outcome,
             ops,
+            follows: None,
         });
+        Some(index)
     }
 
     /// Reads all lists once more, without concurrent writes. Completes the history.
@@ -252,6 +291,14 @@ impl Lists {
             self.note(session, invoked, reads, fate, 0);
         }
         Ok(())
+    }
+}
+
+/// The fate of a single command, with its reply in an array as `EXEC` gives it.
+fn as_transaction(fate: Fate) -> Fate {
+    match fate {
+        Fate::Done(reply) => Fate::Done(Reply::Array(vec![reply])),
+        fate => fate,
     }
 }
 

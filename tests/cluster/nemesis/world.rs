@@ -276,6 +276,23 @@ impl<'a> Session<'a> {
         fate
     }
 
+    /// Sends requests in one write, and returns the fate of each. If the connection breaks, all are lost.
+    pub fn pipeline(&mut self, requests: &[Vec<String>]) -> Vec<Fate> {
+        let mut replies = Vec::new();
+        let whole = self.send(|client| {
+            replies = client.pipeline(requests)?;
+            Ok(Reply::Nil)
+        });
+        let fates: Vec<Fate> = match whole {
+            Fate::Done(_) => replies.into_iter().map(|reply| Fate::of(Ok(reply))).collect(),
+            failed => vec![failed; requests.len()],
+        };
+        for fate in &fates {
+            self.world.count(fate, false);
+        }
+        fates
+    }
+
     /// Sends requests that change nothing. Returns all replies, or `None` if one is missing or an error.
     pub fn look(&mut self, requests: &[Vec<String>]) -> Option<Vec<Reply>> {
         let mut all = Vec::new();
