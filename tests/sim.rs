@@ -2,7 +2,7 @@
 //! simulated network, disk and clock, under crashes, partitions, clock jumps and failing or full disks. Tokio's clock
 //! is paused, so a simulated minute takes about a second. A second test has up to five nodes, which join, leave and are lost. In
 //! a third one, slots move between shards, in a fourth, nodes are upgraded while they come and go, and in a fifth, scripts of all
-//! nodes use the same keys.
+//! nodes use the same keys. Another one has clients that send only pipelines.
 //!
 //! The seed alone determines a run, so every failure can be replayed.
 //!
@@ -39,7 +39,7 @@ mod disk;
 mod history;
 #[path = "sim/hosts.rs"]
 mod hosts;
-#[cfg(feature = "mutants")]
+#[cfg(any(feature = "mutants", debug_assertions))]
 #[path = "sim/hunt.rs"]
 mod hunt;
 #[path = "sim/late.rs"]
@@ -54,6 +54,8 @@ mod moving;
 mod net;
 #[path = "sim/once.rs"]
 mod once;
+#[path = "sim/pipelines.rs"]
+mod pipelines;
 #[path = "sim/process.rs"]
 mod process;
 #[path = "sim/profile.rs"]
@@ -126,6 +128,12 @@ const OF_SCRIPTS: Runs = Runs {
     test: "clusters_stay_consistent_while_scripts_run_at_their_homes",
     seeds: 4,
     draw: Profile::draw_scripts,
+};
+/// Runs in which clients send only pipelines.
+const OF_PIPELINES: Runs = Runs {
+    test: "pipelines_keep_their_order",
+    seeds: 4,
+    draw: Profile::draw_pipelines,
 };
 static HOOK: Once = Once::new();
 
@@ -286,6 +294,7 @@ fn clusters_stay_consistent_while_slots_move() {
         "writes that waited for a dead backup",
     ];
     check_rare(&OF_SHARDS, (&all, seeds), &rare);
+    pipelines::check_enough(&all, seeds);
 }
 
 #[test]
@@ -303,6 +312,19 @@ fn clusters_stay_consistent_while_scripts_run_at_their_homes() {
 }
 
 #[test]
+fn pipelines_keep_their_order() {
+    let Some((all, seeds)) = run_all(&OF_PIPELINES) else {
+        return;
+    };
+    let rare = [
+        "pipelines with a write after a failure",
+        "pipelines without replies",
+    ];
+    check_rare(&OF_PIPELINES, (&all, seeds), &rare);
+    pipelines::check_enough(&all, seeds * 10);
+}
+
+#[test]
 fn clusters_stay_consistent_under_random_faults() {
     let Some((all, seeds)) = run_all(&USUAL) else {
         return;
@@ -316,6 +338,7 @@ fn clusters_stay_consistent_under_random_faults() {
         "writes refused because the lock was lost",
     ];
     check_rare(&USUAL, (&all, seeds), &rare);
+    pipelines::check_enough(&all, seeds / 4);
     for what in [
         "txns committed",
         "register operations",

@@ -8,6 +8,7 @@ use quorate::base::mutant::{Hunt, Mutant};
 use crate::{OF_MEMBERS, OF_SCRIPTS, OF_SHARDS, USUAL};
 
 /// How many seeds may be tried for each fault; `QUORATE_MUTATION_SEEDS` overrides it.
+#[cfg(feature = "mutants")]
 const SEEDS: &str = "1000";
 /// How much of the failure's message the table shows.
 const SEEN_CHARS: usize = 70;
@@ -18,6 +19,7 @@ fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
         Hunt::Members => &OF_MEMBERS,
         Hunt::Moves => &OF_SHARDS,
         Hunt::Homes => &OF_SCRIPTS,
+        _ if mutant.promise() == "P12" => &crate::OF_PIPELINES,
         _ => &USUAL,
     };
     let output = Command::new(std::env::current_exe().expect("this test"))
@@ -38,6 +40,7 @@ fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
     ))
 }
 
+#[cfg(feature = "mutants")]
 #[test]
 fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     let seeds = std::env::var("QUORATE_MUTATION_SEEDS").unwrap_or_else(|_| SEEDS.into());
@@ -57,4 +60,23 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
         }
     }
     assert!(missed.is_empty(), "not found within {seeds} seeds: {missed:?}");
+}
+
+/// The seeds are those that `pipelines_keep_their_order` runs without a fault.
+#[test]
+fn the_simulation_finds_the_faults_of_pipelines() {
+    for name in [
+        "pipelines-unordered",
+        "pipeline-reads-unchecked",
+        "writes-follow-failure",
+    ] {
+        let mutant = Mutant::ALL.iter().find(|mutant| mutant.name() == name);
+        let found = hunt(
+            *mutant.expect("a mutant's name"),
+            &crate::OF_PIPELINES.seeds.to_string(),
+        );
+        println!("{name}: {found:?}");
+        let is_by_checker = |(_, seen): &(u64, String)| seen.starts_with("not strictly serializable");
+        assert!(found.as_ref().is_some_and(is_by_checker), "{name}: {found:?}");
+    }
 }

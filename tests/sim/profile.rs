@@ -43,6 +43,8 @@ pub enum Scenario {
     RandomFaults,
     /// Scripts of all nodes use the same keys, beside short faults (`crowding.rs`).
     Crowding,
+    /// Clients send only pipelines, while nodes reach some shards late or not at all (`pipelines.rs`).
+    Pipelining,
     /// A leader is replaced while it still has a lease (`usurp.rs`).
     Usurped,
     /// A node loses power before its vote or its entries are on disk (`amnesia.rs`).
@@ -102,6 +104,7 @@ impl Profile {
             // Those after it are drawn by `draw_scripts`, `draw_members` and `draw_shards`.
             Scenario::RandomFaults
             | Scenario::Crowding
+            | Scenario::Pipelining
             | Scenario::Moving
             | Scenario::Strayed
             | Scenario::Learning

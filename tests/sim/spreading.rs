@@ -9,7 +9,7 @@ use crate::world::World;
 
 const SHARDS_MAX: u16 = 5;
 /// How long slots may move after all faults are repaired.
-const SPREAD: Duration = Duration::from_secs(60);
+pub const SPREAD: Duration = Duration::from_secs(60);
 
 impl World<'_> {
     /// The scenario, up to the point where all faults are repaired.

@@ -168,6 +168,7 @@ async fn check_lists(client: &mut Client, history: &Shared) {
         invoked,
         outcome,
         ops,
+        follows: None,
     });
 }
 

@@ -17,7 +17,7 @@ use crate::history::Shared;
 
 pub const ACCOUNTS: u64 = 5;
 pub const OPENING: i64 = 100;
-const LISTS: u64 = 6;
+pub const LISTS: u64 = 6;
 const REGISTERS: u64 = 4;
 const COUNTERS: u64 = 2;
 /// A transaction of appends and reads as one script; an empty argument stands for a read. If the first argument is
@@ -71,7 +71,8 @@ impl Worker {
     pub async fn run(mut self) {
         while !self.stop.get() {
             match self.rng.random_range(0..100) {
-                0..30 => self.append_and_read(0.25).await,
+                0..22 => self.append_and_read(0.25).await,
+                22..30 => self.send_any_pipeline().await,
                 30..34 => self.send_numbered().await,
                 34..40 => self.move_token().await,
                 40..65 => self.register().await,
@@ -153,14 +154,7 @@ impl Worker {
         let ended = if as_script {
             self.exec_script(&ops, named).await
         } else {
-            let commands = ops.iter().map(|op| match op {
-                Op::Append { key, element } => {
-                    command(&["APPEND", &format!("l:{key}"), &format!("{element},")])
-                }
-                Op::Read { key, .. } => command(&["GET", &format!("l:{key}")]),
-            });
-            let commands = commands.collect();
-            self.exec(commands).await
+            self.exec(ops.iter().map(list_command).collect()).await
         };
         let at = self.history.now();
         let outcome = match &ended {
@@ -187,6 +181,7 @@ impl Worker {
             invoked,
             outcome,
             ops,
+            follows: None,
         });
     }
 
@@ -448,6 +443,13 @@ impl Worker {
             tokio::time::sleep(Duration::from_millis(self.rng.random_range(0..400))).await;
             self.switch_node();
         }
+    }
+}
+
+pub fn list_command(op: &Op) -> Frame {
+    match op {
+        Op::Append { key, element } => command(&["APPEND", &format!("l:{key}"), &format!("{element},")]),
+        Op::Read { key, .. } => command(&["GET", &format!("l:{key}")]),
     }
 }
 
