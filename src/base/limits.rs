@@ -48,8 +48,10 @@ pub const WATCHED_KEYS_MAX: usize = 64 << 10;
 pub const WATCHED_BYTES_MAX: usize = 8 << 20;
 /// The commands and conditions of one transaction; also what a command that reads first has to write.
 pub const WORK_BYTES_MAX: usize = 84 << 20;
-/// All replies to one request or transaction. A reply that exceeds the limit is replaced by an error.
+/// The reply to one command, or all replies to one transaction. Beyond it, the command or transaction is refused and has no effect.
 pub const REPLIES_BYTES_MAX: usize = 132 << 20;
+/// Once the replies to a pipeline reach this size, they are sent before its further commands run.
+pub const PIPELINE_REPLIES_BYTES: usize = 16 << 20;
 /// A page of `SCAN`, `HSCAN`, `SSCAN` or `ZSCAN` ends at this size, whatever `COUNT` says. It contains at
 /// least one key or element.
 pub const SCAN_PAGE_BYTES_MAX: usize = 16 << 20;
@@ -148,6 +150,8 @@ pub const TXN_WAIT_MS_MAX: u64 = 60_000;
 /// Largest difference between a node's clock and the median of all nodes' clocks. A node beyond it leads no
 /// group, and no log entry gets a time further from the median.
 pub const CLOCK_OFF_MS: i64 = 10_000;
+/// How far the time of a script may be ahead of a node's or a shard's time: as far as two clocks may differ.
+pub const SCRIPT_TIME_AHEAD_MS: u64 = 2 * CLOCK_OFF_MS.unsigned_abs();
 /// Keys removed by one expiry entry in the log.
 pub const EXPIRE_KEYS_MAX: usize = 512;
 /// Keys that one log entry evicts because memory was already above its limit.
@@ -273,6 +277,7 @@ const _: () = assert!(TXN_BYTES_MAX + WATCHED_BYTES_MAX + WATCHED_KEYS_MAX * 32 
 // replies.
 const _: () = assert!(2 * WORK_BYTES_MAX + BATCH_BYTES_MAX < ENTRY_BYTES_MAX);
 const _: () = assert!(REPLIES_BYTES_MAX + BATCH_BYTES_MAX < ENTRY_BYTES_MAX);
+const _: () = assert!(REPLIES_BYTES_MAX + PIPELINE_REPLIES_BYTES < FRAME_BYTES_MAX);
 // A client that sends a whole transaction before it reads anything still gets all replies.
 const _: () = assert!(OUTPUT_BYTES_MAX > REPLIES_BYTES_MAX && OUTPUTS_BYTES_MAX >= OUTPUT_BYTES_MAX);
 const _: () = assert!(FILES_RESERVED > FILES_LEFT_BY_CLIENTS && FILES_LEFT_BY_CLIENTS > FILES_LEFT_BY_ADMIN);

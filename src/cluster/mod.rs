@@ -23,6 +23,7 @@
 //! | `habits` | how scripts have behaved in their last runs |
 //! | `batches` | transactions that wait to run at this gateway |
 //! | `recent` | values that its last transactions have written |
+//! | `time` | the time that clients and scripts see |
 //! | `commit` | two-phase commit: coordinators and recovery |
 //! | `visits` | transactions that other gateways have sent to run here |
 //! | `upkeep` | work in the background |
@@ -54,6 +55,7 @@ mod scripts;
 mod settings;
 mod start;
 mod status;
+mod time;
 mod tracking;
 mod upkeep;
 mod visits;
@@ -61,7 +63,7 @@ mod visits;
 pub use blocking::queued_client::QueuedClient;
 pub use commit::outcomes::Outcomes;
 pub use execute::copying::{ClusterCopy, CopiedShard};
-pub use execute::{Execution, Known, Outcome};
+pub use execute::{Answered, Execution, Known, Outcome, Waits as MoveWaits};
 pub use joining::newcomer::{JoinError, announce, join};
 pub use joining::remembered::{Joined, keep_map, last_map, member_of, remembered};
 pub use map::shards::{Giving, ShardRow, SlotsRow};

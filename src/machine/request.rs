@@ -9,7 +9,7 @@ use super::map::{MapChange, MapRefusal};
 use super::slots::SlotStep;
 use super::users::UsersChange;
 use super::{Command, Failed, FunctionChange, Rules, Scope, Touches};
-use crate::base::{AttemptId, GroupId, Millis, NodeId, Reply, RequestId, TxnId};
+use crate::base::{AttemptId, GroupId, Micros, Millis, NodeId, Reply, RequestId, TxnId};
 
 /// Identifies a request by its position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -96,7 +96,7 @@ pub enum Body {
 /// How the commands of a [`Body::Run`] depend on each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// They are independent requests of a pipeline.
+    /// They are independent requests of a pipeline. If their replies are large, only the first ones are executed and answered.
     Each,
     /// They are a strict transaction: if one fails, none has an effect.
     Strict,
@@ -115,7 +115,7 @@ pub enum Condition {
         key: Bytes,
         /// Version of an expired object that was not removed yet. 0: there is none.
         expired: u64,
-        /// Version of the last removal in the key's slot.
+        /// Version of the last removal in the key's bucket (`shard/removals.rs`).
         removed: u64,
     },
     /// No key of the shard was written after the log entry `version`.
@@ -126,6 +126,8 @@ pub enum Condition {
     /// the keys that have left. If it doesn't hold, the answer is `Moved` and not `Conflict`. Without it, a request on the whole shard
     /// means 0.
     Given(u64),
+    /// A script has seen this time. That always holds, and the shard remembers it for later scripts (`shard/script_time.rs`).
+    Time(Micros),
 }
 
 impl Condition {
@@ -142,8 +144,14 @@ impl Condition {
             Condition::Key { key, .. } | Condition::Absent { key, .. } | Condition::Held { key, .. } => {
                 Some(key)
             }
-            Condition::Whole { .. } | Condition::Given(_) => None,
+            Condition::Whole { .. } | Condition::Given(_) | Condition::Time(_) => None,
         }
+    }
+
+    /// Whether the condition is that a key is absent.
+    #[must_use]
+    pub fn is_of_absent_key(&self) -> bool {
+        matches!(self, Condition::Absent { .. } | Condition::Key { version: 0, .. })
     }
 
     /// Weakens the condition for a commit. A commit checks all conditions under locks, so a key that was absent only has to be absent
@@ -297,7 +305,7 @@ pub enum Response {
     Replies(Vec<Reply>),
     /// A condition of [`Body::Run`] didn't hold, or a change was about older data.
     Conflict,
-    /// A command of a strict [`Body::Run`] failed, so none had an effect.
+    /// A command of a strict [`Body::Run`] failed, or the replies to a transaction would be too large, so no command had an effect.
     Failed(Failed),
     Vote(Vote),
     Done,

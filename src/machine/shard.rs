@@ -12,7 +12,7 @@
 //! Wait-die (Rosenkrantz, Stearns, Lewis, 1978): a prepare waits only for younger transactions, so waits cannot form a cycle. A `Run`
 //! holds no locks while it waits, so it may wait for any.
 //!
-//! Submodules: `run` and `strict` execute commands, `first_phase` prepares transactions, `second_phase` commits and aborts them. `parked`,
+//! Submodules: `run`, `replies` and `strict` execute commands, `first_phase` prepares transactions, `second_phase` commits and aborts them. `parked`,
 //! `finished` and `removals` are parts of the state. `eviction` also removes expired keys. `serving` is for blocking commands, `listing`
 //! for `TXN`. `slots` and `departing` move slots to other shards. `stamps` has the versions of commits.
 
@@ -23,7 +23,9 @@ mod first_phase;
 pub mod listing;
 pub mod parked;
 pub mod removals;
+pub mod replies;
 pub mod run;
+mod script_time;
 pub mod second_phase;
 pub mod serving;
 mod slots;
@@ -48,11 +50,12 @@ use super::keyspace::tally::Tally;
 use super::keyspace::{Garbage, Keyspace};
 use super::locks::{Locks, Scope, scope_of};
 use super::request::{Age, Batch, Body, Condition, No, Prepared, Refusal, Request, Response, Ticket, Vote};
+use super::rules::Rules;
 use super::sessions::{Known, Sessions};
 use super::slots::SlotState;
 use super::writes::Writes;
 use crate::base::limits::PARKED_MAX;
-use crate::base::{AttemptId, GroupId, Millis, Mutant, Reply, RequestId, gateway_of, mutant};
+use crate::base::{AttemptId, GroupId, Micros, Millis, Mutant, Reply, RequestId, gateway_of, mutant};
 
 /// A prepared transaction: its buffered writes, its scope, which is locked, and its vote.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -111,6 +114,8 @@ pub struct Shard {
     slots: SlotState,
     /// Whether requests may be for slots that the shard doesn't serve. Follows from `slots`.
     is_partial: bool,
+    /// See `script_time.rs`.
+    script_time: Micros,
 }
 
 /// The log entry that is being applied, and the responses so far.
@@ -118,6 +123,8 @@ pub(super) struct Applying {
     pub(super) index: u64,
     /// The version of what the entry writes: its index, plus [`SlotState::ahead`].
     pub(super) version: u64,
+    /// Replicated time at the start of the entry.
+    time: Millis,
     pub(super) seed: u64,
     /// Memory is full, so commands that may need more are refused.
     pub(super) full: bool,
@@ -131,6 +138,7 @@ impl Shard {
     pub fn from_parts(keyspace: Keyspace, head: Head, libraries: Libraries, slots: SlotState) -> Shard {
         Shard {
             is_partial: slots.are_partial(),
+            script_time: script_time::end_of(head.time),
             keyspace,
             head,
             libraries,
@@ -238,6 +246,7 @@ impl Shard {
         let mut applying = Applying {
             index,
             version: index + self.slots.ahead,
+            time: self.head.time,
             seed: batch.seed,
             full: false,
             heard,
@@ -309,7 +318,7 @@ impl Shard {
                 self.remember(request.id, &response);
                 Some(response)
             }
-            Body::Rules(rules) => Some(self.keyspace.follow(*rules)),
+            Body::Rules(rules) => Some(self.follow(*rules, applying.version)),
             Body::Functions(change) => Some(self.change_functions(change, request.id, applying.index)),
             Body::Slots(_) => self.move_slots(request, applying),
             Body::Forget(attempts) => {
@@ -321,6 +330,18 @@ impl Shard {
             }
         };
         applying.out.extend(response.map(|response| (ticket, response)));
+    }
+
+    fn follow(&mut self, rules: Rules, version: u64) -> Response {
+        if self.keyspace.rules < Rules::REMOVALS_BY_HASH
+            && rules >= Rules::REMOVALS_BY_HASH
+            && self.head.last_write > 0
+        {
+            // Keys are in other buckets from now on.
+            self.head.removals.note_buckets(true, [], version);
+            self.head.last_write = version;
+        }
+        self.keyspace.follow(rules)
     }
 
     /// Answers a request whose number forbids to execute it: it is a copy of an earlier one, its session has finished the number, or the
@@ -429,7 +450,7 @@ impl Shard {
     fn write_as(&mut self, writes: Writes, version: u64, now: u64) {
         if !writes.is_empty() {
             self.head.last_write = now;
-            self.head.removals.note(&writes, now);
+            self.head.removals.note(&writes, now, self.keyspace.rules);
             writes.apply(&mut self.keyspace, version);
         }
     }

@@ -12,13 +12,18 @@ use crate::base::Reply;
 use crate::cluster::{Kind, Node};
 use crate::gateway::access::accounts::{Accounts, DEFAULT, Login};
 use crate::gateway::access::doors::Refused;
+use crate::gateway::access::index;
 use crate::gateway::access::refusals::{Context, Refusal, kept};
+use crate::gateway::burst::Item;
 use crate::gateway::connections::clients::Client;
 use crate::gateway::shared::Shared;
 use crate::machine::commands::Guard;
 
 /// The largest request of a client that has to authenticate first, in bytes.
 const STRANGERS_BYTES_MAX: usize = 16 << 10;
+
+/// Commands that change what a connection is sent.
+const MODES: &[&str] = &["client|caching", "client|reply", "client|tracking"];
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
@@ -127,16 +132,37 @@ impl Session {
     /// # Errors
     /// The reply if it may not.
     pub(super) fn permit(&mut self, request: &[Bytes]) -> Result<(), Reply> {
+        self.check_rights(request).map_err(|refused| {
+            if refused.is_temporary() {
+                self.order.fail(None);
+            }
+            refused.reply()
+        })
+    }
+
+    /// As [`Session::permit`], for a request of a burst. The commands before it have not run yet.
+    pub(super) fn permit_item(&mut self, request: &[Bytes]) -> Result<(), Item> {
+        self.check_rights(request).map_err(|refused| {
+            if refused.is_temporary() {
+                return Item::Refused(refused.reply());
+            }
+            Item::Ready(refused.reply())
+        })
+    }
+
+    pub(super) fn check_rights(&mut self, request: &[Bytes]) -> Result<(), Refused> {
         let context = self.context();
         let admitted = self.admit(request, context);
         let counted = admitted.and_then(|()| self.shared.doors.count(&mut self.state.login, request));
-        counted.map_err(|refused| {
+        counted.inspect_err(|refused| {
             // The commands that were sent with it would run all the same, without their number or one by one.
             let is_followed = numbered::is_once(request)
-                || (refused == Refused::Unsure || self.next_number.is_some())
+                || (*refused == Refused::Unsure || self.next_number.is_some())
                     && request[0].eq_ignore_ascii_case(b"multi");
-            self.closing |= refused.is_last() || is_followed;
-            refused.reply()
+            // The client would cache values that nothing invalidates, or wait for other replies than it gets.
+            let sets_mode = refused.is_temporary()
+                && index::called(request).is_some_and(|entry| MODES.contains(&entry.name));
+            self.closing |= refused.is_last() || is_followed || sets_mode;
         })
     }
 

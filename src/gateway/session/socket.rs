@@ -18,13 +18,12 @@ use super::requests::Session;
 use super::subscriptions::shown;
 use crate::base::Reply;
 use crate::base::limits::{LARGE_BYTES, LONG_WORK_ITEMS};
-use crate::cluster::{Listener, Message, run_for_client, sent};
-use crate::gateway::burst::{self, Item};
+use crate::cluster::{Listener, Message, sent};
+use crate::gateway::burst;
 use crate::gateway::catalogue::errors::text;
 use crate::gateway::connections::large::{STALLED, Ticket};
 use crate::gateway::connections::output::Exchanged;
 use crate::gateway::connections::signal::Signal;
-use crate::gateway::connections::tracking_options::ToRemember;
 use crate::host::{Stream, elsewhere};
 use crate::machine::Command;
 
@@ -34,8 +33,6 @@ const WRITE_BYTES: usize = 256 << 10;
 
 /// Bytes to read from a client while its command blocks. If it has sent more, its disconnection is noticed late.
 const AHEAD_BYTES: usize = 64 << 10;
-/// With a shorter timeout, a blocked command is run once at the end, because the leader may not have answered by then.
-const SHORT_WAIT: Duration = Duration::from_secs(1);
 
 type Requests = VecDeque<Vec<Bytes>>;
 
@@ -71,8 +68,8 @@ impl Session {
                 return self.out.end(&mut stream).await;
             }
             let failed = input.take(&mut requests);
-            let has_none = requests.is_empty();
-            while !requests.is_empty() {
+            let mut has_none = requests.is_empty();
+            while !requests.is_empty() && !self.closing {
                 let stop = if input.had_ticket || self.takes_long(&requests) {
                     let stop;
                     (self, requests, stop) = self.run_elsewhere(requests).await;
@@ -80,7 +77,11 @@ impl Session {
                 } else {
                     self.run(&mut requests).await
                 };
-                let Some(stop) = stop else { break };
+                while self.unfinished.is_some() {
+                    self.write(&mut stream).await?;
+                    Box::pin(self.resume()).await;
+                }
+                let Some(stop) = stop else { continue };
                 self.write(&mut stream).await?;
                 let waited = match stop {
                     Stop::Waits(blocking) => self.wait(*blocking, &mut stream, &mut input.buffer).await?,
@@ -108,6 +109,9 @@ impl Session {
             if let Some(error) = failed {
                 self.reply(&Reply::err(error));
                 self.closing = true;
+            }
+            if self.order.has_failed() && input.buffer.is_empty() && input.reader.unfinished() == 0 {
+                has_none &= !self.order.resume(&mut stream, &mut input.buffer).await;
             }
             self.write(&mut stream).await?;
             let needs_more = has_none || input.buffer.is_empty();
@@ -303,6 +307,9 @@ impl Session {
         stream: &mut Stream,
         buffer: &mut BytesMut,
     ) -> io::Result<Waited> {
+        if self.order.has_failed() && blocking.command.is_write() {
+            return Ok(Waited::Answered(burst::after_failure()));
+        }
         let arrived = blocking.arrived;
         let Blocking {
             command, waits, name, ..
@@ -313,8 +320,6 @@ impl Session {
         let timeout = waits.timeout_ms.map(Duration::from_millis);
         let until = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let mut queued = self.node.join_wait_queues(&waits, arrived);
-        // Set if the command has to run once more after the timeout. See [`SHORT_WAIT`].
-        let mut owed = timeout.is_some_and(|timeout| timeout < SHORT_WAIT);
         loop {
             let (ahead, hears) = (room_ahead(buffer), self.hears());
             let group = tokio::select! {
@@ -346,16 +351,16 @@ impl Session {
                 }
                 () = sleep_until(until) => None,
             };
-            if group.is_none() && !owed {
-                return Ok(Waited::Answered(Reply::NilArray));
-            }
-            owed = false;
-            let replies = self.run_waiting(name, &command).await;
-            let reply = replies.into_iter().next().unwrap_or(Reply::Nil);
+            // No call is no proof that there is nothing: the leader may be gone. So the shards are asked at the timeout.
+            let reply = match group {
+                None => self.run_at_timeout(name, &command, &waits).await,
+                Some(_) => self.run_waiting(name, &command).await,
+            };
             if Command::found_nothing(&reply) {
-                if let Some(group) = group {
-                    queued.back_to(group);
-                }
+                let Some(group) = group else {
+                    return Ok(Waited::Answered(Reply::NilArray));
+                };
+                queued.back_to(group);
                 continue;
             }
             let ended = stream.read_buf(buffer).now_or_never();
@@ -364,45 +369,6 @@ impl Session {
                 return Ok(Waited::Gone);
             }
             return Ok(Waited::Answered(reply));
-        }
-    }
-
-    async fn run_waiting(&mut self, name: &str, command: &Command) -> Vec<Reply> {
-        if let Err(reply) = self.permit_again() {
-            return vec![reply];
-        }
-        let mut remember = ToRemember::default();
-        remember.add(self.tracking.as_ref(), name, command);
-        let asker = self.asker(&remember).await;
-        let items = vec![Item::Run(command.clone())];
-        let run = burst::run(&self.node, items, Some(&mut self.wrote));
-        Box::pin(run_for_client(asker, run)).await
-    }
-
-    /// Replaces `$` in `XREAD` by the streams' last ids, so that it means the same moment each time the command is run.
-    async fn resolve(&self, blocking: Blocking) -> Result<Blocking, Reply> {
-        let looks = blocking.command.looks_before_waiting();
-        if looks.is_empty() {
-            return Ok(blocking);
-        }
-        let replies = burst::run(&self.node, looks.into_iter().map(Item::Run).collect(), None).await;
-        let command = blocking.command.resolved(replies)?;
-        let waits = command.waits().ok_or_else(Reply::syntax)?;
-        Ok(Blocking {
-            command,
-            waits,
-            ..blocking
-        })
-    }
-
-    /// Undoes a command whose client has disconnected before it got the reply.
-    async fn put_back(&self, command: &Command, reply: &Reply) {
-        let Some(undo) = command.undone(reply) else { return };
-        let replies = burst::run(&self.node, vec![Item::Run(undo)], None).await;
-        if let Some(Reply::Error(why)) = replies.first() {
-            tracing::warn!(
-                "a client disconnected before it got the elements that it had popped, and they cannot be put back: {why}"
-            );
         }
     }
 }
