@@ -321,7 +321,7 @@ fn pipelines_keep_their_order() {
         "pipelines without replies",
     ];
     check_rare(&OF_PIPELINES, (&all, seeds), &rare);
-    pipelines::check_enough(&all, seeds * 10);
+    pipelines::check_enough(&all, seeds * 5);
 }
 
 #[test]

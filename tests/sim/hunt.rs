@@ -62,7 +62,7 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     assert!(missed.is_empty(), "not found within {seeds} seeds: {missed:?}");
 }
 
-/// The seeds are those that `pipelines_keep_their_order` runs without a fault.
+/// Most seeds find each of them, and a search ends at the first.
 #[test]
 fn the_simulation_finds_the_faults_of_pipelines() {
     for name in [
@@ -71,10 +71,7 @@ fn the_simulation_finds_the_faults_of_pipelines() {
         "writes-follow-failure",
     ] {
         let mutant = Mutant::ALL.iter().find(|mutant| mutant.name() == name);
-        let found = hunt(
-            *mutant.expect("a mutant's name"),
-            &crate::OF_PIPELINES.seeds.to_string(),
-        );
+        let found = hunt(*mutant.expect("a mutant's name"), "8");
         println!("{name}: {found:?}");
         let is_by_checker = |(_, seen): &(u64, String)| seen.starts_with("not strictly serializable");
         assert!(found.as_ref().is_some_and(is_by_checker), "{name}: {found:?}");

@@ -2,7 +2,7 @@
 //!
 //! All clients of the usual workload send some. The scenario here has only pipelines, and the faults that tell the shards of one apart: a
 //! node hears from one leader late, so that the keys change between two reads, and then not at all, so that only some commands fail.
-//! In the end, slots move and a node restarts.
+//! Then slots move. Every fourth run has random faults instead, while slots move. In the end, all nodes lose power.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -55,10 +55,12 @@ impl Profile {
         Profile {
             shards: rng.random_range(3..=4),
             clients: 0,
+            fault_ms: if seed % 4 == 3 { 5000 } else { 0 },
+            pace_ms: rng.random_range(200..600),
             latency_ms: [1, 5][rng.random_range(0..2)],
             flush_ms: [1, 3][rng.random_range(0..2)],
             snapshot_log_bytes: 64 << 10,
-            lease: seed.is_multiple_of(2),
+            lease: rng.random_bool(0.5),
             scenario: Scenario::Pipelining,
             ..drawn
         }
@@ -84,6 +86,19 @@ impl World<'_> {
                 Ok(())
             });
         }
+        if self.profile.fault_ms == 0 {
+            self.part_shards();
+            self.move_slots();
+        } else {
+            self.change_shards();
+            self.strike_for(Duration::from_millis(self.profile.fault_ms));
+        }
+        (0..self.hosts.len()).for_each(|node| self.crash(node));
+        stop.set(true);
+    }
+
+    /// Holds up one link after another, and then cuts one.
+    fn part_shards(&mut self) {
         for _ in 0..HOLDS {
             self.run_for(Duration::from_millis(100));
             let (node, other) = self.some_link();
@@ -99,15 +114,16 @@ impl World<'_> {
             config(&self.profile).timeouts.request_ms + 300,
         ));
         self.mend_both(node, other);
-        self.move_slots();
-        self.reboot(node);
-        stop.set(true);
+    }
+
+    fn change_shards(&mut self) {
+        let shards = ["2", "6"][self.rng.random_range(0..2)];
+        self.order(&["QUORATE", "SHARDS", "SET", shards], &self.running());
     }
 
     /// Changes the number of shards, and runs until all slots have moved.
     fn move_slots(&mut self) {
-        let shards = ["2", "6"][self.rng.random_range(0..2)];
-        self.order(&["QUORATE", "SHARDS", "SET", shards], &self.running());
+        self.change_shards();
         let have_moved = self.wait_for_map(SPREAD, |map| {
             let slots = &map.slots;
             !slots.given.is_empty() && slots.moves.is_empty() && slots.spreading.is_none()

@@ -214,7 +214,7 @@ impl World<'_> {
         self.history.check();
     }
 
-    fn strike_for(&mut self, span: Duration) {
+    pub fn strike_for(&mut self, span: Duration) {
         let end = self.sim.elapsed() + span;
         while self.sim.elapsed() < end {
             let pause = self.rng.random_range(0..self.profile.pace_ms * 2);
