@@ -23,13 +23,13 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::Vote;
 use super::links::link::Links;
 use super::links::wire::{Call, Return};
 use super::members::Members;
 use super::state::shared::Shared;
+use super::{Vote, format};
 use crate::base::limits::GROUP_QUEUE_MAX;
-use crate::base::{GroupId, Mutant, NodeId, codec, mutant};
+use crate::base::{GroupId, Mutant, NodeId, mutant};
 use crate::storage::Journal;
 
 /// Tells whether this replica leads, without a call to openraft, which would cost a turn of its core.
@@ -62,7 +62,7 @@ impl Leadership {
         };
         let says_so = |vote: Vote| vote.committed && vote.leader_id.node_id == self.shared.node;
         let members = self.shared.members.now();
-        codec::decode(&vote).is_ok_and(says_so) && self.confirmer.confirm(group, vote, members).await
+        format::decode(&vote).is_ok_and(says_so) && self.confirmer.confirm(group, vote, members).await
     }
 
     /// The vote by which this replica leads and the index of its last log entry, if it has applied its whole log. No later entry can be
@@ -72,7 +72,7 @@ impl Leadership {
         let group = self.shared.group.number();
         let (vote, end) = self.journal.with(group, |log| (log.vote.clone(), log.end()));
         let vote = vote.filter(|vote| !self.was_found(vote))?;
-        let decoded: Vote = codec::decode(&vote).ok()?;
+        let decoded: Vote = format::decode(&vote).ok()?;
         let leads = decoded.committed && decoded.leader_id.node_id == self.shared.node;
         let applied = self.shared.applied();
         (leads && end <= applied + 1).then_some((vote, applied))

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
+use super::format::{Formatted, Of};
 use super::{Entry, LogId, Membership};
 use crate::base::codec;
 
@@ -29,7 +30,7 @@ impl fmt::Display for Payload {
 enum Kind {
     Blank,
     Normal,
-    Membership(Membership),
+    Membership(Of<Membership>),
 }
 
 /// Encodes an entry: a header in bincode, then the payload's bytes unchanged.
@@ -37,9 +38,9 @@ pub(super) fn encode(entry: &Entry) -> io::Result<Bytes> {
     let (kind, payload) = match &entry.payload {
         EntryPayload::Blank => (Kind::Blank, None),
         EntryPayload::Normal(payload) => (Kind::Normal, Some(&payload.0)),
-        EntryPayload::Membership(membership) => (Kind::Membership(membership.clone()), None),
+        EntryPayload::Membership(membership) => (Kind::Membership(membership.to_format()), None),
     };
-    let mut bytes = codec::encode(&(&entry.log_id, kind)).map_err(io::Error::other)?;
+    let mut bytes = codec::encode(&(entry.log_id.to_format(), kind)).map_err(io::Error::other)?;
     if let Some(payload) = payload {
         bytes.reserve_exact(payload.len());
         bytes.extend_from_slice(payload);
@@ -49,11 +50,12 @@ pub(super) fn encode(entry: &Entry) -> io::Result<Bytes> {
 
 /// Decodes an entry. Its payload shares `bytes`.
 pub(super) fn decode(bytes: &Bytes) -> io::Result<Entry> {
-    let ((log_id, kind), used) = codec::decode_prefix::<(LogId, Kind)>(bytes).map_err(io::Error::other)?;
+    let ((id, kind), used) = codec::decode_prefix::<(Of<LogId>, Kind)>(bytes).map_err(io::Error::other)?;
     let payload = match kind {
         Kind::Blank => EntryPayload::Blank,
         Kind::Normal => EntryPayload::Normal(Payload(bytes.slice(used..))),
-        Kind::Membership(membership) => EntryPayload::Membership(membership),
+        Kind::Membership(membership) => EntryPayload::Membership(Membership::from_format(membership)),
     };
+    let log_id = LogId::from_format(id);
     Ok(Entry { log_id, payload })
 }

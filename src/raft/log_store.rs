@@ -8,19 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::members::{KnownMembers, Past};
 use super::state::slow::Syncs;
-use super::{Entry, LogId, SnapshotMeta, TypeConfig, Vote, entry};
+use super::{Entry, LogId, SnapshotMeta, TypeConfig, Vote, entry, format};
 use crate::base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, LARGE_BYTES};
-use crate::base::{Mutant, codec, mutant};
+use crate::base::{Mutant, mutant};
 use crate::host::{blocking, elsewhere, is_shortage};
 use crate::storage::{GroupLog, Journal, Record};
 
@@ -60,14 +57,6 @@ impl PurgedReads {
     pub fn take(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
     }
-}
-
-fn to_bytes<T: Serialize>(value: &T) -> io::Result<Bytes> {
-    codec::encode(value).map(Bytes::from).map_err(io::Error::other)
-}
-
-fn from_bytes<T: DeserializeOwned>(bytes: &Bytes) -> io::Result<T> {
-    codec::decode(bytes).map_err(io::Error::other)
 }
 
 /// Retries a read that fails, since openraft stops the replica at the first error. A lack of file descriptors, memory or threads is
@@ -119,20 +108,20 @@ impl LogStore {
     /// The last entry of an earlier replica on this node, until this one has got that far.
     fn had(&self) -> io::Result<Option<LogId>> {
         self.journal
-            .with(self.group, |log| log.had.as_ref().map(from_bytes).transpose())
+            .with(self.group, |log| log.had.as_ref().map(format::decode).transpose())
     }
 
     /// Deletes everything but the vote, and records the last entry that there was. The caller has stopped the replica.
     pub async fn remove(&self) -> io::Result<()> {
         let meta: Option<SnapshotMeta> = self.journal.with(self.group, |log| {
             let snapshot = log.snapshot.as_ref();
-            snapshot.map(|(_, meta)| from_bytes(meta)).transpose()
+            snapshot.map(|(_, meta)| format::decode(meta)).transpose()
         })?;
         // After a crash, the log may end before a snapshot that was installed.
         let last = self.last_id().await?.max(meta.and_then(|meta| meta.last_log_id));
         let had = last.max(self.had()?);
         let group = self.group;
-        let id = had.as_ref().map(to_bytes).transpose()?;
+        let id = had.as_ref().map(format::encode).transpose()?;
         self.durable(vec![Record::Remove { group }, Record::Had { group, id }])
             .await
     }
@@ -191,7 +180,7 @@ impl LogStore {
 
     fn purged_id(&self) -> io::Result<Option<LogId>> {
         self.journal.with(self.group, |log| {
-            log.purged.as_ref().map(|(_, id)| from_bytes(id)).transpose()
+            log.purged.as_ref().map(|(_, id)| format::decode(id)).transpose()
         })
     }
 
@@ -244,8 +233,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        self.journal
-            .with(self.group, |log| log.vote.as_ref().map(from_bytes).transpose())
+        self.journal.with(self.group, |log| {
+            log.vote.as_ref().map(format::decode).transpose()
+        })
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
@@ -289,7 +279,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let record = Record::Vote {
             group: self.group,
-            vote: to_bytes(vote)?,
+            vote: format::encode(vote)?,
         };
         if mutant::is(Mutant::VoteNotWaitedFor) {
             return self.journal.append(vec![record], None);
@@ -304,7 +294,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.journal.append(
             vec![Record::Committed {
                 group: self.group,
-                id: to_bytes(&id)?,
+                id: format::encode(&id)?,
             }],
             None,
         )
@@ -312,7 +302,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let committed: Option<LogId> = self.journal.with(self.group, |log| {
-            log.committed.as_ref().map(from_bytes).transpose()
+            log.committed.as_ref().map(format::decode).transpose()
         })?;
         // A crash may have lost unsynced entries before this index.
         Ok(committed.min(self.last_id().await?))
@@ -366,7 +356,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let record = Record::Purge {
             group: self.group,
             upto: id.index,
-            id: to_bytes(&id)?,
+            id: format::encode(&id)?,
         };
         // A snapshot may have replaced the whole log. Then this is the last entry.
         let records = std::iter::once(record).chain(self.caught_up(id));

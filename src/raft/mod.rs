@@ -20,6 +20,7 @@ mod disk_space;
 mod entry;
 mod faults;
 mod follower;
+mod format;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod gathering;

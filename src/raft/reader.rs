@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use super::clocks::Clocks;
 use super::confirm::{Confirmer, Leadership};
 use super::follower::ReadIndex;
+use super::format;
 use super::group::GroupError;
 use super::hibernation::Hibernation;
 use super::occupation::Occupied;
@@ -32,7 +33,7 @@ use super::waiter::Waiter;
 use super::{Raft, TypeConfig};
 use crate::base::limits::GROUP_QUEUE_MAX;
 use crate::base::spent::micros;
-use crate::base::{Millis, Mutant, Spent, codec, mutant};
+use crate::base::{Millis, Mutant, Spent, mutant};
 use crate::host::elsewhere;
 use crate::machine::{Body, Read, ReadOutcome, Request, Seen};
 
@@ -211,8 +212,8 @@ impl Reader {
         };
         let state = self.raft.with_raft_state(leads).await;
         let (vote, index) = state.map_err(|fatal| GroupError::Stopped(fatal.to_string()))??;
-        let vote = codec::encode(&vote).map_err(|e| GroupError::Stopped(e.to_string()))?;
-        Ok((vote.into(), index))
+        let vote = format::encode(&vote).map_err(|e| GroupError::Stopped(e.to_string()))?;
+        Ok((vote, index))
     }
 
     /// Answers the reads that can be answered, and returns those that have to wait for the next applied entry.

@@ -4,14 +4,14 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::base::{GroupId, NodeId, codec, version};
 use crate::raft::follower::ReadIndex;
-use crate::raft::{SnapshotMeta, TypeConfig, Vote};
+use crate::raft::{SnapshotMeta, TypeConfig, Vote, format};
 
 /// The newest version of the messages between nodes that this program speaks. `src/ARCHITECTURE.md` tells how to change them.
 pub const WIRE_VERSION: u32 = 17;
@@ -64,10 +64,16 @@ pub enum Frame {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Call {
-    Append(GroupId, AppendEntriesRequest<TypeConfig>),
-    Vote(GroupId, VoteRequest<TypeConfig>),
-    PreVote(GroupId, VoteRequest<TypeConfig>),
-    TransferLeader(GroupId, TransferLeaderRequest<TypeConfig>),
+    Append(
+        GroupId,
+        #[serde(with = "format")] AppendEntriesRequest<TypeConfig>,
+    ),
+    Vote(GroupId, #[serde(with = "format")] VoteRequest<TypeConfig>),
+    PreVote(GroupId, #[serde(with = "format")] VoteRequest<TypeConfig>),
+    TransferLeader(
+        GroupId,
+        #[serde(with = "format")] TransferLeaderRequest<TypeConfig>,
+    ),
     Snapshot(GroupId, Box<SnapshotPart>),
     /// Asks a leader up to which log entry a read that begins now has to see. With the vote that the follower holds.
     ReadIndex(GroupId, Bytes),
@@ -103,16 +109,17 @@ pub struct SnapshotPart {
     pub seq: u64,
     pub data: Bytes,
     /// In the last part: the leader's vote, and the snapshot's metadata.
+    #[serde(with = "format")]
     pub last: Option<(Vote, SnapshotMeta)>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Return {
-    Append(AppendEntriesResponse<TypeConfig>),
-    Vote(VoteResponse<TypeConfig>),
-    TransferLeader(openraft::raft::TransferLeaderResponse<TypeConfig>),
+    Append(#[serde(with = "format")] AppendEntriesResponse<TypeConfig>),
+    Vote(#[serde(with = "format")] VoteResponse<TypeConfig>),
+    TransferLeader(#[serde(with = "format")] TransferLeaderResponse<TypeConfig>),
     SnapshotPart,
-    Snapshot(SnapshotResponse<TypeConfig>),
+    Snapshot(#[serde(with = "format")] SnapshotResponse<TypeConfig>),
     ReadIndex(ReadIndex),
     Confirm(Vec<bool>),
     Service(#[serde(deserialize_with = "codec::shared")] Bytes),

@@ -13,15 +13,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use openraft::storage::RaftLogStorage;
 use openraft::{EntryPayload, RaftLogReader};
-use serde::Serialize;
 
 use super::set::Members;
-use crate::base::{GroupId, NodeId, codec};
+use crate::base::{GroupId, NodeId};
 use crate::raft::log_store::LogStore;
-use crate::raft::{Entry, LogId, Membership, SnapshotMeta, Vote, entry};
+use crate::raft::{Entry, LogId, Membership, SnapshotMeta, Vote, entry, format};
 use crate::storage::{Journal, Record};
 
 /// More elections than there can have been since the last entry.
@@ -37,10 +35,6 @@ pub struct Remainder {
     pub voters: BTreeSet<NodeId>,
     /// Whether they have all acknowledged writes. Otherwise only the lost ones may have had the last of them.
     pub is_whole: bool,
-}
-
-fn encoded<T: Serialize>(value: &T) -> io::Result<Bytes> {
-    codec::encode(value).map(Bytes::from).map_err(io::Error::other)
 }
 
 /// The newest members that a replica knows, committed or not. `end`: the index after its last entry.
@@ -81,12 +75,10 @@ pub async fn remainder(
 ) -> io::Result<Option<(Remainder, Vec<Record>)>> {
     let number = group.number();
     let mut log = LogStore::new(number, journal.clone(), Arc::default());
-    let snapshot: Option<SnapshotMeta> = journal
-        .with(number, |log| {
-            let snapshot = log.snapshot.as_ref();
-            snapshot.map(|(_, meta)| codec::decode(meta)).transpose()
-        })
-        .map_err(io::Error::other)?;
+    let snapshot: Option<SnapshotMeta> = journal.with(number, |log| {
+        let snapshot = log.snapshot.as_ref();
+        snapshot.map(|(_, meta)| format::decode(meta)).transpose()
+    })?;
     let in_log = log.get_log_state().await?.last_log_id;
     // After a crash, the log may end before a snapshot that was installed.
     let in_snapshot = snapshot.as_ref().and_then(|meta| meta.last_log_id);
@@ -103,7 +95,7 @@ pub async fn remainder(
     let membership = Membership::new_with_defaults(vec![voters.clone()], learners);
     let mut records = Vec::new();
     if in_log < Some(last) {
-        let (upto, id) = (last.index, encoded(&last)?);
+        let (upto, id) = (last.index, format::encode(&last)?);
         records.push(Record::Purge {
             group: number,
             upto,
@@ -137,7 +129,7 @@ fn going_on(group: u32, last: LogId, members: Membership) -> io::Result<[Record;
         },
         Record::Vote {
             group,
-            vote: encoded(&vote)?,
+            vote: format::encode(&vote)?,
         },
     ])
 }

@@ -17,10 +17,11 @@ use tokio::time::Instant;
 
 use super::shared::{Retry, Shared};
 use super::snapshot::{self, SnapshotHandle, Written, snapshot_name, thaw};
+use crate::base::GroupId;
 use crate::base::limits::BATCH_BYTES_MAX;
-use crate::base::{GroupId, codec};
 use crate::host::{Urgency, background, blocking, elsewhere, free};
 use crate::machine::Frozen;
+use crate::raft::format;
 use crate::raft::{LogId, SnapshotMeta, StoredMembership, TypeConfig, delete_replica};
 use crate::storage::{Journal, Record, SnapshotWriter, Snapshots};
 
@@ -138,7 +139,7 @@ impl StateMachine {
     fn current(&self) -> io::Result<Option<Written>> {
         let current = self.journal.with(self.number(), |log| log.snapshot.clone());
         let decoded = current.map(|(name, meta)| {
-            let meta = codec::decode(&meta).map_err(io::Error::other)?;
+            let meta = format::decode(&meta)?;
             Ok(Written { name, meta })
         });
         decoded.transpose()
@@ -304,7 +305,7 @@ impl StateMachine {
         let record = Record::Snapshot {
             group: self.number(),
             name: name.to_owned(),
-            meta: Bytes::from(codec::encode(meta).map_err(io::Error::other)?),
+            meta: format::encode(meta)?,
         };
         let (tx, rx) = tokio::sync::oneshot::channel();
         let done = Box::new(move |result| drop(tx.send(result)));
