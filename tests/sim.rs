@@ -35,11 +35,13 @@ mod client;
 mod crowding;
 #[path = "sim/disk.rs"]
 mod disk;
+#[path = "sim/emptied.rs"]
+mod emptied;
 #[path = "sim/history.rs"]
 mod history;
 #[path = "sim/hosts.rs"]
 mod hosts;
-#[cfg(feature = "mutants")]
+#[cfg(any(feature = "mutants", debug_assertions))]
 #[path = "sim/hunt.rs"]
 mod hunt;
 #[path = "sim/late.rs"]
@@ -108,6 +110,12 @@ const OF_MEMBERS: Runs = Runs {
     test: "clusters_stay_consistent_while_their_members_change",
     seeds: 8,
     draw: Profile::draw_members,
+};
+/// Runs in which a node loses its disk. These seeds have each scenario.
+const OF_EMPTIED: Runs = Runs {
+    test: "clusters_stay_consistent_when_a_node_loses_its_disk",
+    seeds: 3,
+    draw: Profile::draw_emptied,
 };
 /// Runs in which the number of shards changes.
 const OF_SHARDS: Runs = Runs {
@@ -258,6 +266,19 @@ fn clusters_stay_consistent_while_their_members_change() {
         "txns committed",
     ];
     check_rare(&OF_MEMBERS, (&all, seeds), &rare);
+}
+
+#[test]
+fn clusters_stay_consistent_when_a_node_loses_its_disk() {
+    let Some((all, seeds)) = run_all(&OF_EMPTIED) else {
+        return;
+    };
+    let rare = [
+        "emptied nodes beside an old leader",
+        "candidates elected by a forgotten vote",
+        "reads beside a replica that has come back",
+    ];
+    check_rare(&OF_EMPTIED, (&all, seeds), &rare);
 }
 
 #[test]

@@ -39,6 +39,8 @@ pub enum Hunt {
     Members,
     /// `tests/sim`, in the runs in which scripts of all nodes use the same keys.
     Homes,
+    /// `tests/sim`, in the runs in which a node loses its disk.
+    Emptied,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.
@@ -276,6 +278,12 @@ mutants! {
     LearnerConfirmsReads "learner-confirms-reads" "P1" Members;
     /// A replica that was removed from a node and comes back may vote a second time in a term.
     VoteForgottenOnRemoval "vote-forgotten-on-removal" "P2" Members;
+    /// A node that has lost its disk follows a leader of any term.
+    EmptiedNodeTakesAnyTerm "emptied-node-takes-any-term" "P2" Emptied;
+    /// A node that has lost its disk takes the highest term of a majority, although a candidate may still count on its vote.
+    TermWithoutEntry "term-without-entry" "P2" Emptied;
+    /// A replica that comes back to a node that has lost its disk meanwhile follows a leader of any term.
+    NewReplicaTakesAnyTerm "new-replica-takes-any-term" "P2" Emptied;
     /// A node that joins gets the id of one that was removed.
     IdUsedAgain "id-used-again" "P2" Members;
     /// One replica loses the writes of some entries.

@@ -26,7 +26,7 @@ pub(super) fn config(id: GroupId, options: &GroupOptions) -> Config {
         enable_leader_restore: Some(false),
         // `Group::may_elect` enables elections when the node is ready.
         enable_elect: false,
-        // A node that has lost its data returns under the same id with an empty log. It grants no votes until it is refilled.
+        // A node that has lost its data returns under the same id with an empty log. `members/term.rs` makes that safe.
         allow_log_reversion: Some(true),
         quorum_loss_probe_interval: Some(options.election_max_ms * 3),
         ..Config::default()

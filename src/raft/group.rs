@@ -440,7 +440,8 @@ async fn start_raft(
     let config = config(group, options).validate().map_err(|e| e.to_string())?;
     let mut log = LogStore::new(group.number(), journal.clone(), Arc::clone(&shared.members));
     log.syncs = Arc::clone(&shared.syncs);
-    let past = log.look_back().await.map_err(|e| fails(&e))?;
+    let past = log.look_back(options.may_have_forgotten).await;
+    let past = past.map_err(|e| fails(&e))?;
     let purged_reads = log.purged_reads();
     let factory = Factory {
         group,

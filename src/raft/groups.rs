@@ -192,14 +192,14 @@ impl Groups {
 
     /// Why this node must refuse a call that asks for a vote.
     fn refuses_to_vote(&self, group: &Group, call: &Call) -> Option<&'static str> {
-        let why = match call {
-            Call::Vote(..) | Call::PreVote(..) => self.withholds_votes(),
+        let (why, last) = match call {
+            Call::Vote(_, rpc) | Call::PreVote(_, rpc) => (self.withholds_votes(), rpc.last_log_id),
             // The next leader votes for itself at once, even while elections are disabled here. Leases are no obstacle: the only leader
             // that can have one is the one that gives up its leadership.
-            Call::TransferLeader(..) => self.has_forgotten_votes(),
+            Call::TransferLeader(..) => (self.has_forgotten_votes(), None),
             _ => return None,
         };
-        why.or_else(|| group.withholds_votes())
+        why.or_else(|| group.withholds_votes(last))
     }
 
     async fn take_part(&self, from: NodeId, group: &Group, part: SnapshotPart) -> Return {
@@ -253,6 +253,9 @@ impl Groups {
         let Some(group) = self.get(id) else {
             return Return::Refused(format!("{id} has no replica here, or not yet"));
         };
+        if group.lacks_term() {
+            return Return::Refused(format!("the replica of {id} here has not learned the term yet"));
+        }
         group.called(&call);
         let raft = group.raft();
         let refused = |e: String| Return::Refused(e);

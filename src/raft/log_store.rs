@@ -98,8 +98,11 @@ impl LogStore {
         }
     }
 
-    /// Finds out whether an earlier replica on this node had more log. Must be called before openraft starts.
-    pub async fn look_back(&self) -> io::Result<Arc<Past>> {
+    /// Finds out whether an earlier replica on this node had more log, or may have had a vote that is lost. Must be called before openraft
+    /// starts.
+    pub async fn look_back(&self, may_have_forgotten: bool) -> io::Result<Arc<Past>> {
+        let has_vote = self.journal.with(self.group, |log| log.vote.is_some());
+        self.past.set_lacks_term(may_have_forgotten && !has_vote);
         let last = self.last_id().await?;
         self.past.begin(self.had()?.filter(|had| last < Some(*had)));
         Ok(Arc::clone(&self.past))
@@ -109,6 +112,12 @@ impl LogStore {
     fn had(&self) -> io::Result<Option<LogId>> {
         self.journal
             .with(self.group, |log| log.had.as_ref().map(format::decode).transpose())
+    }
+
+    /// Records an entry that is no earlier than the last one of an earlier replica on this node, as far as that was committed.
+    pub async fn keep_had(&self, had: Option<LogId>) -> io::Result<()> {
+        let (group, id) = (self.group, had.as_ref().map(format::encode).transpose()?);
+        self.durable(vec![Record::Had { group, id }]).await
     }
 
     /// Deletes everything but the vote, and records the last entry that there was. The caller has stopped the replica.

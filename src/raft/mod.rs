@@ -53,7 +53,7 @@ pub use links::framing::time_for;
 pub use links::link::{ClusterData, LinkOptions, Links, PeerHello, Responder, ServiceHandler};
 pub use links::newcomers::{Admit, Unanswered, ask_as_newcomer};
 pub use links::wire::{LinkError, newest_wire_version};
-pub use members::{Changing, Members, Remainder, delete_replica, remainder};
+pub use members::{Changing, Members, Remainder, Term, delete_replica, remainder};
 pub use occupation::Occupied;
 pub use options::GroupOptions;
 pub use state::figures::Figures;

@@ -22,6 +22,9 @@ pub struct GroupOptions {
     /// The members that a new group is initialized with, this node included. A group that exists has its members in its log. Empty: the
     /// replica waits until the group's leader adds it.
     pub members: BTreeSet<NodeId>,
+    /// Whether this node may have had a vote in the group that its disk has lost. Then a replica without a vote answers no call before
+    /// [`Group::learn_term`](super::Group::learn_term).
+    pub may_have_forgotten: bool,
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,

@@ -82,10 +82,10 @@ async fn a_replica_that_comes_back_knows_that_it_had_more_log() {
     journal.append(vec![append], None).expect("taken");
     let (mut log, vote) = (new_log(), Vote::new_committed(2, 1));
     log.save_vote(&vote).await.expect("saves");
-    assert!(!log.look_back().await.expect("reads").is_lacking());
+    assert!(!log.look_back(false).await.expect("reads").is_lacking());
     log.remove().await.expect("removes");
     let mut log = new_log();
-    let past = log.look_back().await.expect("reads");
+    let past = log.look_back(false).await.expect("reads");
     assert!(past.is_lacking());
     assert_eq!(log.read_vote().await.expect("reads"), Some(vote));
     let state = log.get_log_state().await.expect("reads");
@@ -95,7 +95,7 @@ async fn a_replica_that_comes_back_knows_that_it_had_more_log() {
     assert!(past.is_lacking());
     log.purge(id(1, 1, 9)).await.expect("purges");
     assert!(!past.is_lacking());
-    assert!(!new_log().look_back().await.expect("reads").is_lacking());
+    assert!(!new_log().look_back(false).await.expect("reads").is_lacking());
 }
 
 /// A newer snapshot is installed while an older one is being written. By then, the log between the two may be purged.

@@ -218,9 +218,9 @@ impl Group {
         }
     }
 
-    /// Why this replica must not vote, if it has come back to this node and has less log than it once had.
-    pub(super) fn withholds_votes(&self) -> Option<&'static str> {
-        let lacks = self.inner.past.is_lacking();
+    /// Why this replica must not vote for a candidate with this last entry, if both have less log than this replica once had.
+    pub(super) fn withholds_votes(&self, last: Option<LogId>) -> Option<&'static str> {
+        let lacks = self.inner.past.is_lacking_like(last);
         lacks.then_some("this replica has come back to its node and has less log than before")
     }
 

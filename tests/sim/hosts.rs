@@ -17,7 +17,7 @@ use crate::net::{PausedPeers, SimNetwork};
 use crate::process::Runs;
 use crate::profile::Profile;
 use crate::upgrading::FIRST_RELEASE;
-use crate::world::{NODES, address};
+use crate::world::address;
 
 /// Where wall clocks start: a day in 2026, in milliseconds since 1970.
 const EPOCH_MS: i64 = 1_780_000_000_000;
@@ -57,7 +57,7 @@ async fn flush(mut flusher: Flusher, flush_ms: Arc<AtomicU64>) {
 
 impl Host {
     pub fn new(node: u64, seed: u64, profile: &Profile) -> Host {
-        let runs = if node <= NODES {
+        let runs = if node <= u64::from(profile.founders) {
             Runs::Founder
         } else {
             Runs::Nothing

@@ -5,9 +5,10 @@ use std::process::Command;
 
 use quorate::base::mutant::{Hunt, Mutant};
 
-use crate::{OF_MEMBERS, OF_SCRIPTS, OF_SHARDS, USUAL};
+use crate::{OF_EMPTIED, OF_MEMBERS, OF_SCRIPTS, OF_SHARDS, USUAL};
 
 /// How many seeds may be tried for each fault; `QUORATE_MUTATION_SEEDS` overrides it.
+#[cfg(feature = "mutants")]
 const SEEDS: &str = "1000";
 /// How much of the failure's message the table shows.
 const SEEN_CHARS: usize = 70;
@@ -16,6 +17,7 @@ const SEEN_CHARS: usize = 70;
 fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
     let runs = match mutant.hunt() {
         Hunt::Members => &OF_MEMBERS,
+        Hunt::Emptied => &OF_EMPTIED,
         Hunt::Moves => &OF_SHARDS,
         Hunt::Homes => &OF_SCRIPTS,
         _ => &USUAL,
@@ -38,13 +40,28 @@ fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
     ))
 }
 
+/// Each of these faults has a scenario of its own, so they are found at once.
+#[test]
+fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
+    for (mutant, seed) in [
+        (Mutant::EmptiedNodeTakesAnyTerm, 0),
+        (Mutant::TermWithoutEntry, 1),
+        (Mutant::NewReplicaTakesAnyTerm, 2),
+    ] {
+        let found = hunt(mutant, &OF_EMPTIED.seeds.to_string());
+        println!("{}: {found:?}", mutant.name());
+        assert_eq!(found.map(|(seed, _)| seed), Some(seed), "{}", mutant.name());
+    }
+}
+
+#[cfg(feature = "mutants")]
 #[test]
 fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     let seeds = std::env::var("QUORATE_MUTATION_SEEDS").unwrap_or_else(|_| SEEDS.into());
     let of_nodes = Mutant::ALL.iter().filter(|mutant| {
         matches!(
             mutant.hunt(),
-            Hunt::Nodes | Hunt::Members | Hunt::Both | Hunt::Moves | Hunt::Homes
+            Hunt::Nodes | Hunt::Members | Hunt::Both | Hunt::Moves | Hunt::Homes | Hunt::Emptied
         )
     });
     let mut missed = Vec::new();

@@ -27,6 +27,8 @@ pub struct Profile {
     pub clocks: bool,
     pub disks: bool,
     pub lease: bool,
+    /// The nodes in the cluster's config file. Each has a replica of every group.
+    pub founders: u16,
     /// Hosts that run no node at first.
     pub newcomers: u64,
     /// When nodes that are away are replaced on others. `None`: long after the run.
@@ -59,6 +61,12 @@ pub enum Scenario {
     Learning,
     /// An old leader reaches a replica that has come back to its node (`strays.rs`).
     Returned,
+    /// An old leader reaches only a node that has lost its disk (`emptied.rs`).
+    Revived,
+    /// A node loses its disk while a candidate that it has voted for waits for another vote (`emptied.rs`).
+    Candidate,
+    /// As [`Scenario::Returned`], but the node has lost its disk in between (`strays.rs`).
+    ReturnedEmptied,
     /// The number of shards changes, beside random faults (`spreading.rs`).
     Spreading,
 }
@@ -79,6 +87,7 @@ impl Profile {
             clocks: rng.random_bool(0.5),
             disks: rng.random_bool(0.3),
             lease: rng.random_bool(0.5),
+            founders: u16::try_from(NODES).expect("few nodes"),
             newcomers: 0,
             replace_after_ms: None,
             upgrades: false,
@@ -99,13 +108,16 @@ impl Profile {
             ..drawn.clone()
         };
         match drawn.scenario {
-            // Those after it are drawn by `draw_scripts`, `draw_members` and `draw_shards`.
+            // Those after it are drawn by `draw_scripts`, `draw_members`, `draw_emptied` and `draw_shards`.
             Scenario::RandomFaults
             | Scenario::Crowding
             | Scenario::Moving
             | Scenario::Strayed
             | Scenario::Learning
             | Scenario::Returned
+            | Scenario::Revived
+            | Scenario::Candidate
+            | Scenario::ReturnedEmptied
             | Scenario::Spreading => drawn,
             Scenario::Usurped => quick,
             Scenario::Amnesia => Profile {
@@ -167,6 +179,31 @@ impl Profile {
         }
     }
 
+    /// Draws a run in which a node loses its disk. The seed chooses the scenario.
+    pub fn draw_emptied(seed: u64, rng: &mut SmallRng) -> Profile {
+        let staged = Profile::draw_members(2, rng);
+        match seed % 3 {
+            0 => Profile {
+                lease: rng.random_bool(0.5),
+                newcomers: 0,
+                scenario: Scenario::Revived,
+                ..staged
+            },
+            1 => Profile {
+                founders: 5,
+                // So that each node leads one group.
+                shards: 4,
+                newcomers: 0,
+                scenario: Scenario::Candidate,
+                ..staged
+            },
+            _ => Profile {
+                scenario: Scenario::ReturnedEmptied,
+                ..staged
+            },
+        }
+    }
+
     /// Draws a run in which the cluster's members change. The seed chooses the scenario, so that a few seeds have them all.
     pub fn draw_members(seed: u64, rng: &mut SmallRng) -> Profile {
         let drawn = Profile::draw(rng);
@@ -212,8 +249,9 @@ impl Profile {
 }
 
 pub fn config(profile: &Profile) -> Config {
-    let nodes = u16::try_from(NODES).expect("few nodes");
+    let nodes = profile.founders;
     let mut config = Config::dev(nodes, profile.shards, 1, PathBuf::from("unused")).expect("a valid config");
+    config.cluster.replication = nodes.into();
     config.cluster.coordinators = profile.coordinators;
     config.cluster.virtual_nodes = 16;
     config.cluster.reads = if profile.lease { Reads::Lease } else { Reads::Index };
@@ -231,6 +269,11 @@ pub fn config(profile: &Profile) -> Config {
         config.timeouts.heartbeat_ms = 50;
         config.timeouts.election_min_ms = 200;
         config.timeouts.election_max_ms = 300;
+    }
+    if profile.scenario == Scenario::Candidate {
+        // A candidate waits for votes as long as a link may be silent.
+        config.timeouts.election_min_ms = 1500;
+        config.timeouts.election_max_ms = 2000;
     }
     for node in &mut config.nodes {
         node.client = address(node.id, CLIENT_PORT);

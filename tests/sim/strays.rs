@@ -3,7 +3,8 @@
 //!
 //! - the node was replaced, doesn't hear of that, and still holds the old leader's vote;
 //! - the node has just got a replica, and is a learner yet;
-//! - the node's replica moved away after it had voted for the new leader, and has come back with an empty log.
+//! - the node's replica moved away after it had voted for the new leader, and has come back with an empty log. In some runs the node
+//!   has lost its disk in between, and so that vote.
 //!
 //! None of them may count, or the old leader would answer reads with old values.
 
@@ -18,6 +19,7 @@ use serde_json::Value;
 
 use crate::client::{Client, number, text};
 use crate::history::Shared as History;
+use crate::profile::Scenario;
 use crate::verify::until;
 use crate::world::{World, client_address};
 
@@ -72,7 +74,7 @@ async fn read(node: SocketAddr, shared: Shared, history: History, what: &'static
 }
 
 /// The entry of a group in the answer to `QUORATE STATUS`.
-fn replica(status: &Value, group: GroupId) -> Option<&Value> {
+pub fn replica(status: &Value, group: GroupId) -> Option<&Value> {
     let name = group.to_string();
     let mut groups = status["groups"].as_array()?.iter();
     groups.find(|replica| replica["group"].as_str() == Some(name.as_str()))
@@ -127,7 +129,7 @@ impl World<'_> {
         shared.stop.set(true);
     }
 
-    fn cut_off(&mut self, host: usize, others: &[usize]) {
+    pub fn cut_off(&mut self, host: usize, others: &[usize]) {
         for &other in others {
             self.cut_both(host, other);
         }
@@ -233,7 +235,7 @@ impl World<'_> {
         let there = Rc::new(Cell::new(false));
         let coming = Rc::clone(&there);
         self.sim.client("onlooker", async move {
-            wait_for_entry(client_address(leader), last, coming).await;
+            wait_for_entry(client_address(learner), last, coming).await;
             Ok(())
         });
         self.order(&["QUORATE", "REMOVE", &node_on(leader).to_string()], &[one]);
@@ -242,8 +244,7 @@ impl World<'_> {
             assert!(self.sim.elapsed() < end, "no replica is added within {STEP:?}");
             self.step();
         }
-        // The next entry of an idle group adds the learner. Soon it is committed, and the leader takes the next step 100 ms later.
-        self.run_for(Duration::from_millis(10));
+        // The learner has the log now, and the leader takes the next step within 100 ms.
         self.cut_off(leader, &[one, other]);
         self.cut_off(learner, &[one, other]);
         shared.held.set(false);
@@ -268,6 +269,10 @@ impl World<'_> {
             && self.wait_until_told(returned, |map| map.groups_of(node).is_empty())
             && let Some((leader, home)) = self.wait_for_leaders(third, apart)
         {
+            if self.profile.scenario == Scenario::ReturnedEmptied {
+                self.empty_disk(returned);
+                self.wait_until_refilled(&[returned]);
+            }
             // So that the replica comes back, and hears nothing from the leader.
             self.cut_both(returned, leader);
             self.order(&["QUORATE", "REMOVE", &node_on(leader).to_string()], &[home]);

@@ -23,7 +23,7 @@ use crate::upgrading::Rollout;
 use crate::verify;
 use crate::workload::Worker;
 
-/// The nodes in the cluster's config file.
+/// The nodes in the cluster's config file, unless a scenario needs more.
 pub const NODES: u64 = 3;
 pub const CLIENT_PORT: u16 = 7001;
 pub const PEER_PORT: u16 = 7101;
@@ -74,7 +74,7 @@ impl World<'_> {
             .build();
         let mut world = World {
             sim,
-            hosts: (1..=NODES + profile.newcomers)
+            hosts: (1..=u64::from(profile.founders) + profile.newcomers)
                 .map(|node| Host::new(node, rng.random(), &profile))
                 .collect(),
             history: Rc::new(History::default()),
@@ -176,7 +176,9 @@ impl World<'_> {
             Scenario::Moving => self.have_members_change(),
             Scenario::Strayed => self.have_a_member_stray(),
             Scenario::Learning => self.have_a_learner_asked(),
-            Scenario::Returned => self.have_a_replica_return(),
+            Scenario::Returned | Scenario::ReturnedEmptied => self.have_a_replica_return(),
+            Scenario::Revived => self.have_a_leader_revived(),
+            Scenario::Candidate => self.have_a_candidate_wait(),
             Scenario::Spreading => self.have_shards_change(),
         }
         self.heal();
@@ -393,7 +395,7 @@ impl World<'_> {
     }
 
     /// Repairs all links and disks, and restarts the nodes that are down.
-    fn mend(&mut self) {
+    pub fn mend(&mut self) {
         for from in 0..self.hosts.len() {
             for to in from + 1..self.hosts.len() {
                 self.sim.repair(self.hosts[from].ip, self.hosts[to].ip);

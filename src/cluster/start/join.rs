@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  the disk has an identity ─────────────────────────────▶ member
-//!  empty disk, a peer has a cluster id ─▶ adopt it ─┬─ the cluster has data: refilling, without votes ─ caught up ─▶ member
+//!  empty disk, a peer has a cluster id ─▶ adopt it ─┬─ the cluster has data: refilling: learns the terms (`term.rs`) ─ caught up ─▶ member
 //!                                                   └─ the cluster is new ─▶ member
 //!  empty disk, lowest node id, no id at a majority ─▶ create one ─▶ member
 //! ```
@@ -13,8 +13,7 @@
 //! first waits some time for all nodes.
 //!
 //! Nodes that start when the others have formed the cluster are refilled, because nobody can tell them from nodes that have lost their
-//! data. Two of them could not elect a leader for a group with only one other replica. So a cluster begins only when each group has a
-//! majority.
+//! data. A group needs a majority without them. So a cluster begins only when each group has one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -198,15 +197,15 @@ const ANSWER: Duration = Duration::from_secs(1);
 /// Pause before a refilled node tries again to save its identity.
 const SAVE_AGAIN: Duration = Duration::from_secs(1);
 
-/// The groups in which a node votes by the newest cluster map. `None`: nobody can tell now.
+/// The groups in which a node may vote by the newest cluster map. Those whose replicas move to it count, since their logs are ahead of the
+/// map. `None`: nobody can tell now.
 async fn votes_in(node: NodeId, router: &Router) -> Option<Vec<GroupId>> {
     let newest = PeerRequest::Read(Read::Map(ANY_EPOCH));
     let answer = router.ask(HOME, &newest, Instant::now() + ANSWER).await;
     let Ok(PeerReply::Seen(Seen::Map(Some(map)))) = answer else {
         return None;
     };
-    let held = map.groups.iter().filter(|(_, voters)| voters.contains(&node));
-    Some(held.map(|(&group, _)| group).collect())
+    Some(map.groups_of(node))
 }
 
 /// Waits until every replica here, and in every group in which the node votes, has what its group had committed when this was called.

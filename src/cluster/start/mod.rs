@@ -7,6 +7,7 @@ mod join;
 mod opened;
 mod replicas;
 pub mod salvage;
+mod term;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;

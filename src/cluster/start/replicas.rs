@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::join;
-use crate::base::{GroupId, NodeId};
+use super::{join, term};
+use crate::base::{GroupId, Mutant, NodeId, mutant};
 use crate::cluster::commit::driver::Driver;
 use crate::cluster::node::state::NodeState;
 use crate::cluster::rpc::router::Router;
@@ -44,6 +44,7 @@ impl Replicas {
         let options = GroupOptions {
             node: self.node,
             members,
+            may_have_forgotten: self.may_have_forgotten(group),
             heartbeat_ms: timeouts.heartbeat_ms,
             election_min_ms: timeouts.election_min_ms,
             election_max_ms: timeouts.election_max_ms,
@@ -69,6 +70,21 @@ impl Replicas {
         Ok(started)
     }
 
+    /// Whether this node may have lost a vote in the group. That is also so if the replica only moves here: it may have been here before,
+    /// and have moved away before the node lost its disk. A voter that has not lost its disk must not wait, since its group may need it.
+    fn may_have_forgotten(&self, group: GroupId) -> bool {
+        if self.groups.is_refilling() {
+            return !mutant::is(Mutant::EmptiedNodeTakesAnyTerm);
+        }
+        if mutant::is(Mutant::NewReplicaTakesAnyTerm) || mutant::is(Mutant::VoteForgottenOnRemoval) {
+            return false;
+        }
+        let map = self.router.map().get();
+        map.groups
+            .get(&group)
+            .is_some_and(|voters| !voters.contains(&self.node))
+    }
+
     /// Initializes the new groups with a replica here. Their preferred leaders do that at once, other nodes later.
     pub fn form(&self) -> impl Future<Output = ()> + Send + use<> {
         let (me, map) = (self.node, self.router.map().clone());
@@ -79,6 +95,13 @@ impl Replicas {
 
     /// Starts the tasks that serve a replica.
     pub fn serve(&self, group: Group) {
+        if group.lacks_term() {
+            group.spawn(term::learn(
+                group.clone(),
+                self.router.clone(),
+                self.links.clone(),
+            ));
+        }
         if let GroupId::Coordinator(_) = group.id() {
             let (groups, clock) = (Arc::clone(&self.groups), Arc::clone(&self.clock));
             let lasting: Clock = Arc::new(move || groups.now(clock()));

@@ -253,7 +253,7 @@ fn of_node(node: &str, fault: &Fault) -> Problem {
         ),
         Fault::Refilling => (
             format!("The data of {node} was lost, and it gets everything from the others"),
-            "Stop no other node until this is over.",
+            "That needs a majority without this node: start any that is away, and stop no other one until this is over.",
         ),
     };
     let severity = if *fault == Fault::MemoryFull {

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A group's members are those in its own log, as `known` keeps them. `set` tells what a quorum of them is. `past` keeps a replica from
-//! voting that was removed from this node and has come back. `survivors` lets a group go on whose majority is lost for good.
+//! voting that was removed from this node and has come back, and `term` one from following old leaders whose node has lost its disk.
+//! `survivors` lets a group go on whose majority is lost for good.
 
 mod change;
 mod known;
@@ -16,6 +17,7 @@ mod past;
 mod removal;
 mod set;
 mod survivors;
+mod term;
 
 pub use change::Changing;
 pub(super) use known::KnownMembers;
@@ -23,3 +25,4 @@ pub(super) use past::Past;
 pub use removal::delete_replica;
 pub use set::Members;
 pub use survivors::{Remainder, remainder};
+pub use term::Term;

@@ -1,9 +1,10 @@
 //! Keeps a replica from voting that was removed from this node and has come back with an empty log.
 //!
 //! Its old entries may have counted towards a quorum, so it must not help to elect a node that lacks them. And on its way through the log
-//! it meets old configurations of the group, by one of which it might even be the only voter. Both would split the group. So it neither
-//! votes nor stands for election until it has as much log as it had when it was removed. From then on it is in no other state than a
-//! replica that was away for a while, since its vote was kept, too.
+//! it meets old configurations of the group, by one of which it might even be the only voter. Both would split the group. So until it has as
+//! much log as it had when it was removed, it doesn't stand for election, and votes only for candidates that have that much. From then on
+//! it is in no other state than a replica that was away for a while, since its vote was kept, too. If vote and last entry were lost with
+//! the disk, the replica gets both from its group first (`term.rs`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -19,6 +20,8 @@ pub struct Past {
     lacks: AtomicBool,
     /// True if the replica has got that far since the last [`Past::has_ended`].
     ended: AtomicBool,
+    /// True while it is unknown what the replica had.
+    lacks_term: AtomicBool,
 }
 
 impl Past {
@@ -28,9 +31,23 @@ impl Past {
         self.lacks.store(had.is_some(), Ordering::Release);
     }
 
+    pub fn set_lacks_term(&self, lacks: bool) {
+        self.lacks_term.store(lacks, Ordering::Release);
+    }
+
+    /// Whether the replica may have forgotten its votes: see `term.rs`.
+    pub fn lacks_term(&self) -> bool {
+        self.lacks_term.load(Ordering::Acquire)
+    }
+
     /// Whether the replica has less log than it once had.
     pub fn is_lacking(&self) -> bool {
         self.lacks.load(Ordering::Acquire)
+    }
+
+    /// Whether the replica lacks entries that it once had, and a log that ends with `last` does, too.
+    pub fn is_lacking_like(&self, last: Option<LogId>) -> bool {
+        self.is_lacking() && last < *self.had.lock()
     }
 
     /// To be called when the log gets a new last entry. Returns whether the replica has with it, for the first time, as much as it once
@@ -65,6 +82,11 @@ mod tests {
         past.begin(Some(id(5, 100)));
         assert!(!past.reach(id(1, 1)) && !past.reach(id(5, 99)));
         assert!(past.is_lacking() && !past.has_ended());
+        assert!(past.is_lacking_like(None) && past.is_lacking_like(Some(id(5, 99))));
+        assert!(
+            !past.is_lacking_like(Some(id(5, 100))),
+            "it may vote for that one"
+        );
         // A later leader has replaced the last entries, which were not committed.
         assert!(past.reach(id(6, 98)) && !past.reach(id(6, 99)));
         assert!(!past.is_lacking() && past.has_ended() && !past.has_ended());
