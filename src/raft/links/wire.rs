@@ -14,7 +14,7 @@ use crate::raft::follower::ReadIndex;
 use crate::raft::{SnapshotMeta, TypeConfig, Vote, format};
 
 /// The newest version of the messages between nodes that this program speaks. `src/ARCHITECTURE.md` tells how to change them.
-pub const WIRE_VERSION: u32 = 17;
+pub const WIRE_VERSION: u32 = 18;
 /// The oldest version that it speaks: that of the release before. Nodes without a common version refuse each other.
 pub const WIRE_VERSION_OLDEST: u32 = 16;
 
