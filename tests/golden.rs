@@ -194,10 +194,10 @@ const KNOWN: &[(&str, &str)] = &[
         "SCAN goes through one shard after another, so a page may be empty before the end",
     ),
     (
-        "watch_aborts.script:118:",
-        "a key that was missing at WATCH and is missing at EXEC counts as unchanged",
+        "watch_holds.script:371:",
+        "a shard doesn't know which keys FLUSHALL has removed, so a missing key may have come and gone",
     ),
-    ("watch_aborts.script:121:", "a consequence of the line before"),
+    ("watch_holds.script:373:", "a consequence of the line before"),
     ("zsets.script:323:", "ZRANK has WITHSCORE, as since Redis 7.2"),
 ];
 

@@ -325,6 +325,7 @@ fn clusters_stay_consistent_while_scripts_run_at_their_homes() {
     };
     let rare = [
         "gateways whose scripts a home has committed",
+        "scripts that have stored their time",
         "gateways whose scripts came back from a home",
         "gateways that have looked up what a home did",
         "numbered requests done",

@@ -308,7 +308,7 @@ mutants! {
 
     // ── Time in scripts
     /// A script's time ignores that of the script whose writes it reads.
-    ScriptTimeUnseen "script-time-unseen" "P1" Nodes;
+    ScriptTimeUnseen "script-time-unseen" "P1" Homes;
 
     // ── The gateway's part, again
     /// A gateway that has asked two leaders trusts the second one's "no".

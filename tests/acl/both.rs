@@ -12,6 +12,8 @@ pub struct Both<'a> {
     redis: Connection,
     quorate: Connection,
     meaning: &'a Meaning,
+    /// Whether the last request got an error.
+    pub has_failed: bool,
 }
 
 impl<'a> Both<'a> {
@@ -25,6 +27,7 @@ impl<'a> Both<'a> {
             redis: Connection::open(redis, protocol),
             quorate: Connection::open(quorate, protocol),
             meaning,
+            has_failed: false,
         }
     }
 
@@ -36,6 +39,7 @@ impl<'a> Both<'a> {
         let args: Vec<Vec<u8>> = request.iter().map(|word| word.as_ref().into()).collect();
         let (theirs, ours) = (self.redis.call(&args), self.quorate.call(&args));
         let (theirs, ours) = (render(&self.comparable(theirs)), render(&self.comparable(ours)));
+        self.has_failed = theirs.starts_with("(error)");
         if theirs == ours {
             return Ok(());
         }

@@ -71,9 +71,19 @@ impl<'a> Trial<'a> {
             Protocol::Resp3
         };
         let node = self.nodes[self.users % self.nodes.len()];
-        let mut user = Both::open(self.redis, node, protocol, self.meaning);
-        user.ask(&["AUTH", name, "secret"])?;
-        run.iter().try_for_each(|request| user.ask(request))
+        let log_in = || {
+            let mut user = Both::open(self.redis, node, protocol, self.meaning);
+            user.ask(&["AUTH", name, "secret"]).map(|()| user)
+        };
+        let mut user = log_in()?;
+        for request in run {
+            user.ask(request)?;
+            // Redis goes on as if these had not been sent, and Quorate refuses what relies on them.
+            if user.has_failed && ["MULTI", "SELECT", "WATCH"].contains(&request[0].to_uppercase().as_str()) {
+                user = log_in()?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -156,7 +156,9 @@ fn the_last_node_still_lists_the_others_and_refuses_changes() {
         });
     }
     let ran = quorate(&["nodes", "keep", "3", "--addr", &last]);
-    assert!(ran.code == Some(1) && ran.err.contains("CLUSTERDOWN"), "{ran:?}");
+    // A node that has led until now may have the change in its log.
+    let is_told = ran.err.contains("CLUSTERDOWN") || ran.err.contains("UNKNOWN");
+    assert!(ran.code == Some(1) && is_told, "{ran:?}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! What a shard tells a gateway that reads several shards at once, or that runs scripts.
 
-use quorate::machine::{Condition, Machine, Read, ReadOutcome, Rules, Seen};
+use quorate::machine::{Condition, Machine, Read, ReadOutcome, Seen};
 
 use crate::talk::*;
 
@@ -21,7 +21,7 @@ fn unchanged(talk: &Talk, text: &str, since: u64) -> usize {
 #[test]
 fn reads_are_unchanged_up_to_the_first_key_that_was_written_removed_or_has_expired() {
     for change in ["SET b 2", "DEL b", "FLUSHALL", "PEXPIRE b 1"] {
-        let mut talk = Talk::under(SHARD, Rules::NEWEST);
+        let mut talk = Talk::shard();
         talk.run("MSET a 1 b 1");
         let since = talk.state().settled();
         assert_eq!(unchanged(&talk, "GET a; GET none; GET b; GET a", since), 4);
@@ -38,7 +38,7 @@ fn reads_are_unchanged_up_to_the_first_key_that_was_written_removed_or_has_expir
 /// Its writes get the version of the prepare, although they take effect later.
 #[test]
 fn a_transaction_that_commits_during_the_reads_is_a_change() {
-    let mut talk = Talk::under(SHARD, Rules::NEWEST);
+    let mut talk = Talk::shard();
     talk.ask(first_phase(prepare(attempt(1, 1), "SET a 1")));
     talk.run("SET other 1");
     let since = talk.state().settled();
@@ -58,7 +58,7 @@ fn the_time_of_a_script_reaches_the_next_one_unless_it_is_far_ahead() {
             other => panic!("{other:?}"),
         }
     };
-    let mut talk = Talk::under(SHARD, Rules::NEWEST);
+    let mut talk = Talk::shard();
     talk.ask(run_if("SET k 1", &[Condition::Time(3_000_007)]));
     assert_eq!(told(&talk.machine), Some(Condition::Time(3_000_007)));
     assert_eq!(talk.machine.time(), 3000, "so that a snapshot keeps it");

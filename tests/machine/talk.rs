@@ -26,9 +26,10 @@ impl Talk {
 
     /// A group that follows these rules.
     pub fn under(group: GroupId, rules: Rules) -> Talk {
-        let mut talk = Talk::new(group);
-        talk.ask(Request::anonymous(Body::Rules(rules)));
-        talk
+        Talk {
+            machine: Machine::under(group, rules),
+            ..Talk::new(group)
+        }
     }
 
     pub fn new(group: GroupId) -> Talk {

@@ -4,7 +4,7 @@
 use quorate::base::limits::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
 use quorate::base::{GroupId, Reply, RequestId};
 use quorate::machine::users::UsersChange;
-use quorate::machine::{Body, Decision, Fate, Refusal, Request, Response, Rules, Stage, Staged, State, Wait};
+use quorate::machine::{Body, Decision, Fate, Refusal, Request, Response, Stage, Staged, State, Wait};
 
 use crate::talk::*;
 
@@ -277,7 +277,7 @@ fn a_listing_shows_the_state_of_each_transaction_and_what_it_waits_for() {
 
 #[test]
 fn a_numbered_change_of_the_users_is_made_once_or_refused_for_good() {
-    let mut talk = Talk::under(COORDINATOR, Rules::NEWEST);
+    let mut talk = Talk::new(COORDINATOR);
     let users = UsersChange {
         number: 1,
         from: 0,

@@ -1,20 +1,32 @@
 //! The scenario in which clients at all nodes run scripts on the same few keys, so that these run at a home. Faults come often and are
 //! short: many of them meet a batch between its run and its commit, and some let two nodes take themselves for the home.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rand::RngExt;
 
-use crate::client::{Sent, command, text};
+use crate::client::{Sent, Verdict, command, number, text, verdict};
 use crate::workload::Worker;
 use crate::world::World;
 
 /// The longest fault. Shorter ones end within each of the timeouts of a home and its gateways.
 const FAULT_MS_MAX: u64 = 1800;
+/// The clocks differ by up to this much, which is longer than a script takes.
+const SKEW_MS_MAX: i64 = 500;
+
+/// Stores the time, and replies by how much it is later than the stored one.
+const TIMED: &str = "local time = redis.call('time')
+    local now = time[1] .. string.format('%06d', time[2])
+    return now - (redis.call('getset', KEYS[1], now) or 0)";
 
 impl World<'_> {
     /// The scenario, up to the point where all faults are repaired.
     pub fn have_clients_crowd(&mut self) {
+        for host in &self.hosts {
+            host.offset_ms
+                .store(self.rng.random_range(0..SKEW_MS_MAX), Ordering::Relaxed);
+        }
         let end = self.sim.elapsed() + Duration::from_millis(self.profile.fault_ms);
         while self.sim.elapsed() < end {
             let pause = self.rng.random_range(200..self.profile.pace_ms * 2);
@@ -53,8 +65,23 @@ impl Worker {
                 1 => self.send_numbered().await,
                 2 => self.move_token().await,
                 3 => self.count_homes().await,
+                4 | 5 => self.store_time().await,
                 _ => self.append_and_read(1.0).await,
             }
+        }
+    }
+
+    async fn store_time(&mut self) {
+        let Sent::Replied(replies) = self.send(&[command(&["EVAL", TIMED, "1", "time"])]).await else {
+            return;
+        };
+        if let Verdict::Done(reply) = verdict(&replies[0]) {
+            let later = number(&reply).expect("a number");
+            assert!(
+                later > 0,
+                "a script's time is {later} µs after that of the script before"
+            );
+            self.history.count("scripts that have stored their time");
         }
     }
 

@@ -92,3 +92,10 @@ fn the_simulation_finds_the_faults_of_pipelines() {
         assert!(found.as_ref().is_some_and(is_by_checker), "{name}: {found:?}");
     }
 }
+
+#[test]
+fn the_simulation_finds_a_script_whose_time_goes_back() {
+    let found = hunt(Mutant::ScriptTimeUnseen, "4");
+    let is_by_time = |(_, seen): &(u64, String)| seen.starts_with("a script's time");
+    assert!(found.as_ref().is_some_and(is_by_time), "{found:?}");
+}

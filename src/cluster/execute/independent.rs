@@ -9,7 +9,7 @@ use crate::cluster::rpc::errors::unexpected;
 use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
 use crate::cluster::rpc::work_time::time_for_commands;
 use crate::host::random_u64;
-use crate::machine::{Command, Machine, Mode, Read, Rules, Seen};
+use crate::machine::{Command, Machine, Mode, Read, Rules, Seen, Shard};
 use crate::txn::Work;
 
 /// What a shard has made of independent commands.
@@ -37,7 +37,7 @@ impl Node {
         let told = self.node_state().settled.lock().get(&shard).copied();
         let told = told.filter(|(of, _)| *of == epoch).map(|(_, version)| version);
         let replica = self.group(GroupId::Shard(shard));
-        let settled = |machine: &Machine| machine.as_shard().map(|shard| shard.settled());
+        let settled = |machine: &Machine| machine.as_shard().map(Shard::settled);
         let here = replica
             .filter(|group| !group.is_occupied())
             .and_then(|group| group.peek(settled));

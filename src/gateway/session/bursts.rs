@@ -134,10 +134,8 @@ impl Session {
         request: &[Bytes],
         burst: &mut Burst,
     ) -> bool {
-        let Err(item) = arity
-            .map_err(Item::Ready)
-            .and_then(|()| self.permit_item(request))
-        else {
+        let refusal = arity.err().map(Item::Ready);
+        let Some(item) = refusal.or_else(|| self.refusal_in_burst(request)) else {
             return true;
         };
         self.shared.stats.rejected(place);

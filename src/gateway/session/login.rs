@@ -141,11 +141,11 @@ impl Session {
     }
 
     /// As [`Session::permit`], for a request of a burst. The commands before it have not run yet.
-    pub(super) fn permit_item(&mut self, request: &[Bytes]) -> Result<(), Item> {
-        self.check_rights(request).map_err(|refused| {
-            if refused.is_temporary() {
-                return Item::Refused(refused.reply());
-            }
+    pub(super) fn refusal_in_burst(&mut self, request: &[Bytes]) -> Option<Item> {
+        let refused = self.check_rights(request).err()?;
+        Some(if refused.is_temporary() {
+            Item::Refused(refused.reply())
+        } else {
             Item::Ready(refused.reply())
         })
     }

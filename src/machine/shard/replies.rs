@@ -113,7 +113,9 @@ impl Command {
 /// Whether the replies to a transaction may exceed the limit.
 pub(super) fn may_be_too_large(commands: &[Command], keyspace: &Keyspace) -> bool {
     if let [command] = commands {
-        return may_reply_too_much(command, keyspace);
+        // Only direct writes give CAS numbers.
+        let uses_cas = matches!(command, Command::Memcached(memcached) if memcached.uses_cas());
+        return !uses_cas && may_reply_too_much(command, keyspace);
     }
     // The values tell nothing here, since one command may create what the next one replies with.
     let values = commands.iter().map(|command| match command.reply_size() {

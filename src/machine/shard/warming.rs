@@ -80,7 +80,7 @@ pub(in crate::machine) fn warm_for_reads<'a>(keyspace: &Keyspace, reads: impl It
     for read in reads {
         match read {
             Read::Run { commands, .. } | Read::Pipeline { commands, .. } => {
-                finder.touched(commands, &mut places)
+                finder.touched(commands, &mut places);
             }
             Read::Values { keys, .. } => places.extend(keys.iter().filter_map(|key| finder.place(key))),
             _ => {}

@@ -85,13 +85,12 @@ fn without_a_quorum_blocking_commands_fail_and_no_change_hides_behind_clusterdow
         .into_iter()
         .filter(|node| *node != home)
         .collect();
-    others.iter().for_each(|&node| nodes.signal(node, "STOP"));
+    others.iter().for_each(|&node| nodes.kill(node));
     let change = say(&mut client, "QUORATE KEEP 1");
     assert!(
         matches!(&change, Reply::Error(why) if !why.contains("may still be made")),
         "{change:?}"
     );
-    others.iter().for_each(|&node| nodes.kill(node));
     let mut clients = [nodes.client(home), nodes.client(home)];
     for (client, line) in clients
         .iter_mut()

@@ -82,7 +82,7 @@ fn writes_behind_a_failed_command_are_refused_until_the_client_can_know() {
     let mut client = nodes.client(1);
     assert!(say(&mut client, &format!("SET {} held", keys[1])).is_ok());
     for node in [2, 3] {
-        nodes.signal(node, "STOP");
+        nodes.kill(node);
     }
     let lines = format!(
         "GET {0}; DEL {1}; PUBLISH news x; MULTI; DEL {1}; EXEC; BLPOP queue 0; PING",
@@ -95,7 +95,7 @@ fn writes_behind_a_failed_command_are_refused_until_the_client_can_know() {
     client.send(&requests).expect("it is sent");
     let replies: Vec<Reply> = (0..8).map(|_| client.receive().expect("it answers")).collect();
     for node in [2, 3] {
-        nodes.signal(node, "CONT");
+        nodes.launch(node, None);
     }
     assert_error(&replies[0], "CLUSTERDOWN");
     for at in [1, 2, 5, 6] {

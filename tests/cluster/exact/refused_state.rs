@@ -22,9 +22,9 @@ fn a_connection_whose_select_was_refused_during_the_start_is_closed() {
 fn exec_runs_nothing_after_a_watch_that_found_no_quorum() {
     let mut nodes = with_short_timeouts();
     let mut client = nodes.client(1);
-    [2, 3].into_iter().for_each(|node| nodes.signal(node, "STOP"));
+    [2, 3].into_iter().for_each(|node| nodes.kill(node));
     assert_error(&say(&mut client, "WATCH n"), "CLUSTERDOWN");
-    [2, 3].into_iter().for_each(|node| nodes.signal(node, "CONT"));
+    [2, 3].into_iter().for_each(|node| nodes.launch(node, None));
     let serves = || say(&mut client, "SET n 100").is_ok().then_some(());
     eventually("the cluster serves", READY, serves);
     assert_eq!(pipe(&mut client, "MULTI; SET n 1; EXEC")[2], Reply::NilArray);
