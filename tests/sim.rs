@@ -68,6 +68,8 @@ mod spreading;
 mod strays;
 #[path = "sim/tokens.rs"]
 mod tokens;
+#[path = "sim/trusting.rs"]
+mod trusting;
 #[path = "sim/upgrading.rs"]
 mod upgrading;
 #[path = "sim/usurp.rs"]
@@ -341,6 +343,7 @@ fn pipelines_keep_their_order() {
     let rare = [
         "pipelines with a write after a failure",
         "pipelines without replies",
+        "transactions whose WATCH was refused",
     ];
     check_rare(&OF_PIPELINES, (&all, seeds), &rare);
     pipelines::check_enough(&all, seeds * 5);

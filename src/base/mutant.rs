@@ -25,6 +25,8 @@
 //! - P7: everything is bounded, waiting included.
 //! - P8: replicas of a group are equal.
 //! - P12: the commands of a connection take effect in their order.
+//! - P13: an error that Redis doesn't have means that nothing happened.
+//! - P14: no command runs as if a refused one that sets state had not been sent.
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -42,6 +44,10 @@ pub enum Hunt {
     Homes,
     /// `tests/sim`, in the runs in which a node loses its disk.
     Emptied,
+    /// `tests/sim`, in the runs in which clients send pipelines.
+    Pipelines,
+    /// `tests/machine/large_replies.rs`.
+    Replies,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.
@@ -300,11 +306,22 @@ mutants! {
 
     // ── Pipelines
     /// The commands of a pipeline go to all their shards at once.
-    PipelinesUnordered "pipelines-unordered" "P12" Nodes;
+    PipelinesUnordered "pipelines-unordered" "P12" Pipelines;
     /// The reads of a pipeline count although their keys have changed while the shards were asked.
-    PipelineReadsUnchecked "pipeline-reads-unchecked" "P12" Nodes;
+    PipelineReadsUnchecked "pipeline-reads-unchecked" "P12" Pipelines;
     /// The writes of a pipeline run although an earlier command has failed.
-    WritesFollowFailure "writes-follow-failure" "P12" Nodes;
+    WritesFollowFailure "writes-follow-failure" "P12" Pipelines;
+
+    /// A blocking command replies nil at its timeout without asking its shards.
+    NilUnasked "nil-unasked" "P1" Pipelines;
+    /// EXEC runs although its WATCH was refused.
+    RefusedWatchForgotten "refused-watch-forgotten" "P14" Pipelines;
+
+    // ── Large replies
+    /// A write runs although its reply is too large to be sent.
+    LargeReplyUnchecked "large-reply-unchecked" "P13" Replies;
+    /// A transaction commits although the replies of its shards are too large together.
+    LargeVotesCommit "large-votes-commit" "P13" Replies;
 
     // ── Time in scripts
     /// A script's time ignores that of the script whose writes it reads.

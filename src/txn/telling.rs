@@ -94,7 +94,7 @@ pub(super) fn remembered(votes: BTreeMap<GroupId, Vec<Reply>>) -> Option<Vec<(Gr
     }
     let replies = participants.iter().flat_map(|(_, replies)| replies);
     if replies.map(Reply::weight).sum::<usize>() > REPLIES_BYTES_MAX {
-        if may_abort {
+        if may_abort && !mutant::is(Mutant::LargeVotesCommit) {
             return None;
         }
         // The participants follow rules under which a coordinator of the release before may have committed it.

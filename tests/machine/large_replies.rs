@@ -26,8 +26,35 @@ fn replies(response: Response) -> Vec<Reply> {
     replies
 }
 
+/// Activates the mutant that this process has to run with, if any.
+fn mutate() {
+    #[cfg(any(feature = "mutants", debug_assertions))]
+    if let Ok(name) = std::env::var("QUORATE_MUTANT") {
+        quorate::base::mutant::activate(&name).expect("a mutant's name");
+    }
+}
+
+#[cfg(any(feature = "mutants", debug_assertions))]
+#[test]
+fn each_mutant_of_large_replies_is_found() {
+    use quorate::base::mutant::{Hunt, Mutant};
+    for mutant in Mutant::ALL.iter().filter(|mutant| mutant.hunt() == Hunt::Replies) {
+        let output = std::process::Command::new(std::env::current_exe().expect("this test"))
+            .args(["large_replies::a"])
+            .env("QUORATE_MUTANT", mutant.name())
+            .output();
+        let said = output.expect("this test can be run").stdout;
+        assert!(
+            String::from_utf8_lossy(&said).contains("1 passed; 1 failed"),
+            "{}",
+            mutant.name()
+        );
+    }
+}
+
 #[test]
 fn a_pop_is_executed_only_if_its_reply_is_delivered() {
+    mutate();
     for (rules, loses) in [(Rules::NEWEST, false), (Rules::STAMPS, true)] {
         let mut talk = Talk::under(SHARD, rules);
         let push = run(&format!("RPUSH l {}", "x".repeat(4 * MIB)));
@@ -57,6 +84,7 @@ fn a_pop_is_executed_only_if_its_reply_is_delivered() {
 /// agree, also while the participants follow the rules of the release before.
 #[test]
 fn all_leaders_decide_alike_on_votes_that_are_too_large_together() {
+    mutate();
     let shards = [GroupId::Shard(0), GroupId::Shard(1)];
     let text = vec!["GET k"; REPLIES_BYTES_MAX / MIB * 2 / 3].join(";") + "; DEL k";
     for (rules, commits) in [(Rules::NEWEST, false), (Rules::STAMPS, true)] {

@@ -20,7 +20,7 @@ fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
         Hunt::Emptied => &OF_EMPTIED,
         Hunt::Moves => &OF_SHARDS,
         Hunt::Homes => &OF_SCRIPTS,
-        _ if mutant.promise() == "P12" => &crate::OF_PIPELINES,
+        Hunt::Pipelines => &crate::OF_PIPELINES,
         _ => &USUAL,
     };
     let output = Command::new(std::env::current_exe().expect("this test"))
@@ -62,7 +62,13 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     let of_nodes = Mutant::ALL.iter().filter(|mutant| {
         matches!(
             mutant.hunt(),
-            Hunt::Nodes | Hunt::Members | Hunt::Both | Hunt::Moves | Hunt::Homes | Hunt::Emptied
+            Hunt::Nodes
+                | Hunt::Members
+                | Hunt::Both
+                | Hunt::Moves
+                | Hunt::Homes
+                | Hunt::Emptied
+                | Hunt::Pipelines
         )
     });
     let mut missed = Vec::new();
@@ -80,16 +86,21 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
 /// Most seeds find each of them, and a search ends at the first.
 #[test]
 fn the_simulation_finds_the_faults_of_pipelines() {
-    for name in [
-        "pipelines-unordered",
-        "pipeline-reads-unchecked",
-        "writes-follow-failure",
+    for (mutant, failure) in [
+        (Mutant::PipelinesUnordered, "not strictly serializable"),
+        (Mutant::PipelineReadsUnchecked, "not strictly serializable"),
+        (Mutant::WritesFollowFailure, "not strictly serializable"),
+        (Mutant::NilUnasked, "XREAD has found nothing"),
+        (Mutant::RefusedWatchForgotten, "EXEC has run"),
     ] {
-        let mutant = Mutant::ALL.iter().find(|mutant| mutant.name() == name);
-        let found = hunt(*mutant.expect("a mutant's name"), "8");
-        println!("{name}: {found:?}");
-        let is_by_checker = |(_, seen): &(u64, String)| seen.starts_with("not strictly serializable");
-        assert!(found.as_ref().is_some_and(is_by_checker), "{name}: {found:?}");
+        let found = hunt(mutant, "8");
+        println!("{}: {found:?}", mutant.name());
+        let is_by_checker = |(_, seen): &(u64, String)| seen.starts_with(failure);
+        assert!(
+            found.as_ref().is_some_and(is_by_checker),
+            "{}: {found:?}",
+            mutant.name()
+        );
     }
 }
 

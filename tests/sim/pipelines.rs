@@ -86,6 +86,18 @@ impl World<'_> {
                 Ok(())
             });
         }
+        for (id, node) in (100..).zip(gateways().repeat(2)) {
+            let (history, stop) = (Rc::clone(&self.history), Rc::clone(&stop));
+            let worker = Worker::new(id, self.rng.random(), vec![node], history, stop);
+            self.sim.client(format!("client-{id}"), async move {
+                if id % 2 == 0 {
+                    worker.trust_watch().await;
+                } else {
+                    worker.trust_nil().await;
+                }
+                Ok(())
+            });
+        }
         if self.profile.fault_ms == 0 {
             self.part_shards();
             self.move_slots();

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::requests::Session;
-use crate::base::Reply;
+use crate::base::{Mutant, Reply, mutant};
 use crate::gateway::burst::{self, Item};
 use crate::gateway::connections::tracking_options::ToRemember;
 use crate::gateway::observe::stats::Place;
@@ -49,6 +49,9 @@ impl Session {
 
     /// Runs it for the last time. A pop whose keys are absent needs only a read, so that idle workers cause no log entries.
     pub(super) async fn run_at_timeout(&mut self, name: &str, command: &Command, waits: &Waits) -> Reply {
+        if mutant::is(Mutant::NilUnasked) {
+            return Reply::NilArray;
+        }
         let pops = |(_, need): &(Bytes, Need)| matches!(need, Need::List | Need::SortedSet);
         if waits.keys.iter().all(pops) {
             let keys: Vec<Bytes> = waits.keys.iter().map(|(key, _)| key.clone()).collect();

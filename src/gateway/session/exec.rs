@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::multi::{Multi, Queued};
 use super::requests::Session;
-use crate::base::{Error, Reply, RequestId};
+use crate::base::{Error, Mutant, Reply, RequestId, mutant};
 use crate::cluster::{Execution, Outcome, run_for_client};
 use crate::gateway::access::index;
 use crate::gateway::burst;
@@ -46,7 +46,7 @@ impl Session {
         if multi.is_spoilt() {
             return Reply::err("EXECABORT Transaction discarded because of previous errors.");
         }
-        if let Some(reply) = refused {
+        if let Some(reply) = refused.filter(|_| !mutant::is(Mutant::RefusedWatchForgotten)) {
             return reply;
         }
         let (selected, is_strict) = (multi.database(), multi.strict);

@@ -7,7 +7,7 @@
 //! | `AUTH` or `HELLO … AUTH` as another user | commands on data, and messages, are refused | a login |
 //! | `MULTI` | the same | `EXEC`, `DISCARD`, `MULTI` |
 //! | `WATCH` | `EXEC` runs nothing | `EXEC`, `DISCARD`, `UNWATCH` |
-//! | `QUORATE ONCE` | the next command on data, or `EXEC`, is refused | that command |
+//! | `QUORATE ONCE` | the next command on data, or `EXEC`, is refused if it writes | that command |
 //!
 //! `RESET` ends all of these. A node that is cut off, or still starts, closes the connection instead (`login.rs`, `server/starting.rs`).
 
@@ -100,14 +100,15 @@ impl Session {
         }
         let is_about_data = table::is_about_data(numbered::called(request).unwrap_or(request));
         let is_exec = request[0].eq_ignore_ascii_case(b"exec");
-        let has_effect = is_about_data || !is_exec && self.may_write(request);
+        let may_write = self.may_write(request);
+        let has_effect = is_about_data || !is_exec && may_write;
         let refused = &mut self.refused_state;
         let takes_number = match self.multi {
             Some(_) => is_exec,
             None => is_about_data && !request[0].eq_ignore_ascii_case(b"watch"),
         };
         let why = match () {
-            () if takes_number && std::mem::take(&mut refused.number) => NO_NUMBER,
+            () if takes_number && std::mem::take(&mut refused.number) && may_write => NO_NUMBER,
             () if refused.login && has_effect => NO_LOGIN,
             () if refused.multi && has_effect => NO_MULTI,
             () if no_database && is_about_data => NO_DATABASE,

@@ -10,10 +10,10 @@ use bytes::Bytes;
 
 use super::eviction::out_of_memory;
 use super::strict::Failed;
-use crate::base::Reply;
 use crate::base::limits::{
     BULK_BYTES_MAX, LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES, REPLIES_BYTES_MAX, SHARDS_MAX,
 };
+use crate::base::{Mutant, Reply, mutant};
 use crate::machine::commands::{Command, Memcached, SetReply, Touches};
 use crate::machine::keyspace::Keyspace;
 use crate::machine::overlay::Overlay;
@@ -127,7 +127,7 @@ pub(super) fn may_be_too_large(commands: &[Command], keyspace: &Keyspace) -> boo
 }
 
 fn may_reply_too_much(command: &Command, keyspace: &Keyspace) -> bool {
-    if command.reply_size() != ReplySize::Any {
+    if command.reply_size() != ReplySize::Any || mutant::is(Mutant::LargeReplyUnchecked) {
         return false;
     }
     let (true, Touches::Keys(keys)) = (command.is_write(), command.touches()) else {
