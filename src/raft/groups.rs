@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::disk_space::DiskSpace;
 use super::group::Group;
+use super::links::guards;
 use super::links::incoming::{Incoming, Taken};
 use super::links::link::{Dispatch, Links, Responder, ServiceHandler};
 use super::links::wire::{Call, Return, SnapshotPart};
@@ -237,7 +238,7 @@ impl Groups {
         Return::Confirm(held)
     }
 
-    async fn raft_call(self: Arc<Self>, from: NodeId, call: Call) -> Return {
+    pub(super) async fn raft_call(self: Arc<Self>, from: NodeId, call: Call) -> Return {
         if let Call::Confirm(votes) = &call {
             return self.confirm(votes);
         }
@@ -266,12 +267,14 @@ impl Groups {
             return refused(why);
         }
         match call {
+            Call::Append(_, rpc) if guards::has_later_commit(&rpc) => {
+                refused("the commit index is that of a later leader".into())
+            }
             Call::Append(_, rpc) => raft
                 .append_entries(rpc)
                 .await
                 .map_or_else(|e| refused(e.to_string()), Return::Append),
-            Call::Vote(_, rpc) => raft
-                .vote(rpc)
+            Call::Vote(_, rpc) => guards::vote(raft, group.inner.shared.node, rpc)
                 .await
                 .map_or_else(|e| refused(e.to_string()), Return::Vote),
             Call::PreVote(_, rpc) => raft

@@ -7,12 +7,13 @@
 //!
 //! `wire` defines the messages, and since which version they exist. `dial` and `greeting` make the connections to the nodes in `peers`.
 //! `newcomers` serves nodes that want to join the cluster. `incoming` receives snapshots. `bare_commits` delays commit indexes, so that they
-//! travel with log entries.
+//! travel with log entries. `guards` keeps stale calls from doing harm.
 
 pub mod bare_commits;
 mod dial;
 pub mod framing;
 mod greeting;
+pub mod guards;
 pub mod incoming;
 pub mod link;
 pub mod network;
