@@ -171,7 +171,7 @@ pub fn scope_of(commands: &[Command], conditions: &[Condition]) -> Scope {
                 keys.push(key.clone());
             }
             Condition::Whole { .. } => return Scope::All,
-            Condition::Given(_) | Condition::Time(_) => {}
+            Condition::Given(_) | Condition::Time(_) | Condition::RepliesWithin(_) => {}
         }
     }
     Scope::Keys(keys)

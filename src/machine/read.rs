@@ -269,8 +269,8 @@ impl Shard {
             }
             Condition::Whole { version } => self.head.last_write == *version && !self.keeps_expired(),
             Condition::Held { key, token } => self.token(key) == Some(*token),
-            // The first is checked before, see `Shard::is_moved`.
-            Condition::Given(_) | Condition::Time(_) => true,
+            // These are not about keys, and are dealt with elsewhere.
+            Condition::Given(_) | Condition::Time(_) | Condition::RepliesWithin(_) => true,
             Condition::Absent { .. } => {
                 self.touched(condition.key().cloned().unwrap_or_default()) == *condition
             }

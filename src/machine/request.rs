@@ -128,6 +128,8 @@ pub enum Condition {
     Given(u64),
     /// A script has seen this time. That always holds, and the shard remembers it for later scripts (`shard/script_time.rs`).
     Time(Micros),
+    /// The replies to a prepare have at most so many bytes. Otherwise it fails as if they were too large to be sent.
+    RepliesWithin(u64),
 }
 
 impl Condition {
@@ -144,7 +146,10 @@ impl Condition {
             Condition::Key { key, .. } | Condition::Absent { key, .. } | Condition::Held { key, .. } => {
                 Some(key)
             }
-            Condition::Whole { .. } | Condition::Given(_) | Condition::Time(_) => None,
+            Condition::Whole { .. }
+            | Condition::Given(_)
+            | Condition::Time(_)
+            | Condition::RepliesWithin(_) => None,
         }
     }
 

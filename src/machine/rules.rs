@@ -110,6 +110,7 @@ impl Request {
         let conditions = conditions.iter().map(|condition| match condition {
             Condition::Given(_) => Rules::MOVING_SLOTS,
             Condition::Time(_) => Rules::SCRIPT_TIME,
+            Condition::RepliesWithin(_) => Rules::WHOLE_REPLIES,
             _ => Rules::FIRST,
         });
         let since = commands.iter().map(|command| since(command, LATER_COMMANDS));

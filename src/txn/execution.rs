@@ -17,6 +17,9 @@ pub struct Execution {
     pub strict: bool,
     /// The shards that commands on all keys read. `None`: all.
     pub shards: Option<Vec<u16>>,
+    /// The commands are independent, and only run together because that is faster. It isn't if their replies are large, since a
+    /// transaction over shards logs them: then the request is refused.
+    pub is_pipeline: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]

@@ -260,6 +260,7 @@ impl Node {
                     exec: request.exec,
                     strict: request.strict,
                     shards: None,
+                    is_pipeline: false,
                 };
                 Box::pin(self.execute(attempt)).await?
             }

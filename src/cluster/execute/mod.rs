@@ -50,6 +50,8 @@ use crate::txn::{Optimistic, Plan, Work};
 
 /// Maximum number of tries to read several shards without locks.
 const SNAPSHOT_TRIES: usize = 3;
+/// Most bytes of replies from one shard to a pipeline that runs as a transaction.
+const PIPELINE_VOTE_BYTES: u64 = 128 << 10;
 
 /// The result of a plan, with the shards' replies or the shard that failed.
 enum Ran {
@@ -161,6 +163,15 @@ impl Node {
         self.node_state().leader_watch.agreed().get()
     }
 
+    /// Lets each shard refuse its part of a transaction if the replies to it have more than so many bytes.
+    fn limit_replies(&self, work: &mut BTreeMap<u16, Work>, most: u64) {
+        if self.agreed_rules() >= Rules::WHOLE_REPLIES {
+            for work in work.values_mut() {
+                work.conditions.push(Condition::RepliesWithin(most));
+            }
+        }
+    }
+
     /// Sends a request to the shards of its plan.
     async fn execute_planned(
         &self,
@@ -185,6 +196,9 @@ impl Node {
             },
             1 if !by_number => self.write_only(std::mem::take(&mut plan.work), asked).await?,
             _ => {
+                if request.is_pipeline && !read_only {
+                    self.limit_replies(&mut plan.work, PIPELINE_VOTE_BYTES);
+                }
                 let read = if read_only {
                     self.read_snapshot(&plan, asked.deadline).await?
                 } else {

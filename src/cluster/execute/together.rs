@@ -6,14 +6,14 @@
 //!  many ───────────▶ waits until one of them has ended ─▶ all that wait are one transaction
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::{Execution, Ran, WriteOptions};
-use crate::base::{GroupId, Reply, Result};
+use crate::base::{GroupId, NodeId, Reply, Result};
 use crate::cluster::batches::Merged;
 use crate::cluster::node::Node;
 use crate::cluster::rpc::{sent, traces};
@@ -23,6 +23,8 @@ use crate::txn::Work;
 
 /// Larger transactions run alone.
 const BYTES_MAX: usize = 64 << 10;
+/// Most bytes of replies from one shard to transactions that run together.
+const VOTE_BYTES_MAX: u64 = 2 << 20;
 
 /// A transaction's place among those under way. When it is dropped, the waiting ones follow.
 struct Place(Node);
@@ -39,10 +41,23 @@ impl Drop for Place {
 
 impl Node {
     /// Whether the shard has a leader, as far as this node knows.
-    #[must_use]
-    pub fn is_led(&self, shard: u16) -> bool {
+    pub(super) fn is_led(&self, shard: u16) -> bool {
         let group = self.group(GroupId::Shard(shard));
         group.is_none_or(|group| group.leader().0.is_some())
+    }
+
+    /// Whether a transaction over these shards can be expected to end soon: they have leaders, and this node reaches a majority of each and
+    /// of their coordinator.
+    #[must_use]
+    pub fn can_transact(&self, shards: &BTreeSet<u16>) -> bool {
+        let (linked, map) = (self.router().linked(), self.router().map().get());
+        let has_majority = |group: GroupId| {
+            let replicas = map.groups.get(&group).map_or(&[][..], Vec::as_slice);
+            let is_there = |node: &&NodeId| **node == self.id() || linked.contains(node);
+            2 * replicas.iter().filter(is_there).count() > replicas.len()
+        };
+        let serves = |&shard: &u16| self.is_led(shard) && has_majority(GroupId::Shard(shard));
+        shards.iter().all(serves) && has_majority(self.coordinator_of(None, shards.iter().copied()))
     }
 
     /// Whether the request may be committed together with others.
@@ -104,6 +119,7 @@ impl Node {
                 commands.extend(work.commands.iter().cloned());
             }
         }
+        self.limit_replies(&mut all, VOTE_BYTES_MAX);
         let latest = waiting.iter().map(|merged| merged.deadline).max();
         let Some(deadline) = latest else { return };
         let asked = WriteOptions {

@@ -6,8 +6,8 @@ use futures::future::join_all;
 
 use super::order::{Order, after_failure};
 use super::{Item, note_writes, only};
-use crate::base::Reply;
 use crate::base::limits::{BURST_COMMANDS_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
+use crate::base::{Error, Reply};
 use crate::cluster::{Execution, MoveWaits, Node, Outcome};
 use crate::machine::{Command, Touches};
 use crate::ring::Ring;
@@ -36,6 +36,8 @@ pub(super) struct Running<'a> {
     pub waits: Option<MoveWaits>,
     /// False once a transaction of several items was refused. They run apart then, so that the error concerns only the one that causes it.
     may_join: bool,
+    /// Set once a transaction was refused because memory is full. Only commands that need none join the next ones.
+    is_full: bool,
 }
 
 /// Runs the items, removes them, and returns their replies in order. If the replies are large, some items are left, to be run when these
@@ -56,6 +58,7 @@ pub async fn run(
         reads_max: BURST_COMMANDS_MAX,
         waits: None,
         may_join: true,
+        is_full: false,
     };
     while running.advance() && (running.bytes < PIPELINE_REPLIES_BYTES || running.at == 0) {
         running.step().await;
@@ -166,8 +169,7 @@ impl Running<'_> {
         if first == commands.len() || !self.may_join {
             return 0;
         }
-        let can_join =
-            |one: &&OnShard| matches!(&self.items[one.at], Item::Run(command) if can_join(command));
+        let can_join = |one: &&OnShard| matches!(&self.items[one.at], Item::Run(command) if can_join(command, self.is_full));
         let commands = &commands[..commands.iter().take_while(can_join).count()];
         let mut rest = commands;
         for _ in 0..STEPS_MAX {
@@ -178,13 +180,19 @@ impl Running<'_> {
         }
         // A shard without a leader would hold up the commands before its own, and keep their keys locked.
         let shards: BTreeSet<u16> = commands.iter().map(|one| one.shard).collect();
-        let are_led = shards.into_iter().all(|shard| self.node.is_led(shard));
-        if are_led { commands.len() } else { 0 }
+        if self.node.can_transact(&shards) {
+            commands.len()
+        } else {
+            0
+        }
     }
 
     /// Runs the items at these places atomically.
     async fn run_as_transaction(&mut self, places: &[usize]) {
-        let mut request = Execution::default();
+        let mut request = Execution {
+            is_pipeline: places.len() > 1,
+            ..Execution::default()
+        };
         for &at in places {
             match &self.items[at] {
                 Item::Run(command) => request.commands.push(command.clone()),
@@ -202,6 +210,10 @@ impl Running<'_> {
                 vec![self.order.reply_to(&error, None); places.len()]
             }
             outcome if places.len() == 1 => vec![only(outcome)],
+            Err(Error::OutOfMemory) if !self.is_full => {
+                self.is_full = true;
+                return;
+            }
             _ => {
                 self.may_join = false;
                 return;
@@ -256,8 +268,9 @@ pub(super) struct OnShard {
 type OnShards = smallvec::SmallVec<[OnShard; 1]>;
 
 /// Whether a command does the same in a transaction as by itself, and costs about as much there.
-fn can_join(command: &Command) -> bool {
+fn can_join(command: &Command, is_full: bool) -> bool {
     matches!(command.touches(), Touches::Keys(_))
         && !matches!(command, Command::Memcached(memcached) if memcached.uses_cas())
         && command.weight() <= LARGE_BYTES
+        && !(is_full && command.grows())
 }

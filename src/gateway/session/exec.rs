@@ -84,6 +84,7 @@ impl Session {
             exec: true,
             strict: false,
             shards: None,
+            is_pipeline: false,
         };
         let remember = remember(self.tracking.as_ref(), &multi.queue);
         let asker = self.asker(&remember).await;
@@ -204,6 +205,7 @@ impl Session {
             exec: true,
             strict: true,
             shards: None,
+            is_pipeline: false,
         };
         let remember = remember(self.tracking.as_ref(), &queue);
         let asker = self.asker(&remember).await;

@@ -112,7 +112,7 @@ impl Shard {
         // The key is locked from now on, so no other grant can come between this entry and that of the commit.
         view.grants = self.keyspace.grants.within(applying.version);
         view.record(self.keyspace.interest.notices.collects());
-        let mut replies = match replies::of_buffered(&prepare.commands, &mut view) {
+        let mut replies = match replies::of_buffered((&prepare.commands, &prepare.conditions), &mut view) {
             Ok(replies) => replies,
             Err(failed) => return self.refuse(prepare, No::Failed(failed)),
         };

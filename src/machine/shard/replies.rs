@@ -17,6 +17,7 @@ use crate::base::{Mutant, Reply, mutant};
 use crate::machine::commands::{Command, Memcached, SetReply, Touches};
 use crate::machine::keyspace::Keyspace;
 use crate::machine::overlay::Overlay;
+use crate::machine::request::Condition;
 use crate::machine::rules::Rules;
 
 /// A write replies with at most so many times the weight of its keys' values and its arguments.
@@ -182,16 +183,24 @@ pub(super) fn of_all(commands: &[Command], view: &mut Overlay<'_>) -> Vec<Reply>
 ///
 /// # Errors
 /// The replies are too large, or a command is beyond a limit, so the writes must be dropped.
-pub(super) fn of_buffered(commands: &[Command], view: &mut Overlay<'_>) -> Result<Vec<Reply>, Failed> {
+pub(super) fn of_buffered(
+    (commands, conditions): (&[Command], &[Condition]),
+    view: &mut Overlay<'_>,
+) -> Result<Vec<Reply>, Failed> {
     if view.rules() < Rules::WHOLE_REPLIES {
         return Ok(truncated(commands, view, false));
     }
     let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
+    let limits = conditions.iter().filter_map(|condition| match condition {
+        Condition::RepliesWithin(most) => usize::try_from(*most).ok(),
+        _ => None,
+    });
+    let most = limits.fold(REPLIES_BYTES_MAX, usize::min);
     for (at, command) in (0..).zip(commands) {
         let mut reply = run_one(command, view, false);
         bytes += reply.weight();
-        if bytes > REPLIES_BYTES_MAX {
-            reply = Reply::too_large(REPLIES_BYTES_MAX);
+        if bytes > most {
+            reply = Reply::too_large(most);
         }
         if reply.is_over_limit() {
             return Err(Failed { at, reply });

@@ -55,7 +55,7 @@ impl Shard {
         let mut view = Overlay::new(&self.keyspace, time, seed);
         view.grants = self.keyspace.grants.within(version);
         view.record(publishes);
-        let replies = match replies::of_buffered(commands, &mut view) {
+        let replies = match replies::of_buffered((commands, conditions), &mut view) {
             Ok(replies) => replies,
             Err(failed) => return Response::Failed(failed),
         };

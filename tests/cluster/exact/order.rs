@@ -75,6 +75,38 @@ fn an_error_of_one_command_leaves_the_others_alone() {
     );
 }
 
+/// Fails if the values pass through the logs, as the replies of a transaction do.
+#[test]
+fn large_values_that_a_pipeline_reads_between_its_writes_are_not_logged() {
+    let nodes = Nodes::start(|config| config);
+    let (keys, mut client) = (nodes.key_per_shard("k"), nodes.client(1));
+    let mut lines = Vec::new();
+    for key in &keys {
+        say(&mut client, &format!("SETRANGE {key} 1000000 x"));
+        lines.push(format!("GET {key}; EXPIRE {key} 1000"));
+    }
+    let committed = |client: &mut _| {
+        let info = say(client, "INFO quorate").text().expect("a text");
+        let line = info.lines().find(|line| line.starts_with("transactions:"));
+        line.and_then(|line| line.split(',').next().map(str::to_owned))
+            .expect("it counts transactions")
+    };
+    let before = committed(&mut client);
+    let replies = pipe(&mut client, &lines.join("; "));
+    assert!(
+        replies
+            .chunks(2)
+            .all(|pair| matches!(pair, [Reply::Bulk(_), Reply::Int(1)]))
+    );
+    assert_eq!(committed(&mut client), before);
+    pipe(&mut client, &lines.join("; ").replace("GET", "STRLEN"));
+    assert_ne!(
+        committed(&mut client),
+        before,
+        "with short replies it is one transaction"
+    );
+}
+
 #[test]
 fn writes_behind_a_failed_command_are_refused_until_the_client_can_know() {
     let mut nodes = with_short_timeouts();
