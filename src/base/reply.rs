@@ -12,7 +12,17 @@ const TOO_LARGE: &str = "ERR the reply would have more than";
 pub const LONG_KEY: &str = "ERR key exceeds the limit of";
 /// The start of the error for a value that is too large to be packed or unpacked.
 pub const LARGE_DUMP: &str = "ERR the value is too large for DUMP and RESTORE:";
-const OVER_LIMIT: [&str; 3] = [TOO_LARGE, LONG_KEY, LARGE_DUMP];
+/// The starts of the errors for limits that Redis doesn't have, or that are higher there.
+const OVER_LIMIT: [&str; 8] = [
+    TOO_LARGE,
+    LONG_KEY,
+    LARGE_DUMP,
+    "ERR a reply of ",
+    "ERR this read was not run",
+    "ERR string exceeds maximum allowed size",
+    "ERR Insufficient memory, transient memory for LCS",
+    "ERR not enough memory",
+];
 
 /// A reply of any type that Redis has. RESP2 lacks some of them; their documentation says what is sent
 /// instead.
@@ -122,7 +132,7 @@ impl Reply {
     /// Whether a command was refused by a limit that Redis doesn't have. The commands that rely on it must not run.
     #[must_use]
     pub fn is_over_limit(&self) -> bool {
-        matches!(self, Reply::Error(why) if OVER_LIMIT.iter().any(|start| why.starts_with(start)))
+        matches!(self, Reply::Error(why) if OVER_LIMIT.iter().any(|start| why.starts_with(start)) || why.contains("members are more than fit into a reply"))
     }
 
     /// Limits the total size of `replies` to `most` bytes: replaces each reply that would exceed it by an

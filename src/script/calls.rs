@@ -120,9 +120,10 @@ impl<'a, 'b> Calls<'a, 'b> {
     pub fn call(&mut self, args: &MultiValue) -> Reply {
         match args.iter().map(argument).collect::<Option<Vec<Bytes>>>() {
             Some(args) => {
+                let had_written = self.written > 0;
                 let reply = self.run(&args).unwrap_or_else(|error| error);
-                if reply.is_over_limit() {
-                    self.undo("a script has used a key, or a value for DUMP or RESTORE, that is too large");
+                if had_written && reply.is_over_limit() {
+                    self.undo("a script has used a key or a value that is too large");
                 }
                 reply
             }

@@ -300,6 +300,10 @@ fn run_one(task: &Task, (around, values): (&RunContext<'_>, &Values), scratch: &
         match ran {
             // The reply of a stopped script is only the error that has stopped it.
             _ if around.stop.load(Ordering::Relaxed) => None,
+            script::Ran::Replied(reply, _) if reply.is_over_limit() && task.commands.len() > 1 => {
+                left = Some(Left::Limit("a command of a transaction is beyond a limit"));
+                None
+            }
             script::Ran::Replied(reply, more) => {
                 messages.extend(more);
                 Some(reply)

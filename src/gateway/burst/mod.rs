@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-pub use self::order::{Order, after_failure};
+pub use self::order::{Order, Rest, after_failure, is_failure};
 pub use self::run::run;
 use crate::base::{Reply, RequestId, Result};
 use crate::cluster::{Node, Outcome};

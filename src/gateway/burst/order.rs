@@ -1,8 +1,8 @@
 //! The order that a connection expects, and its commands after a failure.
 //!
 //! A client that sends `HSET job …; LPUSH queue …` relies on the first command to succeed, as it would in Redis. So after a command has
-//! failed for a reason that Redis doesn't have, the writes behind it are refused. That ends with the last request that has arrived before
-//! the client can know of the failure. Reads go on.
+//! failed for a reason that Redis doesn't have, the writes behind it are refused. The error is held back until no more requests arrive, and
+//! the refusals end with it. Reads go on.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +26,14 @@ pub fn after_failure() -> Reply {
     let why =
         "this command was not executed, because one that was sent before it in the same pipeline has failed";
     Reply::err(Error::Retry(why.into()).to_string())
+}
+
+/// Whether a reply that doesn't come from a script is an error that Redis wouldn't have given.
+#[must_use]
+pub fn is_failure(reply: &Reply) -> bool {
+    let Reply::Error(why) = reply else { return false };
+    let code = why.split(' ').next().unwrap_or_default();
+    ["ABORTED", "CLUSTERDOWN", "MISCONF", "TRYAGAIN", "UNKNOWN"].contains(&code) || reply.is_over_limit()
 }
 
 impl Order {
@@ -58,6 +66,13 @@ impl Order {
         Reply::err(error.to_string())
     }
 
+    /// Notes the reply to a command that has not run in a burst, and is no script.
+    pub fn note(&mut self, reply: &Reply) {
+        if is_failure(reply) {
+            self.fail(None);
+        }
+    }
+
     #[must_use]
     pub fn has_failed(&self) -> bool {
         !self.failed.is_empty()
@@ -68,9 +83,17 @@ impl Order {
         self.has_failed() && (shard.is_none() || self.failed.contains(&None) || self.failed.contains(&shard))
     }
 
-    /// Accepts writes again, unless more requests have arrived. Returns whether it has read some into `buffer`. To be called when all
-    /// known requests have run, and before their replies are written: a client that sends a command again after the error must succeed.
-    pub async fn resume(&mut self, stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> bool {
+    /// Whether further requests have arrived that must run before the replies are written. If there are none, accepts writes again: a
+    /// client that sends a command once more after the error must succeed. To be called after a failure, when all known requests have run.
+    pub async fn awaits_more(
+        &mut self,
+        stream: &mut (impl AsyncRead + Unpin),
+        buffer: &mut BytesMut,
+        rest: Rest,
+    ) -> bool {
+        if rest != Rest::Nothing {
+            return rest == Rest::Unparsed;
+        }
         // Lets the runtime look at its sockets.
         tokio::task::yield_now().await;
         // If the stream has ended or failed, the next read finds the end.
@@ -79,5 +102,27 @@ impl Order {
             self.failed.clear();
         }
         has_more
+    }
+}
+
+/// What a connection has read behind the requests that have run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rest {
+    Nothing,
+    /// The beginning of a request.
+    Part,
+    /// Bytes that may be complete requests.
+    Unparsed,
+}
+
+impl Rest {
+    /// `is_parsed`: the buffer is known to have no complete request. `unfinished` is the size of one that has begun.
+    #[must_use]
+    pub fn of(buffer: &BytesMut, is_parsed: bool, unfinished: usize) -> Rest {
+        match (buffer.is_empty(), is_parsed, unfinished) {
+            (true, _, 0) => Rest::Nothing,
+            (false, false, _) => Rest::Unparsed,
+            _ => Rest::Part,
+        }
     }
 }

@@ -13,10 +13,10 @@ use super::request::{Form, Kind, Request, writing};
 use super::stats::{self, Counter, Stats};
 use super::{binary, text};
 use crate::base::Reply;
-use crate::base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, LARGE_BYTES};
+use crate::base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
 use crate::cluster::{Node, sent, traces};
 use crate::gateway::access::accounts::Login;
-use crate::gateway::burst::{self, Item, Order};
+use crate::gateway::burst::{self, Item, Order, Rest};
 use crate::gateway::connections::clients::Client;
 use crate::gateway::connections::large::Ticket;
 use crate::gateway::connections::output::{Exchanged, Output};
@@ -156,8 +156,15 @@ impl Session {
                 self.write(stream).await?;
                 Box::pin(self.run()).await;
             }
-            if self.order.has_failed() && self.buffer.is_empty() && self.reader.unfinished() == 0 {
-                has_none &= !self.order.resume(stream, &mut self.buffer).await;
+            let rest = Rest::of(&self.buffer, has_none, self.reader.unfinished());
+            if self.order.has_failed()
+                && !self.closing
+                && self.order.awaits_more(stream, &mut self.buffer, rest).await
+            {
+                has_none = false;
+                if self.out.unwritten() < PIPELINE_REPLIES_BYTES {
+                    continue;
+                }
             }
             self.write(stream).await?;
             let needs_more = has_none || self.buffer.is_empty();

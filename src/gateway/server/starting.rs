@@ -231,6 +231,10 @@ impl Starting {
             let mut ends = false;
             while !ends {
                 match reader.next(&mut buffer) {
+                    Ok(Some(request)) if subscribes(&request) => {
+                        stream.write_all(out.as_bytes()).await?;
+                        return self.hold(stream).await.map(|()| false);
+                    }
                     Ok(Some(request)) => {
                         lacks_state |= may_set_state(&request);
                         ends = answer(&request, mode, &why, &mut out);
@@ -254,6 +258,23 @@ impl Starting {
             }
         }
     }
+
+    /// Answers nothing more, and closes the connection when the node serves clients. Clients send a subscription again if its connection
+    /// ends before the reply, but after an error some stay unsubscribed.
+    async fn hold(&self, stream: &mut Stream) -> io::Result<()> {
+        let (mut open, mut dropped) = (self.inner.open.subscribe(), tokio::io::sink());
+        tokio::select! {
+            biased;
+            () = open.wait_for(|&open| open).map(drop) => {}
+            ended = tokio::io::copy(stream, &mut dropped) => return ended.map(drop),
+        }
+        stream.shutdown().await
+    }
+}
+
+fn subscribes(request: &[bytes::Bytes]) -> bool {
+    let own = request.first().and_then(|name| table::find(name));
+    own.is_some_and(|own| ["psubscribe", "ssubscribe", "subscribe"].contains(&own.name))
 }
 
 fn may_set_state(request: &[bytes::Bytes]) -> bool {

@@ -10,7 +10,7 @@ use super::numbered;
 use super::requests::{SELECT, Session};
 use super::socket::Stop;
 use crate::base::Reply;
-use crate::gateway::burst::{Burst, Item};
+use crate::gateway::burst::{Burst, Item, is_failure};
 use crate::gateway::catalogue::facts;
 use crate::gateway::catalogue::table::{self, GatewayCommand};
 use crate::gateway::commands::{object, scripts};
@@ -170,7 +170,12 @@ impl Session {
         if let Kind::Access(_) = kind {
             let args = with_keys(spec, args, self.state.database);
             let reply = Box::pin(object::access(&self.node, &args)).await;
-            burst.push(Item::Ready(reply), Some(place), request);
+            let item = if is_failure(&reply) {
+                Item::Refused(reply)
+            } else {
+                Item::Ready(reply)
+            };
+            burst.push(item, Some(place), request);
             return None;
         }
         let parsed = self.parse(spec, args);

@@ -43,6 +43,9 @@ impl Session {
             return Reply::err("ERR EXEC without MULTI");
         };
         let (conditions, refused) = (std::mem::take(&mut self.watched), self.refused_state.watch.take());
+        if multi.is_over_limit || refused.as_ref().is_some_and(Reply::is_error) {
+            self.order.fail(None);
+        }
         if multi.is_spoilt() {
             return Reply::err("EXECABORT Transaction discarded because of previous errors.");
         }

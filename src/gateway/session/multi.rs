@@ -37,6 +37,8 @@ pub struct Multi {
     large: Large,
     room: Option<Room>,
     spoilt: bool,
+    /// Whether Redis would have queued the command that has invalidated the transaction.
+    pub is_over_limit: bool,
     /// Whether a change of the function libraries is queued.
     changes_functions: bool,
     /// The queued requests, for a check at `EXEC`. `None`: everybody may do everything.
@@ -67,7 +69,7 @@ impl Multi {
             Queued::Own(args) => args.iter().map(|arg| arg.len() + 16).sum(),
         };
         if self.bytes > TXN_BYTES_MAX || self.memory() > TXN_MEMORY_BYTES_MAX {
-            self.spoil();
+            self.exceed();
             return Err(Reply::err(format!(
                 "ERR a transaction may have {TXN_BYTES_MAX} bytes of arguments, and {TXN_MEMORY_BYTES_MAX} bytes with {TXN_COMMAND_BYTES} \
                  for each of its commands"
@@ -75,7 +77,7 @@ impl Multi {
         }
         let memory = self.memory();
         if let Err(full) = self.large.fit(&mut self.room, memory) {
-            self.spoil();
+            self.exceed();
             return Err(full);
         }
         self.changes_functions |= name == "function" && !functions::only_looks(&request[1..]);
@@ -104,7 +106,7 @@ impl Multi {
             Err(reply) if reply.is_over_limit() => reply,
             command => return self.push(name, command.map_or_else(Queued::Failed, Queued::Data), request),
         };
-        self.spoil();
+        self.exceed();
         Err(refusal)
     }
 
@@ -165,6 +167,11 @@ impl Multi {
         self.spoilt = true;
         self.queue.clear();
         self.room = None;
+    }
+
+    fn exceed(&mut self) {
+        self.is_over_limit = true;
+        self.spoil();
     }
 
     /// The node's memory that is reserved for the queue. The caller keeps it until the commands have run.

@@ -115,6 +115,10 @@ impl Session {
         if let Some(own) = own.filter(|own| !queues || own.immediate || reply.is_error()) {
             self.note_outcome(own.name, request, &reply);
         }
+        // After a refused `WATCH`, `EXEC` replies nil, as it may in Redis.
+        if own.is_some_and(|own| own.name != "watch") || reply.is_over_limit() {
+            self.order.note(&reply);
+        }
         let place = match (data, own) {
             (Some(spec), _) => Some(Place::of(spec)),
             (None, own) => own.map(|own| Place::of_own(own.name, args)),

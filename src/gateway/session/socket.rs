@@ -17,9 +17,9 @@ use super::multi::Multi;
 use super::requests::Session;
 use super::subscriptions::shown;
 use crate::base::Reply;
-use crate::base::limits::{LARGE_BYTES, LONG_WORK_ITEMS};
+use crate::base::limits::{LARGE_BYTES, LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES};
 use crate::cluster::{Listener, Message, sent};
-use crate::gateway::burst;
+use crate::gateway::burst::{self, Rest};
 use crate::gateway::catalogue::errors::text;
 use crate::gateway::connections::large::{STALLED, Ticket};
 use crate::gateway::connections::output::Exchanged;
@@ -82,20 +82,15 @@ impl Session {
                     Box::pin(self.resume()).await;
                 }
                 let Some(stop) = stop else { continue };
+                if requests.is_empty()
+                    && !matches!(&stop, Stop::Waits(blocking) if blocking.command.is_write())
+                {
+                    // The replies can't wait for the end of a blocking command.
+                    self.holds_back(&mut stream, &mut input, false).await;
+                }
                 self.write(&mut stream).await?;
-                let waited = match stop {
-                    Stop::Waits(blocking) => self.wait(*blocking, &mut stream, &mut input.buffer).await?,
-                    Stop::Paused { may_write } => {
-                        self.pass(may_write, &mut stream, &mut input.buffer).await?
-                    }
-                };
-                match waited {
-                    Waited::Answered(reply) => {
-                        self.reply(&reply);
-                        self.tell_stale();
-                    }
-                    Waited::Passed => {}
-                    Waited::Gone => return self.out.end(&mut stream).await,
+                if !self.wait_out(stop, &mut stream, &mut input.buffer).await? {
+                    return self.out.end(&mut stream).await;
                 }
             }
             // A client that sends without a pause never waits for the signal to do this.
@@ -110,8 +105,11 @@ impl Session {
                 self.reply(&Reply::err(error));
                 self.closing = true;
             }
-            if self.order.has_failed() && input.buffer.is_empty() && input.reader.unfinished() == 0 {
-                has_none &= !self.order.resume(&mut stream, &mut input.buffer).await;
+            if self.holds_back(&mut stream, &mut input, has_none).await {
+                has_none = false;
+                if self.out.unwritten() < PIPELINE_REPLIES_BYTES {
+                    continue;
+                }
             }
             self.write(&mut stream).await?;
             let needs_more = has_none || input.buffer.is_empty();
@@ -119,6 +117,29 @@ impl Session {
                 return self.leave(&mut stream).await;
             }
         }
+    }
+
+    /// Waits for what has stopped the requests. Returns false if the client is gone.
+    async fn wait_out(&mut self, stop: Stop, stream: &mut Stream, buffer: &mut BytesMut) -> io::Result<bool> {
+        let waited = match stop {
+            Stop::Waits(blocking) => self.wait(*blocking, stream, buffer).await?,
+            Stop::Paused { may_write } => self.pass(may_write, stream, buffer).await?,
+        };
+        if let Waited::Answered(reply) = &waited {
+            self.order.note(reply);
+            self.reply(reply);
+            self.tell_stale();
+        }
+        Ok(!matches!(waited, Waited::Gone))
+    }
+
+    /// Whether the error of a failed command has to wait for further requests; see [`burst::Order`].
+    async fn holds_back(&mut self, stream: &mut Stream, input: &mut Input, is_parsed: bool) -> bool {
+        if !self.order.has_failed() || self.closing {
+            return false;
+        }
+        let rest = Rest::of(&input.buffer, is_parsed, input.reader.unfinished());
+        self.order.awaits_more(stream, &mut input.buffer, rest).await
     }
 
     /// As [`Session::run`], in other threads. Boxed here, so that connections need no memory for it while they don't use it.

@@ -111,7 +111,7 @@ impl Command {
     }
 }
 
-/// Whether the replies to a transaction may exceed the limit.
+/// Whether a transaction may exceed a limit after it has written something.
 pub(super) fn may_be_too_large(commands: &[Command], keyspace: &Keyspace) -> bool {
     if let [command] = commands {
         // Only direct writes give CAS numbers.
@@ -120,11 +120,21 @@ pub(super) fn may_be_too_large(commands: &[Command], keyspace: &Keyspace) -> boo
     }
     // The values tell nothing here, since one command may create what the next one replies with.
     let values = commands.iter().map(|command| match command.reply_size() {
+        _ if may_outgrow(command) => 2,
         ReplySize::Short => 0,
         ReplySize::OneValue => 1,
         ReplySize::Any => 2,
     });
     values.sum::<usize>() > 1
+}
+
+/// Whether a command may fail because a string would get too long.
+fn may_outgrow(command: &Command) -> bool {
+    match command {
+        Command::Append { .. } | Command::SetRange { .. } => true,
+        Command::Call(call) => matches!(call.parts().0, "bitfield" | "setbit"),
+        _ => false,
+    }
 }
 
 fn may_reply_too_much(command: &Command, keyspace: &Keyspace) -> bool {

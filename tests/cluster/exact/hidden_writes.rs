@@ -62,6 +62,14 @@ fn a_script_or_transaction_that_meets_a_limit_has_no_effect() {
         &pipe(&mut client, &format!("MULTI; {long}; DEL jobs; EXEC"))[3],
         "EXECABORT",
     );
+    for failing in [
+        format!("MULTI; {long}; EXEC"),
+        "SETRANGE s 100000000 x".into(),
+        "MULTI; DEL jobs; SETBIT s 4000000000 1; EXEC".into(),
+    ] {
+        let replies = pipe(&mut client, &format!("{failing}; DEL jobs"));
+        assert_error(replies.last().expect("a reply"), "TRYAGAIN");
+    }
     let strict = pipe(
         &mut client,
         "MULTI STRICT; CONFIG SET slowlog-max-len 7; INCR jobs; EXEC",
@@ -85,7 +93,9 @@ fn without_a_quorum_blocking_commands_fail_and_no_change_hides_behind_clusterdow
         .into_iter()
         .filter(|node| *node != home)
         .collect();
-    others.iter().for_each(|&node| nodes.kill(node));
+    for node in others {
+        nodes.kill(node);
+    }
     let change = say(&mut client, "QUORATE KEEP 1");
     assert!(
         matches!(&change, Reply::Error(why) if !why.contains("may still be made")),

@@ -85,26 +85,25 @@ fn large_values_that_a_pipeline_reads_between_its_writes_are_not_logged() {
         say(&mut client, &format!("SETRANGE {key} 1000000 x"));
         lines.push(format!("GET {key}; EXPIRE {key} 1000"));
     }
-    let committed = |client: &mut _| {
-        let info = say(client, "INFO quorate").text().expect("a text");
-        let line = info.lines().find(|line| line.starts_with("transactions:"));
-        line.and_then(|line| line.split(',').next().map(str::to_owned))
+    let committed = || {
+        let (_, page) = crate::health::admin(&nodes, 1, "/metrics");
+        let counts =
+            |line: &&str| line.starts_with("quorate_transactions_total") && line.contains("committed");
+        page.lines()
+            .find(counts)
             .expect("it counts transactions")
+            .to_owned()
     };
-    let before = committed(&mut client);
+    let before = committed();
     let replies = pipe(&mut client, &lines.join("; "));
     assert!(
         replies
             .chunks(2)
             .all(|pair| matches!(pair, [Reply::Bulk(_), Reply::Int(1)]))
     );
-    assert_eq!(committed(&mut client), before);
+    assert_eq!(committed(), before);
     pipe(&mut client, &lines.join("; ").replace("GET", "STRLEN"));
-    assert_ne!(
-        committed(&mut client),
-        before,
-        "with short replies it is one transaction"
-    );
+    assert_ne!(committed(), before, "with short replies it is one transaction");
 }
 
 #[test]
@@ -140,4 +139,24 @@ fn writes_behind_a_failed_command_are_refused_until_the_client_can_know() {
         crate::eventually("the cluster serves", crate::nodes::READY, held),
         "held"
     );
+}
+
+/// Like a connection that many tasks share, it always has requests under way.
+#[test]
+fn a_busy_connection_writes_again_as_soon_as_it_has_the_error() {
+    const AHEAD: usize = 50;
+    let nodes = Nodes::start(|config| config);
+    let mut client = nodes.client(1);
+    let read = encode(&request(&format!("MGET {}", nodes.key_per_shard("k").join(" "))));
+    let failing = encode(&["SETRANGE", "s", "100000000", "x"]);
+    // More than a burst, so that some are left when the first replies are ready.
+    client
+        .send(&[failing, encode(&["PING"]).repeat(1100), read.repeat(AHEAD)].concat())
+        .expect("it is sent");
+    assert_error(&client.receive().expect("it answers"), "exceeds");
+    for _ in 0..1100 + 2 * AHEAD {
+        client.send(&encode(&["SET", "k", "1"])).expect("it is sent");
+        let reply = client.receive().expect("it answers");
+        assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+    }
 }

@@ -11,10 +11,18 @@ fn a_connection_whose_select_was_refused_during_the_start_is_closed() {
     nodes.launch(1, None);
     let mut client = eventually("the port is open", READY, || Client::open(nodes.address(1)).ok());
     assert_error(&say(&mut client, "SELECT 3"), "LOADING");
+    let mut subscriber = nodes.client(1);
+    subscriber.send(b"SUBSCRIBE news\r\n").expect("it is sent");
     nodes.launch(2, None);
     nodes.launch(3, None);
-    NODES.into_iter().for_each(|node| nodes.wait_ready(node));
+    for node in NODES {
+        nodes.wait_ready(node);
+    }
     assert!(client.call(&["SET", "mine", "1"]).is_err());
+    assert!(
+        subscriber.receive().is_err(),
+        "it gets no reply, so it subscribes again"
+    );
     assert_eq!(say(&mut nodes.client(1), "DBSIZE"), Reply::Int(0));
 }
 
@@ -22,9 +30,13 @@ fn a_connection_whose_select_was_refused_during_the_start_is_closed() {
 fn exec_runs_nothing_after_a_watch_that_found_no_quorum() {
     let mut nodes = with_short_timeouts();
     let mut client = nodes.client(1);
-    [2, 3].into_iter().for_each(|node| nodes.kill(node));
+    for node in [2, 3] {
+        nodes.kill(node);
+    }
     assert_error(&say(&mut client, "WATCH n"), "CLUSTERDOWN");
-    [2, 3].into_iter().for_each(|node| nodes.launch(node, None));
+    for node in [2, 3] {
+        nodes.launch(node, None);
+    }
     let serves = || say(&mut client, "SET n 100").is_ok().then_some(());
     eventually("the cluster serves", READY, serves);
     assert_eq!(pipe(&mut client, "MULTI; SET n 1; EXEC")[2], Reply::NilArray);
