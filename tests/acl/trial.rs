@@ -76,6 +76,10 @@ impl<'a> Trial<'a> {
             user.ask(&["AUTH", name, "secret"]).map(|()| user)
         };
         let mut user = log_in()?;
+        if user.has_failed {
+            // Redis would run the requests as the default user.
+            return Ok(());
+        }
         for request in run {
             user.ask(request)?;
             // Redis goes on as if these had not been sent, and Quorate refuses what relies on them.
