@@ -464,7 +464,7 @@ fn observed(seen: &Seen) -> Observed {
     let Seen::Values { held, touched } = seen else {
         unreachable!("a read without conditions returns {seen:?}");
     };
-    let [touched] = &touched[..] else {
+    let ([touched] | [touched, Condition::Time(_)]) = &touched[..] else {
         unreachable!("one key was read, not {touched:?}");
     };
     let Condition::Key { version, .. } = touched.clone().for_commit() else {

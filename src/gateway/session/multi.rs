@@ -9,7 +9,7 @@ use crate::gateway::catalogue::table::PUBLISHES;
 use crate::gateway::commands::functions;
 use crate::gateway::connections::large::{Large, Room};
 use crate::machine::Command;
-use crate::machine::commands::Where;
+use crate::machine::commands::{Flag, Spec, Where};
 
 /// A queued command.
 #[derive(Debug)]
@@ -94,7 +94,7 @@ impl Multi {
     /// As for [`Multi::push`]; also if the transaction would do something else here than in Redis.
     pub fn push_data(
         &mut self,
-        name: &'static str,
+        spec: &'static Spec,
         command: Result<Command, Reply>,
         request: &[Bytes],
     ) -> Result<(), Reply> {
@@ -103,8 +103,15 @@ impl Multi {
             Ok(Command::Eval(eval)) if eval.function.is_some() && self.changes_functions => Reply::err(
                 "ERR a transaction can't call a function after it has changed the libraries: change them before MULTI",
             ),
-            Err(reply) if reply.is_over_limit() => reply,
-            command => return self.push(name, command.map_or_else(Queued::Failed, Queued::Data), request),
+            // A read of a key that is too long loses nothing, since there is no such key.
+            Err(reply) if reply.is_over_limit() && spec.flag == Flag::Write => reply,
+            command => {
+                return self.push(
+                    spec.name,
+                    command.map_or_else(Queued::Failed, Queued::Data),
+                    request,
+                );
+            }
         };
         self.exceed();
         Err(refusal)

@@ -221,7 +221,7 @@ impl Session {
                 let command = self.parse(spec, args);
                 match &mut self.multi {
                     Some(multi) => {
-                        let queued = multi.push_data(spec.name, command, request);
+                        let queued = multi.push_data(spec, command, request);
                         queued.map_or_else(|reply| reply, |()| Reply::Simple("QUEUED".into()))
                     }
                     None => match command {

@@ -1,24 +1,27 @@
 //! What one Redis does for all its clients at once holds for the clients of all nodes.
 
-use quorate::testing::Cluster;
-
 use super::{pipe, say};
 use crate::eventually;
 use crate::nodes::{Nodes, READY};
-use crate::wire::{Client, Reply, encode};
+use crate::wire::{Reply, encode};
 
 #[test]
 fn a_subscriber_that_has_missed_a_message_is_disconnected() {
-    let cluster = Cluster::start(3, 1).expect("the cluster starts");
-    let open = |at: usize| Client::open(cluster.addrs()[at]).expect("it connects");
-    let (mut publisher, mut missing, mut idle) = (open(0), open(2), open(2));
+    let mut nodes = Nodes::start(|config| config);
+    let [mut publisher, mut missing, mut idle] = [1, 3, 3].map(|node| nodes.client(node));
     say(&mut missing, "SUBSCRIBE news");
     say(&mut idle, "SUBSCRIBE other");
-    cluster.cut_off(3, true);
+    nodes.signal(3, "STOP");
+    let is_cut_off = || {
+        say(&mut publisher, "INFO quorate")
+            .text()?
+            .contains("connected_nodes:1")
+            .then_some(())
+    };
+    eventually("the link has ended", READY, is_cut_off);
     assert_eq!(say(&mut publisher, "PUBLISH news lost"), Reply::Int(0));
-    cluster.cut_off(3, false);
-    // The message may have been only late.
-    let end = std::iter::repeat_with(|| missing.receive()).find_map(Result::err);
+    nodes.signal(3, "CONT");
+    let end = missing.receive().err();
     assert_eq!(
         end.map(|error| error.kind()),
         Some(std::io::ErrorKind::UnexpectedEof)
@@ -44,7 +47,7 @@ fn client_pause_holds_the_writes_of_all_nodes() {
 #[test]
 fn no_call_of_a_function_commits_after_its_library_is_gone() {
     const LIBRARY: &str = "#!lua name=slow
-        redis.register_function('push', function(keys) for i = 1, 3e7 do end return redis.call('RPUSH', keys[1], 1) end)";
+        redis.register_function('push', function(keys) for i = 1, 1e8 do end return redis.call('RPUSH', keys[1], 1) end)";
     let nodes = Nodes::start(|config| config);
     let (mut operator, mut caller, mut beside) = (nodes.client(1), nodes.client(2), nodes.client(2));
     operator.call(&["FUNCTION", "LOAD", LIBRARY]).expect("it answers");
@@ -52,9 +55,13 @@ fn no_call_of_a_function_commits_after_its_library_is_gone() {
         .send(&encode(&["FCALL", "push", "1", "jobs"]))
         .expect("it is sent");
     let has_begun = || {
-        let shown = format!("{:?}", say(&mut beside, "FUNCTION STATS"));
-        let name = format!("{:?}", Reply::Bulk("push".into()));
-        (shown.contains(&name) || say(&mut beside, "LLEN jobs") == Reply::Int(1)).then_some(())
+        // A call reads the libraries again when it turns out to be long, which takes some milliseconds.
+        let Reply::Array(stats) = say(&mut beside, "FUNCTION STATS") else {
+            return None;
+        };
+        let is_long =
+            matches!(&stats[1], Reply::Array(call) if call.last().and_then(Reply::number) > Some(150));
+        (is_long || say(&mut beside, "LLEN jobs") == Reply::Int(1)).then_some(())
     };
     eventually("the call runs", READY, has_begun);
     let seen = pipe(&mut operator, "FUNCTION FLUSH; LLEN jobs").remove(1);

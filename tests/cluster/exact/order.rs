@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use quorate::base::limits::KEY_BYTES_MAX;
+
 use super::{assert_error, pipe, request, say, with_short_timeouts};
 use crate::nodes::Nodes;
 use crate::wire::{Reply, encode};
@@ -148,13 +150,13 @@ fn a_busy_connection_writes_again_as_soon_as_it_has_the_error() {
     let nodes = Nodes::start(|config| config);
     let mut client = nodes.client(1);
     let read = encode(&request(&format!("MGET {}", nodes.key_per_shard("k").join(" "))));
-    let failing = encode(&["SETRANGE", "s", "100000000", "x"]);
-    // More than a burst, so that some are left when the first replies are ready.
+    let failing = encode(&["SET", &"k".repeat(KEY_BYTES_MAX + 1), "x"]);
+    // The large command is a burst of its own, so the reads are left when its error is ready.
     client
-        .send(&[failing, encode(&["PING"]).repeat(1100), read.repeat(AHEAD)].concat())
+        .send(&[failing, read.repeat(AHEAD)].concat())
         .expect("it is sent");
     assert_error(&client.receive().expect("it answers"), "exceeds");
-    for _ in 0..1100 + 2 * AHEAD {
+    for _ in 0..2 * AHEAD {
         client.send(&encode(&["SET", "k", "1"])).expect("it is sent");
         let reply = client.receive().expect("it answers");
         assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
