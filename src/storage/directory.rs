@@ -1,8 +1,8 @@
 //! The real [`Disk`]: plain files and sled databases in a directory. No other file uses sled.
 
-use std::fs::File;
+use std::fs::{DirBuilder, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -20,6 +20,26 @@ const LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
 /// Part of the error for a directory that another process uses.
 pub const IN_USE: &str = "another quorate uses it";
 
+/// The folders of a data directory. The files beside them have no keys and no passwords.
+const FOLDERS: [&str; 3] = ["store", "journal", "snapshots"];
+const OWNER_ONLY: u32 = 0o700;
+
+/// Creates a folder and those above it, unless they exist. Only the owner can open them.
+fn create_private(folder: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(OWNER_ONLY).create(folder)
+}
+
+/// Takes all rights to a folder from other users, if it exists. Earlier releases left that to the umask.
+fn make_private(folder: &Path) -> io::Result<()> {
+    match std::fs::metadata(folder).map(|found| found.permissions().mode()) {
+        Ok(mode) if mode & 0o077 != 0 => {
+            std::fs::set_permissions(folder, Permissions::from_mode(mode & !0o077))
+        }
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
+        _ => Ok(()),
+    }
+}
+
 /// A node's directory in the file system.
 #[derive(Debug, Clone)]
 pub struct Directory {
@@ -28,15 +48,25 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Opens the directory and creates it if it doesn't exist.
+    /// Opens the directory and creates it if it doesn't exist. Only its owner can read the data.
     ///
     /// # Errors
     /// The directory cannot be created. The message includes its path.
     pub fn open(dir: &Path) -> io::Result<Directory> {
-        std::fs::create_dir_all(dir).map_err(|e| {
+        let parent = dir.parent().map_or(Ok(()), std::fs::create_dir_all);
+        parent.and_then(|()| create_private(dir)).map_err(|e| {
             let text = format!("cannot create the data directory {}: {e}", dir.display());
             io::Error::new(e.kind(), text)
         })?;
+        // An existing directory keeps its own mode, since it may be a home directory or a mount point.
+        for folder in FOLDERS.map(|folder| dir.join(folder)) {
+            if let Err(e) = make_private(&folder) {
+                tracing::warn!(
+                    "other users may be able to read {}: {e}. Run `chmod 700` on it",
+                    folder.display()
+                );
+            }
+        }
         Ok(Directory {
             dir: dir.to_path_buf(),
             entries_bytes: JOURNAL_MEMORY_BYTES,
@@ -105,7 +135,7 @@ impl Disk for Directory {
     fn create(&self, file: &str, bytes: u64) -> io::Result<()> {
         let path = self.dir.join(file);
         let folder = path.parent().unwrap_or(&self.dir);
-        std::fs::create_dir_all(folder)?;
+        create_private(folder)?;
         let filled = fill(&path, bytes, bytes > self.segment_bytes());
         if filled.is_err() {
             // Free the blocks that the partial file takes: the disk may be full. Only the first error matters
@@ -135,7 +165,7 @@ impl Disk for Directory {
     }
 
     fn databases(&self, folder: &str) -> io::Result<Vec<String>> {
-        std::fs::create_dir_all(self.dir.join(folder))?;
+        create_private(&self.dir.join(folder))?;
         sync_dir(&self.dir)?;
         self.names(folder, Path::is_dir)
     }
@@ -147,8 +177,9 @@ impl Disk for Directory {
                 let text = format!("there is no {}", path.display());
                 return Err(io::Error::new(io::ErrorKind::NotFound, text));
             }
-            Create::Fresh => std::fs::create_dir(&path)?,
-            Create::No | Create::IfAbsent => {}
+            Create::Fresh => DirBuilder::new().mode(OWNER_ONLY).create(&path)?,
+            Create::IfAbsent => create_private(&path)?,
+            Create::No => {}
         }
         Ok(Arc::new(Sled::open(
             path,
