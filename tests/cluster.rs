@@ -98,6 +98,8 @@ mod refill;
 mod rereads;
 #[path = "cluster/resharding.rs"]
 mod resharding;
+#[path = "cluster/restores/mod.rs"]
+mod restores;
 #[path = "cluster/safe_defaults.rs"]
 mod safe_defaults;
 #[path = "cluster/scanning.rs"]

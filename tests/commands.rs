@@ -180,9 +180,9 @@ fn page() -> String {
          - `SETBIT`, `BITFIELD` and `PFADD` rewrite the whole string, which is slow for bitmaps of several megabytes.\n\
          - After a refused `SELECT`, `AUTH`, `WATCH` or `MULTI`, the commands that rely on it \
          [are refused](connections.md#refused-commands-that-set-state).\n\
-         - `CONFIG SET` changes all nodes that are linked, or get linked within a second. A node that is down misses the change, and a \
-         restarted node uses its config file. Settings that tune Redis's encodings, background work, append-only file and replication are \
-         kept, but have no effect. Others that can't be changed are refused with the reason, as is `CONFIG REWRITE`.\n\
+         - `CONFIG SET` changes [the whole cluster, for good](settings.md), so `CONFIG REWRITE` has nothing to do. Settings that tune Redis's \
+         encodings, background work, append-only file and replication are kept, but have no effect. Others that can't be changed are \
+         refused with the reason.\n\
          - `INFO`, `SLOWLOG`, `LATENCY`, `MONITOR` and `CLIENT LIST` concern the node that gets the command; `# Keyspace` \
          and `DBSIZE` concern the cluster. Memory and processor time are those of the process. `expired_keys` and similar fields count on \
          all replicas of the node. `keyspace_hits` and `keyspace_misses` count where a read is answered, usually at the shard's leader. \

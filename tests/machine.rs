@@ -30,6 +30,8 @@ mod locks;
 mod memcached;
 #[path = "machine/moving.rs"]
 mod moving;
+#[path = "machine/mutants.rs"]
+mod mutants;
 #[path = "machine/parking.rs"]
 mod parking;
 #[path = "machine/past.rs"]
@@ -40,6 +42,8 @@ mod pipelines;
 mod prepare;
 #[path = "machine/reads.rs"]
 mod reads;
+#[path = "machine/recovery.rs"]
+mod recovery;
 #[path = "machine/replay.rs"]
 mod replay;
 #[path = "machine/replies.rs"]

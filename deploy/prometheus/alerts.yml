@@ -184,6 +184,26 @@ groups:
           severity: page
         annotations: *certificate
 
+      # A node that is cut off hears of no archive but its own, so the node that misses the fewest groups counts.
+      - alert: QuorateGroupsUnarchived
+        expr: min by (job) (quorate_unarchived_groups) > 0
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "No node archives {{ $value }} groups"
+          description: "The cluster can't be restored to any moment of this time. `quorate status` names the groups."
+          runbook: docs/backup.md#restoring-to-any-moment
+
+      - alert: QuorateBackupOld
+        expr: min by (job) (quorate_backup_age_seconds) > 26 * 3600
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The newest backup is {{ $value | humanizeDuration }} old"
+          description: "The job that takes backups fails, or doesn't run."
+          runbook: docs/backup.md#a-nightly-job
+
       - alert: QuorateMoveStuck
         expr: max by (job) (quorate_move_age_seconds) > 3600
         labels:

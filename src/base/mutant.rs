@@ -27,6 +27,7 @@
 //! - P12: the commands of a connection take effect in their order.
 //! - P13: an error that Redis doesn't have means that nothing happened.
 //! - P14: no command runs as if a refused one that sets state had not been sent.
+//! - P16: a restore that succeeds has all the data that it claims to have.
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -48,6 +49,8 @@ pub enum Hunt {
     Pipelines,
     /// `tests/machine/large_replies.rs`.
     Replies,
+    /// `tests/machine/past.rs` and `tests/machine/recovery.rs`.
+    Restores,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.
@@ -350,6 +353,12 @@ mutants! {
     MovesUnnoticed "moves-unnoticed" "P1" Slots;
     /// Slots whose mover has died stay closed for ever.
     BarrierStays "barrier-stays" "P7" Moves;
+
+    // ── Restores
+    /// A replay takes a group whose archive has ended for an idle one.
+    EndedArchiveTrusted "ended-archive-trusted" "P16" Restores;
+    /// After `quorate recover`, slots go where the cluster map has them, and not where their keys are.
+    RepairTrustsMap "repair-trusts-map" "P2" Restores;
 }
 
 /// True if this fault is active.

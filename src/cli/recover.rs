@@ -136,7 +136,7 @@ fn open(dir: &Path) -> Result<Store, String> {
 /// Tells the user which groups go on, and what to do next.
 fn report(salvaged: &Salvaged, lost: &BTreeSet<u64>) -> String {
     let lost = list(lost);
-    if salvaged.groups.is_empty() {
+    if !salvaged.is_changed {
         return format!("No group on this node needs the nodes {lost} any more. Start the node.\n");
     }
     let mut table = Table::new(&["group", "goes on with nodes", "acknowledged writes"], &[]);
@@ -148,7 +148,11 @@ fn report(salvaged: &Salvaged, lost: &BTreeSet<u64>) -> String {
         };
         table.row(vec![left.group.to_string(), list(&left.voters), writes.into()]);
     }
-    let mut text = table.to_string();
+    let mut text = if salvaged.groups.is_empty() {
+        format!("No group on this node needs the nodes {lost}.\n")
+    } else {
+        table.to_string()
+    };
     for group in &salvaged.gone {
         // Writing to a string does not fail.
         let _ = writeln!(text, "{group} is lost: none of its replicas is left");
@@ -156,8 +160,15 @@ fn report(salvaged: &Salvaged, lost: &BTreeSet<u64>) -> String {
     let _ = write!(
         text,
         "\nDo the same on all other nodes that are left, with the same --lost. Then start them.\n\
+         They serve clients once all of them run and have repaired the slots that were moving. Their logs name slots that may lack keys.\n\
          Never start the nodes {lost} with their old data: move their data directories away first.\n"
     );
+    if salvaged.has_only_newcomers {
+        text += "The cluster's config file names no node that is left. So start only one lost node at first, and wait until it is ready.\n";
+    }
+    if salvaged.finalizes {
+        text += "The repair makes the cluster's upgrade final: all nodes have to run this release.\n";
+    }
     text
 }
 

@@ -1,6 +1,7 @@
 //! `quorate status`: asks every node for its status and prints what is wrong, then tables of nodes, groups and shards, then what is under way.
 
 mod removed;
+mod settings;
 mod shards;
 mod signs;
 mod under_way;
@@ -84,7 +85,11 @@ pub fn run(options: &StatusOptions) -> ExitCode {
                 lines => format!("\n{lines}\n"),
             };
             let under_way = runtime.block_on(under_way::ask(&nodes, &answers));
-            troubles(&answers, &signs) + &tables(&answers, rows_max) + &under_way + &removed
+            troubles(&answers, &signs)
+                + &tables(&answers, rows_max)
+                + &settings::text(&answers)
+                + &under_way
+                + &removed
         };
         let printed = out::print_more(&format!("{clear}{text}"));
         if answers.iter().all(|(_, answer)| answer.is_err()) {

@@ -74,7 +74,7 @@ pub use pubsub::{Listener, Message, PubSub};
 pub use rpc::known_users::KnownUsers;
 pub use rpc::payloads::{About, ClientPause, Kind, Release, ShardLoad, Size};
 pub use rpc::{sent, traces};
-pub use settings::{Setting, Settings};
+pub use settings::{Setting, SettingStatus, Settings};
 pub use start::env::{Env, OpenDisk};
 pub use start::salvage::{SalvageError, Salvaged, salvage};
 pub use start::{NodeOptions, StartError};

@@ -1,168 +1,151 @@
-//! The settings that `CONFIG SET` changes. They are meant to be the same on all nodes, so a change is sent to every
-//! node. A node that is down misses it, and a node that restarts returns to the values of its config file.
+//! The values that settings have on this node. For each, the first of these counts:
+//!
+//! 1. what the cluster has stored, by `CONFIG SET` (`machine/settings.rs`; `node/settings.rs` keeps this node up to date)
+//! 2. what was set only in memory: by `DEBUG`, or by `CONFIG SET` before an upgrade from a release that stored nothing is final
+//! 3. the config file
+//! 4. Redis's default
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::base::events::Events;
 use crate::base::memory::Policy;
-use crate::config::LimitsSection;
-
-/// A setting. The order of the variants is their encoding in messages between nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Setting {
-    MaxMemory,
-    MaxMemoryPolicy,
-    MaxMemorySamples,
-    LfuLogFactor,
-    LfuDecayTime,
-    NotifyKeyspaceEvents,
-    SlowlogLogSlowerThan,
-    SlowlogMaxLen,
-    LatencyMonitorThreshold,
-    Timeout,
-    TrackingTableMaxKeys,
-    /// Changed by `DEBUG SET-ACTIVE-EXPIRE`, not by `CONFIG`.
-    ActiveExpire,
-    /// Histograms for `INFO latencystats`.
-    LatencyTracking,
-    TcpKeepalive,
-    // The rest have no effect: see [`TUNING`].
-    ActiveDefragCycleMax,
-    ActiveDefragCycleMin,
-    ActiveDefragIgnoreBytes,
-    ActiveDefragMaxScanFields,
-    ActiveDefragThresholdLower,
-    ActiveDefragThresholdUpper,
-    ActiveExpireEffort,
-    ActiveDefrag,
-    ActiveRehashing,
-    AppendFsync,
-    AutoAofRewriteMinSize,
-    AutoAofRewritePercentage,
-    DynamicHz,
-    HashMaxListpackEntries,
-    HashMaxListpackValue,
-    HllSparseMaxBytes,
-    Hz,
-    JemallocBgThread,
-    LazyfreeLazyEviction,
-    LazyfreeLazyExpire,
-    LazyfreeLazyServerDel,
-    LazyfreeLazyUserDel,
-    LazyfreeLazyUserFlush,
-    ListCompressDepth,
-    ListMaxListpackSize,
-    MaxMemoryEvictionTenacity,
-    NoAppendFsyncOnRewrite,
-    RdbSaveIncrementalFsync,
-    RdbCompression,
-    ReplBacklogSize,
-    ReplBacklogTtl,
-    ReplTimeout,
-    ReplicaLazyFlush,
-    ReplicaReadOnly,
-    ReplicaServeStaleData,
-    SetMaxIntsetEntries,
-    StreamNodeMaxBytes,
-    StreamNodeMaxEntries,
-    ZsetMaxListpackEntries,
-    ZsetMaxListpackValue,
-}
-
-const COUNT: usize = Setting::ZsetMaxListpackValue as usize + 1;
-
-/// Settings that tune what only Redis has, such as its encodings, and their defaults there. They are kept, so that a tool reads what it has
-/// set.
-const TUNING: &[(Setting, u64)] = &[
-    (Setting::ActiveDefragCycleMax, 25),
-    (Setting::ActiveDefragCycleMin, 1),
-    (Setting::ActiveDefragIgnoreBytes, 100 << 20),
-    (Setting::ActiveDefragMaxScanFields, 1000),
-    (Setting::ActiveDefragThresholdLower, 10),
-    (Setting::ActiveDefragThresholdUpper, 100),
-    (Setting::ActiveExpireEffort, 1),
-    (Setting::ActiveDefrag, 0),
-    (Setting::ActiveRehashing, 1),
-    (Setting::AppendFsync, 0),
-    (Setting::AutoAofRewriteMinSize, 64 << 20),
-    (Setting::AutoAofRewritePercentage, 100),
-    (Setting::DynamicHz, 1),
-    (Setting::HashMaxListpackEntries, 512),
-    (Setting::HashMaxListpackValue, 64),
-    (Setting::HllSparseMaxBytes, 3000),
-    (Setting::Hz, 10),
-    (Setting::JemallocBgThread, 1),
-    (Setting::LazyfreeLazyEviction, 0),
-    (Setting::LazyfreeLazyExpire, 0),
-    (Setting::LazyfreeLazyServerDel, 0),
-    (Setting::LazyfreeLazyUserDel, 0),
-    (Setting::LazyfreeLazyUserFlush, 0),
-    (Setting::ListCompressDepth, 0),
-    (Setting::ListMaxListpackSize, (-2_i64).cast_unsigned()),
-    (Setting::MaxMemoryEvictionTenacity, 10),
-    (Setting::NoAppendFsyncOnRewrite, 0),
-    (Setting::RdbSaveIncrementalFsync, 1),
-    (Setting::RdbCompression, 1),
-    (Setting::ReplBacklogSize, 1 << 20),
-    (Setting::ReplBacklogTtl, 3600),
-    (Setting::ReplTimeout, 60),
-    (Setting::ReplicaLazyFlush, 0),
-    (Setting::ReplicaReadOnly, 1),
-    (Setting::ReplicaServeStaleData, 1),
-    (Setting::SetMaxIntsetEntries, 512),
-    (Setting::StreamNodeMaxBytes, 4096),
-    (Setting::StreamNodeMaxEntries, 100),
-    (Setting::ZsetMaxListpackEntries, 128),
-    (Setting::ZsetMaxListpackValue, 64),
-];
+pub use crate::config::Setting;
+use crate::machine::settings::StoredSettings;
 
 /// A node's settings. Cheap to clone. A read is a single atomic load.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    values: Arc<[AtomicU64; COUNT]>,
-    /// Locked while this node's settings are changed.
-    pub(super) setting: Arc<Mutex<()>>,
-    /// Locked while a change is sent to all nodes.
-    pub changing: Arc<tokio::sync::Mutex<()>>,
+    values: Arc<[AtomicU64; Setting::ALL.len()]>,
+    sources: Arc<Mutex<Sources>>,
+    /// Locked while the node's replicas are told what the settings are.
+    pub(super) applying: Arc<Mutex<()>>,
+    /// Locked while a change that isn't stored is sent to all nodes.
+    pub(super) changing: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Debug, Default)]
+struct Sources {
+    stored: Arc<StoredSettings>,
+    /// The stored values that this program understands.
+    understood: BTreeMap<Setting, u64>,
+    unstored: BTreeMap<Setting, u64>,
+    file: BTreeMap<Setting, u64>,
+}
+
+/// A setting that doesn't simply have its default, for operators.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct SettingStatus {
+    pub name: &'static str,
+    pub value: String,
+    /// `"cluster"`, `"memory"` or `"file"`; see the module.
+    pub source: &'static str,
+    /// The value in this node's config file, if that has one.
+    pub file: Option<String>,
+}
+
+impl Sources {
+    /// The value of a setting and where it is from, unless that is the default.
+    fn find(&self, setting: Setting) -> Option<(u64, &'static str)> {
+        let all = [
+            (&self.understood, "cluster"),
+            (&self.unstored, "memory"),
+            (&self.file, "file"),
+        ];
+        all.into_iter()
+            .find_map(|(values, source)| Some((*values.get(&setting)?, source)))
+    }
 }
 
 impl Settings {
-    /// Redis's defaults, and the limits of the config file.
+    /// `file`: the values in the config file.
     #[must_use]
-    pub fn new(limits: &LimitsSection) -> Settings {
+    pub fn new(file: BTreeMap<Setting, u64>) -> Settings {
         let settings = Settings {
-            values: Arc::new([const { AtomicU64::new(0) }; COUNT]),
-            setting: Arc::default(),
+            values: Arc::new([const { AtomicU64::new(0) }; Setting::ALL.len()]),
+            sources: Arc::default(),
+            applying: Arc::default(),
             changing: Arc::default(),
         };
-        let initial = [
-            (Setting::MaxMemory, limits.maxmemory),
-            (Setting::MaxMemoryPolicy, limits.maxmemory_policy as u64),
-            (Setting::MaxMemorySamples, 5),
-            (Setting::LfuLogFactor, 10),
-            (Setting::LfuDecayTime, 1),
-            (Setting::SlowlogLogSlowerThan, 10_000),
-            (Setting::SlowlogMaxLen, 128),
-            (Setting::TrackingTableMaxKeys, 1_000_000),
-            (Setting::ActiveExpire, 1),
-            (Setting::LatencyTracking, 1),
-            (Setting::TcpKeepalive, 300),
-        ];
-        settings.set(&initial);
-        settings.set(TUNING);
+        settings.change(|sources| sources.file = file);
         settings
     }
 
-    /// Changes settings of this node only.
-    pub fn set(&self, changes: &[(Setting, u64)]) {
-        for (setting, value) in changes {
-            self.values[*setting as usize].store(*value, Ordering::Relaxed);
+    fn change<T>(&self, change: impl FnOnce(&mut Sources) -> T) -> T {
+        let mut sources = self.sources.lock();
+        let result = change(&mut sources);
+        for &setting in Setting::ALL {
+            let value = sources
+                .find(setting)
+                .map_or(setting.default_value(), |(value, _)| value);
+            self.values[setting as usize].store(value, Ordering::Relaxed);
         }
+        result
+    }
+
+    /// Changes settings in this node's memory only.
+    pub fn set(&self, changes: &[(Setting, u64)]) {
+        self.change(|sources| sources.unstored.extend(changes.iter().copied()));
+    }
+
+    /// The settings of `CONFIG` that were changed only in memory.
+    #[must_use]
+    pub fn unstored(&self) -> Vec<(Setting, u64)> {
+        let unstored = self.sources.lock().unstored.clone().into_iter();
+        unstored
+            .filter(|(setting, _)| !setting.names().is_empty())
+            .collect()
+    }
+
+    /// The newest stored settings that this node knows.
+    #[must_use]
+    pub fn stored(&self) -> Arc<StoredSettings> {
+        Arc::clone(&self.sources.lock().stored)
+    }
+
+    /// Takes stored settings if they are newer. Returns whether they are.
+    pub fn learn(&self, stored: &Arc<StoredSettings>) -> bool {
+        self.change(|sources| {
+            if stored.version() <= sources.stored.version() {
+                return false;
+            }
+            let understood = understand(stored);
+            for (setting, value) in &understood {
+                sources.unstored.remove(setting);
+                let in_file = sources.file.get(setting).filter(|in_file| *in_file != value);
+                if let Some(in_file) = in_file.filter(|_| sources.understood.get(setting) != Some(value)) {
+                    let (name, value, in_file) = (setting.name(), setting.show(*value), setting.show(*in_file));
+                    tracing::warn!(
+                        "{name} is {value:?} by CONFIG SET, and not {in_file:?} as in the config file. `QUORATE SETTINGS RESET {name}` \
+                         lets the file count again"
+                    );
+                }
+            }
+            (sources.stored, sources.understood) = (Arc::clone(stored), understood);
+            true
+        })
+    }
+
+    /// The settings of `CONFIG` that were given a value anywhere.
+    #[must_use]
+    pub fn status(&self) -> Vec<SettingStatus> {
+        let sources = self.sources.lock();
+        let named = Setting::ALL.iter().filter(|setting| !setting.names().is_empty());
+        let status = |&setting: &Setting| {
+            let (value, source) = sources.find(setting)?;
+            Some(SettingStatus {
+                name: setting.name(),
+                value: setting.show(value),
+                source,
+                file: sources.file.get(&setting).map(|value| setting.show(*value)),
+            })
+        };
+        named.filter_map(status).collect()
     }
 
     /// The value of a setting. Policies and events are numbers here.
@@ -261,35 +244,63 @@ impl Settings {
     }
 }
 
+/// Parses the stored values. A node of a later release may have stored some that this one doesn't know.
+fn understand(stored: &StoredSettings) -> BTreeMap<Setting, u64> {
+    let parse = |(name, value): (&String, &String)| {
+        let setting = Setting::named(name.as_bytes());
+        let parsed = setting.and_then(|setting| Some((setting, setting.read(value).ok()?)));
+        if parsed.is_none() {
+            tracing::warn!("this release doesn't know the stored setting {name} = {value:?}, and ignores it");
+        }
+        parsed
+    };
+    stored.values().iter().filter_map(parse).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::settings::SettingsChange;
 
     #[test]
-    fn a_change_is_visible_in_all_clones() {
-        let settings = Settings::new(&LimitsSection::default());
+    fn stored_values_count_before_those_in_memory_in_the_file_and_the_defaults() {
+        let settings = Settings::new([(Setting::MaxMemory, 7)].into());
         assert_eq!(
             (settings.maxmemory(), settings.maxmemory_policy()),
-            (0, Policy::NoEviction)
+            (7, Policy::NoEviction)
         );
-        assert_eq!(settings.slowlog_log_slower_than(), Some(10_000));
         assert_eq!(
-            (settings.timeout(), settings.latency_monitor_threshold()),
-            (None, None)
+            (settings.slowlog_log_slower_than(), settings.timeout()),
+            (Some(10_000), None)
         );
-        settings.clone().set(&[
-            (Setting::MaxMemory, 7),
-            (Setting::MaxMemoryPolicy, Policy::AllKeysLfu as u64),
-            (Setting::SlowlogLogSlowerThan, (-1_i64).cast_unsigned()),
-            (Setting::NotifyKeyspaceEvents, Events::ALL.code()),
-            (Setting::Timeout, 3),
+        settings
+            .clone()
+            .set(&[(Setting::MaxMemory, 8), (Setting::Timeout, 3)]);
+        assert_eq!(settings.maxmemory(), 8);
+
+        let mut stored = StoredSettings::default();
+        let mut store = |values: &[(&str, Option<&str>)]| {
+            let values = values
+                .iter()
+                .map(|&(name, value)| (name.into(), value.map(String::from)));
+            stored.change(SettingsChange::Values(values.collect()));
+            Arc::new(stored.clone())
+        };
+        let first = store(&[
+            ("maxmemory", Some("9")),
+            ("of-a-later-release", Some("1")),
+            ("slowlog-log-slower-than", Some("-1")),
         ]);
+        assert!(settings.learn(&first));
         assert_eq!(
-            (settings.maxmemory(), settings.maxmemory_policy()),
-            (7, Policy::AllKeysLfu)
+            (settings.maxmemory(), settings.slowlog_log_slower_than()),
+            (9, None)
         );
-        assert_eq!(settings.slowlog_log_slower_than(), None);
-        assert_eq!(settings.notify_keyspace_events(), Events::ALL);
-        assert_eq!(settings.timeout(), Some(Duration::from_secs(3)));
+        assert_eq!(settings.unstored(), [(Setting::Timeout, 3)]);
+        let status = &settings.status()[0];
+        assert_eq!((status.source, status.file.as_deref()), ("cluster", Some("7")));
+
+        assert!(settings.learn(&store(&[("maxmemory", None)])) && !settings.learn(&first));
+        assert_eq!(settings.maxmemory(), 7);
     }
 }

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::SharedSettings;
 use super::check::{Wrong, bad};
+use super::settings::check_key;
 
 /// The keys of `[cluster]` that a node's own file may have. Where data is doesn't depend on them.
 const OF_CLUSTER: [&str; 6] = [
@@ -26,7 +27,7 @@ pub(super) type Keys = BTreeMap<String, Value>;
 pub struct Changes(Vec<(&'static str, String, Value)>);
 
 impl Changes {
-    pub(super) fn new(sections: [(&'static str, Keys); 3]) -> Changes {
+    pub(super) fn new(sections: [(&'static str, Keys); 5]) -> Changes {
         let keys = |(section, keys): (&'static str, Keys)| {
             keys.into_iter().map(move |(key, value)| (section, key, value))
         };
@@ -44,6 +45,9 @@ impl Changes {
             if *section == "cluster" && !OF_CLUSTER.contains(&key.as_str()) {
                 let reason = format!("a node's own file can only have {} here", OF_CLUSTER.join(", "));
                 return bad(name, reason);
+            }
+            if *section == "settings" {
+                check_key(key, value)?;
             }
             let tried = SharedSettings::defaults().and_then(|all| all.with(section, key, value));
             if let Err(why) = tried {

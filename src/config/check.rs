@@ -49,6 +49,13 @@ pub(super) fn check_directory(key: &str, dir: &Path) -> Result<(), Wrong> {
     }
 }
 
+fn check_days(key: String, days: u32) -> Result<(), Wrong> {
+    if (1..=ARCHIVE_DAYS_MAX).contains(&days) {
+        return Ok(());
+    }
+    bad(key, format!("{days}: must be 1 to {ARCHIVE_DAYS_MAX}"))
+}
+
 /// Checks a node's threads, archive and addresses. Its keys begin with `prefix`. `taken` has the addresses at which the nodes before it are
 /// reached, with their keys.
 pub(super) fn check_node(
@@ -60,10 +67,7 @@ pub(super) fn check_node(
         let reason = format!("{}: must be 0 to {THREADS_MAX}", node.threads);
         return bad(format!("{prefix}threads"), reason);
     }
-    if !(1..=ARCHIVE_DAYS_MAX).contains(&node.archive_days) {
-        let reason = format!("{}: must be 1 to {ARCHIVE_DAYS_MAX}", node.archive_days);
-        return bad(format!("{prefix}archive_days"), reason);
-    }
+    check_days(format!("{prefix}archive_days"), node.archive_days)?;
     if let Some(key) = node.announces_in_vain() {
         let reason = format!("`{key}` is not set, so the node doesn't serve these clients");
         return bad(format!("{prefix}announce_{key}"), reason);
@@ -140,6 +144,8 @@ impl Config {
             );
         }
         self.check_sentinel_names()?;
+        self.settings.check()?;
+        check_days("archive.days".into(), self.archive.days)?;
         self.check_nodes()?;
         self.tls.check(&self.nodes)?;
         self.peers.check(&self.tls)?;
@@ -154,6 +160,7 @@ impl Config {
         let databases = self.check_databases();
         let checked = databases.and_then(|()| self.check_sentinel_names());
         let checked = checked.and_then(|()| self.check_times());
+        let checked = checked.and_then(|()| check_days("archive.days".into(), self.archive.days));
         checked.map_err(|wrong| ConfigError {
             file: file.display().to_string(),
             key: wrong.key,

@@ -14,11 +14,13 @@ use crate::ring::{Placement, Ring, VIRTUAL_NODES_DEFAULT, place};
 
 mod access;
 mod addresses;
+mod archive;
 mod changes;
 mod check;
 mod memory;
 mod node_file;
 mod security;
+mod settings;
 mod shared;
 #[cfg(test)]
 mod tests;
@@ -27,9 +29,11 @@ mod threads;
 
 pub use access::{AccessSection, Secret};
 pub use addresses::check_address;
+pub use archive::ArchiveSection;
 pub use changes::Changes;
 pub use node_file::{ConfigFile, NodeFile, Way};
 pub use security::{ClientCertificates, PeersSection, Port, TlsSection};
+pub use settings::{Setting, SettingsSection};
 pub use shared::SharedSettings;
 
 /// Groups hibernate only if `election_max_ms` is at least this; see [`Config::hibernate_ms`].
@@ -53,6 +57,10 @@ pub struct Config {
     pub timeouts: Timeouts,
     #[serde(default)]
     pub limits: LimitsSection,
+    #[serde(default)]
+    pub settings: SettingsSection,
+    #[serde(default)]
+    pub archive: ArchiveSection,
     /// Not among the settings that nodes tell each other.
     #[serde(default)]
     pub access: AccessSection,
@@ -139,9 +147,9 @@ pub struct NodeSection {
     pub zone: Option<String>,
     /// Threads for clients and groups; 0: chosen by the number of processors.
     pub threads: usize,
-    /// Directory for the log entries of the groups here, for restores to any moment. `None`: they are not archived.
+    /// Directory of this node's archive, in place of the cluster's ([`ArchiveSection`]). Empty: the node archives nothing.
     pub archive: Option<PathBuf>,
-    /// How many days can be restored from the archive.
+    /// How many days can be restored from that directory.
     pub archive_days: u32,
     names: Names,
     announced: Names,
@@ -377,6 +385,8 @@ impl Config {
             },
             timeouts: Timeouts::default(),
             limits: LimitsSection::default(),
+            settings: SettingsSection::default(),
+            archive: ArchiveSection::default(),
             access: AccessSection::default(),
             tls: TlsSection::default(),
             peers: PeersSection::default(),

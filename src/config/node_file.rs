@@ -79,6 +79,10 @@ struct Written {
     timeouts: Keys,
     #[serde(default)]
     limits: Keys,
+    #[serde(default)]
+    settings: Keys,
+    #[serde(default)]
+    archive: Keys,
 }
 
 #[derive(Debug, Deserialize)]
@@ -143,6 +147,8 @@ impl From<Written> for NodeFile {
                 ("cluster", written.cluster),
                 ("timeouts", written.timeouts),
                 ("limits", written.limits),
+                ("settings", written.settings),
+                ("archive", written.archive),
             ]),
         }
     }

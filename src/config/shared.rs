@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    AccessSection, ClusterSection, Config, LimitsSection, NodeSection, PeersSection, Timeouts, TlsSection,
+    AccessSection, ArchiveSection, ClusterSection, Config, LimitsSection, NodeSection, PeersSection,
+    SettingsSection, Timeouts, TlsSection,
 };
 use crate::base::NodeId;
 use crate::ring::Placement;
@@ -24,6 +25,10 @@ struct Sections {
     cluster: ClusterSection,
     timeouts: Timeouts,
     limits: LimitsSection,
+    #[serde(default)]
+    settings: SettingsSection,
+    #[serde(default)]
+    archive: ArchiveSection,
     /// The nodes of the cluster's config file. They are a part of its layout, which nodes and data directories compare.
     founders: Vec<NodeId>,
 }
@@ -53,6 +58,7 @@ impl TryFrom<String> for SharedSettings {
             ("cluster", serde_json::to_value(cluster)?),
             ("timeouts", serde_json::to_value(Timeouts::default())?),
             ("limits", serde_json::to_value(LimitsSection::default())?),
+            ("archive", serde_json::to_value(ArchiveSection::default())?),
         ] {
             if let Some(keys) = settings.get_mut(section).and_then(Value::as_object_mut) {
                 keys.retain(|key, _| known.get(key).is_some());
@@ -93,12 +99,16 @@ impl SharedSettings {
             cluster,
             timeouts,
             limits,
+            settings,
+            archive,
             founders,
         } = self.0.clone();
         Config {
             cluster: ClusterSection { data_dir, ..cluster },
             timeouts,
             limits,
+            settings,
+            archive,
             // The cluster has its users already.
             access: AccessSection::default(),
             tls: TlsSection::default(),
@@ -117,6 +127,8 @@ impl Config {
             cluster: self.cluster.clone(),
             timeouts: self.timeouts.clone(),
             limits: self.limits.clone(),
+            settings: self.settings.clone(),
+            archive: self.inherited_archive(),
             founders: self.founders(),
         })
     }

@@ -84,6 +84,26 @@ const MISTAKES: &[(&str, &str, &str)] = &[
         "[timeouts]\nelection_min_ms = 100",
         "timeouts.election_min_ms",
     ),
+    (
+        "[limits]",
+        "[settings]\ntimeout = -1",
+        "line 5: settings.timeout: -1: argument must be between",
+    ),
+    (
+        "[limits]",
+        "[settings]\nslowlog-max-len = 1",
+        "line 5: settings.slowlog-max-len: write it as `slowlog_max_len`",
+    ),
+    (
+        "[limits]",
+        "[settings]\nport = 1",
+        "line 5: settings.port: there is no such setting",
+    ),
+    (
+        "[limits]",
+        "[archive]\ndays = 0",
+        "line 5: archive.days: 0: must be",
+    ),
     ("[limits]", "[limits]\nconnections = 0", "limits.connections"),
     (
         "[limits]",

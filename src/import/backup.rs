@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 
-use super::job::{Failed, Job, Unit, shown};
+use super::job::{Existing, Failed, Job, Unit, shown};
 use super::mark::{self, Mark, Place};
 use super::pieces::{Pieces, SMALL_BYTES};
 use super::rdb::{Dump, Item, Key};
@@ -95,10 +95,16 @@ impl Contents {
 }
 
 /// Writes the keys and libraries of a backup into the cluster. `name` tells it from other backups, so that an interrupted restore goes on.
+/// `prepare` runs once the cluster has room for them.
 ///
 /// # Errors
 /// The restore is not complete. What it has written stays, and the next one goes on from there.
-pub async fn from_backup(name: &str, files: &[BackupFile], job: &Job<'_>) -> Result<(), Failed> {
+pub async fn from_backup(
+    name: &str,
+    files: &[BackupFile],
+    job: &Job<'_>,
+    prepare: impl AsyncFnOnce() -> Result<(), String>,
+) -> Result<(), Failed> {
     let restore = async {
         let mut fits = Ok(());
         for refused in files.iter().flat_map(|file| &file.contents.refused) {
@@ -108,14 +114,15 @@ pub async fn from_backup(name: &str, files: &[BackupFile], job: &Job<'_>) -> Res
         }
         fits?;
         let keys = sum(files.iter().map(|file| &file.contents.keys));
+        let databases: Vec<u16> = keys.keys().copied().collect();
         let new = Mark {
-            from: format!("the backup {name}"),
+            from: replace_or_go_on(name, &databases, job).await?,
             held: 0,
             releasing: false,
             place: Place::Files(vec![(0, 0); files.len()]),
         };
-        let databases: Vec<u16> = keys.keys().copied().collect();
         let begun = begin::at(job, &databases, new).await?;
+        prepare().await.map_err(Failed::told)?;
         write(files, job, begun).await?;
         let sized: Vec<_> = files
             .iter()
@@ -126,6 +133,29 @@ pub async fn from_backup(name: &str, files: &[BackupFile], job: &Job<'_>) -> Res
         count(files, &keys, job).await
     };
     job.unless_stopped(Box::pin(restore)).await
+}
+
+/// Empties the cluster if the restore replaces what it has, unless the same restore has done that and was interrupted. Returns what the
+/// mark calls this restore.
+async fn replace_or_go_on(name: &str, databases: &[u16], job: &Job<'_>) -> Result<String, Failed> {
+    let replacing = format!("the backup {name}, in place of all data");
+    if Mark::read(&job.target)
+        .await?
+        .is_some_and(|mark| mark.from == replacing)
+    {
+        return Ok(replacing);
+    }
+    if job.how.existing != Existing::Replace {
+        return Ok(format!("the backup {name}"));
+    }
+    // Nothing is deleted if the backup doesn't fit.
+    for &database in databases {
+        begin::size(job, database).await?;
+    }
+    let client = job.target.client(0).await?;
+    client.command(&["FLUSHALL"], true).await?;
+    client.command(&["FUNCTION", "FLUSH"], false).await?;
+    Ok(replacing)
 }
 
 fn sum<'a>(all: impl Iterator<Item = &'a BTreeMap<u16, u64>>) -> BTreeMap<u16, u64> {

@@ -43,17 +43,20 @@ pub async fn at(job: &Job<'_>, databases: &[u16], new: Mark) -> Result<Mark, Fai
     Ok(new)
 }
 
+/// The number of keys in a database that the import needs.
+pub async fn size(job: &Job<'_>, database: u16) -> Result<u64, Failed> {
+    match job.target.size(database).await {
+        Err(error) if no_such_database(&error) => Err(Failed::told(format!(
+            "the cluster has no database {database}. Raise `databases` in its config file, and restart the nodes one by one"
+        ))),
+        size => Ok(size?),
+    }
+}
+
 async fn make_room(job: &Job<'_>, databases: &[u16]) -> Result<(), Failed> {
     let mut full = Vec::new();
     for &database in databases {
-        let size = match job.target.size(database).await {
-            Err(error) if no_such_database(&error) => {
-                return Err(Failed::told(format!(
-                    "the cluster has no database {database}. Raise `databases` in its config file, and restart the nodes one by one"
-                )));
-            }
-            size => size?,
-        };
+        let size = size(job, database).await?;
         match job.how.existing {
             _ if size == 0 => {}
             Existing::Refuse => full.push(format!("database {database} has {size} keys")),

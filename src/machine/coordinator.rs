@@ -26,6 +26,7 @@ use super::read::{Read, ReadOutcome, Seen};
 use super::request::{Batch, Body, Decide, Decision, Refusal, Response, Stage, Staged, Ticket};
 use super::rules::Rules;
 use super::sessions::{Known, Sessions};
+use super::settings::StoredSettings;
 use super::users::{Users, UsersChange};
 use crate::base::{AttemptId, Millis, Mutant, TxnId, mutant};
 
@@ -48,6 +49,17 @@ pub struct Coordinator {
     /// As the map.
     #[serde(skip)]
     pub(super) users: Arc<Users>,
+    /// As the map.
+    #[serde(skip)]
+    pub(super) settings: Arc<StoredSettings>,
+}
+
+/// What the first coordinator stores about the whole cluster. Every node keeps a copy.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ClusterState {
+    pub map: ClusterMap,
+    pub users: Arc<Users>,
+    pub settings: Arc<StoredSettings>,
 }
 
 impl Coordinator {
@@ -89,6 +101,11 @@ impl Coordinator {
                 Body::Users(change) => {
                     self.once((request.id, request.below), |this| this.change_users(*change))
                 }
+                Body::Settings(change) => self.once((request.id, request.below), |this| {
+                    Arc::make_mut(&mut this.settings).change(*change);
+                    Response::Done
+                }),
+                Body::Recovered(state) => self.take_newer(*state),
                 Body::Sweep | Body::Digest => Response::Done,
                 Body::Withdraw => self.withdraw(request.id),
                 Body::Run { .. }
@@ -158,6 +175,25 @@ impl Coordinator {
         } else {
             Response::Conflict
         }
+    }
+
+    fn take_newer(&mut self, state: ClusterState) -> Response {
+        if self.map().is_none_or(|map| map.epoch < state.map.epoch) {
+            self.map = Some(Box::new(state.map));
+        }
+        if self.users.version() < state.users.version() {
+            self.users = state.users;
+        }
+        if self.settings.version() < state.settings.version() {
+            self.settings = state.settings;
+        }
+        Response::Done
+    }
+
+    /// The stored settings, if this is the first coordinator.
+    #[must_use]
+    pub fn settings(&self) -> &Arc<StoredSettings> {
+        &self.settings
     }
 
     /// The users, if this is the first coordinator.
@@ -301,6 +337,7 @@ impl Coordinator {
                 let is_news = self.users.version() != *version;
                 Seen::Users(is_news.then(|| Arc::clone(&self.users)))
             }
+            Read::Settings => Seen::Settings(Arc::clone(&self.settings)),
             Read::Run { .. } | Read::Pipeline { .. } | Read::Values { .. } | Read::Functions(_) => {
                 Seen::Nothing
             }

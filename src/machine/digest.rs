@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::keyspace::Object;
+use super::settings::StoredSettings;
 use super::slots::SlotState;
 use super::users::Users;
 use super::{Libraries, Machine, Rules};
@@ -99,7 +100,8 @@ impl Machine {
                 keys: 0,
                 rest: hash_of(coordinator)?
                     ^ coordinator.map().map_or(Ok(0), hash_of)?
-                    ^ hash_of_users(coordinator.users())?,
+                    ^ hash_of_users(coordinator.users())?
+                    ^ hash_of_settings(coordinator.settings())?,
             },
         })
     }
@@ -111,6 +113,14 @@ fn hash_of_libraries(libraries: &Libraries) -> Result<u64, CodecError> {
         return Ok(0);
     }
     hash_of(libraries)
+}
+
+/// 0 if none were ever stored.
+fn hash_of_settings(settings: &StoredSettings) -> Result<u64, CodecError> {
+    if settings.version() == 0 {
+        return Ok(0);
+    }
+    hash_of(settings)
 }
 
 /// 0 if no slots have ever moved from or to the shard.

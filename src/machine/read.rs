@@ -15,6 +15,7 @@ use super::locks::{Scope, scope_of};
 use super::map::ClusterMap;
 use super::overlay::Overlay;
 use super::request::Condition;
+use super::settings::StoredSettings;
 use super::shard::replies;
 use super::shard::{Fate, Shard};
 use super::users::Users;
@@ -55,6 +56,8 @@ pub enum Read {
         /// `unchanged` and `settled` are 0.
         since: Option<u64>,
     },
+    /// For the first coordinator: the stored settings. Only under [`Rules::STORED_SETTINGS`].
+    Settings,
 }
 
 /// The value and expiry of a key, or `None` if it is absent.
@@ -100,6 +103,7 @@ pub enum Seen {
         /// [`Shard::settled`], for the next read.
         settled: u64,
     },
+    Settings(Arc<StoredSettings>),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -134,7 +138,9 @@ impl Shard {
                 Err(outcome) => *outcome,
             },
             Read::Status(id) => ReadOutcome::Ready(Seen::Request(self.fate(*id))),
-            Read::Staged(_) | Read::Map(_) | Read::Users(_) => ReadOutcome::Ready(Seen::Nothing),
+            Read::Staged(_) | Read::Map(_) | Read::Users(_) | Read::Settings => {
+                ReadOutcome::Ready(Seen::Nothing)
+            }
             Read::Values { keys, most } => self.read_values(keys, *most, now, asked),
             Read::Functions(known) => {
                 let libraries = self.libraries();

@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::keyspace::object::{EXPIRY_COST, KEY_COST};
 use super::map::{MapChange, MapRefusal};
+use super::settings::SettingsChange;
 use super::slots::SlotStep;
 use super::users::UsersChange;
-use super::{Command, Failed, FunctionChange, Rules, Scope, Touches};
+use super::{ClusterState, Command, Failed, FunctionChange, Rules, Scope, Touches};
 use crate::base::{AttemptId, GroupId, Micros, Millis, NodeId, Reply, RequestId, TxnId};
 
 /// Identifies a request by its position in the log.
@@ -91,6 +92,10 @@ pub enum Body {
     Users(Box<UsersChange>),
     /// Shard: a step of moving slots from one shard to another.
     Slots(Box<SlotStep>),
+    /// First coordinator: change the stored settings.
+    Settings(Box<SettingsChange>),
+    /// First coordinator, after `quorate recover`: take each part of this state that is newer than its own.
+    Recovered(Box<ClusterState>),
 }
 
 /// How the commands of a [`Body::Run`] depend on each other.
@@ -435,7 +440,8 @@ impl Request {
             Body::Forget(attempts) => attempts.len() * 32,
             Body::Evict(keys) => keys.iter().map(|(key, _)| key.len() + 16).sum(),
             Body::Functions(change) => change.weight(),
-            Body::Map(_) => 4096,
+            Body::Map(_) | Body::Settings(_) => 4096,
+            Body::Recovered(state) => 4096 + state.users.weight(),
             Body::Users(change) => change.weight(),
             Body::Slots(step) => step.weight(),
             Body::Digest
@@ -451,44 +457,4 @@ impl Request {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::codec;
-    use crate::machine::commands;
-
-    #[test]
-    fn only_commands_that_set_strings_leave_nothing_in_the_state() {
-        let parse = |words: &[&'static str]| {
-            let args: Vec<Bytes> = words[1..].iter().map(|&word| word.into()).collect();
-            let spec = commands::find(words[0].as_bytes()).expect("a command");
-            commands::parse(spec, &args).expect("it can be parsed")
-        };
-        let run = |commands, conditions| {
-            Request::anonymous(Body::Run {
-                commands,
-                conditions,
-                mode: Mode::Each,
-            })
-        };
-        let set = || parse(&["set", "a", "b", "ex", "5"]);
-        assert!(run(vec![set(), parse(&["setnx", "a", "b"])], Vec::new()).leaves_nothing());
-        let push = parse(&["rpush", "a", "b"]);
-        assert!(!run(vec![set(), push], Vec::new()).leaves_nothing());
-        let whole = Condition::Whole { version: 1 };
-        assert!(!run(vec![set()], vec![whole]).leaves_nothing());
-        assert!(!Request::anonymous(Body::Sweep).leaves_nothing());
-    }
-
-    #[test]
-    fn modes_are_encoded_like_the_booleans_in_logs_of_the_first_release() {
-        let bytes = |mode: Mode| codec::encode(&mode).expect("it can be encoded");
-        assert_eq!(
-            bytes(Mode::Each),
-            codec::encode(&false).expect("it can be encoded")
-        );
-        assert_eq!(
-            bytes(Mode::Strict),
-            codec::encode(&true).expect("it can be encoded")
-        );
-    }
-}
+mod tests;

@@ -15,7 +15,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Body, Command, Condition, Request};
+use super::{Body, Command, Condition, Request, SlotStep};
 use crate::base::version;
 
 /// A version of the rules. Each includes the corrections of all earlier ones.
@@ -50,6 +50,10 @@ impl Rules {
     pub const SCRIPT_TIME: Rules = Rules::WHOLE_REPLIES;
     /// Changes of the map and of the users may have numbers. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const NUMBERED_CHANGES: Rules = Rules::WHOLE_REPLIES;
+    /// [`Body::Settings`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const STORED_SETTINGS: Rules = Rules::WHOLE_REPLIES;
+    /// [`Body::Recovered`] and [`SlotStep::Repair`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const RECOVERY: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -103,7 +107,10 @@ impl Request {
                 commands, conditions, ..
             } => (commands, conditions),
             Body::Prepare(prepare) => (&prepare.commands, &prepare.conditions),
+            Body::Slots(step) if matches!(**step, SlotStep::Repair(_)) => return Rules::RECOVERY,
             Body::Slots(_) => return Rules::MOVING_SLOTS,
+            Body::Settings(_) => return Rules::STORED_SETTINGS,
+            Body::Recovered(_) => return Rules::RECOVERY,
             Body::Map(_) | Body::Users(_) if self.id.is_some() => return Rules::NUMBERED_CHANGES,
             _ => return Rules::FIRST,
         };

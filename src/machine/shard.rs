@@ -14,7 +14,7 @@
 //!
 //! Submodules: `run`, `replies` and `strict` execute commands, `first_phase` prepares transactions, `second_phase` commits and aborts them. `parked`,
 //! `finished` and `removals` are parts of the state. `eviction` also removes expired keys. `serving` is for blocking commands, `listing`
-//! for `TXN`. `slots` and `departing` move slots to other shards. `stamps` has the versions of commits.
+//! for `TXN`. `slots` and `departing` move slots to other shards, `recovery` repairs them. `stamps` has the versions of commits.
 
 pub mod departing;
 pub mod eviction;
@@ -22,6 +22,7 @@ pub mod finished;
 mod first_phase;
 pub mod listing;
 pub mod parked;
+pub mod recovery;
 pub mod removals;
 pub mod replies;
 pub mod run;
@@ -325,9 +326,13 @@ impl Shard {
                 self.forget_kept(attempts);
                 Some(Response::Done)
             }
-            Body::Decide(_) | Body::Stage(_) | Body::Retire(_) | Body::Map(_) | Body::Users(_) => {
-                Some(Response::Refused(Refusal::Misdirected))
-            }
+            Body::Decide(_)
+            | Body::Stage(_)
+            | Body::Retire(_)
+            | Body::Map(_)
+            | Body::Users(_)
+            | Body::Settings(_)
+            | Body::Recovered(_) => Some(Response::Refused(Refusal::Misdirected)),
         };
         applying.out.extend(response.map(|response| (ticket, response)));
     }

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub use set::SlotSet;
 
+use super::SlotRepair;
 use super::keyspace::{Object, Value};
 use super::request::Response;
 use crate::base::{Millis, Reply, RequestId, SessionId};
@@ -115,6 +116,8 @@ pub enum SlotStep {
     CallOff { id: u64 },
     /// Give later writes versions that are higher than this one.
     Raise { version: u64 },
+    /// After `quorate recover`: forget all moves, and serve exactly the slots that the repair names.
+    Repair(SlotRepair),
 }
 
 /// A part of what a slot's new shard has to know.
@@ -149,6 +152,7 @@ impl SlotStep {
         match self {
             SlotStep::Import { items, .. } => items.iter().map(Arrival::weight).sum(),
             SlotStep::Close { slots, .. } | SlotStep::Arrive { slots, .. } => 6 * slots.ranges().len(),
+            SlotStep::Repair(repair) => 6 * (repair.keeps.len() + repair.adopts.len()),
             _ => 0,
         }
     }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::keyspace::object::warm_strings;
 use super::keyspace::{FrozenDatabase, Key, Keyspace, Object, Slot, Value};
 use super::map::ClusterMap;
+use super::settings::StoredSettings;
 use super::shard::{Head, Shard};
 use super::slots::SlotState;
 use super::users::Users;
@@ -17,9 +18,10 @@ use crate::base::limits::SNAPSHOT_SECTION_BYTES;
 use crate::base::{Mutant, mutant};
 
 /// The version of the format. Older ones are still read: 4 had a slot in one section, 5 a value, 6 no streams, 7 no functions, 8 no
-/// rules, 9 one database, no map, no users and no slots that move. All others are refused.
-const FORMAT_VERSION: u32 = 10;
+/// rules, 9 one database, no map, no users and no slots that move, 10 no settings. All others are refused.
+const FORMAT_VERSION: u32 = 11;
 /// A state that needs nothing newer is written in an older format, so that the program from before an upgrade can still read it.
+const FORMAT_WITHOUT_SETTINGS: u32 = 10;
 const FORMAT_WITH_ONE_DATABASE: u32 = 9;
 const FORMAT_WITHOUT_RULES: u32 = 8;
 const FORMAT_OLDEST: u32 = 4;
@@ -52,6 +54,8 @@ enum Section<S, H, C, M, L> {
     Users(Arc<Users>),
     /// Which slots a shard serves. Left out if none have ever moved from or to it.
     Slots(SlotState),
+    /// The stored settings, if the first coordinator has ever had any.
+    Settings(Arc<StoredSettings>),
 }
 
 /// An immutable copy of the state.
@@ -160,15 +164,16 @@ impl Frozen {
     /// The oldest format that has all that this state needs.
     fn format(&self) -> u32 {
         match self {
+            Frozen::Coordinator(coordinator) if coordinator.settings().version() > 0 => FORMAT_VERSION,
             Frozen::Shard { databases, slots, .. }
                 if !databases.iter().all(FrozenDatabase::is_plain) || !slots.is_new() =>
             {
-                FORMAT_VERSION
+                FORMAT_WITHOUT_SETTINGS
             }
             Frozen::Coordinator(coordinator)
                 if coordinator.map().is_some() || coordinator.users().version() > 0 =>
             {
-                FORMAT_VERSION
+                FORMAT_WITHOUT_SETTINGS
             }
             _ if self.rules() > Rules::FIRST => FORMAT_WITH_ONE_DATABASE,
             _ => FORMAT_WITHOUT_RULES,
@@ -204,6 +209,9 @@ impl Frozen {
                 }
                 if coordinator.users().version() > 0 {
                     write(&Section::Users(Arc::clone(coordinator.users())))?;
+                }
+                if coordinator.settings().version() > 0 {
+                    write(&Section::Settings(Arc::clone(coordinator.settings())))?;
                 }
                 Ok(())
             }
@@ -297,6 +305,7 @@ pub struct Thaw {
     rules: Option<Rules>,
     map: Option<Box<ClusterMap>>,
     users: Arc<Users>,
+    settings: Arc<StoredSettings>,
 }
 
 impl Thaw {
@@ -330,6 +339,7 @@ impl Thaw {
                 Section::Libraries(libraries) => self.libraries = libraries,
                 Section::Map(map) => self.map = Some(Box::new(map)),
                 Section::Users(users) => self.users = users,
+                Section::Settings(settings) => self.settings = settings,
                 Section::Slots(slots) => self.slots = slots,
                 Section::Rules(rules) if rules.are_known() => self.rules = Some(rules),
                 Section::Rules(rules) => return Err(rules.unknown()),
@@ -355,6 +365,7 @@ impl Thaw {
             (None, Some(mut coordinator)) => {
                 coordinator.map = self.map;
                 coordinator.users = self.users;
+                coordinator.settings = self.settings;
                 Machine::Coordinator(Box::new(coordinator))
             }
             _ => return Err("the snapshot has not exactly one head".into()),

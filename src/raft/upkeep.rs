@@ -231,11 +231,11 @@ impl Group {
         leads && self.inner.leadership.is_confirmed().await
     }
 
-    /// Whether this replica leads and has applied its whole log, so that its state is the newest one as soon as a quorum confirms that it
-    /// leads.
+    /// The index of the last entry, if this replica leads and has applied its whole log. Then its state is the newest one as soon as a quorum
+    /// confirms that it leads.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
-        self.inner.leadership.settled().is_some()
+    pub fn settled(&self) -> Option<u64> {
+        self.inner.leadership.settled().map(|(_, index)| index)
     }
 
     /// Transfers leadership to another voter, if that lacks no more of the log than one append carries. A transfer can't be cancelled,

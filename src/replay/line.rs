@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::SKEW_MS;
-use crate::base::{AttemptId, GroupId, Millis, codec, date};
+use crate::base::{AttemptId, GroupId, Millis, Mutant, codec, date, mutant};
 use crate::machine::{Batch, Body, Decision, Machine, Origin, Request, Response, Staged};
 
 /// What has happened to an attempt.
@@ -21,11 +21,13 @@ pub(super) struct Line {
     /// The index of the next entry to apply.
     pub next: u64,
     /// The time of the last entry that was seen.
-    pub last: Millis,
+    last: Millis,
+    /// A later time at which the log is known to have had no further entry.
+    idle_until: Millis,
     /// The time of the state with which the replay began. `None`: it began with the log's first entry.
     pub begun: Option<Millis>,
-    /// Whether nothing may have come after that entry: leaders log a digest some seconds after each change.
-    may_be_idle: bool,
+    /// Whether the last entry is a digest, which leaders log some seconds after each change.
+    ends_with_digest: bool,
     /// Entries after the moment, from `next` on. `None`: one of Raft itself.
     ahead: VecDeque<Option<Batch>>,
     /// Whether `ahead` has all that can matter.
@@ -37,7 +39,7 @@ pub(super) struct Line {
 }
 
 /// The time of an entry.
-fn time_of(payload: &[u8]) -> Result<Millis, String> {
+pub(super) fn time_of(payload: &[u8]) -> Result<Millis, String> {
     let (_, time): (Origin, Millis) = codec::decode_first(payload).map_err(|e| e.to_string())?;
     Ok(time)
 }
@@ -49,7 +51,8 @@ impl Line {
             begun: (next > 1).then(|| machine.time()),
             machine,
             next,
-            may_be_idle: true,
+            idle_until: 0,
+            ends_with_digest: true,
             ahead: VecDeque::new(),
             is_complete: false,
             missed: 0,
@@ -86,7 +89,7 @@ impl Line {
         self.last = self.last.max(time);
         if let Some(batch) = &batch {
             let is_digest = |request: &Request| matches!(request.body, Body::Digest);
-            self.may_be_idle = batch.requests.iter().any(is_digest);
+            self.ends_with_digest = batch.requests.iter().any(is_digest);
         }
         if time > until.saturating_add(SKEW_MS) {
             self.is_complete = true;
@@ -175,23 +178,50 @@ impl Line {
         last.map_or(0, |at| at + 1)
     }
 
+    /// Takes the fact that the log had no entry after `index` at `time`. To be called after the entries.
+    pub fn note_end(&mut self, index: u64, time: Millis) {
+        if index < self.wanted() {
+            self.idle_until = self.idle_until.max(time);
+        }
+    }
+
+    /// Takes the fact that a replica was being archived at `time`, by a release that recorded no ends of logs.
+    pub fn note_archived(&mut self, time: Millis) {
+        if self.ends_with_digest {
+            self.idle_until = self.idle_until.max(time);
+        }
+    }
+
+    /// The last moment up to which the entries are known to be complete. Further ones may have had the same time as the last.
+    pub fn reach(&self) -> Millis {
+        if mutant::is(Mutant::EndedArchiveTrusted) && self.ends_with_digest {
+            return Millis::MAX - 1;
+        }
+        self.last.max(self.idle_until).saturating_sub(1)
+    }
+
     /// Checks that no entry up to the moment is missing.
-    pub fn check(&self, group: GroupId, until: Millis) -> Result<(), String> {
-        if self.missed >= self.wanted() && self.next <= 1 {
+    pub fn check(&self, group: GroupId, moment: Millis) -> Result<(), String> {
+        let (wanted, reach) = (self.wanted(), date::text(self.reach()));
+        if wanted <= 1 && self.missed == 0 {
             return Err(format!(
-                "the archives of {group} begin later: choose a moment at least 20 seconds after the first start with `archive`"
+                "there is no archive of {group} for that time: name those of the nodes that had it, or a later moment"
             ));
         }
-        if self.missed >= self.wanted() {
-            let (wanted, last) = (self.wanted(), date::text(self.machine.time()));
+        if self.missed >= wanted && self.next <= 1 {
             return Err(format!(
-                "the archives lack entries of {group} from {wanted} on, after {last}. Name the archives of more nodes, or another moment"
+                "the archives of {group} begin later: choose a moment at least 20 seconds after the first start with an archive"
             ));
         }
-        if self.last < until && !self.may_be_idle && until != Millis::MAX {
-            let end = date::text(self.last);
+        if self.missed >= wanted {
             return Err(format!(
-                "the archives of {group} end at {end}, and may lack what came next: choose that time, or none for all that they have"
+                "the archives lack entries of {group} from {wanted} on, after {reach}. Name the archives of more nodes, or another moment"
+            ));
+        }
+        if self.reach() < moment {
+            return Err(format!(
+                "the archives of {group} end at {reach}, and may lack what came next. Name the archives of more nodes, or choose that \
+                 time or an earlier one"
             ));
         }
         Ok(())

@@ -8,6 +8,10 @@
 //! depends on: a transaction that is committed on one shard and not yet prepared on the next one, or slots that have left a shard and not
 //! yet arrived. Then the log that is behind goes on until it has that (`level.rs`).
 //!
+//! **Proof.** Each group has to show that its archives reach the moment: by an unbroken log up to a later entry, or by its leader's word that
+//! the log had no further entry at a later time (`line.rs`). An archive that just ends proves nothing, since the group may have moved to
+//! nodes that archive nothing.
+//!
 //! **Open transactions** end as the cluster would end them: one that is committed anywhere, or prepared by all participants, is committed,
 //! and any other one has never happened.
 
@@ -15,31 +19,40 @@ mod level;
 mod line;
 mod reading;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use reading::{archives, from_archives};
+pub use reading::{archives, cluster_of, from_archives};
 
 use self::line::Line;
 use crate::base::limits::CLOCK_OFF_MS;
-use crate::base::{GroupId, Millis, date};
+use crate::base::{GroupId, Millis, NodeId};
+use crate::machine::settings::StoredSettings;
 use crate::machine::users::Users;
 use crate::machine::{Coordinator, Machine, ShardCopy};
 
 /// By how much the times in two logs may differ for the same moment: each leader's clock may be off, in either direction.
 const SKEW_MS: Millis = 2 * CLOCK_OFF_MS.unsigned_abs();
-/// The group that has the cluster map and the users.
+/// Without a moment, the archives of a group may end so much earlier than those of others: nodes that fail at once don't write their last
+/// second, and clocks differ.
+const UNEVEN_MS: Millis = CLOCK_OFF_MS.unsigned_abs();
+/// The group that has the cluster map, the users and the settings.
 const HOME: GroupId = GroupId::Coordinator(0);
 
 /// What the cluster had at one moment.
 #[derive(Debug)]
 pub struct Past {
-    /// The time of the last log entry.
+    /// The moment up to which it has all writes.
     pub time: Millis,
+    /// The time of the last log entry. Without a moment to replay to, it may be later.
+    pub last: Millis,
     pub shards: BTreeMap<u16, ShardCopy>,
     pub users: Arc<Users>,
+    pub settings: Arc<StoredSettings>,
+    /// What [`Replay::finish_partly`] has let pass, in words.
+    pub lacking: Vec<String>,
 }
 
 /// The groups while their logs are replayed.
@@ -88,26 +101,88 @@ impl Replay {
         !self.lines.is_empty() && self.lines.values().all(Line::is_complete)
     }
 
+    /// Takes the fact that a group's log had no entry after `index` at `time`. To be called after the entries.
+    pub fn note_end(&mut self, group: GroupId, index: u64, time: Millis) {
+        if let Some(line) = self.lines.get_mut(&group) {
+            line.note_end(index, time);
+        }
+    }
+
+    /// Takes the time of the last entry that a node has archived with release d4924c4, which recorded no ends of logs. Groups that stayed
+    /// on that node count as idle until then. To be called after the entries.
+    pub fn note_released_archive(&mut self, node: NodeId, time: Millis) {
+        let Some(map) = self.home().and_then(Coordinator::map) else {
+            return;
+        };
+        let leaves = |group| map.moves.get(group).is_some_and(|step| step.from == Some(node));
+        let groups = map
+            .groups
+            .iter()
+            .filter(|(group, voters)| voters.contains(&node) && !leaves(*group));
+        for group in groups.map(|(group, _)| *group).collect::<Vec<_>>() {
+            if let Some(line) = self.lines.get_mut(&group) {
+                line.note_archived(time);
+            }
+        }
+    }
+
+    /// The groups that the cluster had at the moment, by its map or by their logs.
+    fn groups(&self) -> BTreeSet<GroupId> {
+        let map = self.home().and_then(Coordinator::map).into_iter();
+        let formed = map.flat_map(|map| map.groups.keys().filter(|group| !map.fresh.contains(*group)));
+        let begun = self.lines.iter().filter(|(_, line)| line.next > 1);
+        let begun = begun.map(|(group, _)| group);
+        formed.chain(begun).copied().chain([HOME]).collect()
+    }
+
+    /// The moments that the archives of the groups reach.
+    fn reaches(&self) -> impl Iterator<Item = Millis> {
+        let groups = self.groups().into_iter();
+        groups.map(|group| self.lines.get(&group).map_or(0, Line::reach))
+    }
+
+    /// Why groups can't prove that they reach the moment, those that end first at the front.
+    fn lacking(&self) -> Vec<String> {
+        let moment = match self.until {
+            Millis::MAX => self.reaches().max().unwrap_or(0).saturating_sub(UNEVEN_MS),
+            until => until,
+        };
+        let why = |group: GroupId| match self.lines.get(&group) {
+            Some(line) => line.check(group, moment).err().map(|why| (line.reach(), why)),
+            None => Some((
+                0,
+                format!("there is no archive of {group}: name those of the nodes that had it"),
+            )),
+        };
+        let mut lacking: Vec<(Millis, String)> = self.groups().into_iter().filter_map(why).collect();
+        lacking.sort();
+        lacking.into_iter().map(|(_, why)| why).collect()
+    }
+
     /// Ends the replay.
     ///
     /// # Errors
-    /// Entries are missing.
-    pub fn finish(mut self) -> Result<Past, String> {
-        for (group, line) in &self.lines {
-            line.check(*group, self.until)?;
+    /// Entries are missing, or may be.
+    pub fn finish(self) -> Result<Past, String> {
+        match self.lacking().into_iter().next() {
+            Some(why) => Err(why),
+            None => self.finish_partly(),
         }
-        self.check_groups()?;
-        // Clients may have been idle since, but the cluster isn't for long.
-        let last = self.lines.values().map(|line| line.last).max().unwrap_or(0);
-        if self.until != Millis::MAX && last < self.until {
-            let end = date::text(last);
-            return Err(format!(
-                "the archives end at {end}: without a time, all that they have is restored"
-            ));
-        }
+    }
+
+    /// Ends the replay, even if the archives of some groups don't reach the moment.
+    ///
+    /// # Errors
+    /// A transaction or a move of slots is known to be cut in two.
+    pub fn finish_partly(mut self) -> Result<Past, String> {
+        let lacking = self.lacking();
+        let time = self.reaches().fold(self.until, Millis::min);
         let commits = level::level(&mut self.lines)?;
-        let users = self.home().map(|home| Arc::clone(home.users()));
-        let time = self.lines.values().map(|line| line.machine.time()).max();
+        let home = self
+            .home()
+            .map(|home| (Arc::clone(home.users()), Arc::clone(home.settings())));
+        let (users, settings) = home.unwrap_or_default();
+        let last = self.lines.values().map(|line| line.machine.time()).max();
         let mut shards = BTreeMap::new();
         for (group, line) in self.lines {
             let next = line.next;
@@ -118,32 +193,16 @@ impl Replay {
             }
         }
         Ok(Past {
-            time: time.unwrap_or(0),
+            time,
+            last: last.unwrap_or(0),
             shards,
-            users: users.unwrap_or_default(),
+            users,
+            settings,
+            lacking,
         })
     }
 
     fn home(&self) -> Option<&Coordinator> {
         self.lines.get(&HOME)?.machine.as_coordinator()
-    }
-
-    /// Checks that no group is missing altogether.
-    fn check_groups(&self) -> Result<(), String> {
-        let home = self
-            .home()
-            .ok_or("there is no archive of coordinator-0, which knows all shards")?;
-        let formed = home
-            .map()
-            .into_iter()
-            .flat_map(|map| map.groups.keys().filter(move |group| !map.fresh.contains(*group)));
-        for group in formed {
-            if self.lines.get(group).is_none_or(|line| line.next <= 1) {
-                return Err(format!(
-                    "there is no archive of {group}: name those of the nodes that had it"
-                ));
-            }
-        }
-        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 mod placement;
 pub mod planner;
+pub mod recovery;
 pub mod relief;
 pub mod slots;
 pub use crate::base::slot::{SLOTS, hash_tag, slot_of};

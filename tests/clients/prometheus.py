@@ -115,7 +115,7 @@ def promtool_accepts_config_and_rules(_monitored):
         assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
-def slow_links_and_unread_replies_raise_alerts(_monitored):
+def bad_figures_raise_alerts(_monitored):
     series = {
         'quorate_peer_round_trip_seconds{peer="2"}': 0.001,
         'quorate_peer_round_trip_seconds{peer="3"}': 0.2,
@@ -126,9 +126,16 @@ def slow_links_and_unread_replies_raise_alerts(_monitored):
         'quorate_peer_linked{peer="4"}': 0,
         'quorate_memory_used_bytes{by="replies"}': 200 << 20,
         'quorate_memory_used_bytes{by="keys"}': 1 << 30,
+        'quorate_unarchived_groups{job="a",instance="1"}': 2,
+        # Only a node that is cut off misses an archive.
+        'quorate_unarchived_groups{job="b",instance="1"}': 2,
+        'quorate_unarchived_groups{job="b",instance="2"}': 0,
+        'quorate_backup_age_seconds{job="c"}': 27 * 3600,
+        'quorate_backup_age_seconds{job="d"}': 25 * 3600,
     }
-    firing = 'count by (peer, by) (ALERTS{alertname=~"QuorateSlowLink|QuorateRepliesUnread", alertstate="firing"})'
-    expected = [{"labels": labels, "value": 1} for labels in ('{peer="3"}', '{by="replies"}')]
+    names = "QuorateSlowLink|QuorateRepliesUnread|QuorateGroupsUnarchived|QuorateBackupOld"
+    firing = f'count by (peer, by, job) (ALERTS{{alertname=~"{names}", alertstate="firing"}})'
+    expected = [{"labels": labels, "value": 1} for labels in ('{peer="3"}', '{by="replies"}', '{job="a"}', '{job="c"}')]
     test = {
         "interval": "1m",
         "input_series": [{"series": name, "values": f"{value}+0x10"} for name, value in series.items()],
@@ -209,7 +216,7 @@ def a_dead_node_raises_alerts(monitored):
 
 TESTS = (
     promtool_accepts_config_and_rules,
-    slow_links_and_unread_replies_raise_alerts,
+    bad_figures_raise_alerts,
     all_nodes_are_scraped,
     promtool_accepts_the_metrics,
     released_names_are_there,

@@ -55,7 +55,7 @@ fn assert_ended(client: &mut Client) {
 }
 
 #[test]
-fn config_set_changes_all_nodes_and_a_restarted_node_uses_its_config_file() {
+fn config_set_changes_all_nodes_for_good() {
     let mut nodes = Nodes::start(|text| {
         text.replace("# maxmemory = 0", "maxmemory = \"64mb\"").replace(
             "# maxmemory_policy = \"noeviction\"",
@@ -100,18 +100,17 @@ fn config_set_changes_all_nodes_and_a_restarted_node_uses_its_config_file() {
     }
     nodes.kill(2);
     nodes.start_node(2);
-    assert_eq!(setting(&mut nodes.client(2), "maxmemory"), (64 << 20).to_string());
+    assert_eq!(
+        setting(&mut nodes.client(2), "maxmemory"),
+        (100 << 20).to_string()
+    );
     let reply = call(&mut first, &["CONFIG", "SET", "timeout", "7", "maxclients", "5"]);
     assert!(
         matches!(&reply, Reply::Error(why) if why.contains("limits.connections")),
         "{reply:?}"
     );
     assert_eq!(setting(&mut first, "timeout"), "0", "all are changed, or none");
-    let reply = call(&mut first, &["CONFIG", "REWRITE"]);
-    assert!(
-        matches!(&reply, Reply::Error(why) if why.contains("config file")),
-        "{reply:?}"
-    );
+    ok(&mut first, &["CONFIG", "REWRITE"]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use quorate::base::{GroupId, Reply};
 use quorate::machine::{Body, Decision, Mode, Request, Response, Rules, Staged, Vote, scope_of};
 use quorate::txn::{Answer, Coordinator, Effect, Part, Txn};
 
+use crate::mutants::mutate;
 use crate::talk::*;
 
 const MIB: usize = 1 << 20;
@@ -26,30 +27,10 @@ fn replies(response: Response) -> Vec<Reply> {
     replies
 }
 
-/// Activates the mutant that this process has to run with, if any.
-fn mutate() {
-    #[cfg(any(feature = "mutants", debug_assertions))]
-    if let Ok(name) = std::env::var("QUORATE_MUTANT") {
-        quorate::base::mutant::activate(&name).expect("a mutant's name");
-    }
-}
-
 #[cfg(any(feature = "mutants", debug_assertions))]
 #[test]
 fn each_mutant_of_large_replies_is_found() {
-    use quorate::base::mutant::{Hunt, Mutant};
-    for mutant in Mutant::ALL.iter().filter(|mutant| mutant.hunt() == Hunt::Replies) {
-        let output = std::process::Command::new(std::env::current_exe().expect("this test"))
-            .args(["large_replies::a"])
-            .env("QUORATE_MUTANT", mutant.name())
-            .output();
-        let said = output.expect("this test can be run").stdout;
-        assert!(
-            String::from_utf8_lossy(&said).contains("1 passed; 1 failed"),
-            "{}",
-            mutant.name()
-        );
-    }
+    crate::mutants::assert_found(quorate::base::mutant::Hunt::Replies, &["large_replies::a"]);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use quorate::machine::{
 use quorate::replay::{Past, Replay};
 
 use crate::copies::entries;
+use crate::mutants::mutate;
 use crate::talk::*;
 
 const BEGIN: Millis = 1000;
@@ -76,12 +77,16 @@ impl World {
         }
     }
 
-    fn past(&self, until: Millis) -> Result<Past, String> {
+    fn replay(&self, until: Millis) -> Result<Replay, String> {
         let mut replay = Replay::new(until);
         for (group, index, payload) in &self.log {
             replay.take(*group, *index, payload)?;
         }
-        replay.finish()
+        Ok(replay)
+    }
+
+    fn past(&self, until: Millis) -> Result<Past, String> {
+        self.replay(until)?.finish()
     }
 }
 
@@ -204,7 +209,7 @@ fn a_log_that_ends_early_or_has_a_gap_is_noticed() {
     let late = world
         .past(world.now + 1)
         .expect_err("there is no such moment yet");
-    assert!(late.contains("the archives end at"), "{late}");
+    assert!(late.contains("may lack what came next"), "{late}");
 
     // Entries may come in any order, if they come again.
     let mut replay = Replay::new(Millis::MAX);
@@ -234,6 +239,52 @@ fn a_log_that_ends_early_or_has_a_gap_is_noticed() {
     let early = world.past(Millis::MAX).expect_err("a part is missing");
     assert!(early.contains("choose that time"), "{early}");
     assert!(world.past(begun - 20).is_ok());
+}
+
+#[test]
+fn an_archive_that_ends_proves_nothing_without_the_leaders_word() {
+    mutate();
+    let mut world = World::new(CLOCKS[0]);
+    world.ask(shard(0), run("SET a old"));
+    world.end();
+    let idle = world.groups[&shard(0)].0.index;
+    world.now += 30_000;
+    world.ask(shard(0), run("SET a new"));
+    world.now += 30_000;
+    world.end();
+    // The shard has moved to nodes that archive nothing.
+    world
+        .log
+        .retain(|(group, index, _)| *group != shard(0) || *index <= idle);
+    let replayed = |until, ends: &[(u64, Millis)]| {
+        let mut replay = world.replay(until).expect("all entries are known");
+        for &(index, time) in ends {
+            replay.note_end(shard(0), index, time);
+        }
+        replay
+    };
+    let ends = [(idle, BEGIN + 20_000), (idle + 1, BEGIN + 50_000)];
+    for (until, ends) in [
+        (BEGIN + 10_000, &[][..]),
+        (BEGIN + 40_000, &ends),
+        (Millis::MAX, &ends),
+    ] {
+        let refused = replayed(until, ends)
+            .finish()
+            .expect_err("the shard may lack writes");
+        assert!(refused.contains("the archives of shard-0 end at"), "{refused}");
+    }
+    let past = replayed(BEGIN + 10_000, &ends)
+        .finish()
+        .expect("the shard was idle then");
+    assert_eq!(
+        (found(&past)[0]["a"].as_str(), past.time),
+        ("old", BEGIN + 10_000)
+    );
+    let partial = replayed(Millis::MAX, &ends)
+        .finish_partly()
+        .expect("no transaction is cut");
+    assert_eq!((partial.time, partial.lacking.len()), (BEGIN + 19_999, 1));
 }
 
 /// Moves the slot of the key `a` from the first shard to the second one, one step a millisecond.

@@ -36,6 +36,9 @@ pub struct Manifest {
     pub files: Vec<FileFacts>,
     /// As `ACL LIST` shows them. `None`: they were left out.
     pub users: Option<Vec<String>>,
+    /// What `CONFIG SET` had stored. `None`: the backup is of a release that stored nothing.
+    #[serde(default)]
+    pub settings: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -204,6 +207,7 @@ mod tests {
             version: 7,
             files: vec![facts("shard-0.rdb", b"some keys")],
             users: None,
+            settings: None,
         }
     }
 

@@ -4,7 +4,7 @@
 //!  DIR/.lock                             held while a backup is written
 //!  DIR/.unfinished-…/                    becomes the next backup when it is whole and on disk
 //!  DIR/2026-02-28T03-00-01Z/             a backup: its name is its moment
-//!                          manifest.json what the files have, with their checksums; the users
+//!                          manifest.json what the files have, with their checksums; the users and settings
 //!                          shard-0.rdb … the keys of each shard, as Redis saves them; the first file has the functions, too
 //! ```
 
@@ -12,6 +12,7 @@ mod archive;
 mod manifest;
 mod replay;
 pub mod restore;
+mod server_state;
 mod shelf;
 mod syncer;
 mod take;
@@ -65,7 +66,7 @@ enum What {
     /// Make a backup of an earlier moment, from the archives of the nodes.
     ///
     /// `quorate restore` then fills a cluster from it. Exit code: 1 if the archives lack something, 2 if the directory can't be used or the
-    /// arguments are wrong.
+    /// arguments are wrong, 3 if --partial has let something pass.
     Replay(replay::ReplayOptions),
 }
 
@@ -137,17 +138,27 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
     for refused in manifest.files.iter().flat_map(|file| &file.contents.refused) {
         out::error(format_args!("it can't be restored: {refused}"));
     }
+    let record = async || {
+        if let Err(why) = take::record(&options.nodes, nodes, &manifest).await {
+            out::error(format_args!(
+                "warning: the backup is complete, but the cluster has not recorded its time: {why}"
+            ));
+        }
+    };
     if shelf.is_spool() {
-        let folder = unfinished.path().to_owned();
+        let (folder, manifest) = (unfinished.path().to_owned(), manifest.clone());
         // Writing may block for long. In a thread of its own, it doesn't delay an end by Ctrl-C.
         let sent = background("archive", Urgency::Lower, move || {
             archive::send(&folder, &manifest)
         });
-        return sent.await.map_err(|e| format!("cannot write the archive: {e}"));
+        sent.await.map_err(|e| format!("cannot write the archive: {e}"))?;
+        record().await;
+        return Ok(());
     }
     let kept = shelf.finish(unfinished, &manifest.name()).map_err(unkept)?;
     // The backup is complete, even if this line can't be printed.
     let _ = out::print(&format!("{}: {}\n", kept.display(), manifest.summary()));
+    record().await;
     if let Some(count) = options.keep {
         // Otherwise a job that goes on with a new, empty cluster would soon have deleted all that is left of the old one.
         let is_of_this_cluster =

@@ -14,7 +14,7 @@ use quorate::import::look_through;
 use quorate::machine::rdb::file::FileWriter;
 use quorate::machine::users::Users;
 use quorate::machine::{PartStart, ShardCopy};
-use quorate::replay::{Past, archives, from_archives};
+use quorate::replay::{Past, archives, cluster_of, from_archives};
 use sha2::{Digest, Sha256};
 
 use super::bar;
@@ -25,18 +25,25 @@ use crate::cli::out;
 /// The user `default` of a cluster that has changed nothing about it.
 const DEFAULT_USER: &str = "user default on nopass ~* &* +@all";
 
+/// The exit code if --partial has let something pass.
+const PARTIAL: u8 = 3;
+
 #[derive(Debug, Args)]
 pub struct ReplayOptions {
     /// The directory for backups, which gets a new folder.
     #[arg(value_name = "DIR")]
     to: PathBuf,
-    /// An archive, as in the key `archive` of a node, or a folder in it, of a cluster or a node. Can be given several times.
+    /// An archive, as under [archive] in the config file, or a folder in it, of a cluster or a node. Can be given several times.
     #[arg(long, value_name = "DIR", required = true)]
     archive: Vec<PathBuf>,
     /// The moment, in UTC: 2026-02-28T12:34:56Z, or with a fraction, 2026-02-28T12:34:56.789Z. What has happened up to then is in the
     /// backup. Without it, all that the archives have.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     until: Option<Millis>,
+    /// Without --until: make the backup although the archives of some groups end long before those of others, and name these groups.
+    /// Their later writes are missing then, also their parts of transactions.
+    #[arg(long, conflicts_with = "until")]
+    partial: bool,
     /// Leave out the users, and the hashes of their passwords.
     #[arg(long)]
     no_users: bool,
@@ -46,7 +53,7 @@ fn moment(text: &str) -> Result<Millis, String> {
     date::parse(text).ok_or_else(|| "a time looks like 2026-02-28T12:34:56Z".into())
 }
 
-/// Exit code 1 if the archives lack something, 2 if a directory can't be used.
+/// Exit code 1 if the archives lack something, 2 if a directory can't be used, 3 if the backup is partial.
 pub fn run(options: &ReplayOptions) -> ExitCode {
     let mut folders = Vec::new();
     for dir in &options.archive {
@@ -69,7 +76,7 @@ pub fn run(options: &ReplayOptions) -> ExitCode {
     let made = make(options, &folders, &shelf, &bar);
     bar.finish_and_clear();
     match made {
-        Ok(text) if out::print(&text) => ExitCode::SUCCESS,
+        Ok((text, code)) if out::print(&text) => code,
         Ok(_) => ExitCode::FAILURE,
         Err(why) => {
             out::error(why);
@@ -78,49 +85,68 @@ pub fn run(options: &ReplayOptions) -> ExitCode {
     }
 }
 
-/// Returns what to tell the user.
+/// Returns what to tell the user, and the exit code.
 fn make(
     options: &ReplayOptions,
     folders: &[PathBuf],
     shelf: &Shelf,
     bar: &ProgressBar,
-) -> Result<String, String> {
+) -> Result<(String, ExitCode), String> {
+    let cluster = cluster_of(folders)?;
     bar.set_message("replaying");
-    let past = from_archives(folders, options.until.unwrap_or(Millis::MAX), &|read| {
-        bar.inc(read);
+    let replay = from_archives(folders, options.until.unwrap_or(Millis::MAX), &|read| {
+        bar.inc(read)
     })?;
+    let past = match (options.until, options.partial) {
+        (_, true) => replay.finish_partly()?,
+        (Some(_), _) => replay.finish()?,
+        (None, _) => replay
+            .finish()
+            .map_err(|why| format!("{why}. --partial takes what there is"))?,
+    };
     bar.set_message("writing");
     let failed = |e: std::io::Error| format!("the backup can't be kept: {e}");
     let unfinished = shelf.begin().map_err(failed)?;
-    let time = options.until.unwrap_or(past.time);
+    let time = options.until.unwrap_or(past.time.max(past.last));
     let mut files = Vec::new();
     for (shard, copy) in &past.shards {
         files.push(write(*shard, copy, unfinished.path())?);
     }
     let manifest = Manifest {
         format: FORMAT,
-        cluster: cluster_of(folders),
+        cluster,
         time,
         nodes: BTreeMap::new(),
         databases: databases(&past),
         version: past.shards.values().map(ShardCopy::version).max().unwrap_or(0),
         files,
         users: (!options.no_users).then(|| lines(&past.users)),
+        settings: Some(past.settings.values().clone()),
     };
     manifest.save(unfinished.path()).map_err(failed)?;
     for refused in manifest.files.iter().flat_map(|file| &file.contents.refused) {
         out::error(format_args!("it can't be restored: {refused}"));
     }
     let kept = shelf.finish(unfinished, &manifest.name()).map_err(failed)?;
-    let (summary, time) = (manifest.summary(), date::text(time));
-    Ok(format!("{}: {summary}, as they were at {time}\n", kept.display()))
-}
-
-/// The cluster's id: the name of the folder above that of a node.
-fn cluster_of(folders: &[PathBuf]) -> String {
-    let node = folders.first().and_then(|folder| folder.canonicalize().ok());
-    let cluster = node.as_deref().and_then(Path::parent).and_then(Path::file_name);
-    cluster.map_or_else(String::new, |name| name.to_string_lossy().into_owned())
+    for why in &past.lacking {
+        out::error(format_args!("not complete: {why}"));
+    }
+    let (whole, last) = (date::text(past.time), date::text(time));
+    let (moment, code) = match past.lacking.len() {
+        0 if past.time == time => (format!("as they were at {whole}"), ExitCode::SUCCESS),
+        0 => (
+            format!("with all writes up to {whole}, and some up to {last}"),
+            ExitCode::SUCCESS,
+        ),
+        groups => (
+            format!("with writes up to {last}, but {groups} group(s) end earlier"),
+            ExitCode::from(PARTIAL),
+        ),
+    };
+    Ok((
+        format!("{}: {}, {moment}\n", kept.display(), manifest.summary()),
+        code,
+    ))
 }
 
 /// How many databases the keys need.

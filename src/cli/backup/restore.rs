@@ -8,12 +8,12 @@ use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use clap::Args;
-use quorate::client::{Client, Options};
+use quorate::client::Options;
 use quorate::host::system_clock;
 use quorate::import::{self, Check, Existing, Follow, How};
 
-use super::bar;
-use super::manifest::{self, FileFacts, Manifest};
+use super::manifest::{FileFacts, Manifest};
+use super::{bar, server_state};
 use crate::cli::import::carry_out;
 use crate::cli::nodes::{NodeOptions, Nodes};
 use crate::cli::out;
@@ -22,7 +22,6 @@ use crate::cli::out;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Files whose checksums are computed at the same time.
 const CHECKS_AT_ONCE: usize = 4;
-const DEFAULT_USER: &str = "default";
 
 /// Options of `quorate restore`.
 #[derive(Debug, Args)]
@@ -31,7 +30,8 @@ pub struct RestoreOptions {
     /// A backup, or a directory for backups, of which the newest is restored.
     #[arg(value_name = "DIR")]
     from: PathBuf,
-    /// Delete what the cluster has in the databases of the backup.
+    /// Delete all that the cluster has: the keys of all databases and the functions first, then the settings and users that the backup
+    /// lacks.
     #[arg(long)]
     replace: bool,
     /// Keep what the cluster has, except for keys that the backup has as well.
@@ -43,6 +43,9 @@ pub struct RestoreOptions {
     /// Restore no users. Otherwise those in the backup replace users of the same name, also `default`, once all keys are there.
     #[arg(long)]
     no_users: bool,
+    /// Restore no settings. Otherwise those that CONFIG SET had changed are set before the keys are written.
+    #[arg(long)]
+    no_settings: bool,
     #[command(flatten)]
     nodes: NodeOptions,
 }
@@ -104,12 +107,24 @@ async fn restore(
         folder: PathBuf::new(),
     };
     let (name, files) = (name(manifest), manifest.files_in(folder));
+    let settings = async || match manifest.settings.as_ref().filter(|_| !options.no_settings) {
+        Some(settings) => server_state::restore_settings(&client, settings, options.replace).await,
+        None => Ok(()),
+    };
+    let evicted = server_state::evictions(nodes, &addresses).await;
     let code = carry_out((&options.nodes, nodes), how, async |job: &import::Job<'_>| {
-        import::from_backup(&name, &files, job).await
+        import::from_backup(&name, &files, job, settings).await
     });
-    let code = Box::pin(code).await?;
-    if !options.no_users {
-        restore_users(&client, manifest.users.as_deref().unwrap_or_default()).await?;
+    let code = Box::pin(code).await;
+    let mut now = server_state::evictions(nodes, &addresses).await.into_iter();
+    if now.any(|(address, count)| evicted.get(&address).is_some_and(|before| *before < count)) {
+        return Err("the cluster has evicted keys during the restore, so it is not complete. Give it more memory or nodes, or raise its \
+                    maxmemory and add --no-settings. Then restore again"
+            .into());
+    }
+    let code = code?;
+    if let Some(users) = manifest.users.as_ref().filter(|_| !options.no_users) {
+        server_state::restore_users(&client, users, options.replace).await?;
     }
     Ok(code)
 }
@@ -140,61 +155,4 @@ fn check(folder: &Path, manifest: &Manifest) -> Result<(), String> {
     })?;
     bar.finish_and_clear();
     Ok(())
-}
-
-/// The requests that restore users, from lines of `ACL LIST`. The user `default` comes last: it may lose the right to go on.
-fn requests(lines: &[String]) -> Vec<Vec<&str>> {
-    let mut requests: Vec<Vec<&str>> = lines.iter().filter_map(|line| request(line)).collect();
-    requests.sort_by_key(|words| words[2] == DEFAULT_USER);
-    requests
-}
-
-/// `user NAME RULE …` becomes `ACL SETUSER NAME reset RULE …`.
-fn request(line: &str) -> Option<Vec<&str>> {
-    let mut words = line.split(' ').skip(1);
-    let begin = ["ACL", "SETUSER", words.next()?, "reset"];
-    Some(begin.into_iter().chain(words).collect())
-}
-
-async fn restore_users(client: &Client, lines: &[String]) -> Result<(), String> {
-    let requests = requests(lines);
-    let mut missing = Vec::new();
-    for request in &requests {
-        if let Err(e) = client.command(request, false).await {
-            missing.push(format!("{} ({e})", request[2]));
-        }
-    }
-    if !missing.is_empty() {
-        return Err(format!(
-            "all keys are restored, but not these users: {}. {} has their rules, for ACL SETUSER",
-            missing.join(", "),
-            manifest::NAME
-        ));
-    }
-    if !requests.is_empty() {
-        // The users are restored, even if this line can't be printed.
-        let _ = out::print(&format!(
-            "{} users, with the passwords of the backup\n",
-            requests.len()
-        ));
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_default_user_is_restored_last() {
-        let lines = ["user default off", "user zoe on #12 (~a +get) +@all"].map(String::from);
-        let requests: Vec<String> = requests(&lines).iter().map(|words| words.join(" ")).collect();
-        assert_eq!(
-            requests,
-            [
-                "ACL SETUSER zoe reset on #12 (~a +get) +@all",
-                "ACL SETUSER default reset off"
-            ]
-        );
-    }
 }

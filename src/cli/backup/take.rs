@@ -34,6 +34,8 @@ struct Begun {
     time: u64,
     version: u64,
     databases: u16,
+    /// Nodes of an older release don't tell them.
+    settings: Option<BTreeMap<String, String>>,
     shards: Vec<Copied>,
 }
 
@@ -91,7 +93,25 @@ pub async fn take(
         version: begun.version,
         files: fetched?,
         users,
+        settings: begun.settings,
     })
+}
+
+/// Tells the cluster that a backup is complete, so that it can report the backup's age.
+pub async fn record(options: &NodeOptions, nodes: &Nodes, manifest: &Manifest) -> Result<(), String> {
+    // An older release records none.
+    if manifest.settings.is_none() {
+        return Ok(());
+    }
+    let client = nodes
+        .client(&options.reach(nodes).await?, Options::default())
+        .await?;
+    let done = ["QUORATE", "BACKUP", "DONE", &manifest.time.to_string()];
+    client
+        .command(&done, false)
+        .await
+        .map(drop)
+        .map_err(|e| e.to_string())
 }
 
 fn text(reply: Result<Frame, Error>) -> Result<String, String> {

@@ -31,6 +31,7 @@ pub fn signs(answers: &Answers) -> Signs {
         groups: count(answers, &lost),
         lost,
         unwritable: unwritable(answers),
+        unarchived: unarchived(answers),
         faults,
     }
 }
@@ -88,6 +89,18 @@ pub fn missing_newcomers(answers: &Answers) -> Vec<(String, Fault)> {
             )
         })
         .collect()
+}
+
+/// The groups that nobody archives, as all nodes say. One that is cut off hears of no archive but its own.
+fn unarchived(answers: &Answers) -> Vec<String> {
+    let there = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+    // Nodes of an older release don't tell it.
+    let told: Vec<&Vec<Value>> = there
+        .filter_map(|status| status["unarchived"].as_array())
+        .collect();
+    let first = told.first().copied().into_iter().flatten();
+    let by_all = first.filter(|group| told.iter().all(|groups| groups.contains(group)));
+    by_all.filter_map(Value::as_str).map(String::from).collect()
 }
 
 /// The groups that refuse writes, as some node says.

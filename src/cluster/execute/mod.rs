@@ -159,7 +159,7 @@ impl Node {
     }
 
     /// The rules that all groups follow, or are about to.
-    pub(super) fn agreed_rules(&self) -> Rules {
+    pub(in crate::cluster) fn agreed_rules(&self) -> Rules {
         self.node_state().leader_watch.agreed().get()
     }
 

@@ -1,10 +1,12 @@
 //! Answers newcomers at this node's peer port, with the help of the first coordinator's leader.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::remembered::{Joined, section_of};
@@ -15,10 +17,62 @@ use crate::cluster::rpc::payloads::{Admission, Applicant, NotAdmitted};
 use crate::cluster::rpc::router::Router;
 use crate::config::Config;
 use crate::machine::map::{ClusterMap, Member};
-use crate::raft::Admit;
+use crate::raft::{Admit, Links};
 
 /// How long to look for the leader. The newcomer waits for longer.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Most nodes that [`Callers`] takes note of.
+const CALLERS_MAX: usize = 100;
+
+/// The nodes that have joined later, and have announced themselves to a starting node that has seen no map. Its config file doesn't name
+/// them. Without a link to them, nodes of that file which have all lost their data would begin a new, empty cluster.
+#[derive(Clone, Default)]
+pub struct Callers(Arc<Mutex<BTreeMap<NodeId, (u128, Member)>>>);
+
+impl Callers {
+    /// Links with such nodes from now on, until [`answers`] takes over. `last` is the map with which this node starts.
+    #[must_use]
+    pub fn listen(links: &Links, last: &ClusterMap) -> Callers {
+        let callers = Callers::default();
+        if last.epoch > 0 {
+            return callers;
+        }
+        let (all, dialling, founders) = (callers.clone(), links.clone(), last.nodes.clone());
+        links.admit_newcomers(Arc::new(move |request: Bytes| {
+            let mut all = all.0.lock();
+            if let Ok(Request {
+                home: Some((cluster_id, node)),
+                member,
+                ..
+            }) = codec::decode(&request)
+                && member.nonce != 0
+                && !founders.contains_key(&node)
+                && all.len() < CALLERS_MAX
+                && section_of(node, &member).is_ok()
+            {
+                all.insert(node, (cluster_id, member));
+                let members = founders
+                    .iter()
+                    .chain(all.iter().map(|(node, (_, member))| (node, member)));
+                dialling.set_peers(
+                    members
+                        .map(|(node, member)| (*node, member.peer.clone()))
+                        .collect(),
+                );
+            }
+            std::future::ready(Bytes::new()).boxed()
+        }));
+        callers
+    }
+
+    /// Adds those of this cluster to a map, so that they are asked for the newest one.
+    pub fn add_to(&self, map: &mut ClusterMap, cluster_id: u128) {
+        let all = self.0.lock().clone().into_iter();
+        let ours = all.filter(|(_, (id, _))| *id == cluster_id);
+        map.nodes.extend(ours.map(|(node, (_, member))| (node, member)));
+    }
+}
 
 /// The function that answers newcomers.
 pub fn answers(config: Arc<Config>, cluster_id: u128, router: Router) -> Admit {

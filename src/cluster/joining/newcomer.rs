@@ -19,6 +19,8 @@ use crate::storage::{Identity, IdentityError, Store};
 /// How long a new node looks for one that answers. The cluster may be starting, too.
 const PATIENCE: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(500);
+/// The pause of a node that has joined later. Nodes that have lost their data know of it only by its calls (`host::Callers`).
+pub const CALL_EVERY: Duration = Duration::from_millis(100);
 /// How long a node that comes back waits for an answer before it starts without one.
 const RETURN_PATIENCE: Duration = Duration::from_secs(2);
 /// How long a node with an empty data directory waits for links before it asks whether there will be any.
@@ -250,7 +252,7 @@ pub async fn announce(
             Err(error) if error.is_final() => return Err(error),
             Err(error) => tracing::debug!("cannot announce this node's addresses yet: {error}"),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(if member.nonce == 0 { PAUSE } else { CALL_EVERY }).await;
     }
 }
 

@@ -8,6 +8,7 @@ use crate::base::{NodeId, codec};
 use crate::config::{Config, NodeFile, NodeSection, SharedSettings};
 use crate::host::random_u64;
 use crate::machine::map::{ClusterMap, Member};
+use crate::machine::settings::StoredSettings;
 use crate::machine::users::Users;
 use crate::storage::{Identity, Store};
 
@@ -16,6 +17,7 @@ const SETTINGS: &str = "settings";
 const MAP: &str = "map";
 const NONCE: &str = "nonce";
 const USERS: &str = "users";
+const STORED_SETTINGS: &str = "stored-settings";
 
 /// A node's place in a cluster, and what a config file would otherwise tell about that cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -88,6 +90,22 @@ pub fn last_users(store: &Store) -> io::Result<Option<Users>> {
 /// I/O errors.
 pub fn keep_users(store: &Store, users: &Users) -> io::Result<()> {
     write(store, USERS, users)
+}
+
+/// The last stored settings that the node has kept.
+///
+/// # Errors
+/// They can't be read.
+pub fn last_settings(store: &Store) -> io::Result<Option<StoredSettings>> {
+    read(store, STORED_SETTINGS)
+}
+
+/// Keeps the stored settings for the next start. Durable when this returns.
+///
+/// # Errors
+/// I/O errors.
+pub fn keep_settings(store: &Store, settings: &StoredSettings) -> io::Result<()> {
+    write(store, STORED_SETTINGS, settings)
 }
 
 /// The random number by which the cluster recognises this node if it asks again, because an answer was lost.

@@ -17,37 +17,16 @@ use crate::cluster::pubsub::PubSub;
 use crate::cluster::rpc::messages::PeerRequest;
 use crate::cluster::rpc::payloads::{ClientPause, Kind};
 use crate::cluster::scripts::Scripts;
-use crate::cluster::settings::{Setting, Settings};
+use crate::cluster::settings::Settings;
 use crate::cluster::tracking::{Inbox, Placed, Tracking, TrackingOptions};
 use crate::machine::Shard;
 use crate::machine::commands::Waits;
 use crate::raft::Group;
 
-/// Time for a change to reach the other nodes.
-const PATIENCE: Duration = Duration::from_secs(1);
-
 /// Pause before a node is tried again.
 const PAUSE: Duration = Duration::from_millis(20);
 
 impl Node {
-    /// Changes settings on all nodes. Nodes that are not linked are retried for [`PATIENCE`], because a starting node
-    /// gets its links one after another.
-    pub async fn change_settings(&self, changes: Vec<(Setting, u64)>) {
-        // All nodes must get two changes in the same order, or their settings would differ for good.
-        let _one_at_a_time = self.settings().changing.lock().await;
-        self.node_state().change_settings(&changes, self.router());
-        let limit = Instant::now() + PATIENCE;
-        let ask = PeerRequest::Settings(changes);
-        let map = self.router().map().get();
-        let peers = map.nodes.keys().copied().filter(|node| *node != self.id());
-        let reply = join_all(peers.map(|node| self.tell(node, &ask, limit)));
-        let (reply, ()): (Vec<bool>, ()) = tokio::join!(reply, self.node_state().settle(self.router()));
-        let missed = reply.iter().filter(|reply| !**reply).count();
-        if missed > 0 {
-            tracing::warn!("{missed} node(s) have missed a change of settings");
-        }
-    }
-
     /// Lets other nodes pause the clients of this one.
     pub fn pause_clients_by(&self, pauser: Pauser) {
         // Can't fail: this is called once.

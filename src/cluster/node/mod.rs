@@ -3,6 +3,7 @@
 mod features;
 mod leaving;
 mod service;
+mod settings;
 pub mod state;
 mod users;
 

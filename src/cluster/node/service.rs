@@ -19,7 +19,7 @@ use crate::cluster::rpc::payloads::{About, Release, ShardLoad, Size};
 use crate::cluster::rpc::router::Router;
 use crate::host::{Urgency, background};
 use crate::machine::map::ClusterMap;
-use crate::machine::{Machine, Rules, Shard};
+use crate::machine::{ClusterState, Machine, Rules, Shard};
 use crate::raft::{Group, GroupError, newest_wire_version};
 use crate::ring::relief::Load;
 
@@ -41,7 +41,12 @@ impl Service for NodeState {
                 Box::pin(self.sources.answer(router, request).map(PeerReply::Track))
             }
             PeerRequest::Settings(changes) => Box::pin(async move {
-                self.change_settings(&changes, router);
+                self.set_settings(&changes, router);
+                self.settle(router).await;
+                PeerReply::Set
+            }),
+            PeerRequest::NewSettings(stored) => Box::pin(async move {
+                self.learn_settings(&stored, router);
                 self.settle(router).await;
                 PeerReply::Set
             }),
@@ -50,13 +55,10 @@ impl Service for NodeState {
                 self.contention.note(&keys);
                 done(PeerReply::Set)
             }
-            PeerRequest::Release => done(PeerReply::Release(release(router))),
-            PeerRequest::Pulse => done(PeerReply::Pulse(self.leader_watch.pulse())),
             PeerRequest::Disk { node, level } => {
                 router.hear_of_disk(node, level);
                 done(PeerReply::Set)
             }
-            PeerRequest::Users(known) => done(PeerReply::Users(self.users.newer_than(known))),
             PeerRequest::NewUsers(users) => Box::pin(async move {
                 let version = users.version();
                 self.users.learn(users);
@@ -64,30 +66,58 @@ impl Service for NodeState {
                 PeerReply::Set
             }),
             PeerRequest::Copy(request) => Box::pin(self.copies.answer(router, id, request)),
-            PeerRequest::SlowSteps {
-                txns,
-                reads,
-                within_ms,
-            } => {
-                let found = router
-                    .slow_steps()
-                    .find(&txns, &reads, Duration::from_millis(within_ms));
-                done(PeerReply::SlowSteps(found))
-            }
             PeerRequest::Home(request) => {
                 let leads = router.group(id).is_some_and(|group| group.is_leader());
                 Box::pin(self.visits.answer(request, leads).map(PeerReply::Home))
             }
-            PeerRequest::About => done(PeerReply::About(Box::new(self.about(router)))),
-            request => match router.group(id) {
-                Some(group) => self.answer_for(group, router, request),
-                None => done(router.not_here(id)),
+            request => match (self.known(router, &request), router.group(id)) {
+                (Some(reply), _) => done(reply),
+                (None, Some(group)) => self.answer_for(group, router, request),
+                (None, None) => done(router.not_here(id)),
             },
         }
     }
 }
 
 impl NodeState {
+    /// Answers a request for something that this node knows.
+    fn known(&self, router: &Router, request: &PeerRequest) -> Option<PeerReply> {
+        Some(match request {
+            PeerRequest::Release => PeerReply::Release(release(router)),
+            PeerRequest::Pulse => PeerReply::Pulse(self.leader_watch.pulse()),
+            PeerRequest::About => PeerReply::About(Box::new(self.about(router))),
+            PeerRequest::Users(known) => PeerReply::Users(self.users.newer_than(*known)),
+            PeerRequest::StoredSettings(known) => PeerReply::StoredSettings(
+                Some(self.settings.stored()).filter(|stored| stored.version() > *known),
+            ),
+            PeerRequest::ClusterState => PeerReply::ClusterState(Box::new(self.cluster_state(router))),
+            PeerRequest::Archiving { node, groups } => {
+                self.coverage.hear(*node, groups);
+                PeerReply::LogEnds(self.leader_watch.log_ends(groups))
+            }
+            PeerRequest::SlowSteps {
+                txns,
+                reads,
+                within_ms,
+            } => PeerReply::SlowSteps(router.slow_steps().find(
+                txns,
+                reads,
+                Duration::from_millis(*within_ms),
+            )),
+            _ => return None,
+        })
+    }
+
+    /// This node's copies of what the first coordinator stores.
+    #[must_use]
+    pub fn cluster_state(&self, router: &Router) -> ClusterState {
+        ClusterState {
+            map: ClusterMap::clone(&router.map().get()),
+            users: self.users.get(),
+            settings: self.settings.stored(),
+        }
+    }
+
     /// Answers a request to a group with a replica here.
     fn answer_for<'a>(
         &'a self,
@@ -144,6 +174,7 @@ impl NodeState {
                 let progress = self.slot_moves.of(group.id());
                 Box::pin(async move { reply_of(slots(&group, progress).await) })
             }
+            PeerRequest::Holdings => Box::pin(holdings(group).map(reply_of)),
             PeerRequest::Moving => done(self.moving(&group)),
             PeerRequest::Admit(applicant) => {
                 Box::pin(async move { admission::admit(router, &group, &applicant).await })
@@ -286,6 +317,17 @@ async fn slots(group: &Group, progress: String) -> Result<PeerReply, GroupError>
     group.wait_until_free().await;
     let slots = group.peek(|machine| machine.as_shard().map(|shard| shard.slots().clone()));
     Ok(PeerReply::Slots(Box::new(slots.unwrap_or_default()), progress))
+}
+
+/// What a shard has, after a quorum has confirmed its leader here. Another thread walks over the keys, in a copy.
+async fn holdings(group: Group) -> Result<PeerReply, GroupError> {
+    group.confirmed_index().await?;
+    group.wait_until_free().await;
+    let walk = group.peek(|machine| machine.as_shard().map(Shard::holdings));
+    let walk = move || Ok(walk.map(|walk| walk()).unwrap_or_default());
+    let found = background("quorate-slots", Urgency::Lower, walk).await;
+    let found = found.map_err(|e| GroupError::Unknown(e.to_string()))?;
+    Ok(PeerReply::Holdings(Box::new(found)))
 }
 
 /// The size of a shard, if its leader is here.

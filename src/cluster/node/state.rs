@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::base::{Millis, NodeId};
@@ -23,9 +24,10 @@ use crate::cluster::rpc::known_users::KnownUsers;
 use crate::cluster::rpc::payloads::ClientPause;
 use crate::cluster::rpc::router::Router;
 use crate::cluster::scripts::Scripts;
-use crate::cluster::settings::{Setting, Settings};
+use crate::cluster::settings::Settings;
 use crate::cluster::time::HybridClock;
 use crate::cluster::tracking::{Sources, Tracking};
+use crate::cluster::upkeep::coverage::Coverage;
 use crate::cluster::upkeep::leader_watch::LeaderWatch;
 use crate::cluster::upkeep::moving::Progress;
 use crate::cluster::visits::Visits;
@@ -87,6 +89,10 @@ pub struct NodeState {
     pub slot_moves: Progress,
     /// The cluster's users.
     pub users: KnownUsers,
+    /// Which groups are archived, on any node.
+    pub coverage: Coverage,
+    /// What the repair after `quorate recover` waits for. `None`: there is none under way.
+    pub repair: Arc<watch::Sender<Option<String>>>,
     /// Copies of shards, for backups.
     pub copies: Copies,
     /// The node's certificate, if it has one. Set soon after the start.
@@ -102,7 +108,7 @@ impl NodeState {
         (me, map): (NodeId, &KnownMap),
     ) -> NodeState {
         let (clock, users) = (clocks.clock(), KnownUsers::default());
-        let settings = Settings::new(&config.limits);
+        let settings = Settings::new(config.setting_values());
         let tracking = Tracking::new(me, &map.get().groups, settings.clone());
         let memory = Memory::new(settings.clone(), Arc::clone(&clock), map.clone(), look_at_memory);
         NodeState {
@@ -130,6 +136,8 @@ impl NodeState {
             moves: Progress::default(),
             slot_moves: Progress::default(),
             users,
+            coverage: Coverage::default(),
+            repair: Arc::default(),
             copies: Copies::default(),
             certificate: Arc::default(),
         }
@@ -151,18 +159,17 @@ impl NodeState {
         tokio::spawn(gaps::run(self.pubsub.clone(), router.clone()));
         let (missed, pubsub) = (self.missed.clone(), self.pubsub.clone());
         tokio::spawn(missed.run(pubsub, router.clone(), self.settings.clone()));
-        self.remember_slow_steps(router);
-    }
-
-    /// Has slow steps remembered for the slow logs of all nodes. A slow command may have several steps, so shorter ones matter, too.
-    fn remember_slow_steps(&self, router: &Router) {
-        let slow = self.settings.slowlog_log_slower_than();
-        router.slow_steps().remember_from(slow.map(|micros| micros / 4));
+        tokio::spawn(self.clone().follow_settings(router.clone()));
+        self.apply_settings(router);
     }
 
     /// Starts the tasks that report writes to this group: to blocked clients, to gateways with `CLIENT TRACKING`, and
     /// to subscribers of keyspace events.
     pub fn follow(&self, group: &Group, router: &Router) {
+        {
+            let _one_at_a_time = self.settings.applying.lock();
+            group.interest(|interest, _| interest.notices.switch(self.settings.selects_events()));
+        }
         group.spawn(self.blocked_clients.clone().run(group.clone()));
         group.spawn(self.sources.clone().run(group.clone()));
         let pubsub = self.pubsub.clone();
@@ -172,22 +179,5 @@ impl NodeState {
             self.settings.clone(),
             group.clone(),
         ));
-    }
-
-    /// Changes settings of this node only.
-    pub fn change_settings(&self, changes: &[(Setting, u64)], router: &Router) {
-        // Otherwise, after two changes at the same time, events might be recorded as the earlier one wants.
-        let _one_at_a_time = self.settings.setting.lock();
-        self.settings.set(changes);
-        self.remember_slow_steps(router);
-        let on = self.settings.selects_events();
-        for group in router.groups() {
-            group.interest(|interest, _| interest.notices.switch(on));
-        }
-    }
-
-    /// Waits until no node uses the old settings for evictions and memory reports any more.
-    pub async fn settle(&self, router: &Router) {
-        self.memory.settle(&router.linked(), router.me(), router).await;
     }
 }

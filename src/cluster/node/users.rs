@@ -7,11 +7,10 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::Node;
-use crate::base::{Error, Result};
-use crate::cluster::rpc::errors::{busy, unexpected};
+use crate::base::Result;
+use crate::cluster::rpc::errors::{not_read, unexpected};
 use crate::cluster::rpc::known_users::{KnownUsers, LASTS};
 use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::RouteError;
 use crate::cluster::upkeep::rules::HOME;
 use crate::machine::users::{Users, UsersChange};
 use crate::machine::{Body, Read, Response, Seen};
@@ -50,18 +49,18 @@ impl Node {
         let known = self.users().get();
         let request = PeerRequest::Read(Read::Users(known.version()));
         let deadline = Instant::now() + self.request_timeout();
-        match self.router().ask(HOME, &request, deadline).await {
-            Ok(PeerReply::Seen(Seen::Users(None))) => Ok(known),
-            Ok(PeerReply::Seen(Seen::Users(Some(newest)))) => {
+        match self
+            .router()
+            .ask(HOME, &request, deadline)
+            .await
+            .map_err(not_read)?
+        {
+            PeerReply::Seen(Seen::Users(None)) => Ok(known),
+            PeerReply::Seen(Seen::Users(Some(newest))) => {
                 self.users().learn(Arc::clone(&newest));
                 Ok(newest)
             }
-            Ok(other) => Err(unexpected(&other)),
-            Err(RouteError::Busy) => Err(busy()),
-            // A read has no effect, so its outcome is never unknown.
-            Err(RouteError::NotDone(why) | RouteError::NoRoom(why) | RouteError::Unknown(why)) => {
-                Err(Error::Unavailable(why))
-            }
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -69,7 +68,7 @@ impl Node {
     /// clients. Returns false, and changes nothing, if the change is about older users.
     ///
     /// # Errors
-    /// All but [`Error::Unknown`] mean that nothing was changed.
+    /// All but [`Error::Unknown`](crate::base::Error::Unknown) mean that nothing was changed.
     pub async fn change_users(&self, change: UsersChange) -> Result<bool> {
         match self.change(Body::Users(Box::new(change))).await? {
             Response::Done => {}

@@ -1,6 +1,7 @@
 //! The errors that clients get for refusals and unexpected answers.
 
 use super::messages::PeerReply;
+use super::router::RouteError;
 use crate::base::{Error, RequestId};
 use crate::machine::Refusal;
 
@@ -25,4 +26,14 @@ pub fn refused(refusal: Refusal, id: RequestId) -> Error {
 
 pub fn unexpected(reply: &PeerReply) -> Error {
     Error::Stopped(format!("unexpected answer {reply:?}"))
+}
+
+/// The error for a read that got no answer. A read has no effect, so its outcome is never unknown.
+pub fn not_read(error: RouteError) -> Error {
+    match error {
+        RouteError::Busy => busy(),
+        RouteError::NotDone(why) | RouteError::NoRoom(why) | RouteError::Unknown(why) => {
+            Error::Unavailable(why)
+        }
+    }
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::home::{HomeReply, HomeRequest};
 use super::payloads::About;
+use super::payloads::LogEnd;
 use super::payloads::MemoryRequest;
 use super::payloads::Pulse;
 use super::payloads::Release;
@@ -24,8 +25,11 @@ use super::payloads::{TrackReply, TrackRequest};
 use crate::base::{AttemptId, GroupId, Millis, NodeId, Reply, TxnId};
 use crate::cluster::settings::Setting;
 use crate::machine::commands::Need;
+use crate::machine::settings::StoredSettings;
 use crate::machine::users::Users;
-use crate::machine::{Command, Decision, Digest, Listing, Read, Request, Response, Seen, SlotState};
+use crate::machine::{
+    ClusterState, Command, Decision, Digest, Holdings, Listing, Read, Request, Response, Seen, SlotState,
+};
 use crate::raft::{DiskLevel, GroupError, SlowStep};
 use crate::ring::relief::Load;
 use crate::txn::{Answer, Txn};
@@ -77,7 +81,7 @@ pub enum PeerRequest {
     Track(TrackRequest),
     /// Shard: ask for the outcome of this prepared transaction at once.
     Recover(TxnId),
-    /// Any node: these settings were changed.
+    /// Any node: these settings were changed, but not stored.
     Settings(Vec<(Setting, u64)>),
     /// Any node: memory and eviction.
     Memory(MemoryRequest),
@@ -137,6 +141,19 @@ pub enum PeerRequest {
     Home(HomeRequest),
     /// Any node: `CLIENT PAUSE`, or with `None`, `CLIENT UNPAUSE`.
     Pause(Option<ClientPause>),
+    /// Any node: the stored settings that it knows, if they are newer than this version.
+    StoredSettings(u64),
+    /// Any node: these settings are newer than others. Answered when they are in effect there.
+    NewSettings(Arc<StoredSettings>),
+    /// Any node: another `node` archives these groups, and asks where the logs of those end that this one leads.
+    Archiving {
+        node: NodeId,
+        groups: Vec<GroupId>,
+    },
+    /// Any node: its copies of the map, the users and the settings.
+    ClusterState,
+    /// Shard: the slots of which it has keys.
+    Holdings,
 }
 
 impl PeerRequest {
@@ -162,10 +179,15 @@ impl PeerRequest {
     #[must_use]
     pub fn since(&self) -> u32 {
         match self {
-            PeerRequest::Read(Read::Pipeline { .. })
+            PeerRequest::Read(Read::Pipeline { .. } | Read::Settings)
             | PeerRequest::PubSub(PubSubRequest::Undelivered(_))
             | PeerRequest::Script(ScriptRequest::EndCalls)
-            | PeerRequest::Pause(_) => 18,
+            | PeerRequest::Pause(_)
+            | PeerRequest::StoredSettings(_)
+            | PeerRequest::NewSettings(_)
+            | PeerRequest::Archiving { .. }
+            | PeerRequest::ClusterState
+            | PeerRequest::Holdings => 18,
             PeerRequest::Propose(_)
             | PeerRequest::Read(_)
             | PeerRequest::Begin(_)
@@ -287,6 +309,11 @@ pub enum PeerReply {
     SlotLoads(Vec<(u16, Load)>),
     Time(Millis),
     Home(HomeReply),
+    /// `None`: it knows no newer ones.
+    StoredSettings(Option<Arc<StoredSettings>>),
+    LogEnds(Vec<LogEnd>),
+    ClusterState(Box<ClusterState>),
+    Holdings(Box<Holdings>),
 }
 
 impl PeerReply {
@@ -365,7 +392,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 18] = [
+        let cases: [(PeerRequest, &[u8]); 22] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -384,6 +411,10 @@ mod tests {
             (PeerRequest::Time, &[1, 3, 34]),
             (PeerRequest::Home(HomeRequest::Accept(9)), &[1, 3, 35, 1, 9]),
             (PeerRequest::Pause(None), &[1, 3, 36, 0]),
+            (PeerRequest::StoredSettings(9), &[1, 3, 37, 9]),
+            (PeerRequest::NewSettings(Arc::default()), &[1, 3, 38, 0, 0, 0]),
+            (PeerRequest::ClusterState, &[1, 3, 40]),
+            (PeerRequest::Holdings, &[1, 3, 41]),
         ];
         for (ask, bytes) in cases {
             assert_eq!(of(ask), bytes);

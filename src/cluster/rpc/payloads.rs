@@ -323,3 +323,11 @@ pub enum TrackReply {
     /// There is no such subscription, or no replica of a group.
     Unknown,
 }
+
+/// A group's log had no committed entry after `index` when its leader's clock showed `time`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogEnd {
+    pub group: GroupId,
+    pub index: u64,
+    pub time: Millis,
+}

@@ -87,13 +87,17 @@ impl Announcing {
     }
 }
 
-/// Waits until two looks in a row find links with less than half of the other nodes.
+/// Waits until two looks in a row find links with less than half of the other nodes, or with none of those in the cluster's config file.
 async fn until_alone(links: &Links, map: &KnownMap) {
     let mut looks = 0;
     while looks < 2 {
         tokio::time::sleep(LOOK).await;
-        let others = map.get().nodes.len().saturating_sub(1);
-        let is_alone = links.connected().len() * 2 < others;
+        let (map, linked, missing) = (map.get(), links.connected(), links.missing());
+        let is_founder = |node: &NodeId| map.nodes.get(node).is_some_and(|member| member.nonce == 0);
+        let founders = map.nodes.keys().filter(|node| is_founder(node)).count();
+        let misses_founders =
+            founders > 0 && missing.iter().filter(|peer| is_founder(&peer.node)).count() == founders;
+        let is_alone = misses_founders || linked.len() * 2 < map.nodes.len().saturating_sub(1);
         looks = if is_alone { looks + 1 } else { 0 };
     }
 }

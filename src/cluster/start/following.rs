@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::replicas::Replicas;
 use crate::base::{GroupId, NodeId};
 use crate::cluster::joining::newcomer::JoinError;
-use crate::cluster::joining::remembered::{keep_map, keep_users};
+use crate::cluster::joining::remembered::{keep_map, keep_settings, keep_users};
 use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
 use crate::cluster::upkeep::rules::HOME;
 use crate::machine::map::ClusterMap;
@@ -42,9 +42,11 @@ impl Following {
     pub async fn run(self) {
         let (mut kept, mut followed) = (0, 0);
         let mut kept_users = self.replicas.node_state.users.version();
+        let mut kept_settings = 0;
         while !self.stopping.load(Ordering::Relaxed) {
             self.learn().await;
             self.keep_newer_users(&mut kept_users);
+            self.keep_newer_settings(&mut kept_settings);
             let map = self.replicas.router.map().get();
             if map.epoch > kept {
                 match keep_map(&self.store, &map) {
@@ -92,6 +94,17 @@ impl Following {
         }
     }
 
+    /// Keeps the stored settings if they are newer than this version.
+    fn keep_newer_settings(&self, kept: &mut u64) {
+        let settings = self.replicas.node_state.settings.stored();
+        if settings.version() > *kept {
+            match keep_settings(&self.store, &settings) {
+                Ok(()) => *kept = settings.version(),
+                Err(e) => tracing::warn!("cannot keep the settings for the next start yet: {e}"),
+            }
+        }
+    }
+
     /// Does what the map says. Returns whether all is done.
     async fn follow(&self, map: &ClusterMap) -> bool {
         let me = self.replicas.node;
@@ -133,8 +146,6 @@ impl Following {
         match self.replicas.start(id, members).await {
             Ok(group) => {
                 tracing::info!(group = %id, "a replica begins here");
-                let on = self.replicas.node_state.settings.selects_events();
-                group.interest(|interest, _| interest.notices.switch(on));
                 self.replicas.serve(group.clone());
                 self.let_vote(group);
                 true

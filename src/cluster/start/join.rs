@@ -10,7 +10,7 @@
 //!
 //! A cluster with data has an id at a majority of its nodes. So if a majority has none, creating one cannot
 //! split an existing cluster. After the loss of a majority, only the nodes that are left have one (`salvage.rs`). So the creator
-//! first waits some time for all nodes.
+//! first waits some time for all nodes, and for calls of those that have joined later.
 //!
 //! Nodes that start when the others have formed the cluster are refilled, because nobody can tell them from nodes that have lost their
 //! data. A group needs a majority without them. So a cluster begins only when each group has one.
@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use super::StartError;
 use crate::base::{GroupId, NodeId};
 use crate::cluster::joining::admission::ANY_EPOCH;
-use crate::cluster::joining::newcomer::barred;
+use crate::cluster::joining::newcomer::{CALL_EVERY, barred};
 use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
 use crate::cluster::rpc::router::Router;
 use crate::cluster::upkeep::rules::HOME;
@@ -78,8 +78,15 @@ pub async fn identify(
     let mut barred = Box::pin(barred(network, config, section));
     let mut hellos = links.hellos();
     let limit = Instant::now() + MEET;
+    // A cluster of one node has no other that could have kept its data.
+    let listens_until = Instant::now()
+        + if config.nodes.len() > 1 {
+            3 * CALL_EVERY
+        } else {
+            Duration::ZERO
+        };
     let identity = loop {
-        let late = Instant::now() >= limit;
+        let (late, listens) = (Instant::now() >= limit, Instant::now() < listens_until);
         let peers = hellos.borrow_and_update().clone();
         let ids: Vec<u128> = peers.values().filter_map(|peer| peer.cluster_id).collect();
         if let Some(&cluster_id) = ids.first() {
@@ -89,7 +96,7 @@ pub async fn identify(
             if let Some(refilling) = has_data(&peers, config.nodes.len()) {
                 break Identity::new(cluster_id, me, layout, refilling);
             }
-        } else if first && can_begin(config, me, &peers, late) {
+        } else if first && !listens && can_begin(config, me, &peers, late) {
             let cluster_id = u128::from(random_u64()) << 64 | u128::from(random_u64());
             break Identity::new(cluster_id, me, layout, false);
         }
@@ -97,6 +104,7 @@ pub async fn identify(
             biased;
             changed = hellos.changed() => changed.map_err(|_| StartError::Disagreement)?,
             error = &mut barred => return Err(StartError::Raft(error.to_string())),
+            () = tokio::time::sleep_until(listens_until), if listens => {}
             () = tokio::time::sleep_until(limit), if !late => {}
         }
     };

@@ -5,8 +5,10 @@ pub mod env;
 mod following;
 mod join;
 mod opened;
+mod repair;
 mod replicas;
 pub mod salvage;
+mod tasks;
 mod term;
 
 use std::path::PathBuf;
@@ -20,30 +22,21 @@ use tokio::time::{Instant, timeout};
 
 use self::announcing::{Announcing, Answer};
 use self::env::Env;
-use self::following::{Following, removal};
+use self::following::removal;
 use self::opened::Opened;
 use self::replicas::Replicas;
 use crate::base::{Mutant, NodeId, mutant};
 use crate::cluster::batches::Batches;
-use crate::cluster::commit::forgetting;
 use crate::cluster::commit::numbering::Numbering;
-use crate::cluster::commit::recovery::Recovery;
-use crate::cluster::joining::host;
-use crate::cluster::joining::remembered::{keep_map, last_map, last_users};
+use crate::cluster::joining::host::Callers;
+use crate::cluster::joining::remembered::{keep_map, last_map, last_settings};
 use crate::cluster::node::state::NodeState;
 use crate::cluster::node::{Inner, Node};
 use crate::cluster::rpc::known_map::KnownMap;
 use crate::cluster::rpc::router::Router;
-use crate::cluster::upkeep::archiving;
-use crate::cluster::upkeep::digests::Digests;
 use crate::cluster::upkeep::disk_watch::DiskWatch;
-use crate::cluster::upkeep::founding;
-use crate::cluster::upkeep::housekeeping::Housekeeping;
-use crate::cluster::upkeep::moving::Moving;
-use crate::cluster::upkeep::planning::Planning;
-use crate::cluster::upkeep::relieving::Relieving;
-use crate::cluster::upkeep::slots::SlotMoving;
-use crate::config::Config;
+use crate::cluster::upkeep::{archiving, founding};
+use crate::config::{ArchiveSection, Config};
 use crate::host::{Listener, Network, random_u64};
 use crate::machine::Rules;
 use crate::machine::map::ClusterMap;
@@ -162,6 +155,14 @@ fn founding_ring(config: &Config, id: NodeId) -> Ring {
     config.ring()
 }
 
+/// Gives the node the stored settings that it had when it stopped, until it hears of newer ones.
+fn recall_settings(store: &Store, node_state: &NodeState) {
+    match last_settings(store) {
+        Ok(last) => drop(node_state.settings.learn(&Arc::new(last.unwrap_or_default()))),
+        Err(e) => tracing::warn!("cannot read the last known settings, so the node has to ask for them: {e}"),
+    }
+}
+
 impl Node {
     /// Opens the data directory, joins the cluster and starts the node's groups. When a cluster starts for the first
     /// time, this waits until enough nodes are linked to agree on a cluster id.
@@ -169,44 +170,40 @@ impl Node {
     /// # Errors
     /// [`StartError`].
     pub async fn start(options: NodeOptions) -> Result<Node, StartError> {
-        let NodeOptions {
-            config,
-            id,
-            env,
-            peers,
-            joining,
-        } = options;
+        let NodeOptions { config, id, env, .. } = options;
         let Opened {
             store,
             known,
             journal,
             snapshots,
+            pending,
         } = Opened::from(&env, &config, id)?;
         let refilling = known.as_ref().is_some_and(|identity| identity.refilling);
-        let last = first_map(&store, &config, id)?;
+        let mut last = first_map(&store, &config, id)?;
         let links = new_links(&config, id, Arc::clone(&env.network));
         let groups = Groups::new(&links, snapshots.clone(), refilling);
-        if known.is_some() {
-            keep_to_lease(&groups, &config);
-        }
         if let Some(identity) = &known {
+            keep_to_lease(&groups, &config);
             links.introduce(identity.cluster_id, data_of(identity, &journal, &last));
         }
-        links.start(peers);
+        let callers = Callers::listen(&links, &last);
+        links.start(options.peers);
         // Can't fail: nothing else sets it.
-        let _ = joining.set(links.clone());
+        let _ = options.joining.set(links.clone());
         let identity = join::identify(&store, &links, &config, id, env.network.as_ref()).await?;
         if identity.refilling {
             groups.refill();
             keep_to_lease(&groups, &config);
         }
         links.introduce(identity.cluster_id, data_of(&identity, &journal, &last));
+        callers.add_to(&mut last, identity.cluster_id);
 
         let announcing = Announcing::new(env.network, &config, &store, &identity)?;
         let answer = announcing.begin(&last);
         let map = newest_map(&store, last, identity.refilling, answer.clone()).await?;
         let map = KnownMap::new(map, Arc::new(founding_ring(&config, id)));
         let node_state = NodeState::new(Clocks::new(env.clock), env.look_at_memory, &config, (id, &map));
+        recall_settings(&store, &node_state);
         let service = Arc::new(node_state.clone());
         let router = Router::new(id, Arc::clone(&groups), links.clone(), map, service);
         // Distinguishes this process's proposals from those of the node's earlier processes.
@@ -233,6 +230,7 @@ impl Node {
         let replicas = node.start_groups(&journal, &snapshots).await?;
         node.watch_disk(journal);
         node.follow_map(&replicas, &store, &fatal_tx, (announcing, answer));
+        node.change_map_after(pending, store.clone());
         node.start_tasks(&replicas, store, fatal_tx);
         Ok(node)
     }
@@ -287,172 +285,23 @@ impl Node {
     /// Starts the node's archive, if it is to have one.
     fn start_archive(&self) -> Result<Option<Archive>, StartError> {
         let inner = &self.inner;
-        let section = inner.config.node(inner.id).ok();
-        let Some((section, dir)) = section.and_then(|section| Some((section, section.archive.clone()?)))
-        else {
+        let Some(ArchiveSection { dir, days }) = inner.config.archive_of(inner.id) else {
             return Ok(None);
         };
         let archive = Archive::start(ArchiveOptions {
             dir,
             cluster_id: inner.identity.cluster_id,
             node: inner.id,
-            days: section.archive_days,
+            days,
             now: Arc::clone(&inner.clock),
         });
         let archive = archive.map_err(|e| StartError::Storage(format!("the archive: {e}")))?;
         tokio::spawn(archiving::run(
-            Arc::clone(&inner.groups),
+            archive.clone(),
+            inner.router.clone(),
             Arc::clone(&inner.stopping),
         ));
         Ok(Some(archive))
-    }
-
-    /// Follows the cluster map, takes part in changing it, and tells the others where this node is reached.
-    fn follow_map(
-        &self,
-        replicas: &Replicas,
-        store: &Store,
-        fatal: &watch::Sender<Option<String>>,
-        (announcing, answer): (Announcing, Answer),
-    ) {
-        let inner = &self.inner;
-        match last_users(store) {
-            Ok(users) => self.users().learn(Arc::new(users.unwrap_or_default())),
-            // Without them, the node might serve clients who have no right to it.
-            Err(e) => drop(fatal.send_replace(Some(format!("cannot read the last known users: {e}")))),
-        }
-        let following = Following {
-            replicas: replicas.clone(),
-            store: store.clone(),
-            fatal: fatal.clone(),
-            stopping: Arc::clone(&inner.stopping),
-        };
-        let (links, nodes) = (inner.links.clone(), inner.config.nodes.len());
-        let (map, fatal) = (inner.router.map().clone(), fatal.clone());
-        tokio::spawn(async move {
-            // The map in another cluster's data directory leads to that cluster. So first try the addresses in the config file.
-            if nodes > 1 {
-                let foreign = join::watch_for_foreign(links.clone(), nodes, fatal.clone());
-                let _ = timeout(MAP, foreign).await;
-            }
-            if fatal.borrow().is_none() {
-                tokio::join!(following.run(), announcing.run(answer, links, map, fatal));
-            }
-        });
-        let moving = Moving {
-            router: inner.router.clone(),
-            progress: inner.node_state.moves.clone(),
-            stopping: Arc::clone(&inner.stopping),
-        };
-        tokio::spawn(moving.run());
-        let slots = SlotMoving {
-            router: inner.router.clone(),
-            progress: inner.node_state.slot_moves.clone(),
-            stopping: Arc::clone(&inner.stopping),
-        };
-        tokio::spawn(slots.run());
-        let planning = Planning {
-            router: inner.router.clone(),
-            replace_after_ms: inner.config.replace_after_ms(),
-            stopping: Arc::clone(&inner.stopping),
-        };
-        tokio::spawn(planning.run());
-        if inner.config.timeouts.relieve_after_ms > 0 {
-            let relieving = Relieving {
-                router: inner.router.clone(),
-                after: Duration::from_millis(inner.config.timeouts.relieve_after_ms),
-                first_owners: self.first_ring().owners().to_vec(),
-                stopping: Arc::clone(&inner.stopping),
-            };
-            tokio::spawn(relieving.run());
-        }
-    }
-
-    fn start_tasks(&self, replicas: &Replicas, store: Store, fatal: watch::Sender<Option<String>>) {
-        let inner = &self.inner;
-        let (groups, router) = (&inner.groups, &inner.router);
-        for group in groups.all() {
-            replicas.serve(group);
-        }
-        inner.node_state.run(router);
-        let answering = router.clone();
-        groups.set_service(Arc::new(move |from, message, responder| {
-            answering.answer_encoded(from, &message, responder);
-        }));
-        let (links, cluster_id) = (inner.links.clone(), inner.identity.cluster_id);
-        links.admit_newcomers(host::answers(
-            Arc::clone(&inner.config),
-            cluster_id,
-            router.clone(),
-        ));
-        if inner.identity.refilling {
-            let refill = join::refill(Arc::clone(groups), router.clone(), store, inner.identity.clone());
-            tokio::spawn(async move {
-                refill.await;
-                links.introduce(cluster_id, ClusterData::Here);
-            });
-        } else {
-            let form = replicas.form();
-            let voting = Arc::clone(groups);
-            tokio::spawn(async move { join::vote(&voting).await });
-            tokio::spawn(async move {
-                form.await;
-                // From now on, a peer with an empty data directory has lost its data.
-                links.introduce(cluster_id, ClusterData::Here);
-            });
-        }
-        tokio::spawn(join::watch_for_foreign(
-            inner.links.clone(),
-            inner.config.nodes.len(),
-            fatal.clone(),
-        ));
-        let recovery = Recovery {
-            groups: Arc::clone(groups),
-            router: router.clone(),
-            patience_ms: inner.config.timeouts.recovery_ms,
-        };
-        tokio::spawn(recovery.run());
-        tokio::spawn(forgetting::run(Arc::clone(groups), router.clone()));
-        tokio::spawn(founding::run(Arc::clone(&inner.config), router.clone()));
-        let memory = inner.node_state.memory.clone();
-        tokio::spawn(memory.run(Arc::clone(groups), router.clone(), inner.id));
-        tokio::spawn(self.clone().receive_visits());
-        self.start_housekeeping(fatal);
-        self.start_digests();
-    }
-
-    fn start_housekeeping(&self, fatal: watch::Sender<Option<String>>) {
-        let inner = &self.inner;
-        let housekeeping = Housekeeping {
-            me: inner.id,
-            groups: Arc::clone(&inner.groups),
-            links: inner.links.clone(),
-            blocked_clients: inner.node_state.blocked_clients.clone(),
-            sources: inner.node_state.sources.clone(),
-            memory: inner.node_state.memory.clone(),
-            settings: inner.node_state.settings.clone(),
-            clocks: inner.node_state.leader_watch.clocks().clone(),
-            agreed: inner.node_state.leader_watch.agreed().clone(),
-            router: inner.router.clone(),
-            snapshot_log_bytes: inner.config.limits.snapshot_log_bytes,
-            leaders: inner.config.cluster.leaders,
-            sweeping: Arc::default(),
-            stopping: Arc::clone(&inner.stopping),
-            fatal,
-        };
-        tokio::spawn(housekeeping.run());
-    }
-
-    fn start_digests(&self) {
-        let inner = &self.inner;
-        let digests = Digests {
-            me: inner.id,
-            groups: Arc::clone(&inner.groups),
-            router: inner.router.clone(),
-            every: Duration::from_millis(inner.config.timeouts.digest_ms),
-            stopping: Arc::clone(&inner.stopping),
-        };
-        tokio::spawn(digests.run());
     }
 
     /// Waits until the leaders of all groups with a replica here have confirmed their leadership, and the replicas have caught up with

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::StartError;
 use super::env::{Env, tell_here};
+use super::salvage::Pending;
 use crate::base::NodeId;
 use crate::config::Config;
 use crate::storage::{Disk, Identity, Journal, KEEP_IT, Snapshots, Store};
@@ -25,6 +26,7 @@ pub(in crate::cluster) struct Opened {
     pub known: Option<Identity>,
     pub journal: Journal,
     pub snapshots: Snapshots,
+    pub(super) pending: Option<Pending>,
 }
 
 impl Opened {
@@ -48,6 +50,7 @@ impl Opened {
         }
         let snapshots = open_snapshots(disk, &journal).map_err(storage)?;
         Ok(Opened {
+            pending: Pending::load(&store).map_err(storage)?,
             store,
             known,
             journal,

@@ -3,21 +3,59 @@
 //!
 //! The groups go on with the replicas that are left (`raft/members/survivors.rs`), and the cluster gets another id. So a lost node that
 //! comes back with its old data is a stranger: it gets no link, and neither votes nor leads. With an empty directory it is refilled as
-//! usual.
+//! usual. When the nodes start, they make the groups fit together again (`repair.rs`).
 
 use std::collections::BTreeSet;
 use std::io;
 
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::base::{GroupId, NodeId, codec};
 use crate::cluster::joining::remembered::last_map;
+use crate::machine::Rules;
 use crate::raft::{Remainder, remainder};
 use crate::storage::{Identity, Journal, Record, Store};
 
-/// Name of the record with the cluster's id before, and the lost nodes, until all is done.
+/// Name of the record with the cluster's id before, and the lost nodes, until all is done and repaired.
 const BEGUN: &str = "salvage";
+/// Name of the record with the [`Pending`] repair.
+const PENDING: &str = "repair";
+/// Each repair lifts the map's epoch to the next multiple of this. So it is higher than any epoch or id of a move from before.
+const EPOCHS: u64 = 1 << 32;
+
+/// A repair that the node has to see done before it serves clients.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Pending {
+    pub lost: BTreeSet<NodeId>,
+    /// It is done when the map has this epoch or a later one.
+    pub epoch: u64,
+}
+
+impl Pending {
+    pub fn load(store: &Store) -> io::Result<Option<Pending>> {
+        read(store, PENDING)
+    }
+
+    pub fn clear(store: &Store) -> io::Result<()> {
+        store.keep(BEGUN, &[])?;
+        store.keep(PENDING, &[])
+    }
+
+    /// The id of the repair by the first coordinator's leader of this term. A later leader's is higher.
+    pub fn id(&self, term: u64) -> u64 {
+        self.epoch + term % EPOCHS
+    }
+}
+
+/// Reads a record. An empty one counts as none.
+fn read<T: DeserializeOwned>(store: &Store, name: &str) -> io::Result<Option<T>> {
+    let record = store.record(name)?.filter(|record| !record.is_empty());
+    let decoded = record.map(|record| codec::decode_whole(&record));
+    decoded.transpose().map_err(io::Error::other)
+}
 
 /// What is left of a cluster.
 #[derive(Debug)]
@@ -26,6 +64,12 @@ pub struct Salvaged {
     pub groups: Vec<Remainder>,
     /// Groups of which no replica is left on any node.
     pub gone: Vec<GroupId>,
+    /// Whether the node will repair the cluster when it starts.
+    pub is_changed: bool,
+    /// Whether that makes an upgrade final.
+    pub finalizes: bool,
+    /// Whether only nodes are left that have joined later, which the cluster's config file doesn't name.
+    pub has_only_newcomers: bool,
 }
 
 /// Why nothing was changed.
@@ -67,31 +111,42 @@ pub async fn salvage(store: &Store, lost: &BTreeSet<NodeId>) -> Result<Salvaged,
             records.extend(changes);
         }
     }
-    if !records.is_empty() {
+    // A node without a replica in any affected group needs the cluster's new id, too.
+    let mut affected = map
+        .groups
+        .values()
+        .filter(|voters| voters.iter().any(|node| lost.contains(node)))
+        .peekable();
+    let is_bystander = affected.peek().is_some() && affected.all(|voters| !voters.contains(&me));
+    let is_changed = !records.is_empty() || is_bystander || Pending::load(store)?.is_some();
+    if is_changed {
         rename(store, identity, lost)?;
+        let pending = Pending {
+            lost: lost.clone(),
+            epoch: (map.epoch / EPOCHS + 1) * EPOCHS,
+        };
+        store.keep(PENDING, &codec::encode(&pending).map_err(io::Error::other)?)?;
+    }
+    if !records.is_empty() {
         // One frame of the journal holds all records, so after a crash either all of them are there or none.
         write(&journal, records).await?;
-        store.keep(BEGUN, &[])?;
     }
+    let mut left = map.nodes.iter().filter(|(node, _)| !lost.contains(node));
     let is_gone = |voters: &Vec<NodeId>| voters.iter().all(|node| lost.contains(node));
     let gone = map.groups.iter().filter(|(_, voters)| is_gone(voters));
     Ok(Salvaged {
         groups,
         gone: gone.map(|(group, _)| *group).collect(),
+        is_changed,
+        finalizes: is_changed && Rules::from(map.version) < Rules::RECOVERY,
+        has_only_newcomers: left.all(|(_, member)| member.nonce != 0),
     })
 }
 
-/// Gives the cluster another id. It is the same on all nodes that are left, and after a repetition.
+/// Gives the cluster another id. It is the same on all nodes that are left, and after a repetition, also with more lost nodes.
 fn rename(store: &Store, identity: Identity, lost: &BTreeSet<NodeId>) -> io::Result<()> {
-    let begun = store.record(BEGUN)?.filter(|record| !record.is_empty());
-    let begun: Option<(u128, BTreeSet<NodeId>)> = begun
-        .map(|record| codec::decode_whole(&record))
-        .transpose()
-        .map_err(io::Error::other)?;
-    let before = match begun {
-        Some((before, others)) if others == *lost => before,
-        _ => identity.cluster_id,
-    };
+    let begun: Option<(u128, BTreeSet<NodeId>)> = read(store, BEGUN)?;
+    let before = begun.map_or(identity.cluster_id, |(before, _)| before);
     let record = codec::encode(&(before, lost)).map_err(io::Error::other)?;
     store.keep(BEGUN, &record)?;
     let now = id_without(before, lost);

@@ -27,6 +27,8 @@ pub struct Signs {
     /// Number of all groups.
     pub groups: usize,
     pub unwritable: Vec<FullGroup>,
+    /// Groups that no node archives, in a cluster with an archive.
+    pub unarchived: Vec<String>,
     /// Nodes with faults, by a name such as "node 2" or an address. A node may have several.
     pub faults: Vec<(String, Fault)>,
 }
@@ -130,7 +132,16 @@ pub fn problems(signs: &Signs) -> Vec<Problem> {
     faults.sort_by(|(_, one), (_, other)| one.cmp(other));
     let faults = faults.into_iter().map(|(node, fault)| of_node(node, fault));
     let outages = outages(&signs.lost, signs.groups).into_iter();
-    outages.chain(refusal(&signs.unwritable)).chain(faults).collect()
+    let unarchived = (!signs.unarchived.is_empty()).then(|| Problem {
+        severity: Severity::Warning,
+        what: format!("No node archives {}, so the present moment can't be restored", listed(&signs.unarchived)),
+        look: "Set `dir` under [archive] for all nodes, and restart them one by one. If it is set, see their logs for errors of that disk.".into(),
+    });
+    outages
+        .chain(refusal(&signs.unwritable))
+        .chain(faults)
+        .chain(unarchived)
+        .collect()
 }
 
 /// The state of the cluster in one sentence.

@@ -18,6 +18,7 @@ use self::diagnosis::{FullGroup, LostGroup};
 use crate::base::{GroupId, NodeId, Policy};
 use crate::cluster::node::Node;
 use crate::cluster::rpc::payloads::Slowness;
+use crate::cluster::settings::SettingStatus;
 use crate::cluster::upkeep::delays::Delay;
 use crate::host::tls::Credentials;
 use crate::machine::Machine;
@@ -50,6 +51,12 @@ pub struct NodeStatus {
     pub slow: Slowness,
     /// Nodes that have joined later and aren't linked, each with the reason. The cluster's config file doesn't tell of them.
     pub missing_newcomers: BTreeMap<NodeId, String>,
+    /// The settings that were given a value, by `CONFIG SET` or in the config file.
+    pub settings: Vec<SettingStatus>,
+    /// Groups that no node archives, in a cluster with an archive.
+    pub unarchived: Vec<String>,
+    /// The age of the newest complete backup, in seconds. `None`: none is recorded.
+    pub backup_age_s: Option<u64>,
 }
 
 /// Memory that keys and values take on a node, and what was removed to limit it.
@@ -99,6 +106,61 @@ impl Node {
     /// The current state, as this node sees it.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
+        let map = self.known_map();
+        let disk = self.disk_level();
+        NodeStatus {
+            node: self.id(),
+            version: env!("CARGO_PKG_VERSION"),
+            cluster_id: format!("{:032x}", self.cluster_id()),
+            nodes: map.nodes.len(),
+            removed: map.removed.iter().copied().collect(),
+            connected: self.connected(),
+            refilling: self.is_refilling(),
+            groups: self
+                .local_groups()
+                .iter()
+                .map(|group| GroupStatus {
+                    // Only a confirmed leader: the one that the replica believes in may have lost its quorum.
+                    leader: self.leader(group.id()),
+                    ..group.status()
+                })
+                .collect(),
+            ring: self.shares(),
+            memory: self.memory_status(),
+            disk: DiskStatus {
+                free: disk.free,
+                reserve: disk.reserve,
+                refuses: disk.refuses,
+            },
+            clock_off_s: self.clock_off().map(|ms| ms / 1000),
+            certificate_expires_s: self.node_state().certificate_expires_s(),
+            lost: self.lost(),
+            unwritable: self.unwritable(),
+            slow: self
+                .node_state()
+                .leader_watch
+                .delays()
+                .slowness(&self.connected()),
+            missing_newcomers: self.missing_newcomers(),
+            settings: self.settings().status(),
+            unarchived: self.unarchived(),
+            backup_age_s: self.backup_age_s(),
+        }
+    }
+
+    /// The groups that no node archives, in a cluster with an archive.
+    #[must_use]
+    pub fn unarchived(&self) -> Vec<String> {
+        let groups = self.node_state().coverage.unarchived();
+        groups.iter().map(ToString::to_string).collect()
+    }
+
+    fn backup_age_s(&self) -> Option<u64> {
+        let time = self.settings().stored().last_backup()?;
+        Some(self.now().saturating_sub(time) / 1000)
+    }
+
+    fn shares(&self) -> Vec<ShardShare> {
         let (ring, map) = (self.ring(), self.known_map());
         // A replica that moves here becomes a voter when it has the data.
         let votes = |group| {
@@ -126,42 +188,7 @@ impl Node {
                 prepared: held.map(|(_, prepared)| prepared),
             }
         };
-        let disk = self.disk_level();
-        NodeStatus {
-            node: self.id(),
-            version: env!("CARGO_PKG_VERSION"),
-            cluster_id: format!("{:032x}", self.cluster_id()),
-            nodes: map.nodes.len(),
-            removed: map.removed.iter().copied().collect(),
-            connected: self.connected(),
-            refilling: self.is_refilling(),
-            groups: self
-                .local_groups()
-                .iter()
-                .map(|group| GroupStatus {
-                    // Only a confirmed leader: the one that the replica believes in may have lost its quorum.
-                    leader: self.leader(group.id()),
-                    ..group.status()
-                })
-                .collect(),
-            ring: (0..ring.shards()).map(share).collect(),
-            memory: self.memory_status(),
-            disk: DiskStatus {
-                free: disk.free,
-                reserve: disk.reserve,
-                refuses: disk.refuses,
-            },
-            clock_off_s: self.clock_off().map(|ms| ms / 1000),
-            certificate_expires_s: self.node_state().certificate_expires_s(),
-            lost: self.lost(),
-            unwritable: self.unwritable(),
-            slow: self
-                .node_state()
-                .leader_watch
-                .delays()
-                .slowness(&self.connected()),
-            missing_newcomers: self.missing_newcomers(),
-        }
+        (0..ring.shards()).map(share).collect()
     }
 
     fn missing_newcomers(&self) -> BTreeMap<NodeId, String> {

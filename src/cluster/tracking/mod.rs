@@ -319,13 +319,12 @@ impl Tracking {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::LimitsSection;
 
     #[test]
     fn a_client_that_begins_while_the_subscriptions_end_is_told_to_invalidate_everything() {
         let group = GroupId::Shard(0);
         let placement = Placement::from([(group, vec![2])]);
-        let tracking = Tracking::new(1, &placement, Settings::new(&LimitsSection::default()));
+        let tracking = Tracking::new(1, &placement, Settings::new([].into()));
         let inbox = Arc::new(Inbox::new(Arc::new(Notify::new())));
         let mut state = tracking.inner.state.lock();
         // The feed still has the subscription that was opened for a client that has left.

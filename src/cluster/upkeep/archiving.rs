@@ -1,24 +1,73 @@
-//! Has the states of the groups here written into the node's archive, one after another. The log entries get there by themselves.
+//! Gives the node's archive what it needs besides the log entries, which get there by themselves: the states of the groups here, and where
+//! the logs of idle groups end.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::time::sleep;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::raft::{Group, Groups};
+use super::rules::HOME;
+use crate::base::GroupId;
+use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
+use crate::cluster::rpc::payloads::LogEnd;
+use crate::cluster::rpc::router::Router;
+use crate::raft::Group;
+use crate::storage::archive::{Archive, LogEnds};
 
 const EVERY: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops.
-pub async fn run(groups: Arc<Groups>, stopping: Arc<AtomicBool>) {
-    while !stopping.load(Ordering::Relaxed) {
-        sleep(EVERY).await;
-        for group in groups.all() {
-            // Each state that is written may keep old values in memory, so only one is at a time.
-            if !group.is_occupied() && !groups.all().iter().any(Group::writes_snapshot) {
-                group.archive_state().await;
-            }
+pub async fn run(archive: Archive, router: Router, stopping: Arc<AtomicBool>) {
+    let runs = || !stopping.load(Ordering::Relaxed);
+    let states = async {
+        while runs() {
+            sleep(EVERY).await;
+            write_states(&router).await;
         }
+    };
+    let ends = async {
+        while runs() {
+            let next = Instant::now() + EVERY;
+            archive.note_ends(ask_for_ends(&archive, &router, next).await);
+            sleep_until(next).await;
+        }
+    };
+    tokio::join!(states, ends);
+}
+
+async fn write_states(router: &Router) {
+    for group in router.groups() {
+        // Each state that is written may keep old values in memory, so only one is at a time.
+        if !group.is_occupied() && !router.groups().iter().any(Group::writes_snapshot) {
+            group.archive_state().await;
+        }
+    }
+}
+
+/// Tells all nodes which groups this one archives (`coverage.rs`). The leaders among them answer where the logs end.
+async fn ask_for_ends(archive: &Archive, router: &Router, limit: Instant) -> LogEnds {
+    let replicas = router.groups().into_iter();
+    let archived = archive.follow(
+        &replicas
+            .map(|group| (group.id().number(), group.applied()))
+            .collect(),
+    );
+    let request = PeerRequest::Archiving {
+        node: router.me(),
+        groups: archived.into_iter().filter_map(GroupId::of_number).collect(),
+    };
+    let nodes = router.linked().into_iter().chain([router.me()]);
+    let mut ends: Vec<LogEnd> = Vec::new();
+    for reply in join_all(nodes.map(|node| router.ask_member(node, HOME, &request, limit))).await {
+        if let Some(PeerReply::LogEnds(told)) = reply {
+            ends.extend(told);
+        }
+    }
+    ends.sort_unstable_by_key(|end| end.group);
+    LogEnds {
+        time: ends.iter().map(|end| end.time).min().unwrap_or(0),
+        indexes: ends.iter().map(|end| (end.group.number(), end.index)).collect(),
     }
 }

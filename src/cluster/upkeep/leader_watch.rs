@@ -10,7 +10,7 @@
 //! confirmed. These checks don't wake hibernating groups.
 //!
 //! The answers also spread the rules that the cluster agrees on (`rules.rs`), tell of newer cluster maps, and let nodes rely on their users
-//! (`cluster/rpc/known_users.rs`).
+//! (`cluster/rpc/known_users.rs`). The confirmations also tell archives where the logs of idle groups end (`archiving.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::base::{GroupId, NodeId};
 use crate::cluster::rpc::known_map::KnownMap;
 use crate::cluster::rpc::known_users::{self, KnownUsers};
 use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::Pulse;
+use crate::cluster::rpc::payloads::{LogEnd, Pulse};
 use crate::cluster::rpc::router::Router;
 use crate::machine::{Coordinator, Machine, Read};
 use crate::raft::{ClockVerdict, Clocks, Group};
@@ -58,6 +58,8 @@ struct Inner {
     clocks: Clocks,
     delays: Delays,
     confirmed: Mutex<BTreeMap<GroupId, Confirmation>>,
+    /// Where the logs of the groups led here ended when that was last confirmed.
+    ends: Mutex<BTreeMap<GroupId, (LogEnd, Instant)>>,
     agreed: Agreed,
     map: KnownMap,
     users: KnownUsers,
@@ -71,6 +73,7 @@ impl LeaderWatch {
             clocks,
             delays: Delays::default(),
             confirmed: Mutex::default(),
+            ends: Mutex::default(),
             agreed: Agreed::default(),
             map,
             users,
@@ -114,6 +117,17 @@ impl LeaderWatch {
             users: self.inner.users.version(),
             users_ms,
         }
+    }
+
+    /// Where the logs of these groups have ended lately, for those that are idle and led here.
+    #[must_use]
+    pub fn log_ends(&self, groups: &[GroupId]) -> Vec<LogEnd> {
+        let ends = self.inner.ends.lock();
+        let known = groups.iter().filter_map(|group| ends.get(group));
+        known
+            .filter(|(_, at)| at.elapsed() < 2 * EVERY)
+            .map(|(end, _)| *end)
+            .collect()
     }
 
     fn note(&self, group: GroupId, leader: NodeId, at: Instant) {
@@ -197,9 +211,17 @@ impl LeaderWatch {
             .iter()
             .filter(|group| group.is_leader())
             .map(|group| async move {
-                let begun = Instant::now();
+                // In this order: all that was committed at `time` is in the log that a quorum confirms afterwards.
+                let (begun, time, settled) = (Instant::now(), self.inner.clocks.now(), group.settled());
                 if timeout(ANSWER, group.confirm_leadership()).await == Ok(true) {
                     self.note(group.id(), self.inner.me, begun);
+                    if let Some(index) = settled.filter(|_| group.settled() == settled) {
+                        let group = group.id();
+                        self.inner
+                            .ends
+                            .lock()
+                            .insert(group, (LogEnd { group, index, time }, begun));
+                    }
                     if group.id() == HOME {
                         self.rely_on_users_of(group, begun).await;
                     }
@@ -211,8 +233,8 @@ impl LeaderWatch {
     /// Relies on the users in the first coordinator's state, whose leader is here and was confirmed after `begun`.
     async fn rely_on_users_of(&self, home: &Group, begun: Instant) {
         // A new leader may have to apply what the one before it has acknowledged. A read waits for that, but would wake a sleeping group.
-        let is_newest =
-            home.is_settled() || matches!(timeout(ANSWER, home.read(Read::Users(u64::MAX))).await, Ok(Ok(_)));
+        let is_newest = home.settled().is_some()
+            || matches!(timeout(ANSWER, home.read(Read::Users(u64::MAX))).await, Ok(Ok(_)));
         if !is_newest || home.is_occupied() {
             return;
         }

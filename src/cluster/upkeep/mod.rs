@@ -1,6 +1,7 @@
 //! A node's work in the background: expiry, snapshots, leaders, disk space, and comparisons of replicas.
 
 pub mod archiving;
+pub mod coverage;
 pub mod delays;
 pub mod digests;
 pub mod disk_watch;

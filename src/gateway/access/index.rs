@@ -54,6 +54,7 @@ const OTHERS: &[(&str, &[&str])] = &[
     ("quorate|plan", TELLS),
     ("quorate|remove", ADMIN),
     ("quorate|routes", &["fast", "connection"]),
+    ("quorate|settings", ADMIN),
     ("quorate|shards", ADMIN),
     ("quorate|slowlog", ADMIN),
     ("quorate|status", TELLS),

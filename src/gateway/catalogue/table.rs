@@ -56,7 +56,7 @@ own! {
     "discard" 1 true "Discards a transaction.";
     "watch" -2 true "Monitors changes to keys to determine the execution of a transaction.";
     "unwatch" 1 false "Forgets about watched keys of a transaction.";
-    "config" -2 false "GET, SET, RESETSTAT: settings, at all nodes, until they restart.";
+    "config" -2 false "GET, SET, REWRITE, RESETSTAT: settings, which the cluster stores for all nodes.";
     "slowlog" -2 false "GET, LEN, RESET: commands of this node's clients that took long.";
     "latency" -2 false "LATEST, HISTORY, RESET, GRAPH, DOCTOR, HISTOGRAM: how long this node's commands take.";
     "module" -2 false "LIST: none, for there are no modules.";
@@ -82,7 +82,7 @@ own! {
     "readwrite" 1 false "As CLUSTER. Without effect, since every node serves all keys.";
     "asking" 1 false "As CLUSTER. Without effect, since every node serves all keys.";
     "txn" -2 false "Quorate: LIST shows transactions under way; INFO id all that is known of one; STATUS id what became of one whose outcome was UNKNOWN; WAIT id ms waits until that is known; RESOLVE id has it decided now.";
-    "quorate" -2 false "Quorate: STATUS; DIGEST; ONCE session seq below numbers the next write, so that it is executed once; CALL session seq below command does so for one command; PIPELINE UNORDERED lets this connection's commands on different slots overtake each other, which loads data faster, PIPELINE ORDERED ends that; ROUTES tells which node leads which slots; SLOWLOG [count] lists this node's slow commands with where their time went; HOTKEYS the keys that its clients use most; NODES lists the cluster's nodes; PLAN lists the groups that change their replicas or slots; REMOVE id moves a node's replicas away and removes it, KEEP id calls that off; CANCEL group calls off the group's change; SHARDS lists the shards, SHARDS OF key names the one that has a key, SHARDS SET n changes how many there are, SHARDS MOVE from to [slots] moves slots of one to another, SHARDS STOP ends that; UPGRADE shows the nodes' releases, UPGRADE FINALIZE makes an upgrade final; BACKUP BEGIN copies all shards at one moment for quorate backup, BACKUP END frees copies, BACKUP RAISE version gives later writes higher versions.";
+    "quorate" -2 false "Quorate: STATUS; DIGEST; ONCE session seq below numbers the next write, so that it is executed once; CALL session seq below command does so for one command; PIPELINE UNORDERED lets this connection's commands on different slots overtake each other, which loads data faster, PIPELINE ORDERED ends that; ROUTES tells which node leads which slots; SLOWLOG [count] lists this node's slow commands with where their time went; HOTKEYS the keys that its clients use most; NODES lists the cluster's nodes; PLAN lists the groups that change their replicas or slots; REMOVE id moves a node's replicas away and removes it, KEEP id calls that off; CANCEL group calls off the group's change; SHARDS lists the shards, SHARDS OF key names the one that has a key, SHARDS SET n changes how many there are, SHARDS MOVE from to [slots] moves slots of one to another, SHARDS STOP ends that; SETTINGS lists what CONFIG SET has stored, SETTINGS RESET name … lets the config files count again; UPGRADE shows the nodes' releases, UPGRADE FINALIZE makes an upgrade final; BACKUP BEGIN copies all shards at one moment for quorate backup, BACKUP END frees copies, BACKUP DONE time records a complete backup, BACKUP RAISE version gives later writes higher versions.";
 }
 
 /// The gateway's own commands whose effects can't be undone.

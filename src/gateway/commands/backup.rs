@@ -4,15 +4,25 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::export::{name_of, named};
-use crate::base::Reply;
-use crate::cluster::{ClusterCopy, CopiedShard, Node};
+use crate::base::{Reply, Result};
+use crate::cluster::{CopiedShard, Node};
 
 pub async fn backup(node: &Node, args: &[Bytes]) -> Reply {
     match args {
-        [word] if word.eq_ignore_ascii_case(b"begin") => match node.copy_all().await {
-            Ok(copy) => Reply::bulk(described(node, &copy).to_string()),
-            Err(error) => Reply::err(error.to_string()),
-        },
+        [word] if word.eq_ignore_ascii_case(b"begin") => {
+            let begun = begin(node).await;
+            begun.map_or_else(
+                |error| Reply::err(error.to_string()),
+                |facts| Reply::bulk(facts.to_string()),
+            )
+        }
+        [word, time] if word.eq_ignore_ascii_case(b"done") => {
+            let Some(time) = number(time) else {
+                return Reply::err("ERR BACKUP DONE needs the time of a backup, from BACKUP BEGIN");
+            };
+            let noted = node.note_backup(time).await;
+            noted.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
+        }
         [word, names @ ..] if word.eq_ignore_ascii_case(b"end") => {
             let copied: Option<Vec<CopiedShard>> = names.iter().map(|name| named(name)).collect();
             let Some(copied) = copied else {
@@ -22,21 +32,28 @@ pub async fn backup(node: &Node, args: &[Bytes]) -> Reply {
             Reply::ok()
         }
         [word, version] if word.eq_ignore_ascii_case(b"raise") => {
-            let version = std::str::from_utf8(version)
-                .ok()
-                .and_then(|text| text.parse::<u64>().ok());
-            let Some(version) = version else {
+            let Some(version) = number(version) else {
                 return Reply::err("ERR BACKUP RAISE needs a version, from the manifest of a backup");
             };
             let raised = node.raise_versions(version).await;
             raised.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
         }
-        _ => Reply::err("ERR try QUORATE BACKUP BEGIN, END name … or RAISE version"),
+        _ => Reply::err("ERR try QUORATE BACKUP BEGIN, END name …, DONE time or RAISE version"),
     }
 }
 
-/// What a backup's manifest says of the cluster, and the names of the copies.
-fn described(node: &Node, copy: &ClusterCopy) -> serde_json::Value {
+fn number(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// Copies all shards. Returns what a backup's manifest says of the cluster, and the names of the copies.
+async fn begin(node: &Node) -> Result<serde_json::Value> {
+    // While the first coordinator has no leader, nobody can change the settings, and a backup is needed most.
+    let settings = node
+        .newest_settings()
+        .await
+        .unwrap_or_else(|_| node.settings().stored());
+    let copy = node.copy_all().await?;
     let facts = || copy.shards.values();
     let shards = copy.copied().zip(facts()).map(|(copied, facts)| {
         json!({
@@ -47,11 +64,12 @@ fn described(node: &Node, copy: &ClusterCopy) -> serde_json::Value {
             "copy": name_of(copied),
         })
     });
-    json!({
+    Ok(json!({
         "cluster": format!("{:032x}", node.cluster_id()),
         "time": facts().map(|facts| facts.time).max(),
         "version": facts().map(|facts| facts.version).max(),
         "databases": node.databases(),
+        "settings": settings.values(),
         "shards": shards.collect::<Vec<_>>(),
-    })
+    }))
 }

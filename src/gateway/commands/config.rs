@@ -1,19 +1,14 @@
-//! `CONFIG`: a table of all settings, with the way to show and to change each. A change applies to all connected nodes. A node that
-//! restarts uses its config file again.
-//!
-//! `tuning.rs` has settings without effect, and [`REASONS`] says why others are refused.
-
-mod tuning;
+//! `CONFIG`, and `QUORATE SETTINGS`. The settings that can be changed are in `config/settings/`, and the cluster stores their values
+//! (`cluster/settings.rs`). [`TABLE`] has the others that `CONFIG GET` shows, and [`REASONS`] says why they can't be changed.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::base::Reply;
 use crate::base::limits::{
     BULK_BYTES_MAX, COMMAND_BYTES_MAX, OUTPUT_BYTES_MAX, PUSHES_BYTES_MAX, SCRIPT_MS_MAX, TXN_BYTES_MAX,
 };
-use crate::base::memory::parse_bytes;
-use crate::base::{Events, Policy, Reply};
 use crate::cluster::{Node, Setting};
 use crate::gateway::access::accounts::{Accounts, DEFAULT};
 use crate::gateway::access::changes::{Edit, change};
@@ -24,39 +19,19 @@ use crate::gateway::connections::limits::clients_max;
 use crate::gateway::connections::output::STALL;
 use crate::gateway::shared::Shared;
 use crate::host::backlog;
-use crate::machine::commands::parse_i64;
 use crate::machine::glob::matches;
 
-/// How a setting's value is parsed and shown.
-#[derive(Debug, Clone, Copy)]
-enum Form {
-    /// An integer between these bounds.
-    Int(i64, i64),
-    /// An integer that is moved between these bounds.
-    Clamped(i64, i64),
-    /// One of these words.
-    Choice(&'static [&'static str]),
-    Bytes,
-    Policy,
-    Events,
-    Switch,
-}
-
+#[derive(Clone, Copy)]
 enum Value {
     /// Always the same.
     Fixed(&'static str),
     /// Depends on the node, but can't be changed by `CONFIG SET`.
     Computed(fn(&Node) -> String),
     /// Can be changed.
-    Set(Setting, Form),
+    Set(Setting),
     /// The password of the user `default`. The cluster knows only its hash.
     Password,
 }
-
-const POSITIVE: Form = Form::Int(0, i64::MAX);
-const SMALL: Form = Form::Int(0, 2_147_483_647);
-/// In seconds. Linux allows no more.
-const KEEPALIVE: Form = Form::Int(0, 32_767);
 
 /// Sorted by name.
 const TABLE: &[(&str, Value)] = &[
@@ -95,36 +70,13 @@ const TABLE: &[(&str, Value)] = &[
         Value::Computed(|node| yes_no(node.config().cluster.debug_commands).into()),
     ),
     ("io-threads", Value::Computed(|node| node.threads().to_string())),
-    (
-        "latency-monitor-threshold",
-        Value::Set(Setting::LatencyMonitorThreshold, POSITIVE),
-    ),
-    (
-        "latency-tracking",
-        Value::Set(Setting::LatencyTracking, Form::Switch),
-    ),
     ("latency-tracking-info-percentiles", Value::Fixed("50 99 99.9")),
-    ("lfu-decay-time", Value::Set(Setting::LfuDecayTime, SMALL)),
-    ("lfu-log-factor", Value::Set(Setting::LfuLogFactor, SMALL)),
     ("lua-time-limit", Value::Computed(|_| SCRIPT_MS_MAX.to_string())),
     (
         "maxclients",
         Value::Computed(|node| clients_max(node).to_string()),
     ),
-    ("maxmemory", Value::Set(Setting::MaxMemory, Form::Bytes)),
     ("maxmemory-clients", Value::Fixed("0")),
-    (
-        "maxmemory-policy",
-        Value::Set(Setting::MaxMemoryPolicy, Form::Policy),
-    ),
-    (
-        "maxmemory-samples",
-        Value::Set(Setting::MaxMemorySamples, Form::Int(1, 2_147_483_647)),
-    ),
-    (
-        "notify-keyspace-events",
-        Value::Set(Setting::NotifyKeyspaceEvents, Form::Events),
-    ),
     ("port", Value::Computed(|node| address(node).1)),
     ("protected-mode", Value::Fixed("no")),
     (
@@ -134,20 +86,9 @@ const TABLE: &[(&str, Value)] = &[
     ("rdbchecksum", Value::Fixed("yes")),
     ("requirepass", Value::Password),
     ("save", Value::Fixed("")),
-    (
-        "slowlog-log-slower-than",
-        Value::Set(Setting::SlowlogLogSlowerThan, Form::Int(-1, i64::MAX)),
-    ),
-    ("slowlog-max-len", Value::Set(Setting::SlowlogMaxLen, POSITIVE)),
     ("stop-writes-on-bgsave-error", Value::Fixed("no")),
     ("tcp-backlog", Value::Computed(|_| backlog().to_string())),
-    ("tcp-keepalive", Value::Set(Setting::TcpKeepalive, KEEPALIVE)),
-    ("timeout", Value::Set(Setting::Timeout, SMALL)),
     ("tls-port", Value::Fixed("0")),
-    (
-        "tracking-table-max-keys",
-        Value::Set(Setting::TrackingTableMaxKeys, POSITIVE),
-    ),
     ("unixsocket", Value::Fixed("")),
 ];
 
@@ -224,64 +165,12 @@ fn dir(node: &Node) -> String {
     whole.join(format!("node-{}", node.id())).display().to_string()
 }
 
-impl Form {
-    fn show(self, kept: u64) -> String {
-        match self {
-            Form::Int(..) | Form::Clamped(..) => kept.cast_signed().to_string(),
-            Form::Choice(words) => {
-                let word = usize::try_from(kept).ok().and_then(|at| words.get(at));
-                word.copied().unwrap_or_default().into()
-            }
-            Form::Bytes => kept.to_string(),
-            Form::Policy => Policy::from_code(kept).to_string(),
-            Form::Events => Events::from_code(kept).to_string(),
-            Form::Switch => yes_no(kept != 0).into(),
-        }
-    }
-
-    /// Parses a value into the number that [`Setting`] stores. The errors are Redis's.
-    fn read(self, given: &Bytes) -> Result<u64, String> {
-        let text = || std::str::from_utf8(given).unwrap_or_default();
-        match self {
-            Form::Int(least, most) => {
-                let number = parse_i64(given);
-                let number = number.ok_or("argument couldn't be parsed into an integer")?;
-                if (least..=most).contains(&number) {
-                    Ok(number.cast_unsigned())
-                } else {
-                    Err(format!("argument must be between {least} and {most} inclusive"))
-                }
-            }
-            Form::Clamped(least, most) => {
-                let number = SMALL.read(given)?.cast_signed();
-                Ok(number.clamp(least, most).cast_unsigned())
-            }
-            Form::Choice(words) => {
-                let is = |word: &&str| word.as_bytes().eq_ignore_ascii_case(given);
-                let place = words.iter().position(is).and_then(|at| u64::try_from(at).ok());
-                place.ok_or_else(|| {
-                    let words = words.join(", ");
-                    format!("argument(s) must be one of the following: {words}")
-                })
-            }
-            Form::Bytes => parse_bytes(text()).ok_or_else(|| "argument must be a memory value".into()),
-            Form::Policy => text().parse::<Policy>().map(|policy| policy as u64),
-            Form::Events => text().parse::<Events>().map(Events::code),
-            Form::Switch => match given.to_ascii_lowercase().as_slice() {
-                b"yes" => Ok(1),
-                b"no" => Ok(0),
-                _ => Err("argument must be 'yes' or 'no'".into()),
-            },
-        }
-    }
-}
-
 impl Value {
     fn show(&self, node: &Node) -> String {
         match self {
             Value::Fixed(value) => (*value).into(),
             Value::Computed(compute) => compute(node),
-            Value::Set(setting, form) => form.show(node.settings().get(*setting)),
+            Value::Set(setting) => setting.show(node.settings().get(*setting)),
             Value::Password => String::from(if needs_password(node) { HIDDEN } else { "" }),
         }
     }
@@ -311,11 +200,12 @@ async fn require(node: &Node, password: &Bytes) -> Result<(), Reply> {
     change(node, edit).await
 }
 
-fn all() -> impl Iterator<Item = &'static (&'static str, Value)> {
-    TABLE.iter().chain(tuning::TABLE)
+fn all() -> impl Iterator<Item = (&'static str, Value)> {
+    let names = |setting: &'static Setting| setting.names().iter().map(|name| (*name, Value::Set(*setting)));
+    TABLE.iter().copied().chain(Setting::ALL.iter().flat_map(names))
 }
 
-fn find(name: &[u8]) -> Option<&'static (&'static str, Value)> {
+fn find(name: &[u8]) -> Option<(&'static str, Value)> {
     all().find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name))
 }
 
@@ -354,19 +244,26 @@ async fn set(node: &Node, pairs: &[Bytes]) -> Reply {
         Err(reply) => return reply,
     };
     let mut named = pairs.chunks_exact(2);
-    if let Some(pair) = named.find(|pair| pair[0].eq_ignore_ascii_case(b"requirepass"))
+    let password = named.find(|pair| pair[0].eq_ignore_ascii_case(b"requirepass"));
+    if let Some(pair) = password
         && let Err(reply) = require(node, &pair[1]).await
     {
         return reply;
     }
-    if !changes.is_empty() {
-        node.change_settings(changes).await;
+    match node.change_settings(changes).await {
+        Err(error) if password.is_some() => Reply::err(format!(
+            "ERR requirepass was changed, but the cluster failed before it had the other settings: {error}"
+        )),
+        changed => done(changed),
     }
-    Reply::ok()
+}
+
+fn done(changed: crate::base::Result<()>) -> Reply {
+    changed.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
 }
 
 fn changes(node: &Node, pairs: &[Bytes]) -> Result<Vec<(Setting, u64)>, Reply> {
-    let mut named: Vec<(&str, &Value, &Bytes, &Bytes)> = Vec::new();
+    let mut named: Vec<(&str, Value, &Bytes, &Bytes)> = Vec::new();
     for pair in pairs.chunks(2) {
         let [name, given] = pair else {
             return Err(Reply::syntax());
@@ -389,16 +286,16 @@ fn changes(node: &Node, pairs: &[Bytes]) -> Result<Vec<(Setting, u64)>, Reply> {
                 return Err(failed(name, why));
             }
         }
-        if named.iter().any(|(other, ..)| *other == *known) {
+        if named.iter().any(|(other, ..)| *other == known) {
             return Err(failed(name, "duplicate parameter"));
         }
         named.push((known, value, name, given));
     }
     let mut changes = Vec::new();
     for (_, value, name, given) in named {
-        if let Value::Set(setting, form) = value {
-            let kept = form.read(given).map_err(|why| failed(name, &why))?;
-            changes.push((*setting, kept));
+        if let Value::Set(setting) = value {
+            let kept = setting.read(&String::from_utf8_lossy(given));
+            changes.push((setting, kept.map_err(|why| failed(name, &why))?));
         }
     }
     Ok(changes)
@@ -416,9 +313,39 @@ pub async fn config(node: &Node, shared: &Shared, args: &[Bytes]) -> Reply {
             node.tallies().iter().for_each(|tally| tally.reset());
             Reply::ok()
         }
-        _ => Reply::err(
-            "ERR CONFIG REWRITE is not supported: edit the cluster's config file to change what nodes use after a restart",
-        ),
+        _ => done(node.rewrite_settings().await),
+    }
+}
+
+/// `QUORATE SETTINGS [RESET name …]`: lists the settings that the cluster stores, or lets the config files count again for some.
+pub async fn stored(node: &Node, args: &[Bytes]) -> Reply {
+    match args {
+        [] => match node.newest_settings().await {
+            Ok(stored) => {
+                let values = stored.values().clone().into_iter();
+                Reply::Map(
+                    values
+                        .map(|(name, value)| (Reply::bulk(name), Reply::bulk(value)))
+                        .collect(),
+                )
+            }
+            Err(error) => Reply::err(error.to_string()),
+        },
+        [word, names @ ..] if word.eq_ignore_ascii_case(b"reset") && !names.is_empty() => {
+            let setting = |name| Setting::named(name).ok_or_else(|| String::from_utf8_lossy(name));
+            match names
+                .iter()
+                .map(|name| setting(name))
+                .collect::<Result<Vec<_>, _>>()
+            {
+                Ok(settings) => done(node.reset_settings(&settings).await),
+                Err(name) => Reply::err(format!(
+                    "ERR '{:.64}' is no setting that CONFIG SET changes",
+                    name.escape_debug().to_string()
+                )),
+            }
+        }
+        _ => Reply::err("ERR try QUORATE SETTINGS, or QUORATE SETTINGS RESET name …"),
     }
 }
 
@@ -428,41 +355,11 @@ mod tests {
 
     #[test]
     fn names_are_sorted_and_unique() {
-        for table in [TABLE, tuning::TABLE] {
-            assert!(table.is_sorted_by(|(a, _), (b, _)| a < b));
-        }
-        let twice = |name: &&str| TABLE.iter().any(|(other, _)| other == name);
-        assert!(!tuning::TABLE.iter().any(|(name, _)| twice(name)));
-    }
-
-    #[test]
-    fn shown_values_can_be_parsed() {
-        let cases = [
-            (Form::Int(-1, 9), "-1"),
-            (Form::Bytes, "1024"),
-            (Form::Policy, "volatile-ttl"),
-            (Form::Events, "AKE"),
-            (Form::Switch, "yes"),
-            (Form::Clamped(1, 500), "20"),
-            (Form::Choice(&["everysec", "always", "no"]), "always"),
-        ];
-        for (form, text) in cases {
-            let kept = form.read(&Bytes::from(text)).expect(text);
-            assert_eq!(form.show(kept), text);
-        }
-        assert_eq!(Form::Bytes.read(&"2kb".into()), Ok(2048));
-        assert_eq!(Form::Clamped(1, 500).read(&"1000".into()), Ok(500));
-        for (form, bad) in [
-            (Form::Int(0, 9), "10"),
-            (Form::Int(0, 9), "x"),
-            (Form::Bytes, "-1"),
-            (Form::Policy, "lru"),
-            (Form::Events, "?"),
-            (Form::Switch, "maybe"),
-            (Form::Clamped(1, 500), "-1"),
-            (Form::Choice(&["always", "no"]), "never"),
-        ] {
-            assert!(form.read(&Bytes::from(bad)).is_err(), "{bad}");
-        }
+        assert!(TABLE.is_sorted_by(|(a, _), (b, _)| a < b));
+        assert!(
+            TABLE
+                .iter()
+                .all(|(name, _)| Setting::named(name.as_bytes()).is_none())
+        );
     }
 }

@@ -445,8 +445,9 @@ async fn start(
 async fn announce(starting: &Starting, node: &Node, ready: &watch::Sender<bool>, first: FirstUsers) {
     let serving = async {
         starting.ready().await;
+        node.repaired().await;
         node.newest_rules().await;
-        file::found(node, first).await;
+        futures::join!(node.settings_settled(), file::found(node, first));
         starting.open();
     };
     futures::join!(serving, node.caught_up());

@@ -130,6 +130,9 @@ impl Starting {
 
     /// What the start waits for, in one line.
     pub fn waits_for(&self) -> String {
+        if let Some(what) = self.node().and_then(Node::repair_waits_for) {
+            return format!("after `quorate recover`, the node waits for {what}");
+        }
         if let Some(node) = self.node() {
             let readiness = node.readiness();
             return if readiness.is_ready {

@@ -47,7 +47,7 @@ impl Session {
             }
             (b"set-active-expire", [on]) => {
                 let on = u64::from(parse_i64(on).is_some_and(|on| on != 0));
-                node.change_settings(vec![(Setting::ActiveExpire, on)]).await;
+                node.change_until_restart(vec![(Setting::ActiveExpire, on)]).await;
                 Reply::ok()
             }
             (b"reload", _) => node

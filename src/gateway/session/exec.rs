@@ -30,7 +30,7 @@ use crate::machine::{Command, Condition};
 const CHANGE_SERVER: &[&str] = &[
     "acl|deluser", "acl|load", "acl|save", "acl|setuser", "client|kill", "client|pause", "client|unblock", "client|unpause",
     "config|resetstat", "config|rewrite", "config|set", "quorate|backup", "quorate|cancel", "quorate|keep", "quorate|remove",
-    "script|flush", "script|kill", "txn|resolve",
+    "quorate|settings", "script|flush", "script|kill", "txn|resolve",
 ];
 
 /// Queued commands with their names.

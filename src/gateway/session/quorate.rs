@@ -1,14 +1,15 @@
 //! `QUORATE`: commands that Redis doesn't have. `STATUS` and `DIGEST` show this node's groups. `ONCE` numbers the next write, so that a
 //! retry doesn't execute it twice; `CALL` does so in one request (`numbered.rs`). `PIPELINE` tells whether commands on different
 //! slots have an order. `UPGRADE` shows the nodes' releases, `SLOWLOG` slow commands with where their time went. `BACKUP` is for
-//! `quorate backup`. The others are about the cluster's shards (`commands/shards.rs`) and nodes (`commands/nodes.rs`).
+//! `quorate backup`, `SETTINGS` for what `CONFIG SET` has stored. The others are about the cluster's shards (`commands/shards.rs`) and nodes
+//! (`commands/nodes.rs`).
 
 use bytes::Bytes;
 
 use super::requests::Session;
 use crate::base::Reply;
 use crate::cluster::Node;
-use crate::gateway::commands::{backup, hot_keys, nodes, shards, slow, status, upgrade};
+use crate::gateway::commands::{backup, config, hot_keys, nodes, shards, slow, status, upgrade};
 
 impl Session {
     pub(super) async fn quorate(&mut self, args: &[Bytes]) -> Reply {
@@ -39,6 +40,9 @@ impl Session {
             }
             [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"backup") => {
                 Box::pin(backup::backup(&self.node, rest)).await
+            }
+            [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"settings") => {
+                Box::pin(config::stored(&self.node, rest)).await
             }
             [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"upgrade") => {
                 self.node.wait_until_free().await;

@@ -19,9 +19,15 @@ pub fn digest_in(number: u16, keys: u64) -> u64 {
 impl Keyspace {
     /// As [`Keyspace::databases`], and then those of arriving keys.
     pub(super) fn stored(&self) -> impl Iterator<Item = (u16, &Database)> {
-        let arriving = self.arriving.iter();
-        let arriving = arriving.map(|(&number, database)| (ARRIVING + number, database));
+        let arriving = self
+            .arriving()
+            .map(|(number, database)| (ARRIVING + number, database));
         self.databases().chain(arriving)
+    }
+
+    /// The arriving keys, by the number of their database.
+    pub(in crate::machine) fn arriving(&self) -> impl Iterator<Item = (u16, &Database)> {
+        self.arriving.iter().map(|(&number, database)| (number, database))
     }
 
     /// The database with this number, for keys from a snapshot.
@@ -71,6 +77,15 @@ impl Keyspace {
     pub fn drop_arriving(&mut self) {
         for database in std::mem::take(&mut self.arriving).into_values() {
             self.garbage.add_database(database);
+        }
+    }
+
+    /// Drops the arriving keys of all other slots.
+    pub fn keep_arriving(&mut self, slots: &SlotSet) {
+        let others = SlotSet::all().subtract(slots);
+        for database in self.arriving.values_mut() {
+            self.garbage
+                .add_slots(others.iter().map(|slot| database.take_slot(slot)));
         }
     }
 

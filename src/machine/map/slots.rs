@@ -157,6 +157,16 @@ impl Slots {
         self.orders.clear();
     }
 
+    /// After `quorate recover`: forgets all moves, and gives the slots these owners. `first` are those of the cluster's first start.
+    pub fn repair(&mut self, first: &[u16], owners: Vec<u16>) {
+        self.moves.clear();
+        self.orders.clear();
+        if !self.owners.is_empty() || owners != first {
+            self.found(first.to_vec());
+            self.owners = owners;
+        }
+    }
+
     /// Sets where the slots are before any has moved.
     pub(super) fn found(&mut self, owners: Vec<u16>) {
         if self.owners.is_empty() && owners.len() == usize::from(SLOTS) {

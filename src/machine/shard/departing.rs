@@ -39,19 +39,12 @@ impl Shard {
     /// Copies the keys of these slots.
     #[must_use]
     pub fn copy_slots(&self, slots: &SlotSet) -> SlotsCopy {
-        let copied = |(number, database): (u16, &Database)| {
-            let kept = slots
-                .iter()
-                .filter_map(|slot| Some((slot, database.frozen_slot(slot)?)));
-            let copied = Copied {
-                placed: database.placed(),
-                slots: kept.collect(),
-            };
-            (number, copied)
-        };
-        SlotsCopy {
-            databases: self.keyspace.databases().map(copied).collect(),
-        }
+        SlotsCopy::of(self.keyspace.databases(), slots)
+    }
+
+    /// Copies the keys that an unfinished move has brought here.
+    pub(super) fn copy_arrived(&self) -> SlotsCopy {
+        SlotsCopy::of(self.keyspace.arriving(), &SlotSet::all())
     }
 
     /// What the new shard of some slots has to know besides their keys: the responses to requests that clients have numbered. It is final
@@ -79,6 +72,37 @@ impl Shard {
 }
 
 impl SlotsCopy {
+    fn of<'a>(databases: impl Iterator<Item = (u16, &'a Database)>, slots: &SlotSet) -> SlotsCopy {
+        let copied = |(number, database): (u16, &Database)| {
+            let kept = slots
+                .iter()
+                .filter_map(|slot| Some((slot, database.frozen_slot(slot)?)));
+            let copied = Copied {
+                placed: database.placed(),
+                slots: kept.collect(),
+            };
+            (number, copied)
+        };
+        SlotsCopy {
+            databases: databases.map(copied).collect(),
+        }
+    }
+
+    /// The highest version of each slot that has keys, in all databases together.
+    pub(super) fn versions_by_slot(&self) -> BTreeMap<u16, u64> {
+        let mut highest = BTreeMap::new();
+        for &number in self.databases.keys() {
+            for slot in self.slots_of(number) {
+                let versions = self.content(number, slot).keys().map(|(.., version)| version);
+                if let Some(version) = versions.max() {
+                    let known = highest.entry(slot).or_insert(version);
+                    *known = version.max(*known);
+                }
+            }
+        }
+        highest
+    }
+
     /// The memory that the keys of each slot take, in all databases together.
     #[must_use]
     pub fn bytes_by_slot(&self) -> BTreeMap<u16, u64> {

@@ -126,6 +126,7 @@ impl Shard {
             SlotStep::Adopt { id, time, version } => self.adopt(id, time, version, applying),
             SlotStep::CallOff { id } => self.call_off(id),
             SlotStep::Raise { version } => self.raise(version, applying),
+            SlotStep::Repair(repair) => self.repair_slots(&repair, applying),
         };
         self.is_partial = self.slots.are_partial();
         Some(if done { Response::Done } else { Response::Conflict })
@@ -209,7 +210,7 @@ impl Shard {
     }
 
     /// Records that keys have come or gone, for conditions on the whole shard, blocked clients and tracked keys.
-    fn note_moved(&mut self, version: u64) {
+    pub(super) fn note_moved(&mut self, version: u64) {
         self.head.last_write = version;
         self.keyspace.interest.note_all();
     }
@@ -338,7 +339,7 @@ impl Shard {
     }
 
     /// Lets this entry and all later ones write higher versions than this one.
-    fn raise(&mut self, version: u64, applying: &mut Applying) -> bool {
+    pub(super) fn raise(&mut self, version: u64, applying: &mut Applying) -> bool {
         if version >= VERSIONS {
             return false;
         }

@@ -133,7 +133,7 @@ pub(in crate::raft) struct Inner {
     next_call: AtomicU64,
     next_conn: AtomicU64,
     dispatch: OnceLock<Arc<dyn Dispatch>>,
-    pub(super) admit: OnceLock<Admit>,
+    pub(super) admit: Mutex<Option<Admit>>,
     pub(super) hellos: watch::Sender<BTreeMap<NodeId, PeerHello>>,
     /// Changes with each new link, and when this node's own greeting changes.
     linked: watch::Sender<()>,
@@ -175,7 +175,7 @@ impl Links {
                 next_call: AtomicU64::new(1),
                 next_conn: AtomicU64::new(1),
                 dispatch: OnceLock::new(),
-                admit: OnceLock::new(),
+                admit: Mutex::default(),
                 hellos: watch::Sender::new(BTreeMap::new()),
                 linked: watch::Sender::new(()),
             }),

@@ -34,7 +34,7 @@ const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The answer has a map of the whole cluster.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// Answers a newcomer's request, in the layer above. An answer is never empty.
+/// Answers a newcomer's request, in the layer above. An empty answer tells the newcomer to ask again.
 pub type Admit = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 /// Why a newcomer has got no answer.
@@ -100,8 +100,7 @@ async fn read_message(stream: &mut Stream, most: usize) -> io::Result<Bytes> {
 impl Links {
     /// Sets who answers newcomers. Until then, they are told to ask again.
     pub fn admit_newcomers(&self, admit: Admit) {
-        // It is set once, when the node starts.
-        let _ = self.inner.admit.set(admit);
+        *self.inner.admit.lock() = Some(admit);
     }
 
     /// Answers a newcomer whose first four bytes have been read.
@@ -110,7 +109,8 @@ impl Links {
             let mut rest = [0; GREETING.len() - 4];
             stream.read_exact(&mut rest).await?;
             let request = read_message(&mut stream, REQUEST_BYTES_MAX).await?;
-            let answer = match self.inner.admit.get() {
+            let admit = self.inner.admit.lock().clone();
+            let answer = match admit {
                 Some(admit) => admit(request).await,
                 None => Bytes::new(),
             };

@@ -2,11 +2,16 @@
 //!
 //! ```text
 //!  TIME.log                 magic  { length (4)  checksum (4)  group (4)  index (8)  entry } …
+//!  TIME.ends                magic  { length (4)  checksum (4)  kind (4)   time (8)   { group (4)  index (8) } … } …
 //!  GROUP-INDEX-TIME.state   magic  the state as in a snapshot, after the entry INDEX   checksum (4)
 //! ```
 //!
-//! A `.log` has entries that were applied from its time on, by the node's clock. The time of a `.state` is the group's replicated time.
+//! A `.log` has entries that were applied from its time on, by the node's clock. The `.ends` beside it tells where the logs of idle groups
+//! ended, once a second ([`LogEnds`]). The time of a `.state` is when it was written.
+//!
+//! Release d4924c4 wrote no `.ends`, and named a `.state` by the group's replicated time, which is earlier.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
@@ -20,6 +25,11 @@ pub(super) const LOG_MAGIC: &[u8; 8] = b"quoralg1";
 const STATE_MAGIC: &[u8; 8] = b"quorast1";
 /// Length, checksum, group and index of an entry.
 const HEADER_BYTES: usize = 20;
+/// Kinds of records in a `.ends`: one with a list of groups, and one for which the list before it holds.
+const ENDS_LISTED: u32 = 0;
+const ENDS_UNCHANGED: u32 = 1;
+/// Group and index in such a list.
+const END_BYTES: usize = 12;
 const SUM_BYTES: usize = 4;
 const READ_BYTES: usize = 1 << 20;
 
@@ -29,6 +39,16 @@ pub struct LogFile {
     /// When it was begun.
     pub begin: Millis,
     pub path: PathBuf,
+    /// Its size when it was found. A reader stops there, although a node may go on writing.
+    bytes: u64,
+}
+
+/// These groups had no committed log entries after these indexes when the clocks of their leaders showed `time`. Without this, a replay
+/// couldn't tell an idle group from one that is no longer archived.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LogEnds {
+    pub time: Millis,
+    pub indexes: Vec<(u32, u64)>,
 }
 
 /// A file with the state of a group.
@@ -37,7 +57,7 @@ pub struct StateFile {
     pub group: u32,
     /// The last log entry that the state contains.
     pub index: u64,
-    /// Replicated time.
+    /// When it was written, and no earlier than its replicated time.
     pub time: Millis,
     pub path: PathBuf,
 }
@@ -47,6 +67,8 @@ pub struct StateFile {
 pub struct ArchiveFiles {
     /// The oldest first.
     pub logs: Vec<LogFile>,
+    /// The `.ends` files, by the time of their logs.
+    pub ends: BTreeMap<Millis, LogFile>,
     pub states: Vec<StateFile>,
 }
 
@@ -63,15 +85,66 @@ impl LogFile {
         LogFile {
             begin,
             path: folder.join(format!("{begin:015}.log")),
+            bytes: 0,
         }
     }
 
-    fn of(path: &Path) -> Option<LogFile> {
-        let begin = path.file_name()?.to_str()?.strip_suffix(".log")?;
-        Some(LogFile {
-            begin: begin.parse().ok()?,
-            path: path.to_owned(),
-        })
+    pub(super) fn ends_path(&self) -> PathBuf {
+        self.path.with_extension("ends")
+    }
+
+    /// The file at this path, if it has this suffix and still exists.
+    fn of(path: &Path, suffix: &str) -> io::Result<Option<LogFile>> {
+        let name = path.file_name().and_then(|name| name.to_str());
+        let Some(begin) = name.and_then(|name| name.strip_suffix(suffix)?.parse().ok()) else {
+            return Ok(None);
+        };
+        let bytes = match path.metadata() {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            found => found?.len(),
+        };
+        let path = path.to_owned();
+        Ok(Some(LogFile { begin, path, bytes }))
+    }
+
+    /// Passes each record of a `.ends` to `take`.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn read_ends(&self, mut take: impl FnMut(&LogEnds)) -> io::Result<()> {
+        let mut ends = LogEnds::default();
+        for record in self.entries()? {
+            let record = record?;
+            ends.time = record.index;
+            if record.group == ENDS_LISTED {
+                let pairs = record.payload.chunks_exact(END_BYTES);
+                ends.indexes = pairs
+                    .map(|mut pair| (pair.get_u32_le(), pair.get_u64_le()))
+                    .collect();
+            }
+            take(&ends);
+        }
+        Ok(())
+    }
+}
+
+impl LogEnds {
+    /// Writes a record of a `.ends`. `before` are the indexes of the one before it.
+    pub(super) fn write(&self, before: &[(u32, u64)], to: &mut impl Write) -> io::Result<()> {
+        let (mut kind, mut list) = (ENDS_UNCHANGED, Vec::new());
+        if self.indexes != before {
+            kind = ENDS_LISTED;
+            for &(group, index) in &self.indexes {
+                list.put_u32_le(group);
+                list.put_u64_le(index);
+            }
+        }
+        let record = ArchivedEntry {
+            group: kind,
+            index: self.time,
+            payload: list.into(),
+        };
+        record.write(to).map(drop)
     }
 }
 
@@ -147,7 +220,10 @@ pub fn files_in(folder: &Path) -> io::Result<ArchiveFiles> {
     let mut found = ArchiveFiles::default();
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
-        found.logs.extend(LogFile::of(&path));
+        found.logs.extend(LogFile::of(&path, ".log")?);
+        found
+            .ends
+            .extend(LogFile::of(&path, ".ends")?.map(|ends| (ends.begin, ends)));
         found.states.extend(StateFile::of(&path));
     }
     found.logs.sort_unstable();
@@ -192,7 +268,7 @@ impl LogFile {
     /// The disk's.
     pub fn entries(&self) -> io::Result<ArchivedEntries> {
         let file = File::open(&self.path)?;
-        let mut left = file.metadata()?.len();
+        let mut left = self.bytes;
         let mut file = BufReader::with_capacity(READ_BYTES, file);
         let mut magic = [0; LOG_MAGIC.len()];
         if left >= magic.len() as u64 {

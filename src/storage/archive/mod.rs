@@ -1,8 +1,9 @@
 //! The archive of a node, for restores to any moment: what its groups' logs have committed, and a copy of each group's state now and then.
 //!
 //! ```text
-//!  a replica applies an entry ─▶ queue ─▶ writer ─▶ DIR/<cluster>/node-1/TIME.log
-//!  once a day, and after a gap:  the state       ─▶ DIR/<cluster>/node-1/GROUP-INDEX-TIME.state
+//!  a replica applies an entry    ─▶ queue ─▶ writer ─▶ DIR/<cluster>/node-1/TIME.log
+//!  once a second: where logs end ─▶ queue ─▶ writer ─▶ DIR/<cluster>/node-1/TIME.ends
+//!  once a day, and after a gap:  the state          ─▶ DIR/<cluster>/node-1/GROUP-INDEX-TIME.state
 //! ```
 //!
 //! The archive never delays the cluster. If its disk is slow or full, entries are left out, and the group's next state is due at once:
@@ -12,19 +13,19 @@
 mod files;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-pub use files::{ArchiveFiles, ArchivedEntries, ArchivedEntry, LogFile, StateFile, files_in};
+pub use files::{ArchiveFiles, ArchivedEntries, ArchivedEntry, LogEnds, LogFile, StateFile, files_in};
 
-use self::writer::Writer;
+use self::writer::{Item, Writer};
 use crate::base::measures::Count;
 use crate::base::{Millis, NodeId};
 
@@ -34,6 +35,8 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 const DAY_MS: Millis = 86_400_000;
 /// Pause between two attempts to close a gap by a state.
 const AGAIN_MS: Millis = 60_000;
+/// An archive that has synced nothing for so long doesn't work.
+const STALLED_MS: Millis = 5000;
 const UNFINISHED: &str = ".unfinished-";
 
 /// Takes the bytes of a state, piece by piece.
@@ -55,7 +58,7 @@ pub struct ArchiveOptions {
 /// The archive of a running node. Clones share it. What waits is written when the last one is dropped.
 #[derive(Clone)]
 pub struct Archive {
-    queue: SyncSender<ArchivedEntry>,
+    queue: SyncSender<Item>,
     known: Arc<Known>,
     folders: Arc<[PathBuf; 3]>,
     now: Now,
@@ -76,6 +79,10 @@ pub struct ArchiveFigures {
 #[derive(Default)]
 struct Known {
     groups: Mutex<BTreeMap<u32, Kept>>,
+    /// The groups with a replica on the node. `None`: not known yet, so nothing may be deleted.
+    replicas: Mutex<Option<BTreeSet<u32>>>,
+    /// When the writer last synced its files.
+    synced: AtomicU64,
     /// Bytes of entries in the queue.
     waiting: AtomicUsize,
     written: Count,
@@ -135,6 +142,7 @@ impl Archive {
         let own = cluster.join(format!("node-{node}"));
         let folders = [dir, cluster, own];
         let known: Arc<Known> = Arc::default();
+        known.synced.store(now(), Ordering::Relaxed);
         let (queue, entries) = sync_channel(QUEUE_MAX);
         let writer = Writer {
             folders: folders.clone(),
@@ -161,10 +169,14 @@ impl Archive {
 
     /// Takes an entry that a replica is about to apply. Never waits.
     pub fn note(&self, group: u32, index: u64, payload: Bytes) {
-        let last = {
-            let mut groups = self.known.groups.lock();
-            groups.entry(group).or_default().last.replace(index)
-        };
+        let last = self
+            .known
+            .groups
+            .lock()
+            .entry(group)
+            .or_default()
+            .last
+            .replace(index);
         // The replica has got a snapshot from its leader instead of these entries.
         if last.is_some_and(|last| last + 1 < index) {
             self.known.leave_gap(group, index - 1);
@@ -177,12 +189,41 @@ impl Archive {
             payload,
         };
         let is_too_much = before > 0 && before + bytes > QUEUE_BYTES_MAX;
-        if is_too_much || self.queue.try_send(entry).is_err() {
+        if is_too_much || self.queue.try_send(Item::Entry(entry)).is_err() {
             self.known.waiting.fetch_sub(bytes, Ordering::Relaxed);
             self.known.lose((group, index));
             let slow = io::Error::new(io::ErrorKind::TimedOut, "it is too slow");
             self.known.note_failure(&self.folders[0], &slow);
         }
+    }
+
+    /// Takes the ends of logs. To be called once a second, even without any. Never waits.
+    pub fn note_ends(&self, ends: LogEnds) {
+        // If the queue is full, later ends prove as much as these.
+        drop(self.queue.try_send(Item::Ends(ends)));
+    }
+
+    /// Takes the groups with a replica on the node, each with the last entry that it has applied. Returns those whose present moment is
+    /// being archived. To be called once a second.
+    pub fn follow(&self, applied: &BTreeMap<u32, u64>) -> Vec<u32> {
+        *self.known.replicas.lock() = Some(applied.keys().copied().collect());
+        let mut groups = self.known.groups.lock();
+        groups.retain(|group, _| applied.contains_key(group));
+        for (group, kept) in &mut *groups {
+            // The replica has got a snapshot from its leader, and no entry since.
+            if let Some(&index) = applied
+                .get(group)
+                .filter(|index| kept.last.is_some_and(|last| last < **index))
+            {
+                (kept.last, kept.gap) = (Some(index), kept.gap.max(Some(index)));
+            }
+        }
+        let synced = self.known.synced.load(Ordering::Relaxed);
+        if (self.now)().abs_diff(synced) > STALLED_MS {
+            return Vec::new();
+        }
+        let is_whole = |group: &u32| groups.get(group).is_none_or(|kept| kept.gap.is_none());
+        applied.keys().copied().filter(is_whole).collect()
     }
 
     /// Whether the state of a group has to be written: after the node's start, once a day, and after a gap.
@@ -197,7 +238,8 @@ impl Archive {
         now.abs_diff(tried) >= pause
     }
 
-    /// Writes the state of a group after the entry `index`. `write` gets a function that takes its bytes. Takes long.
+    /// Writes the state of a group after the entry `index`, whose replicated time is `time`. `write` gets a function that takes its bytes.
+    /// Takes long.
     ///
     /// # Errors
     /// Those of the disk and of `write`. Counts as a gap, so that the state is soon due again.
@@ -206,11 +248,13 @@ impl Archive {
         (group, index, time): (u32, u64, Millis),
         write: impl FnOnce(&mut Put<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let path = StateFile::new(&self.folders[2], group, index, time).path;
+        // Replicated time stands still in an idle group, whose newest state would look too old to be kept.
+        let path = StateFile::new(&self.folders[2], group, index, time.max((self.now)())).path;
         let written = self.write_state(&path, write);
         let mut groups = self.known.groups.lock();
         let kept = groups.entry(group).or_default();
         kept.tried = Some((self.now)());
+        kept.last = kept.last.max(Some(index));
         if let Err(e) = &written {
             kept.gap = kept.gap.max(Some(index));
             self.known.note_failure(&self.folders[0], e);

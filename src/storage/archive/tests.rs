@@ -1,5 +1,4 @@
 use std::fs;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use super::*;
@@ -139,11 +138,130 @@ fn files_that_no_moment_needs_are_deleted() {
         fs::write(LogFile::new(&folder, time).path, "").expect("a file");
         fs::write(StateFile::new(&folder, GROUP, 1, time).path, "").expect("a file");
     }
-    writer::delete_old(&folder, NOW, 3).expect("a folder");
+    writer::delete_old(&folder, NOW, 3, &[GROUP].into()).expect("a folder");
     let found = files_in(&folder).expect("a folder");
     let logs: Vec<Millis> = found.logs.iter().map(|log| log.begin).collect();
     assert_eq!(logs, times[1..], "the second one ends four days ago");
     let mut states: Vec<Millis> = found.states.iter().map(|state| state.time).collect();
     states.sort_unstable();
     assert_eq!(states, times[2..]);
+}
+
+/// A group with a replica on the node, during some months.
+struct Used {
+    group: u32,
+    is_written: fn(u64) -> bool,
+    /// The times of its entries. The first one has the index 1.
+    entries: Vec<Millis>,
+}
+
+impl Used {
+    /// Whether the files have a state from which a replay of this moment can begin, and all entries from there to the moment.
+    fn is_restorable(&self, moment: Millis, states: &[StateFile], archived: &BTreeSet<(u32, u64)>) -> bool {
+        let last = self.entries.partition_point(|time| *time <= moment) as u64;
+        let early = states
+            .iter()
+            .filter(|state| state.group == self.group && state.time + 20_000 <= moment);
+        let begin = early.map(|state| state.index).max();
+        begin.is_some_and(|begin| (begin + 1..=last).all(|index| archived.contains(&(self.group, index))))
+    }
+}
+
+#[test]
+fn each_moment_of_the_last_days_stays_restorable_for_months_in_bounded_space() {
+    const STEP_MS: Millis = DAY_MS / 2;
+    let place = Place::new();
+    let archive = place.start("archive");
+    let folder = archive.folders[2].clone();
+    let kinds: [fn(u64) -> bool; 3] = [|_| true, |step| step == 0, |step| step % 41 == 0];
+    let used = |(group, is_written)| Used {
+        group,
+        is_written,
+        entries: Vec::new(),
+    };
+    let mut groups: Vec<Used> = (0..).zip(kinds).map(used).collect();
+    // The node is off for twelve days.
+    for step in (0..200).filter(|step| !(100..124).contains(step)) {
+        let now = NOW + step * STEP_MS;
+        place.now.store(now, Ordering::Relaxed);
+        let before = archive.figures().written;
+        archive.follow(
+            &groups
+                .iter()
+                .map(|used| (used.group, used.entries.len() as u64))
+                .collect(),
+        );
+        let mut bytes = 0;
+        for used in groups.iter_mut().filter(|used| (used.is_written)(step)) {
+            used.entries.push(now);
+            archive.note(used.group, used.entries.len() as u64, Bytes::new());
+            bytes += 20;
+        }
+        wait_until("all is written", || archive.figures().written == before + bytes);
+        for used in groups.iter().filter(|used| archive.wants_state(used.group)) {
+            let state = (
+                used.group,
+                used.entries.len() as u64,
+                used.entries[used.entries.len() - 1],
+            );
+            archive
+                .keep_state(state, |put| put(b"state"))
+                .expect("it is written");
+        }
+
+        let found = files_in(&folder).expect("a folder");
+        let entries = found.logs.iter().flat_map(|log| log.entries().expect("it opens"));
+        let entries = entries.map(|entry| entry.expect("it can be read"));
+        let archived = entries.map(|entry| (entry.group, entry.index)).collect();
+        // The newest file isn't synced yet.
+        for moment in (1..=6)
+            .map(|back| now - back * STEP_MS)
+            .filter(|moment| *moment > NOW)
+        {
+            for used in &groups {
+                let group = used.group;
+                assert!(
+                    used.is_restorable(moment, &found.states, &archived),
+                    "group {group}, step {step}"
+                );
+            }
+        }
+        let counts = [found.logs.len(), found.ends.len(), found.states.len()];
+        assert!(counts.iter().all(|count| *count <= 21), "step {step}: {counts:?}");
+    }
+}
+
+#[test]
+fn ends_are_read_back_and_groups_with_gaps_do_not_count_as_archived() {
+    let place = Place::new();
+    let archive = place.start("archive");
+    let folder = archive.folders[2].clone();
+    let lists: [&[(u32, u64)]; 4] = [&[(GROUP, 2), (7, 1)], &[(GROUP, 2), (7, 1)], &[], &[(GROUP, 3)]];
+    let ends = |(time, indexes): (u64, &[(u32, u64)])| LogEnds {
+        time,
+        indexes: indexes.to_vec(),
+    };
+    let all: Vec<LogEnds> = (NOW..).zip(lists).map(ends).collect();
+    for ends in &all {
+        archive.note_ends(ends.clone());
+    }
+    note(&archive, 1..3);
+    assert_eq!(archive.follow(&[(GROUP, 2), (7, 1)].into()), [7, GROUP]);
+    assert_eq!(
+        archive.follow(&[(GROUP, 9), (7, 1)].into()),
+        [7],
+        "a snapshot was installed"
+    );
+    assert_eq!(archive.figures().gaps, 1);
+    assert_eq!(archive.follow(&[(7, 1)].into()), [7]);
+    assert_eq!(archive.figures().gaps, 0, "the replica has moved away");
+    drop(archive);
+    wait_until("all is written", || {
+        let mut read = Vec::new();
+        for file in files_in(&folder).unwrap_or_default().ends.values() {
+            file.read_ends(|ends| read.push(ends.clone()))
+                .expect("it can be read");
+        }
+        read == all
+    });
 }

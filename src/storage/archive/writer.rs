@@ -1,5 +1,6 @@
 //! The thread that writes log entries into an archive.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -9,9 +10,10 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use super::files::{ArchivedEntry, LOG_MAGIC, LogFile, files_in};
+use super::files::{ArchivedEntry, LOG_MAGIC, LogEnds, LogFile, files_in};
 use super::{DAY_MS, Known, Now, UNFINISHED};
 use crate::base::Millis;
+use crate::base::limits::CLOCK_OFF_MS;
 
 /// How often the file is synced.
 const SYNC_MS: Millis = 1000;
@@ -22,6 +24,12 @@ const FILE_BYTES: u64 = 1 << 30;
 const REST_MS: Millis = 10_000;
 /// Free space that the archive leaves on its disk.
 const LEFT_FREE_BYTES: u64 = 256 << 20;
+
+/// What the writer gets.
+pub(super) enum Item {
+    Entry(ArchivedEntry),
+    Ends(LogEnds),
+}
 
 pub(super) struct Writer {
     /// The archive's folder on its disk, and below it that of the cluster and that of the node.
@@ -34,9 +42,12 @@ pub(super) struct Writer {
     pub rests_until: Millis,
 }
 
-/// The file that is being written.
+/// The `.log` that is being written, and its `.ends`.
 pub(super) struct Open {
     out: BufWriter<File>,
+    ends: BufWriter<File>,
+    /// The indexes in the last record of `ends`.
+    last_ends: Vec<(u32, u64)>,
     begin: Millis,
     bytes: u64,
     synced: Millis,
@@ -46,10 +57,11 @@ pub(super) struct Open {
 
 impl Writer {
     /// Runs until nobody can send entries any more.
-    pub fn run(mut self, queue: &Receiver<ArchivedEntry>) {
+    pub fn run(mut self, queue: &Receiver<Item>) {
         loop {
             match queue.recv_timeout(Duration::from_millis(SYNC_MS)) {
-                Ok(entry) => {
+                Ok(Item::Ends(ends)) => self.add_ends(ends),
+                Ok(Item::Entry(entry)) => {
                     let bytes = entry.payload.len();
                     self.add(&entry);
                     self.known.waiting.fetch_sub(bytes, Ordering::Relaxed);
@@ -65,7 +77,7 @@ impl Writer {
 
     fn add(&mut self, entry: &ArchivedEntry) {
         let (now, last) = ((self.now)(), (entry.group, entry.index));
-        if now < self.rests_until && self.rests_until - now <= REST_MS {
+        if self.rests(now) {
             return self.known.lose(last);
         }
         if let Err(e) = self.write(entry, now) {
@@ -74,16 +86,47 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, entry: &ArchivedEntry, now: Millis) -> io::Result<()> {
+    fn rests(&self, now: Millis) -> bool {
+        now < self.rests_until && self.rests_until - now <= REST_MS
+    }
+
+    fn add_ends(&mut self, ends: LogEnds) {
+        let now = (self.now)();
+        if self.rests(now) {
+            return;
+        }
+        let written = self.file(now).and_then(|open| {
+            ends.write(&open.last_ends, &mut open.ends)?;
+            open.last_ends = ends.indexes;
+            Ok(())
+        });
+        if let Err(e) = written {
+            self.fail(&e);
+        }
+    }
+
+    /// The files to write to now.
+    fn file(&mut self, now: Millis) -> io::Result<&mut Open> {
         let is_full = |open: &Open| now.abs_diff(open.begin) >= FILE_MS || open.bytes >= FILE_BYTES;
         if self.open.as_ref().is_some_and(is_full) {
             self.sync(|_| true);
             self.open = None;
         }
-        let open = match &mut self.open {
+        Ok(match &mut self.open {
             Some(open) => open,
-            none => none.insert(begin(&self.folders, now, self.days)?),
-        };
+            none => {
+                create_folders(&self.folders)?;
+                let replicas = self.known.replicas.lock().clone();
+                if let Some(replicas) = replicas {
+                    delete_old(&self.folders[2], now, self.days, &replicas)?;
+                }
+                none.insert(begin(&self.folders[2], now)?)
+            }
+        })
+    }
+
+    fn write(&mut self, entry: &ArchivedEntry, now: Millis) -> io::Result<()> {
+        let open = self.file(now)?;
         let bytes = entry.write(&mut open.out)?;
         open.bytes += bytes;
         let last = (entry.group, entry.index);
@@ -102,12 +145,13 @@ impl Writer {
             return;
         };
         open.synced = now;
-        if open.unsynced.is_empty() {
-            return;
-        }
-        let synced = open.out.flush().and_then(|()| open.out.get_ref().sync_data());
+        let sync = |out: &mut BufWriter<File>| out.flush().and_then(|()| out.get_ref().sync_data());
+        let synced = sync(&mut open.out).and_then(|()| sync(&mut open.ends));
         match synced.and_then(|()| check_space(&self.folders[2])) {
-            Ok(()) => open.unsynced.clear(),
+            Ok(()) => {
+                open.unsynced.clear();
+                self.known.synced.store(now, Ordering::Relaxed);
+            }
             Err(e) => self.fail(&e),
         }
     }
@@ -145,27 +189,30 @@ pub(super) fn create_folders(folders: &[PathBuf; 3]) -> io::Result<()> {
     Ok(())
 }
 
-/// Begins a file, and deletes those that are too old.
-fn begin(folders: &[PathBuf; 3], now: Millis, days: u64) -> io::Result<Open> {
-    create_folders(folders)?;
-    let folder = &folders[2];
-    delete_old(folder, now, days)?;
+/// Begins a `.log` and its `.ends`.
+fn begin(folder: &Path, now: Millis) -> io::Result<Open> {
     check_space(folder)?;
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(0o600);
-    let mut begin = now;
-    let file = loop {
-        match options.open(LogFile::new(folder, begin).path) {
-            // The clock may have been set back.
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists => begin += 1,
-            opened => break opened?,
-        }
+    let create = |path: &Path| {
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)?;
+        let mut out = BufWriter::with_capacity(1 << 20, file);
+        out.write_all(LOG_MAGIC)?;
+        io::Result::Ok(out)
     };
-    let mut out = BufWriter::with_capacity(1 << 20, file);
-    out.write_all(LOG_MAGIC)?;
+    let mut names = (now..).map(|begin| LogFile::new(folder, begin));
+    // The clock may have been set back.
+    let log = names.find(|log| !log.path.exists() && !log.ends_path().exists());
+    let log = log.ok_or(io::ErrorKind::AlreadyExists)?;
+    // In this order, because a `.log` alone counts as one of an earlier release.
+    let (ends, out) = (create(&log.ends_path())?, create(&log.path)?);
     File::open(folder)?.sync_all()?;
     Ok(Open {
         out,
+        ends,
+        last_ends: Vec::new(),
         begin: now,
         bytes: 0,
         synced: now,
@@ -175,14 +222,32 @@ fn begin(folders: &[PathBuf; 3], now: Millis, days: u64) -> io::Result<Open> {
 
 /// Deletes what no moment of the last `days` needs. A replay begins with a state, and each group's is written once a day: so a moment
 /// needs files that are up to a day older. One more day is for states that were late.
-pub(super) fn delete_old(folder: &Path, now: Millis, days: u64) -> io::Result<()> {
-    let limit = now.saturating_sub((days + 2) * DAY_MS);
+///
+/// The groups in `replicas` keep the state with which the first of these moments begins, however old it is, and all that came after it:
+/// the node may have been off, or unable to write states.
+pub(super) fn delete_old(folder: &Path, now: Millis, days: u64, replicas: &BTreeSet<u32>) -> io::Result<()> {
     let found = files_in(folder)?;
+    let first = now.saturating_sub(days * DAY_MS + 2 * CLOCK_OFF_MS.unsigned_abs());
+    let base = |group: &u32| {
+        let early = found
+            .states
+            .iter()
+            .filter(|state| state.group == *group && state.time <= first);
+        early.map(|state| state.time).max()
+    };
+    let limit = replicas
+        .iter()
+        .filter_map(base)
+        .fold(now.saturating_sub((days + 2) * DAY_MS), Millis::min);
     // A file has entries until the next one begins.
-    let ended = found.logs.iter().zip(found.logs.iter().skip(1));
-    let old_logs = ended
-        .filter(|(_, next)| next.begin < limit)
-        .map(|(log, _)| &log.path);
+    let kept = found
+        .logs
+        .iter()
+        .map(|log| log.begin)
+        .filter(|begin| *begin < limit)
+        .max();
+    let logs = found.logs.iter().chain(found.ends.values());
+    let old_logs = logs.filter(|log| Some(log.begin) < kept).map(|log| &log.path);
     let old_states = found.states.iter().filter(|state| state.time < limit);
     for path in old_logs.chain(old_states.map(|state| &state.path)) {
         fs::remove_file(path)?;

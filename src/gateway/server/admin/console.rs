@@ -234,6 +234,7 @@ fn signs(node: &Node, rows: &[NodeRow]) -> Signs {
         lost: node.lost(),
         groups: node.all_groups().len(),
         unwritable: node.unwritable(),
+        unarchived: node.unarchived(),
         faults,
     }
 }

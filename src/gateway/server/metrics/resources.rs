@@ -35,6 +35,16 @@ pub fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus)
         "When the node's certificate expires, in Unix time",
         certificate.map(|certificate| (String::new(), certificate.valid_until() / 1000)),
     );
+    page.gauge(
+        "quorate_unarchived_groups",
+        "Groups that no node archives, as far as this one hears; 0 in a cluster without an archive",
+        status.unarchived.len(),
+    );
+    page.gauges(
+        "quorate_backup_age_seconds",
+        "Age of the cluster's newest complete backup",
+        status.backup_age_s.map(|age| (String::new(), age)),
+    );
     let log = node.log_figures();
     write_memory(page, (node, shared, status), log.memory_bytes);
     write_log(page, log);

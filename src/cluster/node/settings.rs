@@ -1,0 +1,215 @@
+//! Changes the settings that the first coordinator's group stores, and keeps this node's copy up to date.
+//!
+//! ```text
+//!  CONFIG SET ─▶ the first coordinator's log ─▶ the gateway tells all nodes, and then answers
+//!  a node that has missed that ─▶ asks the nodes with the group's replicas, once a second and with each new link
+//! ```
+//!
+//! A node also keeps its copy on disk (`start/following.rs`), so its replicas start with the settings that it had.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{Instant, timeout};
+
+use super::Node;
+use super::state::NodeState;
+use crate::base::{Error, Millis, Result};
+use crate::cluster::rpc::errors::{not_read, unexpected};
+use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
+use crate::cluster::rpc::router::Router;
+use crate::cluster::settings::Setting;
+use crate::cluster::upkeep::rules::HOME;
+use crate::machine::settings::{SettingsChange, StoredSettings};
+use crate::machine::{Body, Coordinator, Machine, Read, Response, Rules, Seen};
+
+/// Time for a change to reach another node. Nodes that are not linked are retried for so long, because a starting node gets its links one
+/// after another.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a node asks for newer settings.
+const POLL_EVERY: Duration = Duration::from_secs(1);
+/// How long a start waits for the newest settings. The first coordinator may have no leader.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl NodeState {
+    /// Changes settings in this node's memory only.
+    pub fn set_settings(&self, changes: &[(Setting, u64)], router: &Router) {
+        self.settings.set(changes);
+        self.apply_settings(router);
+    }
+
+    /// Takes stored settings if they are newer.
+    pub fn learn_settings(&self, stored: &Arc<StoredSettings>, router: &Router) {
+        if self.settings.learn(stored) {
+            self.apply_settings(router);
+        }
+    }
+
+    /// Tells the parts of the node that don't read the settings themselves.
+    pub(super) fn apply_settings(&self, router: &Router) {
+        // Otherwise, after two changes at the same time, events might be recorded as the earlier one wants.
+        let _one_at_a_time = self.settings.applying.lock();
+        // A slow command may have several steps, so shorter ones matter, too.
+        let slow = self.settings.slowlog_log_slower_than();
+        router.slow_steps().remember_from(slow.map(|micros| micros / 4));
+        let on = self.settings.selects_events();
+        for group in router.groups() {
+            group.interest(|interest, _| interest.notices.switch(on));
+        }
+    }
+
+    /// Waits until no node uses the old settings for evictions and memory reports any more.
+    pub async fn settle(&self, router: &Router) {
+        self.memory.settle(&router.linked(), router.me(), router).await;
+    }
+
+    /// Looks for newer stored settings until the runtime ends. Wakes no group.
+    pub(super) async fn follow_settings(self, router: Router) {
+        let mut links = router.watch_links();
+        loop {
+            let stored = |machine: &Machine| machine.as_coordinator().map(Coordinator::settings).cloned();
+            let home = router.group(HOME).filter(|home| !home.is_occupied());
+            if let Some(stored) = home.and_then(|home| home.peek(stored)) {
+                self.learn_settings(&stored, &router);
+            }
+            let (replicas, limit) = (router.map().replicas(HOME), Instant::now() + POLL_EVERY);
+            let request = PeerRequest::StoredSettings(self.settings.stored().version());
+            let asked = router.linked().into_iter().filter(|node| replicas.contains(node));
+            for reply in join_all(asked.map(|node| router.ask_member(node, HOME, &request, limit))).await {
+                if let Some(PeerReply::StoredSettings(Some(stored))) = reply {
+                    self.learn_settings(&stored, &router);
+                }
+            }
+            // Either way it is time to ask again.
+            let _ = timeout(POLL_EVERY, links.changed()).await;
+        }
+    }
+}
+
+impl Node {
+    /// Whether the cluster stores settings. It doesn't until an upgrade from a release that stored none is final.
+    fn stores_settings(&self) -> bool {
+        self.agreed_rules().max(self.known_map().version.into()) >= Rules::STORED_SETTINGS
+    }
+
+    /// `CONFIG SET`. Returns when the change is in effect on all linked nodes.
+    ///
+    /// # Errors
+    /// All but [`Error::Unknown`] mean that nothing was changed.
+    pub async fn change_settings(&self, changes: Vec<(Setting, u64)>) -> Result<()> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        if self.stores_settings() {
+            return self.store_values(&changes).await;
+        }
+        self.change_until_restart(changes).await;
+        Ok(())
+    }
+
+    /// `CONFIG REWRITE`: stores what `CONFIG SET` has changed only in memory, if anything.
+    ///
+    /// # Errors
+    /// As [`Node::change_settings`], or the cluster stores no settings yet.
+    pub async fn rewrite_settings(&self) -> Result<()> {
+        let unstored = self.settings().unstored();
+        if unstored.is_empty() {
+            return Ok(());
+        }
+        self.store_values(&unstored).await
+    }
+
+    /// Removes stored values, so that the config files count again.
+    ///
+    /// # Errors
+    /// As [`Node::rewrite_settings`].
+    pub async fn reset_settings(&self, settings: &[Setting]) -> Result<()> {
+        let values = settings.iter().map(|setting| (setting.name().into(), None));
+        self.store(SettingsChange::Values(values.collect())).await
+    }
+
+    /// Records that a backup of this moment is complete.
+    ///
+    /// # Errors
+    /// As [`Node::change_settings`].
+    pub async fn note_backup(&self, time: Millis) -> Result<()> {
+        if !self.stores_settings() {
+            return Ok(());
+        }
+        self.store(SettingsChange::BackedUp(time.min(self.now()))).await
+    }
+
+    async fn store_values(&self, changes: &[(Setting, u64)]) -> Result<()> {
+        let shown = |&(setting, value): &(Setting, u64)| (setting.name().into(), Some(setting.show(value)));
+        self.store(SettingsChange::Values(changes.iter().map(shown).collect()))
+            .await
+    }
+
+    async fn store(&self, change: SettingsChange) -> Result<()> {
+        if !self.stores_settings() {
+            let why = "the cluster stores settings only once its upgrade is final: run `quorate upgrade --finalize`";
+            return Err(Error::Invalid(why.into()));
+        }
+        match self.change(Body::Settings(Box::new(change))).await? {
+            Response::Done => {}
+            other => return Err(unexpected(&PeerReply::Response(other))),
+        }
+        match self.newest_settings().await {
+            Ok(stored) => self.spread_settings(&PeerRequest::NewSettings(stored)).await,
+            Err(error) => tracing::warn!(
+                "the settings are changed, and each node has to find that out by itself: {error}"
+            ),
+        }
+        Ok(())
+    }
+
+    /// Changes settings in the memory of all nodes.
+    pub async fn change_until_restart(&self, changes: Vec<(Setting, u64)>) {
+        // All nodes must get two changes in the same order, or their settings would differ.
+        let _one_at_a_time = self.settings().changing.lock().await;
+        self.node_state().set_settings(&changes, self.router());
+        self.spread_settings(&PeerRequest::Settings(changes)).await;
+    }
+
+    /// Tells the other nodes of a change that this one has taken.
+    async fn spread_settings(&self, request: &PeerRequest) {
+        let (map, limit) = (self.known_map(), Instant::now() + SPREAD_TIMEOUT);
+        let peers = map.nodes.keys().copied().filter(|node| *node != self.id());
+        let told = join_all(peers.map(|node| self.tell(node, request, limit)));
+        let (told, ()) = tokio::join!(told, self.node_state().settle(self.router()));
+        let missed = told.iter().filter(|told| !**told).count();
+        if missed > 0 {
+            tracing::warn!("{missed} node(s) have not heard of a change of settings");
+        }
+    }
+
+    /// The newest stored settings. They are in effect on this node when this returns.
+    ///
+    /// # Errors
+    /// No leader has answered in time.
+    pub async fn newest_settings(&self) -> Result<Arc<StoredSettings>> {
+        if !self.stores_settings() {
+            return Ok(Arc::default());
+        }
+        let deadline = Instant::now() + self.request_timeout();
+        let reply = self
+            .router()
+            .ask(HOME, &PeerRequest::Read(Read::Settings), deadline)
+            .await;
+        match reply.map_err(not_read)? {
+            PeerReply::Seen(Seen::Settings(stored)) => {
+                self.node_state().learn_settings(&stored, self.router());
+                Ok(stored)
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Waits until the newest stored settings are in effect here, but no longer than [`START_TIMEOUT`].
+    pub async fn settings_settled(&self) {
+        if !matches!(timeout(START_TIMEOUT, self.newest_settings()).await, Ok(Ok(_))) {
+            tracing::warn!("it is not known yet whether this node has the newest settings");
+        }
+    }
+}

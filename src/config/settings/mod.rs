@@ -1,0 +1,141 @@
+//! The settings that `CONFIG SET` changes, and the section `[settings]`, which gives them the values that they have until then.
+
+mod form;
+mod table;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use table::Setting;
+
+use self::table::TABLE;
+use super::check::{Wrong, bad};
+use super::{Config, LimitsSection};
+
+impl Setting {
+    /// The setting with this name, in any case.
+    #[must_use]
+    pub fn named(name: &[u8]) -> Option<Setting> {
+        let is = |known: &&str| known.as_bytes().eq_ignore_ascii_case(name);
+        let mut all = Setting::ALL.iter().copied();
+        all.find(|setting| setting.names().iter().any(is))
+    }
+
+    /// Its names in `CONFIG`, the current one first.
+    #[must_use]
+    pub fn names(self) -> &'static [&'static str] {
+        TABLE[self as usize].0
+    }
+
+    /// Its current name. Empty if `CONFIG` doesn't have it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        self.names().first().copied().unwrap_or_default()
+    }
+
+    #[must_use]
+    pub fn default_value(self) -> u64 {
+        TABLE[self as usize].2.cast_unsigned()
+    }
+
+    /// A value as `CONFIG GET` shows it.
+    #[must_use]
+    pub fn show(self, value: u64) -> String {
+        TABLE[self as usize].1.show(value)
+    }
+
+    /// Parses a value as `CONFIG SET` takes it.
+    ///
+    /// # Errors
+    /// Redis's text for a value that doesn't fit.
+    pub fn read(self, text: &str) -> Result<u64, String> {
+        TABLE[self as usize].1.read(text)
+    }
+}
+
+/// Values of settings. The keys are the names that `CONFIG SET` has, with underscores for hyphens.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct SettingsSection(BTreeMap<String, Value>);
+
+impl SettingsSection {
+    /// # Errors
+    /// The first key that is unknown, or whose value doesn't fit.
+    pub(super) fn check(&self) -> Result<(), Wrong> {
+        self.0.iter().try_for_each(|(key, value)| check_key(key, value))
+    }
+}
+
+pub(super) fn check_key(key: &str, value: &Value) -> Result<(), Wrong> {
+    parse(key, value)
+        .map(drop)
+        .or_else(|why| bad(format!("settings.{key}"), why))
+}
+
+fn parse(key: &str, value: &Value) -> Result<(Setting, u64), String> {
+    let setting = Setting::named(key.replace('_', "-").as_bytes());
+    let setting =
+        setting.ok_or("there is no such setting that CONFIG SET could change: see docs/settings.md")?;
+    let right = setting.name().replace('-', "_");
+    if matches!(setting, Setting::MaxMemory | Setting::MaxMemoryPolicy) {
+        return Err(format!("set `{right}` under [limits]"));
+    }
+    if key != right {
+        return Err(format!("write it as `{right}`"));
+    }
+    let text = match value {
+        Value::String(text) => text.clone(),
+        Value::Bool(is_on) => if *is_on { "yes" } else { "no" }.into(),
+        other => other.to_string(),
+    };
+    let read = setting.read(&text).map_err(|why| format!("{value}: {why}"))?;
+    Ok((setting, read))
+}
+
+impl Config {
+    /// The settings to which the file gives a value.
+    #[must_use]
+    pub fn setting_values(&self) -> BTreeMap<Setting, u64> {
+        let of = |limits: &LimitsSection| {
+            let policy = limits.maxmemory_policy as u64;
+            [
+                (Setting::MaxMemory, limits.maxmemory),
+                (Setting::MaxMemoryPolicy, policy),
+            ]
+        };
+        let defaults = of(&LimitsSection::default());
+        let limits = of(&self.limits)
+            .into_iter()
+            .filter(|pair| !defaults.contains(pair));
+        // Files are checked when they are read. But a node of a later release may have told this one of settings that it doesn't know.
+        let known = self
+            .settings
+            .0
+            .iter()
+            .filter_map(|(key, value)| parse(key, value).ok());
+        limits.chain(known).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_setting_has_names_of_its_own_and_a_config_key() {
+        for &setting in Setting::ALL.iter().filter(|setting| !setting.names().is_empty()) {
+            for name in setting.names() {
+                assert_eq!(Setting::named(name.as_bytes()), Some(setting));
+            }
+            let (key, default) = (setting.name().replace('-', "_"), setting.default_value());
+            let parsed = parse(&key, &setting.show(default).into());
+            match setting {
+                Setting::MaxMemory | Setting::MaxMemoryPolicy => {
+                    assert_eq!(parsed, Err(format!("set `{key}` under [limits]")));
+                }
+                _ => assert_eq!(parsed, Ok((setting, default))),
+            }
+        }
+    }
+}

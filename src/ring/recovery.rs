@@ -1,0 +1,106 @@
+//! Decides which shard serves which slot after `quorate recover`. Pure.
+//!
+//! Each group may have lost the end of its log, and each another part of a move. So the map and the shards can disagree in any way: a slot's
+//! keys may be on two shards, on one that the map doesn't name, or on none. The keys decide:
+//!
+//! | the slot's keys are | it goes to |
+//! |---|---|
+//! | served by some shards | the one with the highest version, since versions rise across moves |
+//! | only in the copy of an unfinished move | the shard with that copy, even if it is incomplete |
+//! | nowhere | the shard that the map names |
+
+use std::collections::BTreeMap;
+
+use crate::base::{Mutant, mutant};
+use crate::machine::{Holdings, SlotRepair, SlotSet};
+
+/// What makes the map and the shards agree.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Repair {
+    /// The shard of each slot.
+    pub owners: Vec<u16>,
+    /// A step for each shard that has told its holdings.
+    pub shards: BTreeMap<u16, SlotRepair>,
+    /// Slots that were moving, and whose keys no shard has in full. They may lack keys of any age.
+    pub damaged: SlotSet,
+}
+
+/// Plans a repair with this id. `owners` and `given` are those of the newest map. A shard that is missing in `held` keeps the slots of which
+/// no other one has keys.
+#[must_use]
+pub fn repair(id: u64, owners: &[u16], given: &BTreeMap<u16, u64>, held: &BTreeMap<u16, Holdings>) -> Repair {
+    let versions = held
+        .values()
+        .flat_map(|has| has.served.values().chain(has.arrived.values()));
+    let version = versions.max().copied().unwrap_or(0);
+    let step = |shard: &u16| SlotRepair {
+        id,
+        given: given.get(shard).copied().unwrap_or(0),
+        version,
+        ..SlotRepair::default()
+    };
+    let mut repair = Repair {
+        owners: Vec::with_capacity(owners.len()),
+        shards: held.keys().map(|shard| (*shard, step(shard))).collect(),
+        damaged: SlotSet::default(),
+    };
+    let served = newest(held, owners, |has| &has.served);
+    let arrived = newest(held, owners, |has| &has.arrived);
+    for (slot, &mapped) in (0..).zip(owners) {
+        let serves = served.get(&slot).copied();
+        let has_copy = arrived.get(&slot).copied().filter(|_| serves.is_none());
+        let owner = serves.or(has_copy).unwrap_or(mapped);
+        repair.owners.push(owner);
+        if let Some(step) = repair.shards.get_mut(&owner) {
+            let slots = if has_copy.is_some() {
+                &mut step.adopts
+            } else {
+                &mut step.keeps
+            };
+            slots.insert(slot);
+        }
+        if serves.is_none() && is_damaged(slot, owner, has_copy.is_some(), held) {
+            repair.damaged.insert(slot);
+        }
+    }
+    repair
+}
+
+/// For each slot with keys, the shard that has the newest of them. Of equal ones, that of the map.
+fn newest(
+    held: &BTreeMap<u16, Holdings>,
+    owners: &[u16],
+    versions: impl Fn(&Holdings) -> &BTreeMap<u16, u64>,
+) -> BTreeMap<u16, u16> {
+    if mutant::is(Mutant::RepairTrustsMap) {
+        return BTreeMap::new();
+    }
+    let mut best = BTreeMap::new();
+    for (&shard, has) in held {
+        for (&slot, &version) in versions(has) {
+            let rank = (version, owners.get(usize::from(slot)) == Some(&shard), shard);
+            let known = best.entry(slot).or_insert(rank);
+            *known = rank.max(*known);
+        }
+    }
+    best.into_iter()
+        .map(|(slot, (.., shard))| (slot, shard))
+        .collect()
+}
+
+/// Whether a slot of which no shard serves keys may have had some that its new owner lacks.
+fn is_damaged(slot: u16, owner: u16, has_copy: bool, held: &BTreeMap<u16, Holdings>) -> bool {
+    let is_sealed = |has: &Holdings| {
+        let arriving = has.state.arriving.as_ref();
+        arriving.is_some_and(|arriving| arriving.sealed && arriving.slots.contains(slot))
+    };
+    let Some(ours) = held.get(&owner).filter(|_| !held.values().any(is_sealed)) else {
+        return false;
+    };
+    // A shard has released the slot, and the owner's log ends before its last move.
+    let was_sent = |has: &Holdings| {
+        let released = has.state.released.as_ref();
+        has.state.gone.contains(slot) && released.is_some_and(|released| released.id > ours.state.adopted)
+    };
+    has_copy || ours.state.gone.contains(slot) || held.values().any(was_sent)
+}

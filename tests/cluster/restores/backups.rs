@@ -1,0 +1,103 @@
+//! After `restore --replace`, the cluster is what the backup has. Other users of the machine can read no data.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+
+use super::{metric, ok, say, setting, succeeds, texts};
+use crate::nodes::Nodes;
+use crate::wire::Reply;
+
+const LIBRARY: &str = "#!lua name=later\nredis.register_function('f', function() return 1 end)";
+
+#[test]
+fn replace_leaves_nothing_from_after_the_backup() {
+    let mut nodes = Nodes::start(|text| text);
+    let folder = nodes.dir.path().join("backups").display().to_string();
+    let client = &mut nodes.client(1);
+    for line in [
+        "SET old 1",
+        "CONFIG SET slowlog-max-len 7",
+        "ACL SETUSER ann on >old +@all ~*",
+    ] {
+        ok(client, line);
+    }
+    assert_eq!(metric(&nodes, 2, "quorate_backup_age_seconds"), None);
+    succeeds(nodes.command(&["backup", &folder]));
+    assert!(metric(&nodes, 2, "quorate_backup_age_seconds").is_some());
+
+    client.call(&["FUNCTION", "LOAD", LIBRARY]).expect("it is up");
+    for line in [
+        "CONFIG SET slowlog-max-len 8 hz 20",
+        "ACL SETUSER bob on >new +@all ~*",
+        "SELECT 1",
+        "SET later 1",
+    ] {
+        ok(client, line);
+    }
+    let refused = nodes.command(&["restore", &folder]);
+    assert_eq!(
+        (refused.code, setting(client, "slowlog-max-len").as_str()),
+        (Some(1), "8"),
+        "{refused:?}"
+    );
+    // As a user whom the backup lacks.
+    let password = nodes.dir.path().join("password").display().to_string();
+    fs::write(&password, "new").expect("a file");
+    succeeds(nodes.command(&[
+        "restore",
+        &folder,
+        "--replace",
+        "--user",
+        "bob",
+        "--password-file",
+        &password,
+    ]));
+
+    nodes.kill(1);
+    nodes.start_node(1);
+    assert!(metric(&nodes, 1, "quorate_backup_age_seconds").is_some());
+    let client = &mut nodes.client(1);
+    assert_eq!(texts(say(client, "KEYS *")), ["old"]);
+    assert_eq!(texts(say(client, "ACL USERS")), ["ann", "default"]);
+    assert_eq!(texts(say(client, "QUORATE SETTINGS")), ["slowlog-max-len", "7"]);
+    assert_eq!(say(client, "FUNCTION LIST"), Reply::Array(Vec::new()));
+    ok(client, "SELECT 1");
+    assert_eq!(say(client, "DBSIZE"), Reply::Int(0));
+}
+
+#[test]
+fn a_restore_fails_if_the_cluster_evicts_its_keys() {
+    let nodes = Nodes::start(|text| text);
+    let folder = nodes.dir.path().join("backups").display().to_string();
+    let client = &mut nodes.client(1);
+    // The count at the end of a restore can't tell that keys with an expiry are missing.
+    for n in 0..1500 {
+        ok(client, &format!("SET k{n} {} EX 3600", "x".repeat(10_000)));
+    }
+    succeeds(nodes.command(&["backup", &folder]));
+    ok(client, "FLUSHALL");
+    ok(client, "CONFIG SET maxmemory 12mb maxmemory-policy allkeys-lru");
+    let ran = nodes.command(&["restore", &folder]);
+    assert!(
+        ran.code == Some(1) && ran.err.contains("has evicted keys"),
+        "{ran:?}"
+    );
+    succeeds(nodes.command(&["restore", &folder, "--replace"]));
+    assert_eq!(say(client, "DBSIZE"), Reply::Int(1500));
+}
+
+#[test]
+fn only_the_owner_can_read_a_data_directory() {
+    let mut nodes = Nodes::start(|text| text);
+    let dir = nodes.node_dir(1);
+    let folders = ["store", "journal", "snapshots"].map(|folder| dir.join(folder));
+    let others = |path| fs::metadata(path).expect("it exists").permissions().mode() & 0o77;
+    assert_eq!((others(&dir), folders.each_ref().map(others)), (0, [0; 3]));
+    // As an earlier release has left them.
+    nodes.kill(1);
+    for folder in &folders {
+        fs::set_permissions(folder, Permissions::from_mode(0o755)).expect("it is ours");
+    }
+    nodes.start_node(1);
+    assert_eq!(folders.each_ref().map(others), [0; 3]);
+}
