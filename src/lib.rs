@@ -41,41 +41,34 @@
 //! | `server` (default) | the server, its program, and `testing`, which runs a cluster inside a program's tests |
 //! | `otel` | the server's program exports traces by OpenTelemetry's protocol |
 //!
-//! `examples/` has a shop, workers that share jobs, a rate limiter and a leader election. The modules beside [`client`] are the server's;
-//! `src/ARCHITECTURE.md` describes their layers.
+//! `examples/` has a shop, workers that share jobs, a rate limiter and a leader election. `src/ARCHITECTURE.md` describes the server.
 
 #![forbid(unsafe_code)]
 // A session's future contains all futures down to the Raft core. Proving that it is `Send` exceeds the default limit of 128.
 #![recursion_limit = "256"]
-// The client alone uses only a part of `base` and `host`.
-#![cfg_attr(not(feature = "server"), allow(dead_code))]
 
-pub mod base;
 pub mod client;
 #[cfg(feature = "server")]
-pub mod cluster;
+pub mod testing;
+
 #[cfg(feature = "server")]
-pub mod config;
+#[doc(inline)]
+pub use quorate_config as config;
+
+// The rest is for the program `quorate` and its tests.
 #[cfg(feature = "server")]
-pub mod gateway;
-pub mod host;
-#[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod import;
 #[cfg(feature = "server")]
-pub mod machine;
-#[cfg(feature = "server")]
-pub mod raft;
-#[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod replay;
+
+#[doc(hidden)]
+pub use {quorate_base as base, quorate_host as host};
 #[cfg(feature = "server")]
-pub mod resp;
-#[cfg(feature = "server")]
-pub mod ring;
-#[cfg(feature = "server")]
-pub mod script;
-#[cfg(feature = "server")]
-pub mod storage;
-#[cfg(feature = "server")]
-pub mod testing;
-#[cfg(feature = "server")]
-pub mod txn;
+#[doc(hidden)]
+pub use {
+    quorate_base::resp, quorate_cluster as cluster, quorate_gateway as gateway, quorate_machine as machine,
+    quorate_raft as raft, quorate_ring as ring, quorate_script as script, quorate_storage as storage,
+    quorate_txn as txn,
+};

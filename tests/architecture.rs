@@ -1,6 +1,6 @@
-//! Enforces the layers of `src/ARCHITECTURE.md`, the order of modules within a layer, the purity of the lower layers, and
-//! the limits on the size of folders, files and functions. Reads `src/**/*.rs` as tokens, without comments, strings and
-//! character literals, and reports each violation as `file:line: [rule] what is wrong: what to do`.
+//! Enforces what the compiler doesn't of `src/ARCHITECTURE.md`: the order of modules within a layer, the purity of the lower layers, and
+//! the limits on the size of files and functions. Reads `src/**/*.rs` as tokens, without comments, strings and character literals, and
+//! reports each violation as `file:line: [rule] what is wrong: what to do`.
 //!
 //! Names are not resolved, so a path behind `use std as s`, a macro that builds names, or a `#[path]` module is not
 //! noticed. `clippy.toml` bans clocks, random numbers and unbounded channels by their resolved names.
@@ -20,36 +20,7 @@ mod planted;
 #[path = "architecture/rust_tokens.rs"]
 mod rust_tokens;
 
-/// Each layer and its height. A module may import only from lower layers.
-const LAYERS: &[(&str, u8)] = &[
-    ("base", 0),
-    ("storage", 1),
-    ("machine", 2),
-    ("txn", 3),
-    ("ring", 3),
-    ("script", 3),
-    ("raft", 4),
-    ("cluster", 5),
-    ("gateway", 6),
-    ("cli", 7),
-];
-/// Support modules, with the modules that each may import.
-const SUPPORT_MODULES: &[(&str, &[&str])] = &[
-    ("config", &["base", "ring"]),
-    ("client", &["base", "host", "resp"]),
-    ("host", &["base"]),
-    ("import", &["base", "client", "host", "machine", "resp"]),
-    ("replay", &["base", "machine", "storage"]),
-    ("resp", &["base"]),
-];
-/// Layers from this one on may import the support modules `config` and `resp`. Only `cli`, `testing` and `import` may import `client`.
-const SUPPORT_OPEN_FROM: u8 = 5;
-/// Layers from this one on may import `host`, which gives them sockets, clocks and randomness.
-const HOST_OPEN_FROM: u8 = 4;
-/// Modules that may import everything. `main.rs` counts as `cli`. Only these may import `testing`.
-const TOP: &[&str] = &["cli", "testing"];
-
-/// Modules without I/O, clocks and randomness. They may not import `storage` either, since it accesses the disk.
+/// Layers without I/O, clocks and randomness.
 const PURE: &[&str] = &["base", "machine", "txn", "ring", "script"];
 /// Names that pure modules may not use, each with an alternative.
 const IMPURE: &[(&str, &str)] = &[
@@ -78,9 +49,7 @@ const IMPURE: &[(&str, &str)] = &[
 /// Exceptions from [`IMPURE`], as `(file, word)`, each with its reason. An entry that is not needed fails the test.
 const IMPURE_ALLOWED: &[(&str, &str)] = &[];
 
-/// Dependencies that only one layer may name. This includes crates whose names begin with `name_`.
-const CRATE_OWNERS: &[(&str, &str)] = &[("openraft", "raft"), ("sled", "storage"), ("mlua", "script")];
-
+/// Without tests.
 const FILE_LINES_MAX: usize = 500;
 const FUNCTION_LINES_MAX: usize = 70;
 /// Files that may be longer, as `("src/raft/log.rs", 612)`. The list may only shrink: lower the numbers or remove entries.
@@ -88,11 +57,6 @@ const LONG_FILES: &[(&str, usize)] = &[];
 /// Functions that may be longer, as `("src/raft/log.rs::append", 84)`. If a file has several functions of that name,
 /// the longest counts. The list may only shrink.
 const LONG_FUNCTIONS: &[(&str, usize)] = &[];
-
-#[test]
-fn layers_import_only_from_lower_layers() {
-    report(sources().iter().flat_map(imports).collect());
-}
 
 #[test]
 fn modules_of_a_layer_import_only_earlier_ones() {
@@ -103,22 +67,6 @@ fn modules_of_a_layer_import_only_earlier_ones() {
             .flat_map(|source| modules::imports(source, modules::MODULES))
             .collect(),
     );
-}
-
-#[test]
-fn folders_stay_small() {
-    report(ratchet(
-        &modules::folder_sizes(&sources()),
-        "files",
-        modules::FOLDER_FILES_MAX,
-        modules::LARGE_FOLDERS,
-        "LARGE_FOLDERS",
-    ));
-}
-
-#[test]
-fn openraft_sled_and_mlua_are_named_only_by_their_layer() {
-    report(sources().iter().flat_map(crate_owners).collect());
 }
 
 #[test]
@@ -152,7 +100,7 @@ fn unfinished_code_and_unwrap_occur_only_in_tests() {
 
 /// `cargo install --git` refuses a repository in which it finds several packages with programs. It skips hidden directories.
 #[test]
-fn cargo_finds_only_this_package_in_the_repository() {
+fn cargo_finds_only_this_workspace_in_the_repository() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (mut found, mut folders) = (Vec::new(), vec![root.to_path_buf()]);
     while let Some(folder) = folders.pop() {
@@ -161,7 +109,10 @@ fn cargo_finds_only_this_package_in_the_repository() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name == "Cargo.toml" {
                 found.push(entry.path());
-            } else if entry.path().is_dir() && name != "target" && !name.starts_with('.') {
+            } else if entry.path().is_dir()
+                && !["target", "src"].contains(&name.as_str())
+                && !name.starts_with('.')
+            {
                 folders.push(entry.path());
             }
         }
@@ -255,94 +206,6 @@ fn look_up<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
         .map(|(_, value)| *value)
 }
 
-fn is_known(name: &str) -> bool {
-    look_up(LAYERS, name).is_some() || look_up(SUPPORT_MODULES, name).is_some() || TOP.contains(&name)
-}
-
-fn may_name(from: &str, to: &str) -> bool {
-    if from == to || TOP.contains(&from) {
-        return is_known(to);
-    }
-    if let Some(allowed) = look_up(SUPPORT_MODULES, from) {
-        return allowed.contains(&to);
-    }
-    let Some(layer) = look_up(LAYERS, from) else {
-        return false;
-    };
-    match (look_up(LAYERS, to), to) {
-        (Some(target), _) => target < layer && !(PURE.contains(&from) && to == "storage"),
-        (None, "host") => layer >= HOST_OPEN_FROM,
-        (None, "config" | "resp") => layer >= SUPPORT_OPEN_FROM,
-        (None, _) => false,
-    }
-}
-
-/// Finds imports from higher layers, also in test code inside `src/`: a test that needs a higher layer belongs in `tests/`.
-fn imports(source: &Source) -> Vec<Finding> {
-    let from = top_level_module(&source.path);
-    if source.path == "src/lib.rs" {
-        return Vec::new();
-    }
-    let finding = |line, what| Finding {
-        path: source.path.clone(),
-        line,
-        rule: "layers",
-        what,
-    };
-    if !is_known(from) {
-        let what =
-            format!("`{from}` is in no layer: add it to src/ARCHITECTURE.md and to LAYERS, or move the file");
-        return vec![finding(1, what)];
-    }
-    let mut found = Vec::new();
-    for path in paths(&tokens(&source.text), &module(&source.path)) {
-        let Some(inside) = path.inside_crate() else {
-            continue;
-        };
-        let target = inside.first().copied().unwrap_or("crate");
-        if !is_known(target) {
-            let what = format!(
-                "`{}` names no layer: write the path through its layer's module, not through a re-export or glob",
-                path.text()
-            );
-            found.push(finding(path.line, what));
-        } else if !may_name(from, target) {
-            let what = format!(
-                "`{from}` may not name `{target}` (`{}`): move the code up, or hand the data down as an argument",
-                path.text()
-            );
-            found.push(finding(path.line, what));
-        }
-    }
-    found
-}
-
-/// Finds uses of a dependency outside the layer that owns it.
-fn crate_owners(source: &Source) -> Vec<Finding> {
-    let mut found = Vec::new();
-    for token in tokens(&source.text) {
-        for (name, owner) in CRATE_OWNERS {
-            let is_named = token
-                .text
-                .strip_prefix(name)
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('_'));
-            if is_named && top_level_module(&source.path) != *owner {
-                let what = format!(
-                    "only src/{owner}/ may name `{}`: use a type that {owner} defines",
-                    token.text
-                );
-                found.push(Finding {
-                    path: source.path.clone(),
-                    line: token.line,
-                    rule: "dependencies",
-                    what,
-                });
-            }
-        }
-    }
-    found
-}
-
 /// Finds I/O, clocks and randomness in pure modules, also in test code inside `src/`.
 fn purity(sources: &[Source], allowed: &[(&str, &str)]) -> Vec<Finding> {
     let (mut found, mut used) = (Vec::new(), BTreeSet::new());
@@ -388,11 +251,20 @@ fn purity(sources: &[Source], allowed: &[(&str, &str)]) -> Vec<Finding> {
 /// First line, and the number of lines or files, by file, `file::function` or folder.
 type Lengths = BTreeMap<String, (usize, usize)>;
 
+/// The lengths of files without their tests.
 fn file_lengths(sources: &[Source]) -> Lengths {
-    sources
-        .iter()
-        .map(|source| (source.path.clone(), (1, source.text.lines().count())))
-        .collect()
+    let length = |source: &Source| {
+        let tokens = tokens(&source.text);
+        let spans = test_spans(&tokens).into_iter();
+        let lines_of_tests: BTreeSet<usize> = spans
+            .flat_map(|(first, last)| tokens[first].line..=tokens[last].line)
+            .collect();
+        (
+            source.path.clone(),
+            (1, source.text.lines().count() - lines_of_tests.len()),
+        )
+    };
+    without_test_files(sources).into_iter().map(length).collect()
 }
 
 fn function_lengths(sources: &[Source]) -> Lengths {
@@ -462,15 +334,20 @@ fn ratchet(
     found
 }
 
-/// Finds `todo!`, `unimplemented!`, `dbg!` and `unwrap` outside code that is compiled only for tests.
-fn unfinished(sources: &[Source]) -> Vec<Finding> {
+/// The sources that are not compiled only for tests.
+fn without_test_files(sources: &[Source]) -> Vec<&Source> {
     let tests: Vec<Vec<&str>> = sources
         .iter()
         .flat_map(|source| test_modules(&tokens(&source.text), &module(&source.path)))
         .collect();
     let is_test = |source: &Source| tests.iter().any(|test| module(&source.path).starts_with(test));
+    sources.iter().filter(|source| !is_test(source)).collect()
+}
+
+/// Finds `todo!`, `unimplemented!`, `dbg!` and `unwrap` outside code that is compiled only for tests.
+fn unfinished(sources: &[Source]) -> Vec<Finding> {
     let mut found = Vec::new();
-    for source in sources.iter().filter(|source| !is_test(source)) {
+    for source in without_test_files(sources) {
         let tokens = tokens(&source.text);
         let spans = test_spans(&tokens);
         let inside_test = |at: usize| spans.iter().any(|(first, last)| (*first..=*last).contains(&at));

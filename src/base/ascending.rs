@@ -78,7 +78,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::codec;
+    use crate::codec;
 
     proptest! {
         #[test]

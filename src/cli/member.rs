@@ -1,7 +1,7 @@
 //! Finds out which node `quorate server` runs: one of a cluster's config file, or one with a file of its own. The latter joins its cluster
 //! first.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use quorate::cluster::{JoinError, Joined, join};
 use quorate::config::{Config, ConfigFile, NodeFile, check_address};
 use quorate::gateway::Security;
 use quorate::host::{Network, Tcp};
-use quorate::storage::{Directory, Store};
+use quorate::storage::open_store;
 
 use super::{ServerOptions, out, run};
 
@@ -115,13 +115,9 @@ fn by_itself(mut file: NodeFile, options: &ServerOptions) -> Result<Member, Exit
 
 /// Joins the cluster, or comes back to it. The data directory is closed again when this returns.
 fn enter(file: &NodeFile, seeds: &[String], network: &dyn Network) -> Result<Joined, JoinError> {
-    let store = open(&file.data_dir)?;
+    let store = open_store(&file.data_dir)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(join(&store, network, file, seeds))
-}
-
-fn open(dir: &Path) -> std::io::Result<Store> {
-    Store::open(Arc::new(Directory::open(dir)?))
 }

@@ -272,9 +272,22 @@ fn without_openraft(filter: &str) -> String {
     format!("{filter},openraft=off")
 }
 
+/// The layers that are crates of their own. Their log lines have targets such as `quorate_raft::group`.
+const LAYERS: [&str; 11] = [
+    "base", "cluster", "config", "gateway", "host", "machine", "raft", "ring", "script", "storage", "txn",
+];
+
+/// Lets a filter name a layer as `quorate::raft`, too.
+fn with_crate_names(filter: &str) -> String {
+    let rename = |filter: String, layer: &str| {
+        filter.replace(&format!("quorate::{layer}"), &format!("quorate_{layer}"))
+    };
+    LAYERS.into_iter().fold(filter.into(), rename)
+}
+
 fn start_log(options: &LogOptions) -> Result<(), String> {
-    let filter =
-        tracing_subscriber::EnvFilter::try_new(without_openraft(&options.log)).map_err(|e| e.to_string())?;
+    let filter = tracing_subscriber::EnvFilter::try_new(without_openraft(&with_crate_names(&options.log)))
+        .map_err(|e| e.to_string())?;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
@@ -291,6 +304,15 @@ fn start_log(options: &LogOptions) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn filters_of_earlier_releases_find_the_layers() {
+        let filter = "quorate=info,quorate::raft::links=debug,quorate::import=warn";
+        assert_eq!(
+            with_crate_names(filter),
+            "quorate=info,quorate_raft::links=debug,quorate::import=warn"
+        );
+    }
 
     #[test]
     fn a_plain_level_is_not_for_openraft() {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -12,7 +11,7 @@ use futures::future::join_all;
 use quorate::cluster::{SalvageError, Salvaged, last_map, salvage};
 use quorate::config::ConfigFile;
 use quorate::host::{Network, Tcp};
-use quorate::storage::{Directory, DirectoryLock, Store};
+use quorate::storage::{DirectoryLock, Store, open_store};
 
 use super::out;
 use super::table::Table;
@@ -129,8 +128,7 @@ fn open(dir: &Path) -> Result<Store, String> {
         }
         Err(e) => return Err(format!("{place}: {e}")),
     }
-    let opened = Directory::open(dir).and_then(|directory| Store::open(Arc::new(directory)));
-    opened.map_err(|e| e.to_string())
+    open_store(dir).map_err(|e| e.to_string())
 }
 
 /// Tells the user which groups go on, and what to do next.

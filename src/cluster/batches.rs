@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use super::habits::Habit;
 use super::rpc::sent::Sent;
 use super::scripts::Running;
-use crate::base::{Reply, Result};
-use crate::txn::{Execution, Outcome, Work};
+use quorate_base::{Reply, Result};
+use quorate_txn::{Execution, Outcome, Work};
 
 /// Most transactions in one batch.
 pub const JOBS_MAX: usize = 256;

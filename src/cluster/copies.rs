@@ -8,14 +8,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::base::GroupId;
-use crate::base::limits::COPY_MESSAGE_BYTES;
-use crate::cluster::rpc::messages::PeerReply;
-use crate::cluster::rpc::payloads::{CopyFacts, CopyReply, CopyRequest};
-use crate::cluster::rpc::router::Router;
-use crate::host::{Urgency, background};
-use crate::machine::{Moment, Part, PartStart, ShardCopy};
-use crate::raft::{Copying, Group, GroupError};
+use crate::rpc::messages::PeerReply;
+use crate::rpc::payloads::{CopyFacts, CopyReply, CopyRequest};
+use crate::rpc::router::Router;
+use quorate_base::GroupId;
+use quorate_base::limits::COPY_MESSAGE_BYTES;
+use quorate_host::{Urgency, background};
+use quorate_machine::{Moment, Part, PartStart, ShardCopy};
+use quorate_raft::{Copying, Group, GroupError};
 
 /// A copy that nobody reads for this long is dropped: whoever wanted it has gone.
 const IDLE: Duration = Duration::from_secs(5 * 60);

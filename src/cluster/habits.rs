@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::machine::Command;
-use crate::machine::commands::Eval;
+use quorate_machine::Command;
+use quorate_machine::commands::Eval;
 
 /// Most scripts that are remembered. Then all are forgotten.
 const SCRIPTS_MAX: usize = 1024;
@@ -106,7 +106,7 @@ impl Habits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
+    use quorate_machine::commands::parsed;
 
     #[test]
     fn a_script_is_expected_to_be_quick_only_after_quick_runs() {

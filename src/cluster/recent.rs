@@ -11,10 +11,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::base::limits::RECENT_KEYS_MAX;
-use crate::host::free;
-use crate::machine::keyspace::Garbage;
-use crate::txn::Stamped;
+use quorate_base::limits::RECENT_KEYS_MAX;
+use quorate_host::free;
+use quorate_machine::keyspace::Garbage;
+use quorate_txn::Stamped;
 
 /// How long a value is kept. By then the replicas have it.
 const LASTS: Duration = Duration::from_millis(100);

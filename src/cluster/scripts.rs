@@ -15,15 +15,15 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use crate::base::limits::{SCRIPT_COST, SCRIPTS_BYTES_MAX, SCRIPTS_RUNNING_MAX};
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::ScriptRequest;
-use crate::cluster::rpc::router::Router;
-use crate::host::{blocking, random_u64};
-use crate::machine::Libraries;
-use crate::machine::commands::Eval;
-use crate::script::sha1_hex;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::ScriptRequest;
+use crate::rpc::router::Router;
+use quorate_base::limits::{SCRIPT_COST, SCRIPTS_BYTES_MAX, SCRIPTS_RUNNING_MAX};
+use quorate_base::{GroupId, NodeId};
+use quorate_host::{blocking, random_u64};
+use quorate_machine::Libraries;
+use quorate_machine::commands::Eval;
+use quorate_script::sha1_hex;
 
 /// Time for other nodes to answer about a script.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -13,10 +13,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::base::events::Events;
-use crate::base::memory::Policy;
-pub use crate::config::Setting;
-use crate::machine::settings::StoredSettings;
+use quorate_base::events::Events;
+use quorate_base::memory::Policy;
+pub use quorate_config::Setting;
+use quorate_machine::settings::StoredSettings;
 
 /// A node's settings. Cheap to clone. A read is a single atomic load.
 #[derive(Debug, Clone)]
@@ -260,7 +260,7 @@ fn understand(stored: &StoredSettings) -> BTreeMap<Setting, u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::settings::SettingsChange;
+    use quorate_machine::settings::SettingsChange;
 
     #[test]
     fn stored_values_count_before_those_in_memory_in_the_file_and_the_defaults() {

@@ -9,9 +9,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::limits::SCRIPT_TIME_AHEAD_MS;
-use crate::base::{Micros, Millis, Mutant, mutant};
-use crate::host::micros_at;
+use quorate_base::limits::SCRIPT_TIME_AHEAD_MS;
+use quorate_base::{Micros, Millis, Mutant, mutant};
+use quorate_host::micros_at;
 
 #[derive(Debug, Default)]
 pub struct HybridClock {

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use super::batches::JOBS_MAX;
 use super::commit::numbering::{Numbered, UNKNOWN_KEPT};
 use super::rpc::home::{Guest, HomeReply, HomeRequest};
-use crate::base::measures::Count;
-use crate::host::random_u64;
-use crate::raft::{Gathering, Presence};
+use quorate_base::measures::Count;
+use quorate_host::random_u64;
+use quorate_raft::{Gathering, Presence};
 
 /// Most visits that wait for one group of keys. Further ones are dropped, and run at their gateways.
 const WAITING_MAX: usize = 256;
@@ -182,8 +182,8 @@ impl Visits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::GroupId;
-    use crate::cluster::commit::numbering::Numbering;
+    use crate::commit::numbering::Numbering;
+    use quorate_base::GroupId;
 
     #[tokio::test(start_paused = true)]
     async fn a_number_stays_open_until_each_gateway_has_left_its_offer_or_is_forgotten() {

@@ -58,7 +58,7 @@ impl AccessSection {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     #[test]
     fn the_password_is_read_and_never_shown() {

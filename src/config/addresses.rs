@@ -10,7 +10,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
 use super::{NodeSection, TlsPorts};
-use crate::base::NodeId;
+use quorate_base::NodeId;
 
 /// Text for each of a node's addresses, with its port: host names, or what the node announces.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::addresses::default_archive_days;
 use super::{Config, NodeSection};
-use crate::base::NodeId;
+use quorate_base::NodeId;
 
 /// The archive of all nodes that name none of their own, including those that join later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

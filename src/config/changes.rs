@@ -73,7 +73,7 @@ impl Changes {
 mod tests {
     use std::path::Path;
 
-    use crate::config::{Config, NodeFile};
+    use crate::{Config, NodeFile};
 
     const NODE: &str =
         "[node]\nclient = \"db4:7001\"\npeer = \"db4:7101\"\nadmin = \"db4:7201\"\ndata_dir = \"data\"\n";

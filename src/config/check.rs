@@ -5,8 +5,8 @@ use std::path::Path;
 
 use super::threads::THREADS_MAX;
 use super::{Config, ConfigError, NodeSection, check_address};
-use crate::base::database::DATABASES_MAX;
-use crate::base::limits::{BULK_BYTES_MAX, SHARDS_MAX};
+use quorate_base::database::DATABASES_MAX;
+use quorate_base::limits::{BULK_BYTES_MAX, SHARDS_MAX};
 
 const ARCHIVE_DAYS_MAX: u32 = 3650;
 

@@ -5,8 +5,8 @@ use std::fmt;
 use serde::Deserializer;
 use serde::de::{Error, Visitor};
 
-use crate::base::Policy;
-use crate::base::memory::parse_bytes;
+use quorate_base::Policy;
+use quorate_base::memory::parse_bytes;
 
 struct Bytes;
 

@@ -13,7 +13,7 @@ use super::check::{Wrong, check_directory, check_node};
 use super::{
     Config, ConfigError, NodeSection, PeersSection, Port, Secret, TlsSection, check_address, read, unparsable,
 };
-use crate::base::NodeId;
+use quorate_base::NodeId;
 
 /// A file of either kind.
 #[derive(Debug, Clone, PartialEq)]

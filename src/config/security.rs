@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::NodeSection;
 use super::check::{Wrong, bad};
-use crate::base::NodeId;
+use quorate_base::NodeId;
 
 /// Stands for the node's id in the names of files.
 const ID: &str = "{id}";
@@ -144,7 +144,7 @@ impl PeersSection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::Config;
 
     const SHIPPED: &str = include_str!("../../cluster-configs/three-nodes.toml");
     const FILES: &str = "certificate = \"tls/node-{id}.pem\"\nkey = \"/k.pem\"\n";

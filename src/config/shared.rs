@@ -9,8 +9,8 @@ use super::{
     AccessSection, ArchiveSection, ClusterSection, Config, LimitsSection, NodeSection, PeersSection,
     SettingsSection, Timeouts, TlsSection,
 };
-use crate::base::NodeId;
-use crate::ring::Placement;
+use quorate_base::NodeId;
+use quorate_ring::Placement;
 
 /// The settings that all nodes of a cluster share.
 ///
@@ -145,7 +145,7 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::codec;
+    use quorate_base::codec;
 
     fn config() -> Config {
         let shipped = include_str!("../../cluster-configs/three-nodes.toml");

@@ -26,7 +26,7 @@ fn threads_for(processors: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::Config;
 
     #[test]
     fn a_node_uses_a_quarter_of_the_processors() {

@@ -9,22 +9,22 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::base::Millis;
-use crate::cluster::ClientPause;
-use crate::gateway::access::doors::Doors;
-use crate::gateway::connections::clients::Clients;
-use crate::gateway::connections::large::Large;
-use crate::gateway::connections::output::Outputs;
-use crate::gateway::connections::pause::Pause;
-use crate::gateway::observe::alive::Alive;
-use crate::gateway::observe::history::History;
-use crate::gateway::observe::hot_keys::HotKeys;
-use crate::gateway::observe::latency::Latency;
-use crate::gateway::observe::monitors::Monitors;
-use crate::gateway::observe::slowlog::Slowlog;
-use crate::gateway::observe::stats::Stats;
-use crate::host::tls::Credentials;
-use crate::machine::SlotSet;
+use crate::access::doors::Doors;
+use crate::connections::clients::Clients;
+use crate::connections::large::Large;
+use crate::connections::output::Outputs;
+use crate::connections::pause::Pause;
+use crate::observe::alive::Alive;
+use crate::observe::history::History;
+use crate::observe::hot_keys::HotKeys;
+use crate::observe::latency::Latency;
+use crate::observe::monitors::Monitors;
+use crate::observe::slowlog::Slowlog;
+use crate::observe::stats::Stats;
+use quorate_base::Millis;
+use quorate_cluster::ClientPause;
+use quorate_host::tls::Credentials;
+use quorate_machine::SlotSet;
 
 /// A node's state that all sessions and the admin port use.
 pub struct Shared {

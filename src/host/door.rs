@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::files::{self, Caller};
 use super::net::{Listener, Stream};
-use crate::base::limits::{CHECKS_MAX, CHECKS_MIN};
+use quorate_base::limits::{CHECKS_MAX, CHECKS_MIN};
 
 /// How long a check may take.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -171,7 +171,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
     use super::*;
-    use crate::host::{Duplex, SimulatedListener};
+    use crate::{Duplex, SimulatedListener};
 
     struct Incoming(tokio::sync::Mutex<mpsc::Receiver<DuplexStream>>);
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::is_simulated;
-use crate::base::limits::{FILES_LEFT_BY_ADMIN, FILES_LEFT_BY_CLIENTS, FILES_LEFT_BY_PEERS, FILES_RESERVED};
+use quorate_base::limits::{FILES_LEFT_BY_ADMIN, FILES_LEFT_BY_CLIENTS, FILES_LEFT_BY_PEERS, FILES_RESERVED};
 
 /// Running nodes in this process. They share its descriptors.
 static NODES: AtomicUsize = AtomicUsize::new(0);

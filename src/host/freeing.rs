@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
 use super::{Urgency, background, is_simulated};
-use crate::base::limits::GARBAGE_QUEUE_MAX;
+use quorate_base::limits::GARBAGE_QUEUE_MAX;
 
 const NAME: &str = "quorate-free";
 /// The thread's pause after it has freed all that there was. Each commit to a large collection leaves the old one behind, which shares most

@@ -16,7 +16,7 @@ use super::BoxFuture;
 #[cfg(feature = "server")]
 use super::door::Door;
 use super::tls::TlsStream;
-use crate::base::limits::{FRAGMENT_BYTES, LISTEN_BACKLOG};
+use quorate_base::limits::{FRAGMENT_BYTES, LISTEN_BACKLOG};
 
 /// Unanswered probes after which a connection counts as dead. The interval between probes is a third of the
 /// time before the first one, as in Redis.

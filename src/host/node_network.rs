@@ -16,7 +16,7 @@ use super::files::Caller;
 use super::net::{Listener, Network, Stream};
 use super::secret::{Me, PROOF_MARK, Secrets};
 use super::tls::Credentials;
-use crate::base::NodeId;
+use quorate_base::NodeId;
 
 /// A stranger's message is read up to this size before the connection is closed, or the answer might not arrive.
 const STRANGER_BYTES: usize = 1024;
@@ -156,13 +156,13 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::base::Millis;
-    use crate::host::Tcp;
-    use crate::host::tls::{Authority, ClientCertificates, Connector, Issued, NodeFiles, TlsFiles};
+    use crate::Tcp;
+    use crate::tls::{Authority, ClientCertificates, Connector, Issued, NodeFiles, TlsFiles};
+    use quorate_base::Millis;
 
     /// The real time, by which rustls checks certificates.
     fn now() -> Millis {
-        crate::host::system_clock()()
+        crate::system_clock()()
     }
 
     fn free_address() -> SocketAddr {

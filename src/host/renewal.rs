@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::tls::FileError;
 use super::{Clock, blocking};
-use crate::base::Millis;
+use quorate_base::Millis;
 
 /// How often the files are read.
 const EVERY: Duration = Duration::from_secs(5);

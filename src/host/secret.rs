@@ -24,7 +24,7 @@ use super::net::Stream;
 use super::random_u64;
 use super::renewal::Renewable;
 use super::tls::{FileError, read};
-use crate::base::NodeId;
+use quorate_base::NodeId;
 
 /// The first four bytes of a greeting. Nodes without a secret take them for the length of a message, and refuse that.
 pub const PROOF_MARK: [u8; 4] = *b"KNOW";

@@ -157,7 +157,7 @@ impl<'de> Deserialize<'de> for Arrangement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::codec;
+    use quorate_base::codec;
 
     /// Sixteen databases, each with its own number as its only content.
     fn after(steps: &[Arrangement]) -> Vec<Option<u16>> {

@@ -10,8 +10,8 @@ use super::keyspace::slots::{PLACES, place_of};
 use super::overlay::Overlay;
 use super::values::Value;
 use super::writes::Written;
-use crate::base::database::{key_in, name_of, split};
-use crate::base::slot::{SLOTS, slot_of_name};
+use quorate_base::database::{key_in, name_of, split};
+use quorate_base::slot::{SLOTS, slot_of_name};
 
 /// How often `RANDOMKEY` draws again after an expired key.
 const DRAWS_MAX: usize = 64;

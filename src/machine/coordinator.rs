@@ -28,7 +28,7 @@ use super::rules::Rules;
 use super::sessions::{Known, Sessions};
 use super::settings::StoredSettings;
 use super::users::{Users, UsersChange};
-use crate::base::{AttemptId, Millis, Mutant, TxnId, mutant};
+use quorate_base::{AttemptId, Millis, Mutant, TxnId, mutant};
 
 /// The state; see the module.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -22,9 +22,9 @@ use super::settings::StoredSettings;
 use super::slots::SlotState;
 use super::users::Users;
 use super::{Libraries, Machine, Rules};
-use crate::base::Millis;
-use crate::base::codec::{self, CodecError};
-use crate::base::limits::DIGEST_REST_BYTES_MAX;
+use quorate_base::Millis;
+use quorate_base::codec::{self, CodecError};
+use quorate_base::limits::DIGEST_REST_BYTES_MAX;
 
 /// The encoded rest is hashed in chunks of this size.
 const CHUNK_BYTES: usize = 4 << 10;

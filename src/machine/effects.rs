@@ -10,7 +10,7 @@ use super::arrangement::Arrangement;
 use super::commands::Touches;
 use super::keyspace::{Keyspace, Object};
 use super::writes::{Writes, moved};
-use crate::base::Reply;
+use quorate_base::Reply;
 
 /// Values up to this size are committed as they are.
 const SMALL_BYTES: usize = 512;
@@ -156,8 +156,8 @@ fn is_better(commands: &[Command], bytes: usize, object: Option<&Object>) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
-    use crate::machine::overlay::Overlay;
+    use crate::commands::parsed;
+    use crate::overlay::Overlay;
 
     /// Runs each line as one transaction. Returns the state, and what has to be committed.
     fn run(keyspace: &mut Keyspace, lines: &[&str]) -> Vec<Command> {

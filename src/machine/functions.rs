@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use super::request::Response;
 use super::shard::Shard;
-use crate::base::limits::FUNCTIONS_BYTES_MAX;
-use crate::base::{Reply, RequestId};
+use quorate_base::limits::FUNCTIONS_BYTES_MAX;
+use quorate_base::{Reply, RequestId};
 
 /// A flag of a function or script, in the order in which `FUNCTION LIST` shows them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

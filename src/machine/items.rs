@@ -7,7 +7,7 @@ use super::request::{Batch, Body, Condition, Request};
 use super::shard::Shard;
 use super::slots::SlotStep;
 use super::{Machine, Prepare};
-use crate::base::limits::LONG_WORK_ITEMS;
+use quorate_base::limits::LONG_WORK_ITEMS;
 
 /// Bytes that take about as long to copy a few times as a key takes to be written.
 const ITEM_BYTES: usize = 1 << 10;

@@ -37,8 +37,8 @@ use super::arrangement::Arrangement;
 use super::request::Response;
 use super::rules::Rules;
 pub use super::values::{Blob, Key, Value};
-use crate::base::Millis;
-use crate::base::database::{key_in, split};
+use quorate_base::Millis;
+use quorate_base::database::{key_in, split};
 
 /// The effect of a change on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::request::Condition;
 use super::{Command, Ticket, Touches};
-use crate::base::{AttemptId, Mutant, mutant};
+use quorate_base::{AttemptId, Mutant, mutant};
 
 /// The keys that a request reads or writes in one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

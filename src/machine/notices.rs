@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::base::AttemptId;
-use crate::base::events::Events;
-use crate::base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
+use quorate_base::AttemptId;
+use quorate_base::events::Events;
+use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
 
 /// A keyspace event: what a command has done to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,8 +16,8 @@ use super::shard::removals::bucket_of;
 use super::values::Kind;
 use super::writes::{Writes, version_after, write_key};
 use super::{Command, Touches};
-use crate::base::database::split;
-use crate::base::{Millis, Mutant, Reply, mutant};
+use quorate_base::database::split;
+use quorate_base::{Millis, Mutant, Reply, mutant};
 
 /// The keyspace below an overlay.
 #[derive(Debug)]

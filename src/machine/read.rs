@@ -20,7 +20,7 @@ use super::shard::replies;
 use super::shard::{Fate, Shard};
 use super::users::Users;
 use super::{Command, Decision, Libraries, Rules};
-use crate::base::{AttemptId, Millis, Mutant, Reply, RequestId, mutant};
+use quorate_base::{AttemptId, Millis, Mutant, Reply, RequestId, mutant};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Read {

@@ -10,7 +10,7 @@ use super::settings::SettingsChange;
 use super::slots::SlotStep;
 use super::users::UsersChange;
 use super::{ClusterState, Command, Failed, FunctionChange, Rules, Scope, Touches};
-use crate::base::{AttemptId, GroupId, Micros, Millis, NodeId, Reply, RequestId, TxnId};
+use quorate_base::{AttemptId, GroupId, Micros, Millis, NodeId, Reply, RequestId, TxnId};
 
 /// Identifies a request by its position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Body, Command, Condition, Request, SlotStep};
-use crate::base::version;
+use quorate_base::version;
 
 /// A version of the rules. Each includes the corrections of all earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -151,7 +151,7 @@ impl fmt::Display for Rules {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
+    use crate::commands::parsed;
 
     #[test]
     fn only_later_commands_need_newer_rules() {

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::limits::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
-use crate::base::{Ascending, Millis, Mutant, RequestId, SessionId, mutant};
+use quorate_base::limits::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
+use quorate_base::{Ascending, Millis, Mutant, RequestId, SessionId, mutant};
 
 /// Precision of a session's last use. It is coarse so that a busy session doesn't move in the index with every request.
 const TOUCH_STEP_MS: u64 = SESSION_IDLE_MS / 20;

@@ -55,8 +55,8 @@ use super::rules::Rules;
 use super::sessions::{Known, Sessions};
 use super::slots::SlotState;
 use super::writes::Writes;
-use crate::base::limits::PARKED_MAX;
-use crate::base::{AttemptId, GroupId, Micros, Millis, Mutant, Reply, RequestId, gateway_of, mutant};
+use quorate_base::limits::PARKED_MAX;
+use quorate_base::{AttemptId, GroupId, Micros, Millis, Mutant, Reply, RequestId, gateway_of, mutant};
 
 /// A prepared transaction: its buffered writes, its scope, which is locked, and its vote.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

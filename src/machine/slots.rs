@@ -27,7 +27,7 @@ pub use set::SlotSet;
 use super::SlotRepair;
 use super::keyspace::{Object, Value};
 use super::request::Response;
-use crate::base::{Millis, Reply, RequestId, SessionId};
+use quorate_base::{Millis, Reply, RequestId, SessionId};
 
 /// Which slots a shard serves. Part of its replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +65,7 @@ impl SlotState {
 pub struct Closed {
     pub id: u64,
     pub slots: SlotSet,
-    /// Replicated time when they were closed. After [`CLOSED_MS_MAX`](crate::base::limits::CLOSED_MS_MAX) they
+    /// Replicated time when they were closed. After [`CLOSED_MS_MAX`](quorate_base::limits::CLOSED_MS_MAX) they
     /// are opened again, so that a leader that dies doesn't leave them closed.
     pub since: Millis,
 }

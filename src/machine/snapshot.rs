@@ -13,9 +13,9 @@ use super::shard::{Head, Shard};
 use super::slots::SlotState;
 use super::users::Users;
 use super::{Coordinator, Libraries, Machine, Rules};
-use crate::base::codec::{self, CodecError};
-use crate::base::limits::SNAPSHOT_SECTION_BYTES;
-use crate::base::{Mutant, mutant};
+use quorate_base::codec::{self, CodecError};
+use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
+use quorate_base::{Mutant, mutant};
 
 /// The version of the format. Older ones are still read: 4 had a slot in one section, 5 a value, 6 no streams, 7 no functions, 8 no
 /// rules, 9 one database, no map, no users and no slots that move, 10 no settings. All others are refused.

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::arrangement::Arrangement;
 use super::keyspace::{Keyspace, Object, Value};
-use crate::base::database::{key_in, name_of, split};
-use crate::base::{Millis, Mutant, mutant};
+use quorate_base::database::{key_in, name_of, split};
+use quorate_base::{Millis, Mutant, mutant};
 
 /// The buffered changes of a transaction. Intents contain them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

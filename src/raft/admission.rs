@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::GroupId;
-use crate::machine::{Body, Machine, Request};
+use quorate_base::GroupId;
+use quorate_machine::{Body, Machine, Request};
 
 /// Adds requests to log entries.
 pub trait Admission: Send + Sync {

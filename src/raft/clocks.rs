@@ -24,9 +24,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::base::limits::CLOCK_OFF_MS;
-use crate::base::{Millis, NodeId};
-use crate::host::Clock;
+use quorate_base::limits::CLOCK_OFF_MS;
+use quorate_base::{Millis, NodeId};
+use quorate_host::Clock;
 
 /// How long a peer's answer counts.
 const KNOWN_FOR: Duration = Duration::from_secs(10);

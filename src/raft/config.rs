@@ -3,8 +3,8 @@
 use openraft::{Config, SnapshotPolicy};
 
 use super::options::GroupOptions;
-use crate::base::GroupId;
-use crate::base::limits::APPEND_ENTRIES_MAX;
+use quorate_base::GroupId;
+use quorate_base::limits::APPEND_ENTRIES_MAX;
 
 pub(super) fn config(id: GroupId, options: &GroupOptions) -> Config {
     Config {

@@ -28,9 +28,9 @@ use super::links::wire::{Call, Return};
 use super::members::Members;
 use super::state::shared::Shared;
 use super::{Vote, format};
-use crate::base::limits::GROUP_QUEUE_MAX;
-use crate::base::{GroupId, Mutant, NodeId, mutant};
-use crate::storage::Journal;
+use quorate_base::limits::GROUP_QUEUE_MAX;
+use quorate_base::{GroupId, Mutant, NodeId, mutant};
+use quorate_storage::Journal;
 
 /// Tells whether this replica leads, without a call to openraft, which would cost a turn of its core.
 #[derive(Clone)]
@@ -266,8 +266,8 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::host::{Listener, Tcp};
-    use crate::raft::links::link::{Dispatch, LinkOptions, Responder};
+    use crate::links::link::{Dispatch, LinkOptions, Responder};
+    use quorate_host::{Listener, Tcp};
 
     /// A peer that holds every vote, or never answers.
     struct Peer {

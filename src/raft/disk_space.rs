@@ -28,13 +28,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::members::Members;
-use crate::base::NodeId;
-use crate::base::limits::{
+use quorate_base::NodeId;
+use quorate_base::limits::{
     DISK_RESERVE_BYTES_MAX, DISK_RESERVE_BYTES_MIN, DISK_RESERVE_SHARE, ENTRY_BYTES_MAX,
     JOURNAL_SEGMENT_BYTES,
 };
-use crate::machine::{Body, Command, Request};
-use crate::storage::Space;
+use quorate_machine::{Body, Command, Request};
+use quorate_storage::Space;
 
 /// How long another node's report counts.
 const HEARD_LASTS: Duration = Duration::from_secs(3);
@@ -173,7 +173,7 @@ impl DiskSpace {
         *self.0.away.lock() = away;
     }
 
-    pub(in crate::raft) fn is_away(&self, node: NodeId) -> bool {
+    pub(crate) fn is_away(&self, node: NodeId) -> bool {
         self.0.away.lock().contains(&node)
     }
 
@@ -212,7 +212,7 @@ impl DiskSpace {
     }
 
     /// Whether this node accepts appends from any leader.
-    pub(in crate::raft) fn takes_log(&self) -> bool {
+    pub(crate) fn takes_log(&self) -> bool {
         self.is_ample() || !self.own().refuses
     }
 
@@ -245,12 +245,7 @@ impl DiskSpace {
     }
 
     /// Checks a request at its leader like [`DiskSpace::refuses`], and counts its bytes if it is accepted.
-    pub(in crate::raft) fn admit(
-        &self,
-        me: NodeId,
-        members: &Members,
-        request: &Request,
-    ) -> Result<(), String> {
+    pub(crate) fn admit(&self, me: NodeId, members: &Members, request: &Request) -> Result<(), String> {
         let need = Need::of_request(request);
         if let Some(why) = self.refuses(me, members, need) {
             return Err(why);
@@ -259,13 +254,13 @@ impl DiskSpace {
         Ok(())
     }
 
-    pub(in crate::raft) fn note_taken(&self, bytes: u64) {
+    pub(crate) fn note_taken(&self, bytes: u64) {
         self.0.taken.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Whether a follower accepts an append of so many bytes: if it has space, or if the group has no majority without it. In the second
     /// case the leader refuses clients' writes, so the append holds only what transactions, expiries and evictions need.
-    pub(in crate::raft) fn takes_append(&self, node: NodeId, members: &Members, bytes: u64) -> bool {
+    pub(crate) fn takes_append(&self, node: NodeId, members: &Members, bytes: u64) -> bool {
         if self.is_ample() {
             return true;
         }
@@ -297,7 +292,7 @@ impl DiskSpace {
     }
 
     /// Whether this node's disk has space for a snapshot of so many bytes.
-    pub(in crate::raft) fn takes_snapshot(&self, bytes: u64) -> bool {
+    pub(crate) fn takes_snapshot(&self, bytes: u64) -> bool {
         self.0.own.lock().is_none_or(|(_, level)| level.free >= bytes)
     }
 }

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::format::{Formatted, Of};
 use super::{Entry, LogId, Membership};
-use crate::base::codec;
+use quorate_base::codec;
 
-/// An encoded [`crate::machine::Batch`]. Log, network and state machine share its bytes without copies.
+/// An encoded [`quorate_machine::Batch`]. Log, network and state machine share its bytes without copies.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Payload(#[serde(deserialize_with = "codec::shared")] pub Bytes);
 

@@ -3,8 +3,8 @@
 
 use fail::fail_point;
 
-use crate::base::{GroupId, Mutant, NodeId, mutant};
-use crate::machine::{Batch, Body, Command, Touches};
+use quorate_base::{GroupId, Mutant, NodeId, mutant};
+use quorate_machine::{Batch, Body, Command, Touches};
 
 /// The mutant spoils one entry of this many.
 const ONE_IN: u64 = 32;

@@ -25,12 +25,12 @@ use super::occupation::Occupied;
 use super::reader::Query;
 use super::state::shared::Shared;
 use super::waiter::Waiter;
-use crate::base::limits::{GROUP_QUEUE_MAX, SMALL_VALUES_BYTES};
-use crate::base::spent::micros;
-use crate::base::{Millis, Mutant, NodeId, Spent, mutant};
-use crate::host::elsewhere;
-use crate::machine::{Read, ReadOutcome, Seen};
-use crate::storage::Journal;
+use quorate_base::limits::{GROUP_QUEUE_MAX, SMALL_VALUES_BYTES};
+use quorate_base::spent::micros;
+use quorate_base::{Millis, Mutant, NodeId, Spent, mutant};
+use quorate_host::elsewhere;
+use quorate_machine::{Read, ReadOutcome, Seen};
+use quorate_storage::Journal;
 
 /// How long a read of large values waits for this replica to catch up. Followers learn within a few milliseconds what is committed.
 const CATCH_UP: Duration = Duration::from_millis(200);

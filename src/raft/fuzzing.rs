@@ -6,8 +6,8 @@ use tokio_util::codec::Decoder;
 
 use super::links::framing::{Incoming, codec};
 use super::links::wire::{Frame, Hello};
-use crate::base::codec::decode;
-use crate::machine::Batch;
+use quorate_base::codec::decode;
+use quorate_machine::Batch;
 
 /// Decodes the byte stream of a link: frames, then messages.
 pub fn link(bytes: &[u8]) {

@@ -32,10 +32,10 @@ use super::state::shared::Shared;
 use super::state::slow::Applied;
 use super::state::state_machine::StateMachine;
 use super::waiter::Waiter;
-use crate::base::limits::GROUP_QUEUE_MAX;
-use crate::base::{GroupId, Millis, NodeId};
-use crate::machine::{Access, Machine, Read, Request, Response, Seen, WriteWatch};
-use crate::storage::{GroupLog, Journal, Snapshots};
+use quorate_base::limits::GROUP_QUEUE_MAX;
+use quorate_base::{GroupId, Millis, NodeId};
+use quorate_machine::{Access, Machine, Read, Request, Response, Seen, WriteWatch};
+use quorate_storage::{GroupLog, Journal, Snapshots};
 
 /// Why a group didn't answer a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -19,8 +19,8 @@ use super::links::link::{Dispatch, Links, Responder, ServiceHandler};
 use super::links::wire::{Call, Return, SnapshotPart};
 use super::state::figures::Figures;
 use super::state::shared::Latest;
-use crate::base::{GroupId, Millis, Mutant, NodeId, mutant};
-use crate::storage::Snapshots;
+use quorate_base::{GroupId, Millis, Mutant, NodeId, mutant};
+use quorate_storage::Snapshots;
 
 /// The registry of this node's groups.
 pub struct Groups {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Raft;
-use crate::host::random_u64;
+use quorate_host::random_u64;
 
 /// Leaders fall asleep this much later than followers, because an awake follower may expect heartbeats at the usual interval.
 const LEADER_LATER: Duration = Duration::from_secs(1);

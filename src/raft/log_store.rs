@@ -1,4 +1,4 @@
-//! Implements openraft's log storage with the node's journal ([`crate::storage::Journal`]), which keeps each group's log and its newest
+//! Implements openraft's log storage with the node's journal ([`quorate_storage::Journal`]), which keeps each group's log and its newest
 //! entries in memory.
 
 use std::fmt::Debug;
@@ -16,10 +16,10 @@ use tokio::time::Instant;
 use super::members::{KnownMembers, Past};
 use super::state::slow::Syncs;
 use super::{Entry, LogId, SnapshotMeta, TypeConfig, Vote, entry, format};
-use crate::base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, LARGE_BYTES};
-use crate::base::{Mutant, mutant};
-use crate::host::{blocking, elsewhere, is_shortage};
-use crate::storage::{GroupLog, Journal, Record};
+use quorate_base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, LARGE_BYTES};
+use quorate_base::{Mutant, mutant};
+use quorate_host::{blocking, elsewhere, is_shortage};
+use quorate_storage::{GroupLog, Journal, Record};
 
 /// How long reads are retried after errors of the disk.
 const DISK_PATIENCE: Duration = Duration::from_secs(5);

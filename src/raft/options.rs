@@ -11,8 +11,8 @@ use super::gathering::Gathering;
 use super::hibernation::HibernationOptions;
 use super::state::figures::Figures;
 use super::state::shared::{Latest, Shared};
-use crate::base::{GroupId, NodeId};
-use crate::storage::archive::Archive;
+use quorate_base::{GroupId, NodeId};
+use quorate_storage::archive::Archive;
 
 /// Options of a replica, and the objects that it shares with the node's other replicas.
 #[derive(Clone)]

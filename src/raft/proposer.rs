@@ -30,10 +30,10 @@ use super::state::figures::Figures;
 use super::state::shared::{Proposed, Shared, State};
 use super::state::slow::Applied;
 use super::waiter::Waiter;
-use crate::base::codec::{self, CodecError};
-use crate::base::limits::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, BATCHES_IN_FLIGHT_MAX, ENTRY_BYTES_MAX};
-use crate::host::{elsewhere, random_u64};
-use crate::machine::{Batch, Body, Origin, Request};
+use quorate_base::codec::{self, CodecError};
+use quorate_base::limits::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, BATCHES_IN_FLIGHT_MAX, ENTRY_BYTES_MAX};
+use quorate_host::{elsewhere, random_u64};
+use quorate_machine::{Batch, Body, Origin, Request};
 
 /// The longest delay of follow-up requests. A single client sends several requests in this time.
 const LINGER: Duration = Duration::from_millis(10);

@@ -31,11 +31,11 @@ use super::proposer::Proposal;
 use super::state::shared::Shared;
 use super::waiter::Waiter;
 use super::{Raft, TypeConfig};
-use crate::base::limits::GROUP_QUEUE_MAX;
-use crate::base::spent::micros;
-use crate::base::{Millis, Mutant, Spent, mutant};
-use crate::host::elsewhere;
-use crate::machine::{Body, Read, ReadOutcome, Request, Seen};
+use quorate_base::limits::GROUP_QUEUE_MAX;
+use quorate_base::spent::micros;
+use quorate_base::{Millis, Mutant, Spent, mutant};
+use quorate_host::elsewhere;
+use quorate_machine::{Body, Read, ReadOutcome, Request, Seen};
 
 /// A read, and where its result goes.
 pub struct Query {

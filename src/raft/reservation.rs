@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 use super::group::{Group, GroupError};
 use super::proposer::Proposal;
-use crate::base::limits::RESERVED_MS_MAX;
-use crate::machine::{Body, Request, Scope, scope_of};
+use quorate_base::limits::RESERVED_MS_MAX;
+use quorate_machine::{Body, Request, Scope, scope_of};
 
 /// The reservation of a group, and the writes that wait for its end.
 #[derive(Default)]

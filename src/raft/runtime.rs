@@ -1,4 +1,4 @@
-//! The runtime for openraft: tokio, but with random numbers from [`host::generator`], so that a simulation can repeat its election
+//! The runtime for openraft: tokio, but with random numbers from [`quorate_host::generator`], so that a simulation can repeat its election
 //! timeouts.
 
 use std::future::Future;
@@ -7,8 +7,6 @@ use std::time::Duration;
 use openraft::OptionalSend;
 use openraft::type_config::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
-
-use crate::host;
 
 /// Passes every call on to [`TokioRuntime`], except for random numbers and blocking work.
 #[derive(Debug)]
@@ -62,7 +60,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        host::generator()
+        quorate_host::generator()
     }
 
     fn new(threads: usize) -> Self {
@@ -81,6 +79,6 @@ impl AsyncRuntime for Runtime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        host::blocking(move || Ok(work())).await
+        quorate_host::blocking(move || Ok(work())).await
     }
 }

@@ -16,10 +16,10 @@ use super::log_store::LogStore;
 use super::state::shared::{Latest, Shared};
 use super::state::state_machine::StateMachine;
 use super::{Entry, TypeConfig, Vote, entry};
-use crate::base::limits::LONG_WORK_ITEMS;
-use crate::base::{AttemptId, GroupId, TxnId, codec};
-use crate::machine::{Age, Batch, Body, Command, Finish, Mode, Origin, Prepare, Request, Scope};
-use crate::storage::{Directory, Journal, Record, Snapshots, open_store, open_store_keeping};
+use quorate_base::limits::LONG_WORK_ITEMS;
+use quorate_base::{AttemptId, GroupId, TxnId, codec};
+use quorate_machine::{Age, Batch, Body, Command, Finish, Mode, Origin, Prepare, Request, Scope};
+use quorate_storage::{Directory, Journal, Record, Snapshots, open_store, open_store_keeping};
 
 /// Builds a store that keeps so many bytes of entries in memory.
 struct Builder(usize);

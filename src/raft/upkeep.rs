@@ -12,10 +12,10 @@ use super::links::network::payload_bytes;
 use super::links::wire::Call;
 use super::occupation::Occupied;
 use super::state::pace::Copying;
-use crate::base::NodeId;
-use crate::base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
-use crate::machine::{Digest, Machine, Request, Rules, Shard};
-use crate::storage::GroupLog;
+use quorate_base::NodeId;
+use quorate_base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
+use quorate_machine::{Digest, Machine, Request, Rules, Shard};
+use quorate_storage::GroupLog;
 
 /// Disk space of a snapshot besides its contents.
 const SNAPSHOT_OVERHEAD_BYTES: u64 = 2 << 20;
@@ -155,7 +155,7 @@ impl Group {
     ///
     /// # Errors
     /// The state cannot be encoded.
-    pub fn digest(&self) -> Result<(u64, u32), crate::base::codec::CodecError> {
+    pub fn digest(&self) -> Result<(u64, u32), quorate_base::codec::CodecError> {
         self.inner.shared.with(|state| {
             let index = state.applied.map_or(0, |id| id.index);
             Ok((index, state.machine.digest()?))
@@ -397,7 +397,7 @@ fn snapshot_is_due(since: u64, last: u64, least: u64, asleep: bool) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::Record;
+    use quorate_storage::Record;
 
     #[test]
     fn a_large_state_needs_more_log_before_the_next_snapshot() {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId};
 
 /// The nodes with a group's replicas. The first one is the preferred leader.
 pub type Placement = BTreeMap<GroupId, Vec<NodeId>>;

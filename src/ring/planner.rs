@@ -35,8 +35,8 @@ pub use data::Sizes;
 use sketch::{At, Sketch, Standing, exchange};
 pub use waiting::{HeldUp, Waiting, waits};
 
-use crate::base::{Millis, NodeId};
-use crate::machine::map::{ClusterMap, MapChange, Move, Why};
+use quorate_base::{Millis, NodeId};
+use quorate_machine::map::{ClusterMap, MapChange, Move, Why};
 
 /// Moves towards one node at a time. A replica arrives as a snapshot, and is written to the disk that the node's other replicas sync their
 /// logs to. While one of two is written, the other one uses the network.

@@ -11,8 +11,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::{Mutant, mutant};
-use crate::machine::{Holdings, SlotRepair, SlotSet};
+use quorate_base::{Mutant, mutant};
+use quorate_machine::{Holdings, SlotRepair, SlotSet};
 
 /// What makes the map and the shards agree.
 #[derive(Debug, Clone, PartialEq, Eq)]

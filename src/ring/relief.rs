@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::machine::SlotSet;
+use quorate_machine::SlotSet;
 
 /// A shard with less than this is not overloaded, however little the others have.
 const BYTES_MIN: u64 = 32 << 20;

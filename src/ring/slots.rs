@@ -20,9 +20,9 @@ use std::fmt;
 
 use self::shares::shares;
 use super::planner::Seen;
-use crate::base::{GroupId, NodeId};
-use crate::machine::SlotSet;
-use crate::machine::map::{ClusterMap, MapChange, SlotMove, Slots};
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::SlotSet;
+use quorate_machine::map::{ClusterMap, MapChange, SlotMove, Slots};
 
 /// Slots of one move. More would take longer to copy, and clients wait longer for the last changes. Fewer would need more moves, and each
 /// takes some log entries.

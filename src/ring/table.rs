@@ -11,8 +11,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::slot::{SLOTS, slot_of};
-use crate::machine::map::Slots;
+use quorate_base::slot::{SLOTS, slot_of};
+use quorate_machine::map::Slots;
 
 /// Default number of virtual nodes per shard.
 pub const VIRTUAL_NODES_DEFAULT: u32 = 3072;
@@ -101,7 +101,7 @@ impl Ring {
         self.shards
     }
 
-    /// How many moves have taken slots from the shard. See [`Condition::Given`](crate::machine::Condition::Given).
+    /// How many moves have taken slots from the shard. See [`Condition::Given`](quorate_machine::Condition::Given).
     #[must_use]
     pub fn given(&self, shard: u16) -> u64 {
         self.given.get(&shard).copied().unwrap_or(0)

@@ -5,10 +5,10 @@ use mlua::MultiValue;
 
 use super::convert::{argument, raise};
 use super::{Left, Ran, RunContext};
-use crate::base::Reply;
-use crate::base::limits::TXN_BYTES_MAX;
-use crate::machine::commands::{self, Eval, Flag, Guard, Spec, Where, has_block_option};
-use crate::machine::overlay::Overlay;
+use quorate_base::Reply;
+use quorate_base::limits::TXN_BYTES_MAX;
+use quorate_machine::commands::{self, Eval, Flag, Guard, Spec, Where, has_block_option};
+use quorate_machine::overlay::Overlay;
 
 /// Commands of the gateway that scripts may not use.
 const NOT_FOR_SCRIPTS: &[&str] = &[

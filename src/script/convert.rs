@@ -4,9 +4,9 @@ use bytes::Bytes;
 use mlua::{Error, Lua, Table, Value};
 
 use super::memory::Room;
-use crate::base::Reply;
-use crate::base::float::general;
-use crate::machine::commands::parse_f64;
+use quorate_base::Reply;
+use quorate_base::float::general;
+use quorate_machine::commands::parse_f64;
 
 /// Maximum nesting of tables in a script's return value.
 const DEPTH_MAX: usize = 128;

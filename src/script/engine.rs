@@ -16,11 +16,11 @@ use super::globals::{Rights, Tables};
 use super::memory::{self, Room, converting};
 use super::random::{self, Random};
 use super::{Budget, Left, Ran, RunContext, bits, json, pack, patterns, shebang, structs};
-use crate::base::Reply;
-use crate::base::limits::SCRIPTS_COMPILED_MAX;
-use crate::machine::FunctionFlag;
-use crate::machine::commands::Eval;
-use crate::machine::overlay::Overlay;
+use quorate_base::Reply;
+use quorate_base::limits::SCRIPTS_COMPILED_MAX;
+use quorate_machine::FunctionFlag;
+use quorate_machine::commands::Eval;
+use quorate_machine::overlay::Overlay;
 
 /// Lua instructions between two checks whether the script has to stop.
 const LOOK_EVERY: u32 = 10_000;

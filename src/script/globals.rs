@@ -10,8 +10,8 @@ use mlua::{Function, Lua, MultiValue, Table, Value};
 use super::calls::knows;
 use super::convert::{argument, error_table, number, raise};
 use super::sha1_hex;
-use crate::base::REDIS_VERSION;
-use crate::machine::commands::Guard;
+use quorate_base::REDIS_VERSION;
+use quorate_machine::commands::Guard;
 
 /// What the client of the current run may do, for `redis.acl_check_cmd`. `None`: everything.
 pub type Rights = Rc<RefCell<Option<Guard>>>;

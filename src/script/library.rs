@@ -13,11 +13,11 @@ use super::calls::Calls;
 use super::convert::{Place, argument, raise, text_of};
 use super::engine::{Bound, Ended, Engine, only_reads};
 use super::{Budget, Ran, RunContext, shebang};
-use crate::base::Reply;
-use crate::base::limits::FUNCTIONS_BYTES_MAX;
-use crate::machine::commands::Eval;
-use crate::machine::overlay::Overlay;
-use crate::machine::{Function, FunctionFlag, Library};
+use quorate_base::Reply;
+use quorate_base::limits::FUNCTIONS_BYTES_MAX;
+use quorate_machine::commands::Eval;
+use quorate_machine::overlay::Overlay;
+use quorate_machine::{Function, FunctionFlag, Library};
 
 const SOURCE: &str = "user_function";
 

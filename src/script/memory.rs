@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use mlua::{Error, Lua};
 
-use crate::base::limits::SCRIPT_MEMORY_BYTES_MAX;
+use quorate_base::limits::SCRIPT_MEMORY_BYTES_MAX;
 
 /// The largest input that is converted without the limit. Its Lua values take at most some megabytes.
 const SMALL_BYTES: usize = 16 << 10;

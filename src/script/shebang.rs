@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::Reply;
-use crate::machine::FunctionFlag;
+use quorate_base::Reply;
+use quorate_machine::FunctionFlag;
 
 /// Splits the code into the shebang line and the rest. The rest begins with the line break, so line numbers stay right. `None`: there is
 /// no shebang line. `Some(Err(()))`: it has no end.

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 use super::disk::{Create, Database, Disk, DiskFile, DiskReader, Space};
 use super::lock::DirectoryLock;
-use crate::base::limits::{JOURNAL_MEMORY_BYTES, JOURNAL_SEGMENT_BYTES};
+use quorate_base::limits::{JOURNAL_MEMORY_BYTES, JOURNAL_SEGMENT_BYTES};
 
 /// Retries when a database is locked: 3 seconds in total.
 const LOCK_TRIES: u32 = 150;

@@ -31,7 +31,7 @@ use super::segments::{HEADER_BYTES, Segments};
 use super::slot::Place;
 use super::watermark::Watermark;
 use super::{Record, frame};
-use crate::base::limits::{JOURNAL_FRAME_BYTES, JOURNAL_QUEUE_MAX, JOURNAL_SLACK_BYTES};
+use quorate_base::limits::{JOURNAL_FRAME_BYTES, JOURNAL_QUEUE_MAX, JOURNAL_SLACK_BYTES};
 
 /// With more entries than this in `placed`, [`Flusher::mark_durable`] waits for the lock instead of leaving them
 /// for the next frame.

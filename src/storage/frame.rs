@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::base::codec::{self, CodecError};
+use quorate_base::codec::{self, CodecError};
 
 /// A change to one group's log. Replaying all records in order yields the group's [`super::GroupLog`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

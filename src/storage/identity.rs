@@ -5,7 +5,7 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::Store;
-use crate::base::{NodeId, codec};
+use quorate_base::{NodeId, codec};
 
 /// Version of all on-disk formats. Other versions are refused.
 const FORMAT_VERSION: u32 = 2;
@@ -114,7 +114,7 @@ impl Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::open_store;
+    use crate::open_store;
 
     #[test]
     fn a_directory_of_another_node_or_layout_is_refused() {

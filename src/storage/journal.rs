@@ -26,7 +26,7 @@ use super::segments::{JournalFigures, Ready, Segments};
 use super::slot::Slot;
 use super::watermark::Watermark;
 use super::{GroupLog, KEEP_IT, Record, Space, Store, Stretch, frame, slot, start_reserve};
-use crate::base::limits::JOURNAL_QUEUE_MAX;
+use quorate_base::limits::JOURNAL_QUEUE_MAX;
 
 /// Callback for appended records: runs once, when they are durable or the journal has failed.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;

@@ -40,7 +40,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::storage::open_store;
+    use crate::open_store;
 
     #[test]
     fn a_directory_can_be_locked_while_nobody_has_it_open() {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Record;
 use super::slot::{Place, Slot, Stored};
-use crate::base::{Mutant, mutant};
+use quorate_base::{Mutant, mutant};
 
 /// One group's log, including records that are not durable yet.
 #[derive(Debug, Clone, Default)]

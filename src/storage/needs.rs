@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use super::disk::Disk;
 use super::mirror::Logs;
 use super::{GroupLog, Record, slot};
-use crate::base::limits::JOURNAL_FRAME_BYTES;
+use quorate_base::limits::JOURNAL_FRAME_BYTES;
 
 /// For each group, the segments with its live entries and newest metadata. A segment is identified by the
 /// number of its first frame.

@@ -8,8 +8,8 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::Store;
-use crate::base::codec;
-use crate::base::limits::SNAPSHOT_CHUNK_BYTES;
+use quorate_base::codec;
+use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Head {
@@ -82,7 +82,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::open_store;
+    use crate::open_store;
 
     #[test]
     fn records_of_any_size_are_replaced_and_outlive_the_process() {

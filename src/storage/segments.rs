@@ -22,8 +22,8 @@ use tokio::time::Instant;
 use super::disk::{Disk, DiskFile, is_full};
 use super::slot::Place;
 use super::spares::Spares;
-use crate::base::measures::{Buckets, Longest};
-use crate::base::{Mutant, mutant};
+use quorate_base::measures::{Buckets, Longest};
+use quorate_base::{Mutant, mutant};
 
 /// The journal's folder.
 pub(super) const FOLDER: &str = "journal";

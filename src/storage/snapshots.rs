@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::disk::{Database, Disk};
 use super::shelf::{Claim, FOLDER, Shelf};
-use crate::base::codec;
-use crate::base::limits::SNAPSHOT_CHUNK_BYTES;
+use quorate_base::codec;
+use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
 
 const FOOTER: &[u8] = b"footer";
 /// Chunks between two syncs: about a megabyte.
@@ -266,7 +266,7 @@ impl SnapshotReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::Directory;
+    use crate::Directory;
 
     fn disk(dir: &tempfile::TempDir) -> Arc<dyn Disk> {
         Arc::new(Directory::open(dir.path()).expect("opens"))

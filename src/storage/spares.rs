@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use super::disk::{Disk, is_full};
 use super::segments::path;
-use crate::base::limits::JOURNAL_FREE_SEGMENTS_MAX;
+use quorate_base::limits::JOURNAL_FREE_SEGMENTS_MAX;
 
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,

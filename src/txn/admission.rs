@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::base::{GroupId, Mutant, TxnId, mutant};
+use quorate_base::{GroupId, Mutant, TxnId, mutant};
 
 /// A key of a shard. Each has a queue of the transactions that use it.
 pub(super) type Lane = (GroupId, Bytes);

@@ -10,9 +10,9 @@ use super::moved::Moved;
 use super::now::Now;
 use super::resolving::Resolving;
 use super::telling::{Telling, remembered};
-use crate::base::limits::REPLIES_BYTES_MAX;
-use crate::base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
-use crate::machine::{
+use quorate_base::limits::REPLIES_BYTES_MAX;
+use quorate_base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
+use quorate_machine::{
     Command, Condition, Decide, Failed, Finish, No, Prepare, Scope, Stage, Staged, Vote, are_long,
 };
 

@@ -3,8 +3,8 @@
 use super::coordinator::{Answer, Coordinator, Effect, Phase};
 use super::now::Now;
 use super::telling::Telling;
-use crate::base::{AttemptId, GroupId, TxnId};
-use crate::machine::{Decide, Decision, Finish, No, Staged};
+use quorate_base::{AttemptId, GroupId, TxnId};
+use quorate_machine::{Decide, Decision, Finish, No, Staged};
 
 impl Coordinator {
     pub(super) fn abort_attempt(&self, attempt: AttemptId) -> Vec<Effect> {

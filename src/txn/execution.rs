@@ -1,8 +1,8 @@
 //! A request of a client as one transaction ([`Execution`]), and its result ([`Outcome`]).
 
-use crate::base::slot::slot_of;
-use crate::base::{Mutant, Reply, RequestId, mutant};
-use crate::machine::{Command, Condition, Touches};
+use quorate_base::slot::slot_of;
+use quorate_base::{Mutant, Reply, RequestId, mutant};
+use quorate_machine::{Command, Condition, Touches};
 
 /// Commands to run as one transaction, if the conditions hold.
 #[derive(Debug, Clone, Default)]

@@ -2,8 +2,8 @@
 
 use super::coordinator::{Active, Coordinator, Phase};
 use super::telling::Telling;
-use crate::base::{AttemptId, GroupId, Millis, TxnId};
-use crate::machine::{self, Decision, Listing, Row, Staged, State, Wait};
+use quorate_base::{AttemptId, GroupId, Millis, TxnId};
+use quorate_machine::{Decision, Listing, Row, Staged, State, Wait};
 
 #[derive(Clone, Copy)]
 enum Found<'a> {
@@ -19,7 +19,7 @@ enum Found<'a> {
 impl Coordinator {
     /// All running transactions; or only `only`, which may also be finished.
     #[must_use]
-    pub fn listed(&self, log: &machine::Coordinator, only: Option<TxnId>) -> Listing {
+    pub fn listed(&self, log: &quorate_machine::Coordinator, only: Option<TxnId>) -> Listing {
         let wanted = |txn: &TxnId| only.is_none_or(|only| only == *txn);
         let mut found: Vec<(Millis, Found<'_>)> = Vec::new();
         let active = self.active.iter().filter(|(txn, _)| wanted(txn));
@@ -170,9 +170,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::base::limits::{LISTED_ROWS_MAX, LISTED_WAITS_MAX};
-    use crate::machine::{Batch, Body, Machine, No, Origin, Request, Response, Scope, Stage, Vote};
-    use crate::txn::{Effect, Part, Txn};
+    use crate::{Effect, Part, Txn};
+    use quorate_base::limits::{LISTED_ROWS_MAX, LISTED_WAITS_MAX};
+    use quorate_machine::{Batch, Body, Machine, No, Origin, Request, Response, Scope, Stage, Vote};
 
     const GROUP: GroupId = GroupId::Coordinator(0);
 

@@ -10,8 +10,8 @@
 
 use super::coordinator::{Active, Answer, Coordinator, Effect};
 use super::now::Now;
-use crate::base::{AttemptId, Millis, TxnId, gateway_of};
-use crate::machine::{Decide, Decision};
+use quorate_base::{AttemptId, Millis, TxnId, gateway_of};
+use quorate_machine::{Decide, Decision};
 
 /// How long a gateway may take to begin a transaction again.
 const KEPT_MS: Millis = 1000;

@@ -1,6 +1,6 @@
 //! The two clocks that a coordinator uses.
 
-use crate::base::Millis;
+use quorate_base::Millis;
 
 /// The current time, in milliseconds, of both clocks. Deadlines and decisions in the log use replicated time,
 /// which can stand still after a leader's clock was ahead. This leader's own timers use steady time, which

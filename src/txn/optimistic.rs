@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::scratch::Ran;
-use crate::base::{Mutant, Reply, mutant};
-use crate::machine::commands::SplitCommand;
-use crate::machine::{Command, Condition, Notice, Touches};
+use quorate_base::{Mutant, Reply, mutant};
+use quorate_machine::commands::SplitCommand;
+use quorate_machine::{Command, Condition, Notice, Touches};
 
 /// The result of running such a transaction once.
 #[derive(Debug)]

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::base::limits::WORK_BYTES_MAX;
-use crate::base::{Error, Mutant, Reply, Result, mutant};
-use crate::machine::commands::{Call, ScanCommand, choose_random_key};
-use crate::machine::{Command, Condition, Touches};
+use quorate_base::limits::WORK_BYTES_MAX;
+use quorate_base::{Error, Mutant, Reply, Result, mutant};
+use quorate_machine::commands::{Call, ScanCommand, choose_random_key};
+use quorate_machine::{Command, Condition, Touches};
 
 /// One shard's part of a plan.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -387,7 +387,7 @@ fn merge_one(gather: &Gather, at: &dyn Fn(&(u16, usize)) -> Reply) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
+    use quorate_machine::commands::parsed;
 
     /// A script that has read all keys must not commit if any of them has changed.
     #[test]

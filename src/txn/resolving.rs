@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 
 use super::coordinator::Effect;
 use super::telling::remembered;
-use crate::base::{AttemptId, GroupId, Reply, TxnId};
-use crate::machine::{Decide, Decision, Staged, Vote};
+use quorate_base::{AttemptId, GroupId, Reply, TxnId};
+use quorate_machine::{Decide, Decision, Staged, Vote};
 
 #[derive(Debug)]
 struct Asked {

@@ -10,10 +10,10 @@
 use std::cell::RefCell;
 
 use super::Optimistic;
-use crate::base::{Millis, Mutant, Reply, mutant};
-use crate::machine::keyspace::{Keyspace, Object};
-use crate::machine::overlay::Overlay;
-use crate::machine::{Command, Effects, Held, Notice, Rules};
+use quorate_base::{Millis, Mutant, Reply, mutant};
+use quorate_machine::keyspace::{Keyspace, Object};
+use quorate_machine::overlay::Overlay;
+use quorate_machine::{Command, Effects, Held, Notice, Rules};
 
 /// The result of one transaction.
 #[derive(Debug, Default)]
@@ -119,8 +119,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::machine::commands::parsed;
-    use crate::machine::keyspace::{Blob, Value};
+    use quorate_machine::commands::parsed;
+    use quorate_machine::keyspace::{Blob, Value};
 
     /// Runs a transaction, in which `PING` stands for a command that can't go on.
     fn run(scratch: &mut Scratch, commands: &[&str], strict: bool) -> Option<Ran> {

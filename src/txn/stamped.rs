@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::base::{Mutant, Reply, mutant};
-use crate::machine::keyspace::Keyspace;
-use crate::machine::{Command, Condition, Held, Stamp, Touches};
+use quorate_base::{Mutant, Reply, mutant};
+use quorate_machine::keyspace::Keyspace;
+use quorate_machine::{Command, Condition, Held, Stamp, Touches};
 
 /// A key as a transaction has left it.
 #[derive(Debug, Clone, PartialEq)]

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::admission::Lane;
 use super::coordinator::{Active, Coordinator, Effect, Part, Phase, Txn};
 use super::now::Now;
-use crate::base::{AttemptId, GroupId, Mutant, TxnId, mutant};
-use crate::machine::{Age, Prepare, Scope, Stage};
+use quorate_base::{AttemptId, GroupId, Mutant, TxnId, mutant};
+use quorate_machine::{Age, Prepare, Scope, Stage};
 
 impl Coordinator {
     /// Starts a transaction. Does nothing if it is already active, so a gateway may repeat the call.

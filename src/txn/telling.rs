@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::coordinator::{Coordinator, Effect};
 use super::now::Now;
-use crate::base::limits::REPLIES_BYTES_MAX;
-use crate::base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
-use crate::machine::{Decide, Decision, Finish, LARGE_VOTE, Staged};
+use quorate_base::limits::REPLIES_BYTES_MAX;
+use quorate_base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
+use quorate_machine::{Decide, Decision, Finish, LARGE_VOTE, Staged};
 
 /// Interval at which commit records are written, many in one log entry. No client waits for them.
 const RECORD_EVERY_MS: Millis = 50;

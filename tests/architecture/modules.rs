@@ -1,7 +1,7 @@
-//! The order of the modules within a layer, and the size of folders.
+//! The order of the modules within a layer.
 
 use crate::rust_tokens::{paths, tokens};
-use crate::{Finding, Lengths, Source, look_up, module};
+use crate::{Finding, Source, look_up, module};
 
 /// The modules of a layer: its folders, and the files beside them. A module may import only those before it in its list. Layers that are
 /// not listed have no order.
@@ -31,16 +31,12 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
         ],
     ),
 ];
-/// Files in a folder, without those in its subfolders.
-pub(crate) const FOLDER_FILES_MAX: usize = 24;
-/// Folders that may have more, as `("src/raft", 30)`. The list may only shrink.
-pub(crate) const LARGE_FOLDERS: &[(&str, usize)] = &[];
 
 /// Finds imports from a later module of the source's layer. Imports through the layer's own re-exports are found, too, since they would
 /// hide the module that they lead to.
 pub(crate) fn imports(source: &Source, layers: &[(&str, &[&str])]) -> Vec<Finding> {
     let file = module(&source.path);
-    // The layer's own `mod.rs` may re-export from all modules.
+    // The layer's own `lib.rs` may re-export from all modules.
     let [layer, from, ..] = file[..] else {
         return Vec::new();
     };
@@ -85,14 +81,4 @@ pub(crate) fn imports(source: &Source, layers: &[(&str, &[&str])]) -> Vec<Findin
         }
     }
     found
-}
-
-/// The number of files in each folder, without its subfolders.
-pub(crate) fn folder_sizes(sources: &[Source]) -> Lengths {
-    let mut sizes = Lengths::new();
-    for source in sources {
-        let folder = source.path.rsplit_once('/').map_or("", |(folder, _)| folder);
-        sizes.entry(folder.to_owned()).or_insert((1, 0)).1 += 1;
-    }
-    sizes
 }

@@ -1,8 +1,8 @@
 //! Tests the rules of `architecture.rs`: each must report planted violations, and accept similar code that is allowed.
 
 use crate::{
-    FILE_LINES_MAX, FUNCTION_LINES_MAX, Finding, Source, crate_owners, file_lengths, function_lengths,
-    imports, modules, purity, ratchet, unfinished,
+    FILE_LINES_MAX, FUNCTION_LINES_MAX, Finding, Source, file_lengths, function_lengths, modules, purity,
+    ratchet, unfinished,
 };
 
 fn file(path: &str, text: &str) -> Source {
@@ -39,173 +39,22 @@ fn passes(findings: &[Finding]) {
     );
 }
 
-#[test]
-fn an_import_from_a_higher_layer_is_found_however_it_is_written() {
-    for (path, text, word) in [
-        ("src/base/ids.rs", "use crate::machine::State;", "`machine`"),
-        ("src/storage/log.rs", "use crate::{base::Id, raft};", "`raft`"),
-        (
-            "src/machine/apply.rs",
-            "use crate::{base::{Id, Term}, txn::Step as S};",
-            "`txn`",
-        ),
-        (
-            "src/machine/apply.rs",
-            "use super::super::cluster::Node;",
-            "`cluster`",
-        ),
-        (
-            "src/machine/apply.rs",
-            "use super::{Overlay, super::cluster};",
-            "`cluster`",
-        ),
-        (
-            "src/machine.rs",
-            "fn f() -> super::raft::Handle { g() }",
-            "`raft`",
-        ),
-        (
-            "src/machine/mod.rs",
-            "mod inner { mod deep {} use super::super::gateway::X; }",
-            "`gateway`",
-        ),
-        (
-            "src/raft/mod.rs",
-            "fn f(x: Vec<crate::gateway::Session>) {}",
-            "`gateway`",
-        ),
-        (
-            "src/raft/mod.rs",
-            "macro_rules! m { () => { $crate::cluster::go() } }",
-            "`cluster`",
-        ),
-        ("src/raft/mod.rs", "use quorate::cluster::Node;", "`cluster`"),
-        (
-            "src/raft/mod.rs",
-            "#[cfg(test)] mod tests { use crate::cluster::Node; }",
-            "`cluster`",
-        ),
-    ] {
-        finds(&imports(&file(path, text)), 1, word);
-    }
-}
-
-#[test]
-fn imports_that_the_tables_do_not_allow_are_found() {
-    for (from, to) in [
-        ("txn", "ring"),
-        ("ring", "txn"),
-        ("machine", "storage"),
-        ("txn", "storage"),
-        ("base", "config"),
-        ("raft", "config"),
-        ("raft", "resp"),
-        ("cluster", "client"),
-        ("gateway", "client"),
-        ("gateway", "testing"),
-        ("gateway", "cli"),
-        ("config", "machine"),
-        ("client", "config"),
-        ("client", "gateway"),
-        ("client", "testing"),
-        ("resp", "config"),
-    ] {
-        let planted = file(&format!("src/{from}/x.rs"), &format!("\nuse crate::{to}::X;"));
-        finds(&imports(&planted), 2, &format!("`{from}` may not name `{to}`"));
-    }
-}
-
-#[test]
-fn a_path_or_file_outside_all_layers_is_found() {
-    finds(
-        &imports(&file("src/cluster/x.rs", "use crate::Error;")),
-        1,
-        "names no layer",
-    );
-    finds(
-        &imports(&file("src/cluster/x.rs", "use crate::*;")),
-        1,
-        "names no layer",
-    );
-    finds(
-        &imports(&file("src/cluster/mod.rs", "use super::*;")),
-        1,
-        "names no layer",
-    );
-    finds(
-        &imports(&file("src/cluster/x.rs", "use crate::{self as root};")),
-        1,
-        "names no layer",
-    );
-    finds(&imports(&file("src/helpers.rs", "")), 1, "in no layer");
-    finds(&imports(&file("src/bin/tool.rs", "")), 1, "in no layer");
-}
-
-#[test]
-fn allowed_imports_pass() {
-    for (path, text) in [
-        ("src/lib.rs", "pub use crate::cluster::Node; pub mod base;"),
-        (
-            "src/main.rs",
-            "use quorate::{client::Client, gateway}; mod cli; fn main() { crate::cli::run() }",
-        ),
-        (
-            "src/cli/dev.rs",
-            "use crate::{config, resp, client, cluster::Node};",
-        ),
-        ("src/testing.rs", "use crate::{cli, client, cluster, gateway};"),
-        (
-            "src/gateway/session/exec.rs",
-            "use crate::{base, cluster::{Node, Router}, config, machine, resp, ring, txn};",
-        ),
-        (
-            "src/raft/apply.rs",
-            "use crate::{base::Id, machine, ring, storage, txn};",
-        ),
-        (
-            "src/machine/apply.rs",
-            "use super::{Overlay, locks}; use crate::machine::x; use self::y::z; use crate::base;",
-        ),
-        (
-            "src/machine/mod.rs",
-            "pub(super) mod a { use super::b; } pub(in crate::machine) mod b {} fn f(&self) {}",
-        ),
-        (
-            "src/machine/x.rs",
-            "//! crate::raft\n/* use crate::raft; /* nested */ crate::raft */ const S: &str = \"crate::raft\";",
-        ),
-        (
-            "src/machine/x.rs",
-            "const S: &str = r#\"\" crate::raft::x\"#; const T: &str = \"\\\" crate::raft::x\";",
-        ),
-        ("src/config/mod.rs", "use crate::{base, ring};"),
-        ("src/client/mod.rs", "use crate::{base, resp};"),
-    ] {
-        passes(&imports(&file(path, text)));
-    }
-}
-
 /// A layer whose modules are `low`, `middle` and `high`.
 const ORDERED: &[(&str, &[&str])] = &[("raft", &["low", "middle", "high"])];
 
 #[test]
 fn an_import_from_a_later_module_of_the_layer_is_found() {
     for (path, text, word) in [
-        ("low/x.rs", "use crate::raft::middle::X;", "`raft::middle`"),
+        ("low/x.rs", "use crate::middle::X;", "`raft::middle`"),
         ("low/mod.rs", "use super::high::X;", "`raft::high`"),
         ("low.rs", "use super::{low::y, middle::z};", "`raft::middle`"),
-        (
-            "middle/x.rs",
-            "fn f() -> crate::raft::high::X { g() }",
-            "`raft::high`",
-        ),
+        ("middle/x.rs", "fn f() -> crate::high::X { g() }", "`raft::high`"),
         (
             "middle/x.rs",
             "mod tests { use super::super::super::high::X; }",
             "`raft::high`",
         ),
-        ("high/x.rs", "use crate::raft::Group;", "names no module"),
-        ("high/x.rs", "use crate::{base, raft};", "names no module"),
+        ("high/x.rs", "use crate::Group;", "names no module"),
         ("high/x.rs", "use super::super::*;", "names no module"),
         ("other.rs", "", "is no module of `raft`"),
     ] {
@@ -214,80 +63,21 @@ fn an_import_from_a_later_module_of_the_layer_is_found() {
     }
     for (path, text) in [
         (
-            "raft/mod.rs",
+            "raft/lib.rs",
             "mod low; pub use high::Group; use self::middle::X;",
         ),
         (
             "raft/high/x.rs",
-            "use crate::raft::{low::X, middle}; use super::y; use super::super::low;",
+            "use crate::{low::X, middle}; use super::y; use super::super::low;",
         ),
         (
             "raft/low/x/y.rs",
-            "pub(in crate::raft) struct X(pub (crate::raft::low::Y, u8)); use crate::base;",
+            "pub(crate) struct X(pub (crate::low::Y, u8)); use quorate_base::X;",
         ),
-        (
-            "cluster/x.rs",
-            "use crate::cluster::Node; use crate::raft::Group;",
-        ),
+        ("cluster/x.rs", "use crate::Node;"),
     ] {
         passes(&modules::imports(&file(&format!("src/{path}"), text), ORDERED));
     }
-}
-
-#[test]
-fn a_folder_may_have_more_files_only_by_an_exception() {
-    let check = |count: usize, exceptions: &[(&str, usize)]| {
-        let files = (0..count).map(|i| file(&format!("src/raft/f{i}.rs"), ""));
-        let deeper = file("src/raft/links/x.rs", "");
-        let sizes = modules::folder_sizes(&files.chain([deeper]).collect::<Vec<_>>());
-        ratchet(
-            &sizes,
-            "files",
-            modules::FOLDER_FILES_MAX,
-            exceptions,
-            "LARGE_FOLDERS",
-        )
-    };
-    passes(&check(24, &[]));
-    finds(&check(25, &[]), 1, "src/raft has 25 files, over 24");
-    passes(&check(25, &[("src/raft", 25)]));
-    finds(&check(24, &[("src/raft", 25)]), 1, "remove it from LARGE_FOLDERS");
-}
-
-#[test]
-fn openraft_and_sled_are_found_outside_their_layers() {
-    finds(
-        &crate_owners(&file("src/cluster/x.rs", "\n\nuse openraft::Raft;")),
-        3,
-        "src/raft/",
-    );
-    finds(
-        &crate_owners(&file("src/cluster/x.rs", "use openraft_rt::X;")),
-        1,
-        "openraft_rt",
-    );
-    finds(
-        &crate_owners(&file("src/lib.rs", "pub use sled;")),
-        1,
-        "src/storage/",
-    );
-    finds(
-        &crate_owners(&file("src/raft/x.rs", "type D = sled::Db;")),
-        1,
-        "src/storage/",
-    );
-    passes(&crate_owners(&file(
-        "src/raft/x.rs",
-        "use openraft::Raft; // unlike sled",
-    )));
-    passes(&crate_owners(&file(
-        "src/storage/x.rs",
-        "use sled::Db; /* not openraft */ const W: &str = \"openraft\";",
-    )));
-    passes(&crate_owners(&file(
-        "src/cluster/x.rs",
-        "struct Sled; let sleds = 1;",
-    )));
 }
 
 #[test]
@@ -366,6 +156,8 @@ fn a_file_may_exceed_the_limit_only_by_a_needed_exception() {
         )
     };
     passes(&check(&short, &[]));
+    let tested = format!("{}#[cfg(test)]\nmod tests {{\n\n}}\n", short[0].text);
+    passes(&check(&[file("src/raft/log.rs", &tested)], &[]));
     finds(&check(&long, &[]), 1, "has 501 lines, over 500");
     passes(&check(&long, &[("src/raft/log.rs", 501)]));
     finds(

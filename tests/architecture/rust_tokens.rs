@@ -146,12 +146,12 @@ impl<'a> NamedPath<'a> {
         self.segments.join("::")
     }
 
-    /// The path from the crate's root, or `None` if it leads out of the crate.
+    /// For a path in a layer: the path from `src/`, or `None` if it leads out of the layer's crate.
     pub(crate) fn inside_crate(&self) -> Option<Vec<&'a str>> {
         let (first, rest) = self.segments.split_first()?;
         let mut at = match *first {
             _ if rest.is_empty() => return None,
-            "crate" | "quorate" => Vec::new(),
+            "crate" => self.module[..1.min(self.module.len())].to_vec(),
             "self" => self.module.clone(),
             "super" => self.module[..self.module.len().saturating_sub(1)].to_vec(),
             _ => return None,

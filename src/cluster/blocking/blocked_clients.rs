@@ -15,12 +15,12 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::wait_queues::WaitQueues;
-use crate::base::{GroupId, Millis, NodeId};
-use crate::cluster::rpc::messages::{Failure, PeerReply};
-use crate::cluster::rpc::payloads::WaiterId;
-use crate::host::Clock;
-use crate::machine::commands::Need;
-use crate::raft::{Group, Groups};
+use crate::rpc::messages::{Failure, PeerReply};
+use crate::rpc::payloads::WaiterId;
+use quorate_base::{GroupId, Millis, NodeId};
+use quorate_host::Clock;
+use quorate_machine::commands::Need;
+use quorate_raft::{Group, Groups};
 
 /// A client that doesn't react to its call within this time is removed, so that it doesn't hold up the others.
 const CALLED_MAX: Duration = Duration::from_secs(10);

@@ -14,14 +14,14 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::base::slot::slot_of;
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::messages::{Failure, PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::WaiterId;
-use crate::cluster::rpc::router::Router;
-use crate::machine::commands::{Need, Waits};
-use crate::machine::map::ClusterMap;
-use crate::ring::Ring;
+use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
+use crate::rpc::payloads::WaiterId;
+use crate::rpc::router::Router;
+use quorate_base::slot::slot_of;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::commands::{Need, Waits};
+use quorate_machine::map::ClusterMap;
+use quorate_ring::Ring;
 
 /// Pause before another member of the group is asked.
 const PAUSE: Duration = Duration::from_millis(20);

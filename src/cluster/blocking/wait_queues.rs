@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::cluster::rpc::payloads::WaiterId;
-use crate::machine::commands::Need;
+use crate::rpc::payloads::WaiterId;
+use quorate_machine::commands::Need;
 
 /// Position in a queue: the time at which the client began to wait. Clients with the same time are in the order
 /// of their joins.
@@ -206,7 +206,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::machine::commands::parsed;
+    use quorate_machine::commands::parsed;
 
     fn id(number: u64) -> WaiterId {
         WaiterId {

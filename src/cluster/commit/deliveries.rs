@@ -11,11 +11,11 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
 
 use super::driver::{Driver, Report, TICK};
-use crate::base::{AttemptId, GroupId, Millis, TxnId};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::Router;
-use crate::host::elsewhere;
-use crate::machine::{Body, Decide, Finish, Prepare, Refusal, Request, Response, Stage};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use quorate_base::{AttemptId, GroupId, Millis, TxnId};
+use quorate_host::elsewhere;
+use quorate_machine::{Body, Decide, Finish, Prepare, Refusal, Request, Response, Stage};
 
 /// Timeout of one try. Most deliveries are then tried again.
 const DELIVERY: Duration = Duration::from_secs(5);
@@ -131,7 +131,7 @@ impl Driver {
 
     pub(super) fn deliver_stage(&self, stage: Box<Stage>, below: u64) {
         fail_point!("txn-unstaged", |_| {
-            crate::cluster::rpc::failpoints::die_after_delivery("txn-unstaged");
+            crate::rpc::failpoints::die_after_delivery("txn-unstaged");
         });
         let attempt = stage.staged.attempt;
         self.insist(Body::Stage(stage), below, move |response| match response {

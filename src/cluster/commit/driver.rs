@@ -17,15 +17,15 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::drivers::{DriverCall, Drivers};
-use crate::base::limits::TXNS_ACTIVE_MAX;
-use crate::base::spent::micros;
-use crate::base::{AttemptId, GroupId, Millis, Spent, TxnId};
-use crate::cluster::rpc::messages::{Failure, PeerReply};
-use crate::cluster::rpc::router::Router;
-use crate::host::{Clock, elsewhere};
-use crate::machine::{Body, Decide, Decision, Finish, Request, Response, Staged, Vote};
-use crate::raft::Group;
-use crate::txn::{Answer, Coordinator, Effect, Now, Query, Txn};
+use crate::rpc::messages::{Failure, PeerReply};
+use crate::rpc::router::Router;
+use quorate_base::limits::TXNS_ACTIVE_MAX;
+use quorate_base::spent::micros;
+use quorate_base::{AttemptId, GroupId, Millis, Spent, TxnId};
+use quorate_host::{Clock, elsewhere};
+use quorate_machine::{Body, Decide, Decision, Finish, Request, Response, Staged, Vote};
+use quorate_raft::Group;
+use quorate_txn::{Answer, Coordinator, Effect, Now, Query, Txn};
 
 /// How often to check leadership and to start attempts that are due: while there are transactions, and while there
 /// are none.
@@ -244,7 +244,7 @@ impl Driver {
         self.perform(effects);
         if prepares {
             fail_point!("txn-prepares-sent", |_| {
-                crate::cluster::rpc::failpoints::die_after_delivery("txn-prepares-sent");
+                crate::rpc::failpoints::die_after_delivery("txn-prepares-sent");
             });
         }
     }

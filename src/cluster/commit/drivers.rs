@@ -9,10 +9,10 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::base::{AttemptId, GroupId, Millis, TxnId};
-use crate::cluster::rpc::messages::{Failure, PeerReply};
-use crate::raft::Group;
-use crate::txn::Txn;
+use crate::rpc::messages::{Failure, PeerReply};
+use quorate_base::{AttemptId, GroupId, Millis, TxnId};
+use quorate_raft::Group;
+use quorate_txn::Txn;
 
 /// A request to the driver. It is dropped without an answer if leadership is lost meanwhile.
 pub enum DriverCall {

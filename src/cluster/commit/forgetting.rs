@@ -12,11 +12,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::base::{AttemptId, GroupId};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::Router;
-use crate::machine::{Body, Read, Request, Seen, Shard};
-use crate::raft::{Group, Groups};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use quorate_base::{AttemptId, GroupId};
+use quorate_machine::{Body, Read, Request, Seen, Shard};
+use quorate_raft::{Group, Groups};
 
 const EVERY: Duration = Duration::from_millis(100);
 /// Maximum number of attempts in a request. The others follow in the next round.

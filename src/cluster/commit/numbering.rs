@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::base::limits::SESSION_NUMBERS_MAX;
-use crate::base::{GroupId, NodeId, RequestId, SessionId, gateway_session};
-use crate::host::random_u64;
+use quorate_base::limits::SESSION_NUMBERS_MAX;
+use quorate_base::{GroupId, NodeId, RequestId, SessionId, gateway_session};
+use quorate_host::random_u64;
 
 /// How long the outcome of a request can be looked up by its id after the client got `UNKNOWN`.
 pub const UNKNOWN_KEPT: Duration = Duration::from_secs(60);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::base::measures::{Buckets, Count};
-use crate::base::{Error, Result};
-use crate::txn::Answer;
+use quorate_base::measures::{Buckets, Count};
+use quorate_base::{Error, Result};
+use quorate_txn::Answer;
 
 /// The ends that are counted, in the order of [`Outcomes::counts`].
 const NAMES: [&str; 7] = [

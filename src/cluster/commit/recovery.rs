@@ -11,11 +11,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::base::{AttemptId, GroupId, Millis, TxnId};
-use crate::cluster::rpc::messages::{Failure, PeerReply, PeerRequest};
-use crate::cluster::rpc::router::Router;
-use crate::machine::{Body, Decision, Finish, Prepared, Request};
-use crate::raft::{Group, Groups};
+use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use quorate_base::{AttemptId, GroupId, Millis, TxnId};
+use quorate_machine::{Body, Decision, Finish, Prepared, Request};
+use quorate_raft::{Group, Groups};
 
 /// Maximum number of requests for a shard in one round. The others follow in the next.
 const ASK_MAX: usize = 256;
@@ -46,7 +46,7 @@ impl Recovery {
                     let prepared = machine
                         .as_shard()
                         .into_iter()
-                        .flat_map(crate::machine::Shard::prepared);
+                        .flat_map(quorate_machine::Shard::prepared);
                     let mut is_overdue = |prepared: &Prepared| {
                         let key = (group.id(), prepared.attempt);
                         let since = before.get(&key).copied().unwrap_or(now);
@@ -73,7 +73,7 @@ pub fn recover<'a>(router: &'a Router, group: &'a Group, txn: TxnId) -> BoxFutur
         group.wait_until_free().await;
         let prepared: Vec<Prepared> = group.peek(|machine| {
             let shard = machine.as_shard().into_iter();
-            let prepared = shard.flat_map(crate::machine::Shard::prepared);
+            let prepared = shard.flat_map(quorate_machine::Shard::prepared);
             prepared
                 .filter(|prepared| prepared.attempt.txn == txn)
                 .take(ASK_MAX)

@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 use super::driver::{Driver, Report, send};
-use crate::base::{RequestId, TxnId};
-use crate::cluster::rpc::messages::PeerReply;
-use crate::machine::{Body, Decision, Request, Response};
-use crate::raft::Group;
+use crate::rpc::messages::PeerReply;
+use quorate_base::{RequestId, TxnId};
+use quorate_machine::{Body, Decision, Request, Response};
+use quorate_raft::Group;
 
 /// How long a coordinator's leader waits for the outcome of a staged transaction that it was asked to decide at
 /// once.
@@ -38,7 +38,7 @@ async fn decided(group: &Group, txn: TxnId, mut applied: watch::Receiver<u64>) -
 }
 
 impl Driver {
-    pub(in crate::cluster) fn inspect(&self, only: Option<TxnId>, answer: oneshot::Sender<PeerReply>) {
+    pub(crate) fn inspect(&self, only: Option<TxnId>, answer: oneshot::Sender<PeerReply>) {
         let Some(leading) = &self.leading else { return };
         let listing = self
             .group
@@ -47,7 +47,7 @@ impl Driver {
     }
 
     /// Handles [`PeerRequest::Settle`].
-    pub(in crate::cluster) fn settle(&self, txn: TxnId, now: bool, answer: oneshot::Sender<PeerReply>) {
+    pub(crate) fn settle(&self, txn: TxnId, now: bool, answer: oneshot::Sender<PeerReply>) {
         let Some(leading) = &self.leading else { return };
         if let Some(decision) = self.recorded(txn) {
             return send(answer, PeerReply::Decision(Some(decision)));

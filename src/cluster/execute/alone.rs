@@ -17,17 +17,17 @@ use super::reads::ReadOptions;
 use super::run::{Done, Task};
 use super::values::Values;
 use super::{Execution, Outcome};
-use crate::base::limits::{OPTIMISTIC_TRIES_MAX, SCRIPT_MS_MAX};
-use crate::base::{Error, GroupId, Result};
-use crate::cluster::batches::Job;
-use crate::cluster::node::Node;
-use crate::cluster::pubsub::events;
-use crate::cluster::pubsub::events::Messages;
-use crate::cluster::tracking;
-use crate::machine::commands::Eval;
-use crate::machine::{Command, Condition, Libraries};
-use crate::script::Left;
-use crate::txn::Optimistic;
+use crate::batches::Job;
+use crate::node::Node;
+use crate::pubsub::events;
+use crate::pubsub::events::Messages;
+use crate::tracking;
+use quorate_base::limits::{OPTIMISTIC_TRIES_MAX, SCRIPT_MS_MAX};
+use quorate_base::{Error, GroupId, Result};
+use quorate_machine::commands::Eval;
+use quorate_machine::{Command, Condition, Libraries};
+use quorate_script::Left;
+use quorate_txn::Optimistic;
 
 /// The longest wait for a turn before the first run.
 const TURN: Duration = Duration::from_secs(1);

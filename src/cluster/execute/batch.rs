@@ -27,16 +27,16 @@ use super::moved::{Waits, is_moved};
 use super::run::{Done, Results, Task};
 use super::values::Values;
 use super::{Execution, Outcome};
-use crate::base::limits::SCRIPT_MS_MAX;
-use crate::base::{Error, Result};
-use crate::cluster::batches::{JOBS_MAX, Job, Lane, Queued};
-use crate::cluster::blocking::queued_client::QueuedClient;
-use crate::cluster::node::Node;
-use crate::cluster::pubsub::events;
-use crate::cluster::rpc::{sent, traces};
-use crate::host::random_u64;
-use crate::machine::{Command, Condition, Notice};
-use crate::txn::{self, Optimistic, Used};
+use crate::batches::{JOBS_MAX, Job, Lane, Queued};
+use crate::blocking::queued_client::QueuedClient;
+use crate::node::Node;
+use crate::pubsub::events;
+use crate::rpc::{sent, traces};
+use quorate_base::limits::SCRIPT_MS_MAX;
+use quorate_base::{Error, Result};
+use quorate_host::random_u64;
+use quorate_machine::{Command, Condition, Notice};
+use quorate_txn::{Optimistic, Used};
 
 /// A lane doesn't wait longer for a batch before it begins the next one, for example because a shard has lost its leader.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -373,7 +373,7 @@ impl Node {
     async fn publish_for(&self, done: &[(Done, Vec<Bytes>)], notices: Vec<Notice>) {
         let mut all = events::messages(self.settings(), notices);
         for (done, _) in done {
-            if let Done::Ran(txn::Ran { failed: None, .. }, messages) = done {
+            if let Done::Ran(quorate_txn::Ran { failed: None, .. }, messages) = done {
                 all.extend(messages.iter().cloned());
             }
         }

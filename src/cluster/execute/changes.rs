@@ -3,13 +3,13 @@
 use tokio::time::Instant;
 
 use super::Number;
-use crate::base::{Error, Result};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::{busy, refused, unexpected};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::RouteError;
-use crate::cluster::upkeep::rules::HOME;
-use crate::machine::{Body, Request, Response, Rules};
+use crate::node::Node;
+use crate::rpc::errors::{busy, refused, unexpected};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::RouteError;
+use crate::upkeep::rules::HOME;
+use quorate_base::{Error, Result};
+use quorate_machine::{Body, Request, Response, Rules};
 
 impl Node {
     /// Makes a change at most once.
@@ -17,7 +17,7 @@ impl Node {
     /// # Errors
     /// All but [`Error::Unknown`] mean that nothing was changed. During an upgrade from a release that doesn't record changes,
     /// [`Error::Unavailable`] may say that the change may still be made.
-    pub(in crate::cluster) async fn change(&self, body: Body) -> Result<Response> {
+    pub(crate) async fn change(&self, body: Body) -> Result<Response> {
         let number = self.numbering().begin(HOME);
         let is_recorded = self.agreed_rules() >= Rules::NUMBERED_CHANGES;
         let request = PeerRequest::Propose(Request {

@@ -17,15 +17,15 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::base::limits::CLOSED_MS_MAX;
-use crate::base::{Error, GroupId, NodeId, Result};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::{busy, unexpected};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::{CopyFacts, CopyReply, CopyRequest};
-use crate::cluster::rpc::router::RouteError;
-use crate::host::random_u64;
-use crate::machine::{Body, PartStart, Released, Request, Response, SlotSet, SlotState, SlotStep};
+use crate::node::Node;
+use crate::rpc::errors::{busy, unexpected};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::{CopyFacts, CopyReply, CopyRequest};
+use crate::rpc::router::RouteError;
+use quorate_base::limits::CLOSED_MS_MAX;
+use quorate_base::{Error, GroupId, NodeId, Result};
+use quorate_host::random_u64;
+use quorate_machine::{Body, PartStart, Released, Request, Response, SlotSet, SlotState, SlotStep};
 
 /// How long closed shards wait for open transactions: at first, and at the most.
 const DRAIN: Duration = Duration::from_millis(50);

@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::base::{GroupId, Millis};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
+use crate::node::Node;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use quorate_base::{GroupId, Millis};
 
 /// Time for the groups to answer.
 const ANSWER: Duration = Duration::from_millis(200);

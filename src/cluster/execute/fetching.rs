@@ -9,14 +9,14 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::base::limits::{REPLIES_BYTES_MAX, SMALL_VALUES_BYTES};
-use crate::base::{Error, GroupId, Millis, Result};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::unexpected;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::machine::{Body, Condition, Held, Read, ReadOutcome, Request, Seen};
-use crate::raft::Group;
-use crate::txn::Stamped;
+use crate::node::Node;
+use crate::rpc::errors::unexpected;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use quorate_base::limits::{REPLIES_BYTES_MAX, SMALL_VALUES_BYTES};
+use quorate_base::{Error, GroupId, Millis, Result};
+use quorate_machine::{Body, Condition, Held, Read, ReadOutcome, Request, Seen};
+use quorate_raft::Group;
+use quorate_txn::Stamped;
 
 /// A key's value, and the condition that it has not changed since.
 pub(super) type Fetched = (Held, Condition);

@@ -1,15 +1,15 @@
 //! The error that answers a failed command over several shards.
 
-use crate::base::{Reply, Result};
-use crate::cluster::node::Node;
-use crate::machine::Command;
-use crate::txn::{Execution, Outcome};
+use crate::node::Node;
+use quorate_base::{Reply, Result};
+use quorate_machine::Command;
+use quorate_txn::{Execution, Outcome};
 
 impl Node {
     /// The error that answers a failed command over several shards. `heard` is the one that arrived first, but
     /// a client expects that of the first key that fails. The command had no effect, so its keys can be checked
     /// again, all at the same moment.
-    pub(in crate::cluster) async fn first_failure(&self, request: &Execution, heard: Reply) -> Result<Reply> {
+    pub(crate) async fn first_failure(&self, request: &Execution, heard: Reply) -> Result<Reply> {
         let looks = Execution {
             commands: request
                 .commands

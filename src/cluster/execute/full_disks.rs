@@ -3,17 +3,17 @@
 use tokio::time::Instant;
 
 use super::Number;
-use crate::base::{Error, GroupId, Millis, Result};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::RouteError;
-use crate::machine::{Body, Refusal, Request, Response};
-use crate::txn::Answer;
+use crate::node::Node;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::RouteError;
+use quorate_base::{Error, GroupId, Millis, Result};
+use quorate_machine::{Body, Refusal, Request, Response};
+use quorate_txn::Answer;
 
 /// Returns the error for a transaction that the disks have no space for. If the client numbered it, an earlier copy
 /// may have committed. Then `decided` has to settle the outcome first, and if that is a commit, it is returned
 /// instead.
-pub(in crate::cluster) async fn refuse_for_room(
+pub(crate) async fn refuse_for_room(
     why: String,
     own_number: bool,
     decided: impl Future<Output = Result<Answer>>,
@@ -31,7 +31,7 @@ impl Node {
     ///
     /// # Errors
     /// Nothing happened.
-    pub(in crate::cluster) async fn withdraw(
+    pub(crate) async fn withdraw(
         &self,
         why: String,
         group: GroupId,

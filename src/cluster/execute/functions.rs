@@ -11,15 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::base::limits::{FUNCTION_LOAD_MS_MAX, SCRIPT_MS_MAX};
-use crate::base::{Error, GroupId, Reply, Result};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::{busy, refused, unexpected};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::RouteError;
-use crate::cluster::scripts::run_within;
-use crate::machine::{Body, FunctionChange, Libraries, Library, Read, Request, Response, Seen};
-use crate::script;
+use crate::node::Node;
+use crate::rpc::errors::{busy, refused, unexpected};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::RouteError;
+use crate::scripts::run_within;
+use quorate_base::limits::{FUNCTION_LOAD_MS_MAX, SCRIPT_MS_MAX};
+use quorate_base::{Error, GroupId, Reply, Result};
+use quorate_machine::{Body, FunctionChange, Libraries, Library, Read, Request, Response, Seen};
 
 /// The shard that stores the libraries.
 const HOME: GroupId = GroupId::Shard(0);
@@ -33,7 +32,7 @@ impl Node {
         self.libraries_by(Instant::now() + self.request_timeout()).await
     }
 
-    pub(in crate::cluster) async fn libraries_by(&self, deadline: Instant) -> Result<Arc<Libraries>> {
+    pub(crate) async fn libraries_by(&self, deadline: Instant) -> Result<Arc<Libraries>> {
         let known = self.scripts().libraries();
         let request = PeerRequest::Read(Read::Functions(known.version()));
         match self.router().ask(HOME, &request, deadline).await {
@@ -63,7 +62,7 @@ impl Node {
         let stopped = Arc::clone(&stop);
         let end = || stop.store(true, Ordering::Relaxed);
         let limit = Duration::from_millis(FUNCTION_LOAD_MS_MAX);
-        let loaded = run_within(limit, end, move || script::load(&code, &stopped)).await;
+        let loaded = run_within(limit, end, move || quorate_script::load(&code, &stopped)).await;
         loaded.map_err(|e| Error::Stopped(format!("the thread that loads a library: {e}")))
     }
 

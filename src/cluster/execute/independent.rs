@@ -3,14 +3,14 @@
 use tokio::time::Instant;
 
 use super::{ShardOutcome, WriteOptions, work_of};
-use crate::base::{Error, GroupId, Reply, Result};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::unexpected;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::work_time::time_for_commands;
-use crate::host::random_u64;
-use crate::machine::{Command, Machine, Mode, Read, Rules, Seen, Shard};
-use crate::txn::Work;
+use crate::node::Node;
+use crate::rpc::errors::unexpected;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::work_time::time_for_commands;
+use quorate_base::{Error, GroupId, Reply, Result};
+use quorate_host::random_u64;
+use quorate_machine::{Command, Machine, Mode, Read, Rules, Seen, Shard};
+use quorate_txn::Work;
 
 /// What a shard has made of independent commands.
 pub struct Answered {

@@ -37,16 +37,16 @@ pub use self::moved::Waits;
 use self::moved::is_moved;
 pub use self::outcome::Known;
 use self::reads::ReadOptions;
-use crate::base::{GroupId, Mutant, Reply, RequestId, Result, mutant};
-use crate::cluster::commit::numbering::Numbered;
-use crate::cluster::node::Node;
-use crate::cluster::rpc::messages::PeerRequest;
-use crate::cluster::rpc::sent::{self, Sent};
-use crate::cluster::rpc::work_time::time_for_commands;
-use crate::cluster::tracking;
-use crate::machine::{Body, Command, Condition, Failed, Mode, Read, Request, Rules};
-pub use crate::txn::{Execution, Outcome};
-use crate::txn::{Optimistic, Plan, Work};
+use crate::commit::numbering::Numbered;
+use crate::node::Node;
+use crate::rpc::messages::PeerRequest;
+use crate::rpc::sent::{self, Sent};
+use crate::rpc::work_time::time_for_commands;
+use crate::tracking;
+use quorate_base::{GroupId, Mutant, Reply, RequestId, Result, mutant};
+use quorate_machine::{Body, Command, Condition, Failed, Mode, Read, Request, Rules};
+pub use quorate_txn::{Execution, Outcome};
+use quorate_txn::{Optimistic, Plan, Work};
 
 /// Maximum number of tries to read several shards without locks.
 const SNAPSHOT_TRIES: usize = 3;
@@ -60,7 +60,7 @@ enum Ran {
     Failed(u16, Failed),
 }
 
-pub(in crate::cluster) enum ShardOutcome {
+pub(crate) enum ShardOutcome {
     /// Also gives back what was asked, since independent commands may have been answered only in part.
     Replies(Vec<Reply>, Work),
     Conflict,
@@ -70,7 +70,7 @@ pub(in crate::cluster) enum ShardOutcome {
 }
 
 #[derive(Clone, Copy)]
-pub(in crate::cluster) struct WriteOptions {
+pub(crate) struct WriteOptions {
     pub id: Option<(RequestId, u64)>,
     pub mode: Mode,
     /// Time that the commands need in addition to the usual timeout.
@@ -78,7 +78,7 @@ pub(in crate::cluster) struct WriteOptions {
     pub deadline: Instant,
 }
 
-pub(in crate::cluster) enum Number {
+pub(crate) enum Number {
     Ours(Numbered),
     /// One of ours that other nodes know, too. It stays open as long as one of them may ask for it.
     Shared(Arc<Numbered>),
@@ -86,7 +86,7 @@ pub(in crate::cluster) enum Number {
 }
 
 impl Number {
-    pub(in crate::cluster) fn id(&self) -> RequestId {
+    pub(crate) fn id(&self) -> RequestId {
         match self {
             Number::Ours(numbered) => numbered.id,
             Number::Shared(numbered) => numbered.id,
@@ -102,7 +102,7 @@ impl Number {
         Some(self.id())
     }
 
-    pub(in crate::cluster) fn below(&self) -> u64 {
+    pub(crate) fn below(&self) -> u64 {
         match self {
             Number::Ours(numbered) => numbered.below,
             Number::Shared(numbered) => numbered.below,
@@ -159,7 +159,7 @@ impl Node {
     }
 
     /// The rules that all groups follow, or are about to.
-    pub(in crate::cluster) fn agreed_rules(&self) -> Rules {
+    pub(crate) fn agreed_rules(&self) -> Rules {
         self.node_state().leader_watch.agreed().get()
     }
 
@@ -236,11 +236,7 @@ impl Node {
         })
     }
 
-    pub(in crate::cluster) fn plan_for(
-        &self,
-        commands: &[Command],
-        conditions: &[Condition],
-    ) -> Option<Plan> {
+    pub(crate) fn plan_for(&self, commands: &[Command], conditions: &[Condition]) -> Option<Plan> {
         let ring = self.ring();
         let placed = self.placed(commands, &ring);
         let commands = placed.as_deref().unwrap_or(commands);
@@ -297,7 +293,7 @@ impl Node {
         Ok(None)
     }
 
-    pub(in crate::cluster) fn number(&self, id: Option<(RequestId, u64)>, group: GroupId) -> Number {
+    pub(crate) fn number(&self, id: Option<(RequestId, u64)>, group: GroupId) -> Number {
         let number = match id {
             Some((id, below)) => Number::Clients(id, below),
             None => Number::Ours(self.numbering().begin(group)),

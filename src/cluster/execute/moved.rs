@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::base::Result;
-use crate::cluster::node::Node;
-use crate::machine::{Command, Touches};
-use crate::ring::Ring;
+use crate::node::Node;
+use quorate_base::Result;
+use quorate_machine::{Command, Touches};
+use quorate_ring::Ring;
 
 /// Pause before a request is planned again by the same map. It doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(2);

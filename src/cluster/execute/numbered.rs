@@ -3,11 +3,11 @@
 use tokio::time::Instant;
 
 use super::{Execution, Outcome, ShardOutcome, WriteOptions};
-use crate::base::{RequestId, Result};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::work_time::time_for_commands;
-use crate::machine::{Command, Mode};
-use crate::txn::Work;
+use crate::node::Node;
+use crate::rpc::work_time::time_for_commands;
+use quorate_base::{RequestId, Result};
+use quorate_machine::{Command, Mode};
+use quorate_txn::Work;
 
 impl Node {
     /// As [`Node::execute`] for one command, with the client's number and watermark.

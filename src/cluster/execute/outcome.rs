@@ -24,13 +24,13 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
-use crate::base::{Error, GroupId, RequestId, Result, TxnId, gateway_of};
-use crate::cluster::commit::settling::withdraw;
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::unexpected;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::upkeep::rules::HOME;
-use crate::machine::{Decision, Fate, Read, Refusal, Response, Seen};
+use crate::commit::settling::withdraw;
+use crate::node::Node;
+use crate::rpc::errors::unexpected;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::upkeep::rules::HOME;
+use quorate_base::{Error, GroupId, RequestId, Result, TxnId, gateway_of};
+use quorate_machine::{Decision, Fate, Read, Refusal, Response, Seen};
 
 /// Pause before an undecided outcome is looked up again. It doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(2);

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::base::{Error, Events, GroupId, Reply, Result};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::{busy, unexpected};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::RouteError;
-use crate::cluster::rpc::sent::{self, Sent};
-use crate::host::random_u64;
-use crate::machine::{Condition, Read, Seen};
-use crate::txn::Work;
+use crate::node::Node;
+use crate::rpc::errors::{busy, unexpected};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::RouteError;
+use crate::rpc::sent::{self, Sent};
+use quorate_base::{Error, Events, GroupId, Reply, Result};
+use quorate_host::random_u64;
+use quorate_machine::{Condition, Read, Seen};
+use quorate_txn::Work;
 
 /// What a read returns besides the replies.
 #[derive(Clone, Copy)]
@@ -38,7 +38,7 @@ impl ReadOptions {
 impl Node {
     /// Reads each shard once. Returns replies and, if wanted, versions by shard; `None` if a condition did not
     /// hold.
-    pub(in crate::cluster) async fn read_each(
+    pub(crate) async fn read_each(
         &self,
         work: &BTreeMap<u16, Work>,
         wanted: ReadOptions,
@@ -62,7 +62,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::is_moved`]: the shard doesn't have all of the keys any more.
-    pub(in crate::cluster) async fn read_one(
+    pub(crate) async fn read_one(
         &self,
         shard: u16,
         work: Work,

@@ -19,23 +19,23 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::{ShardOutcome, WriteOptions};
-use crate::base::slot::slot_of;
-use crate::base::{Error, GroupId, Mutant, Reply, RequestId, Result, mutant};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::{busy, unexpected};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::RouteError;
-use crate::machine::map::ClusterMap;
-use crate::machine::{Command, Decision, Fate, Mode, Read, Seen};
-use crate::ring::Ring;
-use crate::txn::{Answer, Execution, Optimistic, Outcome, Plan, Work};
+use crate::node::Node;
+use crate::rpc::errors::{busy, unexpected};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::RouteError;
+use quorate_base::slot::slot_of;
+use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, Result, mutant};
+use quorate_machine::map::ClusterMap;
+use quorate_machine::{Command, Decision, Fate, Mode, Read, Seen};
+use quorate_ring::Ring;
+use quorate_txn::{Answer, Execution, Optimistic, Outcome, Plan, Work};
 
 impl Node {
     /// The recorded outcome of an earlier copy of a numbered request; `None` if there is no record.
     ///
     /// # Errors
     /// [`Error::Aborted`] if the earlier copy was aborted, which is final; otherwise as for a read.
-    pub(in crate::cluster) async fn recall(
+    pub(crate) async fn recall(
         &self,
         request: &Execution,
         keys: &[Bytes],
@@ -172,7 +172,7 @@ impl Node {
     /// The result of a request that could not be run. If the client has numbered it, another copy of it may
     /// have been committed, or may be soon. So an abort is logged under the number first; if it was committed,
     /// its recorded replies are the result. `record` is the key that the replies are stored with.
-    pub(in crate::cluster) async fn settle_failed(
+    pub(crate) async fn settle_failed(
         &self,
         request: &Execution,
         record: Option<&Bytes>,

@@ -15,18 +15,18 @@ use tokio::time::Instant;
 
 use super::values::{SMALL_BYTES, Values};
 use super::whole::Whole;
-use crate::base::limits::{RECENT_KEYS_MAX, SCRIPT_MS_MAX};
-use crate::base::{Error, Reply, Result};
-use crate::cluster::habits::{Habit, Habits};
-use crate::cluster::node::Node;
-use crate::cluster::pubsub::events::Messages;
-use crate::cluster::rpc::sent::{self, Sent};
-use crate::cluster::scripts::run_within;
-use crate::machine::keyspace::Keyspace;
-use crate::machine::overlay::Overlay;
-use crate::machine::{Command, Condition, Libraries, Notice, Rules};
-use crate::script::{self, Budget, Left, Random, RunContext};
-use crate::txn::{self, Scratch, Used};
+use crate::habits::{Habit, Habits};
+use crate::node::Node;
+use crate::pubsub::events::Messages;
+use crate::rpc::sent::{self, Sent};
+use crate::scripts::run_within;
+use quorate_base::limits::{RECENT_KEYS_MAX, SCRIPT_MS_MAX};
+use quorate_base::{Error, Reply, Result};
+use quorate_machine::keyspace::Keyspace;
+use quorate_machine::overlay::Overlay;
+use quorate_machine::{Command, Condition, Libraries, Notice, Rules};
+use quorate_script::{Budget, Left, Random, RunContext};
+use quorate_txn::{Scratch, Used};
 
 /// Lua instructions of one transaction in a batch. They take some milliseconds. One that needs more runs alone.
 const INSTRUCTIONS_MAX: u64 = 1_000_000;
@@ -56,7 +56,7 @@ pub(super) struct Task {
 /// What became of a transaction.
 pub(super) enum Done {
     /// Its result, and the messages to publish after the commit.
-    Ran(txn::Ran, Messages),
+    Ran(quorate_txn::Ran, Messages),
     Left(Left),
     /// Its script was killed, or has taken too long.
     Killed,
@@ -293,22 +293,22 @@ fn run_one(task: &Task, (around, values): (&RunContext<'_>, &Values), scratch: &
     let (mut left, mut messages) = (None, Vec::new());
     let execute = |command: &Command, view: &mut Overlay<'_>| {
         let ran = match command {
-            Command::Eval(eval) => script::run(eval, view, around),
-            command => script::run_command(command, view, around),
+            Command::Eval(eval) => quorate_script::run(eval, view, around),
+            command => quorate_script::run_command(command, view, around),
         };
         values.end_script();
         match ran {
             // The reply of a stopped script is only the error that has stopped it.
             _ if around.stop.load(Ordering::Relaxed) => None,
-            script::Ran::Replied(reply, _) if reply.is_over_limit() && task.commands.len() > 1 => {
+            quorate_script::Ran::Replied(reply, _) if reply.is_over_limit() && task.commands.len() > 1 => {
                 left = Some(Left::Limit("a command of a transaction is beyond a limit"));
                 None
             }
-            script::Ran::Replied(reply, more) => {
+            quorate_script::Ran::Replied(reply, more) => {
                 messages.extend(more);
                 Some(reply)
             }
-            script::Ran::Left(why) => {
+            quorate_script::Ran::Left(why) => {
                 left = Some(why);
                 None::<Reply>
             }

@@ -13,13 +13,13 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::{Execution, Ran, WriteOptions};
-use crate::base::{GroupId, NodeId, Reply, Result};
-use crate::cluster::batches::Merged;
-use crate::cluster::node::Node;
-use crate::cluster::rpc::{sent, traces};
-use crate::cluster::tracking;
-use crate::machine::{Command, Mode, ReplySize, Rules, Touches};
-use crate::txn::Work;
+use crate::batches::Merged;
+use crate::node::Node;
+use crate::rpc::{sent, traces};
+use crate::tracking;
+use quorate_base::{GroupId, NodeId, Reply, Result};
+use quorate_machine::{Command, Mode, ReplySize, Rules, Touches};
+use quorate_txn::Work;
 
 /// Larger transactions run alone.
 const BYTES_MAX: usize = 64 << 10;

@@ -6,16 +6,16 @@ use tokio::time::Instant;
 
 use super::full_disks::refuse_for_room;
 use super::{Number, Ran, WriteOptions};
-use crate::base::{Error, GroupId, Result};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::{busy, unexpected};
-use crate::cluster::rpc::failpoints;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::RouteError;
-use crate::cluster::rpc::steps;
-use crate::cluster::tracking;
-use crate::machine::{Mode, scope_of};
-use crate::txn::{Answer, Part, Txn, Work};
+use crate::node::Node;
+use crate::rpc::errors::{busy, unexpected};
+use crate::rpc::failpoints;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::RouteError;
+use crate::rpc::steps;
+use crate::tracking;
+use quorate_base::{Error, GroupId, Result};
+use quorate_machine::{Mode, scope_of};
+use quorate_txn::{Answer, Part, Txn, Work};
 
 /// Maximum number of tries for a transaction that was aborted although its conditions held, for example by recovery.
 const ABORT_TRIES: usize = 3;

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
-use crate::base::GroupId;
-use crate::cluster::blocking::queued_client::QueuedClient;
-use crate::cluster::node::Node;
-use crate::cluster::rpc::messages::PeerRequest;
-use crate::machine::Condition;
-use crate::machine::commands::{Need, Waits};
-use crate::txn::{Execution, Optimistic};
+use crate::blocking::queued_client::QueuedClient;
+use crate::node::Node;
+use crate::rpc::messages::PeerRequest;
+use quorate_base::GroupId;
+use quorate_machine::Condition;
+use quorate_machine::commands::{Need, Waits};
+use quorate_txn::{Execution, Optimistic};
 
 /// Time for shards to reserve keys.
 const RESERVE: Duration = Duration::from_millis(200);

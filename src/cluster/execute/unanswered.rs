@@ -5,12 +5,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Number;
-use crate::base::{Error, GroupId, Millis, Result};
-use crate::cluster::commit::numbering::UNKNOWN_KEPT;
-use crate::cluster::node::Node;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::machine::{Body, Decide, Decision, Refusal, Request, Response};
-use crate::txn::Answer;
+use crate::commit::numbering::UNKNOWN_KEPT;
+use crate::node::Node;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use quorate_base::{Error, GroupId, Millis, Result};
+use quorate_machine::{Body, Decide, Decision, Refusal, Request, Response};
+use quorate_txn::Answer;
 
 /// Pause before the outcome of a staged transaction is looked up again.
 const STAGED_PAUSE: Duration = Duration::from_millis(2);
@@ -18,7 +18,7 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(50);
 
 impl Node {
     /// Finds the outcome of a transaction that got no answer: the recorded one, or an abort that is logged now.
-    pub(in crate::cluster) async fn resolve(
+    pub(crate) async fn resolve(
         &self,
         coordinator: GroupId,
         number: Number,
@@ -60,7 +60,7 @@ impl Node {
 
     /// Called when the client gets an unknown outcome. Repeats `body` in the background until the outcome is settled, so that the client
     /// can look it up by id. The number stays open meanwhile, so that the group remembers it.
-    pub(in crate::cluster) fn settle(&self, group: GroupId, number: Number, body: Body) {
+    pub(crate) fn settle(&self, group: GroupId, number: Number, body: Body) {
         let router = self.router().clone();
         tokio::spawn(async move {
             let kept = Instant::now() + UNKNOWN_KEPT;

@@ -10,12 +10,12 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::fetching::{Fetched, Fresh, soonest};
-use crate::base::{GroupId, Micros, Millis, Result};
-use crate::cluster::node::Node;
-use crate::host::is_simulated;
-use crate::machine::{Condition, Held};
-use crate::ring::Ring;
-use crate::script::Outside;
+use crate::node::Node;
+use quorate_base::{GroupId, Micros, Millis, Result};
+use quorate_host::is_simulated;
+use quorate_machine::{Condition, Held};
+use quorate_ring::Ring;
+use quorate_script::Outside;
 
 /// Only runs with a thread of their own get larger values.
 pub(super) const SMALL_BYTES: usize = 32 << 10;

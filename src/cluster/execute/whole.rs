@@ -6,18 +6,18 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::reads::ReadOptions;
-use crate::base::database::key_in;
-use crate::base::{Error, GroupId, Reply, Result};
-use crate::cluster::node::Node;
-use crate::machine::keyspace::{Keyspace, Object};
-use crate::machine::{Command, Condition, Shard};
-use crate::raft::Group;
-use crate::txn::Work;
+use crate::node::Node;
+use quorate_base::database::key_in;
+use quorate_base::{Error, GroupId, Reply, Result};
+use quorate_machine::keyspace::{Keyspace, Object};
+use quorate_machine::{Command, Condition, Shard};
+use quorate_raft::Group;
+use quorate_txn::Work;
 
 /// All keys, and the conditions that no shard has changed.
 pub(super) struct Whole {
     pub keyspace: Keyspace,
-    /// One for each shard, in order: [`Plan`](crate::txn::Plan) relies on that.
+    /// One for each shard, in order: [`Plan`](quorate_txn::Plan) relies on that.
     pub touched: Vec<Condition>,
 }
 

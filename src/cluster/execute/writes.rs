@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::{Number, Ran, ShardOutcome, WriteOptions, work_of};
-use crate::base::{Error, GroupId, Mutant, Result, mutant};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::{busy, refused, unexpected};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::RouteError;
-use crate::cluster::tracking;
-use crate::machine::{Body, Refusal, Request, Response};
-use crate::txn::Work;
+use crate::node::Node;
+use crate::rpc::errors::{busy, refused, unexpected};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::RouteError;
+use crate::tracking;
+use quorate_base::{Error, GroupId, Mutant, Result, mutant};
+use quorate_machine::{Body, Refusal, Request, Response};
+use quorate_txn::Work;
 
 impl ShardOutcome {
     /// The result of a plan that has only this shard.
@@ -32,7 +32,7 @@ impl Node {
         self.write_one(shard, work, asked).await?.of_plan(shard)
     }
 
-    pub(in crate::cluster) fn write_one(
+    pub(crate) fn write_one(
         &self,
         shard: u16,
         work: Work,

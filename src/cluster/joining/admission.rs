@@ -1,12 +1,12 @@
 //! Gives newcomers their place in the cluster map. Runs at the leader of the first coordinator.
 
-use crate::base::NodeId;
-use crate::cluster::rpc::messages::{Failure, PeerReply};
-use crate::cluster::rpc::payloads::{Admission, Applicant, NotAdmitted};
-use crate::cluster::rpc::router::Router;
-use crate::machine::map::{ClusterMap, MapChange, Member};
-use crate::machine::{Body, Read, Request, Seen};
-use crate::raft::Group;
+use crate::rpc::messages::{Failure, PeerReply};
+use crate::rpc::payloads::{Admission, Applicant, NotAdmitted};
+use crate::rpc::router::Router;
+use quorate_base::NodeId;
+use quorate_machine::map::{ClusterMap, MapChange, Member};
+use quorate_machine::{Body, Read, Request, Seen};
+use quorate_raft::Group;
 
 /// How often the map may change between a look at it and the newcomer's own change.
 const TRIES: usize = 16;

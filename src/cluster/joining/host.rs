@@ -11,13 +11,13 @@ use tokio::time::Instant;
 
 use super::remembered::{Joined, section_of};
 use super::{Answer, Request, UNKNOWN};
-use crate::base::{GroupId, NodeId, codec};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::{Admission, Applicant, NotAdmitted};
-use crate::cluster::rpc::router::Router;
-use crate::config::Config;
-use crate::machine::map::{ClusterMap, Member};
-use crate::raft::{Admit, Links};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::{Admission, Applicant, NotAdmitted};
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, NodeId, codec};
+use quorate_config::Config;
+use quorate_machine::map::{ClusterMap, Member};
+use quorate_raft::{Admit, Links};
 
 /// How long to look for the leader. The newcomer waits for longer.
 const PATIENCE: Duration = Duration::from_secs(5);

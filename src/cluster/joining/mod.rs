@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 
 use self::remembered::Joined;
 use super::rpc::payloads::NotAdmitted;
-use crate::base::NodeId;
-use crate::machine::map::Member;
+use quorate_base::NodeId;
+use quorate_machine::map::Member;
 
 /// Stands for a cluster that the node has yet to find. Ids of clusters are random.
 const UNKNOWN: u128 = 0;

@@ -7,14 +7,14 @@ use tokio::time::Instant;
 
 use super::remembered::{Joined, known_nonce, member_of, nonce, remembered};
 use super::{Answer, Request, UNKNOWN};
-use crate::base::date::Date;
-use crate::base::{Millis, NodeId, codec};
-use crate::cluster::rpc::payloads::NotAdmitted;
-use crate::config::{Config, NodeFile, NodeSection};
-use crate::host::Network;
-use crate::machine::map::{ClusterMap, Member};
-use crate::raft::{Unanswered, ask_as_newcomer};
-use crate::storage::{Identity, IdentityError, Store};
+use crate::rpc::payloads::NotAdmitted;
+use quorate_base::date::Date;
+use quorate_base::{Millis, NodeId, codec};
+use quorate_config::{Config, NodeFile, NodeSection};
+use quorate_host::Network;
+use quorate_machine::map::{ClusterMap, Member};
+use quorate_raft::{Unanswered, ask_as_newcomer};
+use quorate_storage::{Identity, IdentityError, Store};
 
 /// How long a new node looks for one that answers. The cluster may be starting, too.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -140,7 +140,7 @@ async fn join_within(
     patience: Duration,
 ) -> Result<Joined, JoinError> {
     let identity = Identity::find(store)?;
-    if identity.is_none() && !store.disk.files("journal")?.is_empty() {
+    if identity.is_none() && store.has_journal()? {
         return Err(JoinError::NoIdentity);
     }
     let home = identity.map(|identity| (identity.cluster_id, identity.node_id));
@@ -339,10 +339,10 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::cluster::joining::remembered::tests::{joined, own};
-    use crate::host::{Listener, Tcp};
-    use crate::raft::{LinkOptions, Links};
-    use crate::storage::open_store;
+    use crate::joining::remembered::tests::{joined, own};
+    use quorate_host::{Listener, Tcp};
+    use quorate_raft::{LinkOptions, Links};
+    use quorate_storage::open_store;
 
     /// A node that answers newcomers with the next of these answers, and its address.
     async fn node(answers: Vec<Answer>) -> (String, Arc<Mutex<Vec<Request>>>) {

@@ -4,13 +4,13 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::{NodeId, codec};
-use crate::config::{Config, NodeFile, NodeSection, SharedSettings};
-use crate::host::random_u64;
-use crate::machine::map::{ClusterMap, Member};
-use crate::machine::settings::StoredSettings;
-use crate::machine::users::Users;
-use crate::storage::{Identity, Store};
+use quorate_base::{NodeId, codec};
+use quorate_config::{Config, NodeFile, NodeSection, SharedSettings};
+use quorate_host::random_u64;
+use quorate_machine::map::{ClusterMap, Member};
+use quorate_machine::settings::StoredSettings;
+use quorate_machine::users::Users;
+use quorate_storage::{Identity, Store};
 
 /// Names of the records.
 const SETTINGS: &str = "settings";
@@ -192,7 +192,7 @@ impl Joined {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::storage::open_store;
+    use quorate_storage::open_store;
 
     /// What node 4 is told when it joins a cluster of three.
     pub fn joined() -> Joined {

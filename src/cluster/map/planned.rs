@@ -2,9 +2,9 @@
 
 use super::shards::SlotsRow;
 use super::view::{PlanRow, Reason};
-use crate::base::{GroupId, NodeId};
-use crate::machine::map::{ClusterMap, MapChange, Why};
-use crate::ring::planner::{Seen, Waiting, next_changes, waits};
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::map::{ClusterMap, MapChange, Why};
+use quorate_ring::planner::{Seen, Waiting, next_changes, waits};
 
 /// The moves that begin next, then everything that waits, with what for.
 pub fn not_begun(map: &ClusterMap, seen: &Seen) -> Vec<PlanRow> {
@@ -76,7 +76,7 @@ fn row(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::map::{Member, Move};
+    use quorate_machine::map::{Member, Move};
 
     #[test]
     fn groups_that_have_not_begun_say_what_they_wait_for() {

@@ -5,15 +5,15 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::base::{Error, GroupId, Millis, Result};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::ShardLoad;
-use crate::machine::SlotSet;
-use crate::machine::map::{ClusterMap, MapChange};
-use crate::ring::Ring;
-use crate::ring::planner::Seen;
-use crate::ring::slots::flows;
+use crate::node::Node;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::ShardLoad;
+use quorate_base::{Error, GroupId, Millis, Result};
+use quorate_machine::SlotSet;
+use quorate_machine::map::{ClusterMap, MapChange};
+use quorate_ring::Ring;
+use quorate_ring::planner::Seen;
+use quorate_ring::slots::flows;
 
 /// Time for the leaders to answer. Short, so that a shard without one doesn't hold up the list.
 const ANSWER: Duration = Duration::from_secs(1);
@@ -197,9 +197,9 @@ fn slots_rows<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::slot::SLOTS;
-    use crate::machine::map::Member;
-    use crate::ring::slots::next_slots;
+    use quorate_base::slot::SLOTS;
+    use quorate_machine::map::Member;
+    use quorate_ring::slots::next_slots;
 
     #[test]
     fn a_shard_tells_how_far_its_slots_are_and_what_the_others_wait_for() {

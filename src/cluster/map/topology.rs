@@ -9,13 +9,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::base::slot::SLOTS;
-use crate::base::{GroupId, NodeId};
-use crate::cluster::joining::remembered::member_of;
-use crate::cluster::node::Node;
-use crate::machine::SlotSet;
-use crate::machine::map::{ClusterMap, Member};
-use crate::ring::Ring;
+use crate::joining::remembered::member_of;
+use crate::node::Node;
+use quorate_base::slot::SLOTS;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::SlotSet;
+use quorate_machine::map::{ClusterMap, Member};
+use quorate_ring::Ring;
 
 /// Stands for an unknown leader, since ids of nodes begin with 1.
 const NOBODY: NodeId = 0;
@@ -260,7 +260,7 @@ fn split(address: &str) -> Option<(&str, u16)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::map::Slots;
+    use quorate_machine::map::Slots;
 
     /// Five nodes. Nodes 1 to 3 have shards 0 and 1, nodes 3 to 5 have shard 2.
     fn map() -> ClusterMap {

@@ -9,15 +9,15 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::planned::{not_begun, slots_row};
-use crate::base::{Error, GroupId, Millis, NodeId, Result};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::{busy, unexpected};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::About;
-use crate::cluster::rpc::router::RouteError;
-use crate::machine::map::{ClusterMap, MapChange, Member, Move, Why};
-use crate::machine::{Body, Read, Response, Seen};
-use crate::ring::planner;
+use crate::node::Node;
+use crate::rpc::errors::{busy, unexpected};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::About;
+use crate::rpc::router::RouteError;
+use quorate_base::{Error, GroupId, Millis, NodeId, Result};
+use quorate_machine::map::{ClusterMap, MapChange, Member, Move, Why};
+use quorate_machine::{Body, Read, Response, Seen};
+use quorate_ring::planner;
 
 /// The group that stores the map.
 const HOME: GroupId = GroupId::Coordinator(0);

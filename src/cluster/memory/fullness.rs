@@ -12,13 +12,13 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::time::{Instant, timeout};
 
 use super::guard::Guard;
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::messages::PeerRequest;
-use crate::cluster::rpc::payloads::Fullness;
-use crate::cluster::rpc::payloads::MemoryRequest;
-use crate::cluster::rpc::router::Router;
-use crate::cluster::settings::Settings;
-use crate::raft::Used;
+use crate::rpc::messages::PeerRequest;
+use crate::rpc::payloads::Fullness;
+use crate::rpc::payloads::MemoryRequest;
+use crate::rpc::router::Router;
+use crate::settings::Settings;
+use quorate_base::{GroupId, NodeId};
+use quorate_raft::Used;
 
 /// How long a report of another node is valid.
 const HEARD_LASTS: Duration = Duration::from_secs(1);

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::base::limits::{MEMORY_RESERVE_BYTES_MAX, MEMORY_RESERVE_BYTES_MIN};
-use crate::host::{LookAtMemory, Room};
-use crate::raft::Used;
+use quorate_base::limits::{MEMORY_RESERVE_BYTES_MAX, MEMORY_RESERVE_BYTES_MIN};
+use quorate_host::{LookAtMemory, Room};
+use quorate_raft::Used;
 
 /// Time between measurements, and the shorter one while less than `NEAR_RESERVES` reserves are free.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

@@ -32,17 +32,17 @@ use self::fullness::Fullnesses;
 use self::guard::Guard;
 pub use self::guard::nodes_here;
 use self::pool::{POOL_LASTS, Pool};
-use crate::base::limits::{ENTRY_BYTES_MAX, EVICT_FOR_ENTRY_KEYS_MAX, EVICT_KEYS_MAX, EVICT_POOL_KEYS};
-use crate::base::memory::Policy;
-use crate::base::{Error, GroupId, NodeId};
-use crate::cluster::rpc::known_map::KnownMap;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::{Fullness, MemoryRequest};
-use crate::cluster::rpc::router::Router;
-use crate::cluster::settings::Settings;
-use crate::host::{Clock, LookAtMemory};
-use crate::machine::{Body, Command, Counted, Machine, Request, Shard};
-use crate::raft::{Admission, Group, Groups, Used};
+use crate::rpc::known_map::KnownMap;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::{Fullness, MemoryRequest};
+use crate::rpc::router::Router;
+use crate::settings::Settings;
+use quorate_base::limits::{ENTRY_BYTES_MAX, EVICT_FOR_ENTRY_KEYS_MAX, EVICT_KEYS_MAX, EVICT_POOL_KEYS};
+use quorate_base::memory::Policy;
+use quorate_base::{Error, GroupId, NodeId};
+use quorate_host::{Clock, LookAtMemory};
+use quorate_machine::{Body, Command, Counted, Machine, Request, Shard};
+use quorate_raft::{Admission, Group, Groups, Used};
 
 /// Shortest time between two fillings of a pool, and the longer one if few candidates were found.
 const REFILL_AFTER: Duration = Duration::from_millis(20);

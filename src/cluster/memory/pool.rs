@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::limits::EVICT_POOL_KEYS;
-use crate::machine::{Candidate, Walk};
+use quorate_base::limits::EVICT_POOL_KEYS;
+use quorate_machine::{Candidate, Walk};
 
 /// How long candidates are valid. New ones are looked for after half of this time.
 pub const POOL_LASTS: Duration = Duration::from_secs(2);

@@ -10,18 +10,18 @@ use tokio::time::Instant;
 
 use super::Node;
 use super::state::Pauser;
-use crate::base::{GroupId, NodeId};
-use crate::cluster::blocking::queued_client::QueuedClient;
-use crate::cluster::memory::nodes_here;
-use crate::cluster::pubsub::PubSub;
-use crate::cluster::rpc::messages::PeerRequest;
-use crate::cluster::rpc::payloads::{ClientPause, Kind};
-use crate::cluster::scripts::Scripts;
-use crate::cluster::settings::Settings;
-use crate::cluster::tracking::{Inbox, Placed, Tracking, TrackingOptions};
-use crate::machine::Shard;
-use crate::machine::commands::Waits;
-use crate::raft::Group;
+use crate::blocking::queued_client::QueuedClient;
+use crate::memory::nodes_here;
+use crate::pubsub::PubSub;
+use crate::rpc::messages::PeerRequest;
+use crate::rpc::payloads::{ClientPause, Kind};
+use crate::scripts::Scripts;
+use crate::settings::Settings;
+use crate::tracking::{Inbox, Placed, Tracking, TrackingOptions};
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::Shard;
+use quorate_machine::commands::Waits;
+use quorate_raft::Group;
 
 /// Pause before a node is tried again.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -106,7 +106,7 @@ impl Node {
             .await;
     }
 
-    /// Where keys are now, for [`TrackingClient`](crate::cluster::TrackingClient).
+    /// Where keys are now, for [`TrackingClient`](crate::TrackingClient).
     #[must_use]
     pub fn placed_now(&self) -> Placed {
         Placed::now(self.router().map())

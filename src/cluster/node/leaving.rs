@@ -6,8 +6,8 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::Node;
-use crate::base::GroupId;
-use crate::raft::Group;
+use quorate_base::GroupId;
+use quorate_raft::Group;
 
 /// How often a group is handed over. It comes back if the other node stops at the same time.
 const TRIES: usize = 3;

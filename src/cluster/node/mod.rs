@@ -15,17 +15,17 @@ use futures::future::join_all;
 use tokio::sync::watch;
 
 use self::state::NodeState;
-use crate::base::{GroupId, Millis, Mutant, NodeId, RequestId, mutant};
-use crate::cluster::batches::Batches;
-use crate::cluster::blocking::contention::Contention;
-use crate::cluster::commit::numbering::Numbering;
-use crate::cluster::rpc::payloads::WaiterId;
-use crate::cluster::rpc::router::Router;
-use crate::config::{Config, NodeSection};
-use crate::host::Clock;
-use crate::raft::{DiskLevel, Group, Groups, Links};
-use crate::ring::Ring;
-use crate::storage::Identity;
+use crate::batches::Batches;
+use crate::blocking::contention::Contention;
+use crate::commit::numbering::Numbering;
+use crate::rpc::payloads::WaiterId;
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, Millis, Mutant, NodeId, RequestId, mutant};
+use quorate_config::{Config, NodeSection};
+use quorate_host::Clock;
+use quorate_raft::{DiskLevel, Group, Groups, Links};
+use quorate_ring::Ring;
+use quorate_storage::Identity;
 
 /// A running node. Cheap to clone.
 #[derive(Clone)]
@@ -113,7 +113,7 @@ impl Node {
 
     /// As [`Node::now`], but later than any time that a client or script has got here.
     #[must_use]
-    pub fn precise_now(&self) -> crate::base::Micros {
+    pub fn precise_now(&self) -> quorate_base::Micros {
         self.node_state().time.tick(self.now())
     }
 
@@ -181,29 +181,29 @@ impl Node {
         self.router().disk_level()
     }
 
-    pub(in crate::cluster) fn router(&self) -> &Router {
+    pub(crate) fn router(&self) -> &Router {
         &self.inner.router
     }
 
-    pub(in crate::cluster) fn node_state(&self) -> &NodeState {
+    pub(crate) fn node_state(&self) -> &NodeState {
         &self.inner.node_state
     }
 
-    pub(in crate::cluster) fn contention(&self) -> &Contention {
+    pub(crate) fn contention(&self) -> &Contention {
         &self.inner.node_state.contention
     }
 
     /// Keys that were written so lately that the values of followers were too old.
-    pub(in crate::cluster) fn lagging(&self) -> &Contention {
+    pub(crate) fn lagging(&self) -> &Contention {
         &self.inner.node_state.lagging
     }
 
-    pub(in crate::cluster) fn batches(&self) -> &Batches {
+    pub(crate) fn batches(&self) -> &Batches {
         &self.inner.batches
     }
 
     /// An id for a client that is about to join wait queues.
-    pub(in crate::cluster) fn new_waiter(&self) -> WaiterId {
+    pub(crate) fn new_waiter(&self) -> WaiterId {
         WaiterId {
             node: self.inner.id,
             boot: self.inner.boot,
@@ -211,25 +211,21 @@ impl Node {
         }
     }
 
-    pub(in crate::cluster) fn numbering(&self) -> &Numbering {
+    pub(crate) fn numbering(&self) -> &Numbering {
         &self.inner.numbering
     }
 
-    pub(in crate::cluster) fn request_timeout(&self) -> Duration {
+    pub(crate) fn request_timeout(&self) -> Duration {
         Duration::from_millis(self.inner.config.timeouts.request_ms)
     }
 
-    pub(in crate::cluster) fn txn_timeout(&self) -> Duration {
+    pub(crate) fn txn_timeout(&self) -> Duration {
         Duration::from_millis(self.inner.config.timeouts.txn_ms)
     }
 
     /// Chooses the coordinator of a transaction over `shards`. If the client has numbered the transaction, only the
     /// number counts, so that a retry reaches the same coordinator.
-    pub(in crate::cluster) fn coordinator_of(
-        &self,
-        id: Option<RequestId>,
-        shards: impl Iterator<Item = u16>,
-    ) -> GroupId {
+    pub(crate) fn coordinator_of(&self, id: Option<RequestId>, shards: impl Iterator<Item = u16>) -> GroupId {
         let count = self.inner.config.cluster.coordinators;
         let chosen = match id {
             Some(id) => u16::try_from((id.session ^ u128::from(id.seq)) % u128::from(count)).unwrap_or(0),

@@ -8,20 +8,20 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::state::NodeState;
-use crate::base::slot::SLOTS;
-use crate::base::{AttemptId, GroupId, Millis, NodeId, TxnId};
-use crate::cluster::commit::drivers::DriverCall;
-use crate::cluster::commit::recovery;
-use crate::cluster::joining::admission;
-use crate::cluster::rpc::incoming::{Service, reply_of};
-use crate::cluster::rpc::messages::{Failure, PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::{About, Release, ShardLoad, Size};
-use crate::cluster::rpc::router::Router;
-use crate::host::{Urgency, background};
-use crate::machine::map::ClusterMap;
-use crate::machine::{ClusterState, Machine, Rules, Shard};
-use crate::raft::{Group, GroupError, newest_wire_version};
-use crate::ring::relief::Load;
+use crate::commit::drivers::DriverCall;
+use crate::commit::recovery;
+use crate::joining::admission;
+use crate::rpc::incoming::{Service, reply_of};
+use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
+use crate::rpc::payloads::{About, Release, ShardLoad, Size};
+use crate::rpc::router::Router;
+use quorate_base::slot::SLOTS;
+use quorate_base::{AttemptId, GroupId, Millis, NodeId, TxnId};
+use quorate_host::{Urgency, background};
+use quorate_machine::map::ClusterMap;
+use quorate_machine::{ClusterState, Machine, Rules, Shard};
+use quorate_raft::{Group, GroupError, newest_wire_version};
+use quorate_ring::relief::Load;
 
 impl Service for NodeState {
     fn answer<'a>(
@@ -379,7 +379,7 @@ async fn slot_loads(group: Group, router: &Router) -> Result<PeerReply, GroupErr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::map::{Move, Why};
+    use quorate_machine::map::{Move, Why};
 
     #[test]
     fn a_replica_that_moves_here_does_not_hold_up_an_upgrade() {

@@ -15,14 +15,14 @@ use tokio::time::{Instant, timeout};
 
 use super::Node;
 use super::state::NodeState;
-use crate::base::{Error, Millis, Result};
-use crate::cluster::rpc::errors::{not_read, unexpected};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::Router;
-use crate::cluster::settings::Setting;
-use crate::cluster::upkeep::rules::HOME;
-use crate::machine::settings::{SettingsChange, StoredSettings};
-use crate::machine::{Body, Coordinator, Machine, Read, Response, Rules, Seen};
+use crate::rpc::errors::{not_read, unexpected};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use crate::settings::Setting;
+use crate::upkeep::rules::HOME;
+use quorate_base::{Error, Millis, Result};
+use quorate_machine::settings::{SettingsChange, StoredSettings};
+use quorate_machine::{Body, Coordinator, Machine, Read, Response, Rules, Seen};
 
 /// Time for a change to reach another node. Nodes that are not linked are retried for so long, because a starting node gets its links one
 /// after another.

@@ -8,33 +8,33 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::base::{Millis, NodeId};
-use crate::cluster::blocking::blocked_clients::BlockedClients;
-use crate::cluster::blocking::contention::Contention;
-use crate::cluster::commit::drivers::Drivers;
-use crate::cluster::commit::outcomes::Outcomes;
-use crate::cluster::copies::Copies;
-use crate::cluster::habits::Habits;
-use crate::cluster::memory::Memory;
-use crate::cluster::pubsub::events::{self, Missed};
-use crate::cluster::pubsub::{PubSub, gaps};
-use crate::cluster::recent::Recent;
-use crate::cluster::rpc::known_map::KnownMap;
-use crate::cluster::rpc::known_users::KnownUsers;
-use crate::cluster::rpc::payloads::ClientPause;
-use crate::cluster::rpc::router::Router;
-use crate::cluster::scripts::Scripts;
-use crate::cluster::settings::Settings;
-use crate::cluster::time::HybridClock;
-use crate::cluster::tracking::{Sources, Tracking};
-use crate::cluster::upkeep::coverage::Coverage;
-use crate::cluster::upkeep::leader_watch::LeaderWatch;
-use crate::cluster::upkeep::moving::Progress;
-use crate::cluster::visits::Visits;
-use crate::config::Config;
-use crate::host::tls::Credentials;
-use crate::host::{BoxFuture, LookAtMemory};
-use crate::raft::{Clocks, Group};
+use crate::blocking::blocked_clients::BlockedClients;
+use crate::blocking::contention::Contention;
+use crate::commit::drivers::Drivers;
+use crate::commit::outcomes::Outcomes;
+use crate::copies::Copies;
+use crate::habits::Habits;
+use crate::memory::Memory;
+use crate::pubsub::events::{self, Missed};
+use crate::pubsub::{PubSub, gaps};
+use crate::recent::Recent;
+use crate::rpc::known_map::KnownMap;
+use crate::rpc::known_users::KnownUsers;
+use crate::rpc::payloads::ClientPause;
+use crate::rpc::router::Router;
+use crate::scripts::Scripts;
+use crate::settings::Settings;
+use crate::time::HybridClock;
+use crate::tracking::{Sources, Tracking};
+use crate::upkeep::coverage::Coverage;
+use crate::upkeep::leader_watch::LeaderWatch;
+use crate::upkeep::moving::Progress;
+use crate::visits::Visits;
+use quorate_base::{Millis, NodeId};
+use quorate_config::Config;
+use quorate_host::tls::Credentials;
+use quorate_host::{BoxFuture, LookAtMemory};
+use quorate_raft::{Clocks, Group};
 
 /// Begins or ends a pause of a node's clients. The future ends when the requests that were running have.
 pub type Pauser = Box<dyn Fn(Option<ClientPause>) -> BoxFuture<'static, ()> + Send + Sync>;
@@ -51,7 +51,7 @@ pub struct NodeState {
     pub lagging: Arc<Contention>,
     /// Values that this gateway's last batches have written.
     pub recent: Arc<Recent>,
-    /// For each shard: the epoch of the cluster map, and the [settled](crate::machine::Shard::settled) version that the shard has told
+    /// For each shard: the epoch of the cluster map, and the [settled](quorate_machine::Shard::settled) version that the shard has told
     /// then. A version of another epoch may be that of a group which is gone.
     pub settled: Arc<Mutex<BTreeMap<u16, (u64, u64)>>>,
     pub time: Arc<HybridClock>,

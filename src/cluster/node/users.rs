@@ -7,13 +7,13 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::Node;
-use crate::base::Result;
-use crate::cluster::rpc::errors::{not_read, unexpected};
-use crate::cluster::rpc::known_users::{KnownUsers, LASTS};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::upkeep::rules::HOME;
-use crate::machine::users::{Users, UsersChange};
-use crate::machine::{Body, Read, Response, Seen};
+use crate::rpc::errors::{not_read, unexpected};
+use crate::rpc::known_users::{KnownUsers, LASTS};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::upkeep::rules::HOME;
+use quorate_base::Result;
+use quorate_machine::users::{Users, UsersChange};
+use quorate_machine::{Body, Read, Response, Seen};
 
 /// Added to [`LASTS`], since the nodes' clocks don't run equally fast.
 const MARGIN: Duration = Duration::from_millis(500);
@@ -68,7 +68,7 @@ impl Node {
     /// clients. Returns false, and changes nothing, if the change is about older users.
     ///
     /// # Errors
-    /// All but [`Error::Unknown`](crate::base::Error::Unknown) mean that nothing was changed.
+    /// All but [`Error::Unknown`](quorate_base::Error::Unknown) mean that nothing was changed.
     pub async fn change_users(&self, change: UsersChange) -> Result<bool> {
         match self.change(Body::Users(Box::new(change))).await? {
             Response::Done => {}

@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::PubSub;
-use crate::base::MISSED_CHANNEL;
-use crate::base::database::{name_of, split};
-use crate::base::events::Events;
-use crate::base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
-use crate::cluster::rpc::router::Router;
-use crate::cluster::settings::Settings;
-use crate::machine::Notice;
-use crate::raft::Group;
+use crate::rpc::router::Router;
+use crate::settings::Settings;
+use quorate_base::MISSED_CHANNEL;
+use quorate_base::database::{name_of, split};
+use quorate_base::events::Events;
+use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
+use quorate_machine::Notice;
+use quorate_raft::Group;
 
 /// Channels, each with a message.
 pub type Messages = Vec<(Bytes, Bytes)>;

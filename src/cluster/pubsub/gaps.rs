@@ -14,10 +14,10 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
 use super::{PATIENCE, PubSub, State};
-use crate::base::{GroupId, MISSED_CHANNEL, NodeId};
-use crate::cluster::rpc::messages::PeerRequest;
-use crate::cluster::rpc::payloads::{Kind, PubSubRequest};
-use crate::cluster::rpc::router::Router;
+use crate::rpc::messages::PeerRequest;
+use crate::rpc::payloads::{Kind, PubSubRequest};
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, MISSED_CHANNEL, NodeId};
 
 /// How often to look for lost links.
 const LOOK: Duration = Duration::from_millis(100);

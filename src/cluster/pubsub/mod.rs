@@ -18,12 +18,12 @@ use tokio::time::Instant;
 
 use self::events::Messages;
 use self::gaps::Undelivered;
-use crate::base::limits::{LISTENED_BYTES_MAX, LISTENED_COST, PUSHES_BYTES_MAX, PUSHES_MAX};
-use crate::base::{GroupId, MISSED_CHANNEL, NodeId};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::{Kind, PubSubReply, PubSubRequest};
-use crate::cluster::rpc::router::Router;
-use crate::machine::glob::matches;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::{Kind, PubSubReply, PubSubRequest};
+use crate::rpc::router::Router;
+use quorate_base::limits::{LISTENED_BYTES_MAX, LISTENED_COST, PUSHES_BYTES_MAX, PUSHES_MAX};
+use quorate_base::{GroupId, MISSED_CHANNEL, NodeId};
+use quorate_machine::glob::matches;
 
 /// Time for other nodes to answer.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::router::Router;
-use crate::base::{GroupId, NodeId};
-use crate::raft::{DiskLevel, Members, Need};
-use crate::txn::Work;
+use quorate_base::{GroupId, NodeId};
+use quorate_raft::{DiskLevel, Members, Need};
+use quorate_txn::Work;
 
 impl Router {
     /// Free space of this node's disk, and whether writes are refused because of it.

@@ -2,8 +2,8 @@
 
 use super::messages::PeerReply;
 use super::router::RouteError;
-use crate::base::{Error, RequestId};
-use crate::machine::Refusal;
+use quorate_base::{Error, RequestId};
+use quorate_machine::Refusal;
 
 pub fn busy() -> Error {
     Error::Retry("too many requests wait".into())

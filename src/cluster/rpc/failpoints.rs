@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fail::fail_point;
 
-use crate::machine::{Body, Request};
+use quorate_machine::{Body, Request};
 
 /// A request to a shard's leader, as far as the failpoints distinguish them.
 #[derive(Clone, Copy)]

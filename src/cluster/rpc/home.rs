@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::base::{Reply, TxnId};
-use crate::machine::Command;
+use quorate_base::{Reply, TxnId};
+use quorate_machine::Command;
 
 /// From a gateway to the home. Each is sent only once.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -12,12 +12,12 @@ use super::failpoints::Step;
 use super::messages::{Envelope, Failure, PeerReply, PeerRequest};
 use super::router::Router;
 use super::steps::Followed;
-use crate::base::limits::LARGE_BYTES;
-use crate::base::slot::slot_of;
-use crate::base::{GroupId, NodeId, codec, gateway_of};
-use crate::host::elsewhere;
-use crate::machine::{Body, Request, Response, Touches};
-use crate::raft::{Group, GroupError, Responder, SlowSteps};
+use quorate_base::limits::LARGE_BYTES;
+use quorate_base::slot::slot_of;
+use quorate_base::{GroupId, NodeId, codec, gateway_of};
+use quorate_host::elsewhere;
+use quorate_machine::{Body, Request, Response, Touches};
+use quorate_raft::{Group, GroupError, Responder, SlowSteps};
 
 /// Answers the requests that are neither proposals nor reads.
 pub trait Service: Send + Sync {

@@ -7,9 +7,9 @@ use arc_swap::ArcSwap;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use crate::base::{GroupId, NodeId};
-use crate::machine::map::{ClusterMap, Slots};
-use crate::ring::Ring;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::map::{ClusterMap, Slots};
+use quorate_ring::Ring;
 
 /// Earlier maps to keep. Each has some 40 KiB once slots have moved.
 const PAST_MAX: usize = 64;
@@ -125,7 +125,7 @@ fn ring_of(founding: &Arc<Ring>, slots: &Slots) -> Arc<Ring> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::slot::SLOTS;
+    use quorate_base::slot::SLOTS;
 
     #[test]
     fn only_newer_maps_are_taken() {

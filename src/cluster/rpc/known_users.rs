@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::machine::users::Users;
+use quorate_machine::users::Users;
 
 /// How long a node relies on its users without hearing that they are still the newest. Longer than an election takes.
 pub const LASTS: Duration = Duration::from_secs(10);
@@ -138,7 +138,7 @@ impl KnownUsers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::users::UsersChange;
+    use quorate_machine::users::UsersChange;
 
     fn users(version: u64) -> Arc<Users> {
         let mut users = Users::default();

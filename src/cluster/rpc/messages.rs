@@ -22,17 +22,17 @@ use super::payloads::{Admission, Applicant, ClientPause};
 use super::payloads::{CopyReply, CopyRequest};
 use super::payloads::{PubSubReply, PubSubRequest};
 use super::payloads::{TrackReply, TrackRequest};
-use crate::base::{AttemptId, GroupId, Millis, NodeId, Reply, TxnId};
-use crate::cluster::settings::Setting;
-use crate::machine::commands::Need;
-use crate::machine::settings::StoredSettings;
-use crate::machine::users::Users;
-use crate::machine::{
+use crate::settings::Setting;
+use quorate_base::{AttemptId, GroupId, Millis, NodeId, Reply, TxnId};
+use quorate_machine::commands::Need;
+use quorate_machine::settings::StoredSettings;
+use quorate_machine::users::Users;
+use quorate_machine::{
     ClusterState, Command, Decision, Digest, Holdings, Listing, Read, Request, Response, Seen, SlotState,
 };
-use crate::raft::{DiskLevel, GroupError, SlowStep};
-use crate::ring::relief::Load;
-use crate::txn::{Answer, Txn};
+use quorate_raft::{DiskLevel, GroupError, SlowStep};
+use quorate_ring::relief::Load;
+use quorate_txn::{Answer, Txn};
 
 /// A request to a node, mostly to the leader of a group. Each may be sent again without harm.
 ///
@@ -93,7 +93,7 @@ pub enum PeerRequest {
         least: usize,
         patience_ms: u64,
     },
-    /// Shard: hold back plain writes of these keys, or of all for `None`. See [`Group::reserve`](crate::raft::Group::reserve).
+    /// Shard: hold back plain writes of these keys, or of all for `None`. See [`Group::reserve`](quorate_raft::Group::reserve).
     Reserve {
         keys: Option<Vec<Bytes>>,
         ms: u64,
@@ -368,9 +368,9 @@ pub struct Envelope<A> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::codec;
-    use crate::machine::PartStart;
-    use crate::machine::keyspace::{Blob, Value};
+    use quorate_base::codec;
+    use quorate_machine::PartStart;
+    use quorate_machine::keyspace::{Blob, Value};
 
     /// The bytes of wire versions 16 and 17. They may only change when no release speaks these any more.
     #[test]

@@ -1,6 +1,6 @@
 //! Chooses the coordinator for a transaction that has no number from its client.
 
-use crate::base::NodeId;
+use quorate_base::NodeId;
 
 /// Index of the coordinator whose leader also leads most of the transaction's shards. Its messages to those
 /// shards stay on that node, and their log entries reach the followers together with its own. Ties go to a

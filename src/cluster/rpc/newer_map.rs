@@ -4,8 +4,8 @@ use tokio::time::Instant;
 
 use super::messages::{PeerReply, PeerRequest};
 use super::router::Router;
-use crate::base::GroupId;
-use crate::machine::{Read, Seen};
+use quorate_base::GroupId;
+use quorate_machine::{Read, Seen};
 
 impl Router {
     /// Asks the first coordinator for a newer map than the known one. Callers that come while an answer is awaited share the next one.

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::base::{GroupId, Millis, NodeId};
-use crate::machine::map::{ClusterMap, Member};
-use crate::machine::{Changes, PartStart, Rules, TrackerId};
-use crate::raft::DiskLevel;
+use quorate_base::{GroupId, Millis, NodeId};
+use quorate_machine::map::{ClusterMap, Member};
+use quorate_machine::{Changes, PartStart, Rules, TrackerId};
+use quorate_raft::DiskLevel;
 
 /// Identifies one wait of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

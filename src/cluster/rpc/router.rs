@@ -18,12 +18,12 @@ use super::known_map::KnownMap;
 use super::messages::{Envelope, Failure, PeerReply, PeerRequest};
 use super::nearest::nearest;
 use super::writers::Writers;
-use crate::base::codec::CodecError;
-use crate::base::limits::LARGE_BYTES;
-use crate::base::{GroupId, NodeId, codec};
-use crate::host::elsewhere;
-use crate::machine::{Read, Rules};
-use crate::raft::{Group, Groups, Links, Missing, NOT_FINAL, SlowSteps};
+use quorate_base::codec::CodecError;
+use quorate_base::limits::LARGE_BYTES;
+use quorate_base::{GroupId, NodeId, codec};
+use quorate_host::elsewhere;
+use quorate_machine::{Read, Rules};
+use quorate_raft::{Group, Groups, Links, Missing, NOT_FINAL, SlowSteps};
 
 /// Pause after a try that found no leader. It doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(5);

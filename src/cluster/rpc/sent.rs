@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::limits::SENT_MAX;
-use crate::base::{GroupId, TxnId};
+use quorate_base::limits::SENT_MAX;
+use quorate_base::{GroupId, TxnId};
 
 /// Something that a command has waited for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

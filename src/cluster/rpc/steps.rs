@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::traces::{self, Traced, What};
-use crate::base::{GroupId, Spent, TxnId};
-use crate::machine::{Body, No, Refusal, Request, Response, Vote};
-use crate::raft::{Applied, GroupError, SlowSteps};
+use quorate_base::{GroupId, Spent, TxnId};
+use quorate_machine::{Body, No, Refusal, Request, Response, Vote};
+use quorate_raft::{Applied, GroupError, SlowSteps};
 
 /// The target of the log lines, for filters.
 pub const TARGET: &str = "steps";
@@ -115,8 +115,8 @@ fn word(answer: &Result<Applied, GroupError>) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{AttemptId, RequestId};
-    use crate::machine::{Finish, Mode};
+    use quorate_base::{AttemptId, RequestId};
+    use quorate_machine::{Finish, Mode};
 
     #[test]
     fn all_steps_of_a_transaction_have_its_id() {

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::sent::{self, Sent};
-use crate::base::{GroupId, Spent, TxnId};
+use quorate_base::{GroupId, Spent, TxnId};
 
 /// Something that has ended now.
 #[derive(Debug, Clone, Copy)]

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::messages::PeerRequest;
-use crate::machine::{Body, Command, Read};
-use crate::raft::time_for;
+use quorate_machine::{Body, Command, Read};
+use quorate_raft::time_for;
 
 /// Time for each key, in addition to that for its bytes. A busy machine needs it to lock the key, change it on
 /// all replicas and reply.
@@ -58,7 +58,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::machine::Request;
+    use quorate_machine::Request;
 
     #[test]
     fn requests_with_more_keys_get_more_time() {
@@ -69,7 +69,7 @@ mod tests {
             let body = Body::Run {
                 commands: vec![reads(keys)],
                 conditions: Vec::new(),
-                mode: crate::machine::Mode::Together,
+                mode: quorate_machine::Mode::Together,
             };
             let asked = PeerRequest::Propose(Request::anonymous(body)).time();
             assert_eq!(asked, time_for_commands(&[reads(keys)]));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::base::{GroupId, NodeId};
+use quorate_base::{GroupId, NodeId};
 
 /// One of so many writes is sampled. It is a prime, so that a client that uses a few keys in turn doesn't always show the same one.
 const SAMPLE_EVERY: u64 = 13;

@@ -8,15 +8,15 @@ use futures::future::{BoxFuture, Shared, pending};
 use tokio::sync::watch;
 
 use super::StartError;
-use crate::base::NodeId;
-use crate::cluster::joining::newcomer::announce;
-use crate::cluster::joining::remembered::{known_nonce, member_of};
-use crate::cluster::rpc::known_map::KnownMap;
-use crate::config::Config;
-use crate::host::Network;
-use crate::machine::map::{ClusterMap, Member};
-use crate::raft::Links;
-use crate::storage::{Identity, Store};
+use crate::joining::newcomer::announce;
+use crate::joining::remembered::{known_nonce, member_of};
+use crate::rpc::known_map::KnownMap;
+use quorate_base::NodeId;
+use quorate_config::Config;
+use quorate_host::Network;
+use quorate_machine::map::{ClusterMap, Member};
+use quorate_raft::Links;
+use quorate_storage::{Identity, Store};
 
 /// Pause between two looks at the links.
 const LOOK: Duration = Duration::from_secs(1);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::host::{Clock, LookAtMemory, Network, Tcp, system_clock, system_memory};
-use crate::storage::{Directory, Disk, StartFlusher, Synced, Tell, flusher_thread};
+use quorate_host::{Clock, LookAtMemory, Network, Tcp, system_clock, system_memory};
+use quorate_storage::{Directory, Disk, StartFlusher, Synced, Tell, flusher_thread};
 
 /// Opens the node's disk. Called when its addresses are already bound.
 pub type OpenDisk = dyn Fn() -> io::Result<Arc<dyn Disk>> + Send + Sync;
@@ -44,7 +44,7 @@ impl Env {
     reason = "a full channel would make the flusher wait for a thread that may itself be waiting for space in the flusher's \
               queue; the channel holds no more than the groups' unfinished writes"
 )]
-pub(in crate::cluster) fn tell_here() -> Tell {
+pub(crate) fn tell_here() -> Tell {
     let (synced, mut reply) = mpsc::unbounded_channel::<Synced>();
     tokio::spawn(async move {
         while let Some(synced) = reply.recv().await {

@@ -10,15 +10,15 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::replicas::Replicas;
-use crate::base::{GroupId, NodeId};
-use crate::cluster::joining::newcomer::JoinError;
-use crate::cluster::joining::remembered::{keep_map, keep_settings, keep_users};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::upkeep::rules::HOME;
-use crate::machine::map::ClusterMap;
-use crate::machine::{Coordinator, Machine, Read, Seen};
-use crate::raft::{Group, delete_replica};
-use crate::storage::{GroupLog, Store};
+use crate::joining::newcomer::JoinError;
+use crate::joining::remembered::{keep_map, keep_settings, keep_users};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::upkeep::rules::HOME;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::map::ClusterMap;
+use quorate_machine::{Coordinator, Machine, Read, Seen};
+use quorate_raft::{Group, delete_replica};
+use quorate_storage::{GroupLog, Store};
 
 const EVERY: Duration = Duration::from_millis(100);
 /// Time for a leader to answer.

@@ -24,17 +24,17 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::StartError;
-use crate::base::{GroupId, NodeId};
-use crate::cluster::joining::admission::ANY_EPOCH;
-use crate::cluster::joining::newcomer::{CALL_EVERY, barred};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::Router;
-use crate::cluster::upkeep::rules::HOME;
-use crate::config::Config;
-use crate::host::{Network, random_u64};
-use crate::machine::{Read, Seen};
-use crate::raft::{Group, Groups, Links, PeerHello};
-use crate::storage::{Identity, Store};
+use crate::joining::admission::ANY_EPOCH;
+use crate::joining::newcomer::{CALL_EVERY, barred};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use crate::upkeep::rules::HOME;
+use quorate_base::{GroupId, NodeId};
+use quorate_config::Config;
+use quorate_host::{Network, random_u64};
+use quorate_machine::{Read, Seen};
+use quorate_raft::{Group, Groups, Links, PeerHello};
+use quorate_storage::{Identity, Store};
 
 /// Whether a cluster has data that this node lacks. `None`: too few peers have told. One that is being refilled has none either, but knows
 /// of it. It may be the only one that has told so far, and after the loss of a majority such nodes are more than half.

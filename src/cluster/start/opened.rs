@@ -6,9 +6,9 @@ use std::sync::Arc;
 use super::StartError;
 use super::env::{Env, tell_here};
 use super::salvage::Pending;
-use crate::base::NodeId;
-use crate::config::Config;
-use crate::storage::{Disk, Identity, Journal, KEEP_IT, Snapshots, Store};
+use quorate_base::NodeId;
+use quorate_config::Config;
+use quorate_storage::{Disk, Identity, Journal, KEEP_IT, Snapshots, Store};
 
 fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> std::io::Result<Snapshots> {
     let current = |group| {
@@ -21,7 +21,7 @@ fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> std::io::Result<Sna
 }
 
 /// The content of a data directory.
-pub(in crate::cluster) struct Opened {
+pub(crate) struct Opened {
     pub store: Store,
     pub known: Option<Identity>,
     pub journal: Journal,

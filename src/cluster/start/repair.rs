@@ -15,17 +15,17 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::salvage::Pending;
-use crate::base::{GroupId, NodeId};
-use crate::cluster::joining::remembered::keep_map;
-use crate::cluster::node::Node;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::Router;
-use crate::cluster::upkeep::rules::HOME;
-use crate::machine::map::MapChange;
-use crate::machine::{Body, Holdings, Request, Response, Rules, SlotStep};
-use crate::raft::Group;
-use crate::ring::recovery::{Repair, repair};
-use crate::storage::Store;
+use crate::joining::remembered::keep_map;
+use crate::node::Node;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use crate::upkeep::rules::HOME;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::map::MapChange;
+use quorate_machine::{Body, Holdings, Request, Response, Rules, SlotStep};
+use quorate_raft::Group;
+use quorate_ring::recovery::{Repair, repair};
+use quorate_storage::Store;
 
 const AGAIN: Duration = Duration::from_millis(100);
 /// Time for a node to answer, and for a step to be logged. Then it is sent again.

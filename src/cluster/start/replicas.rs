@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{join, term};
-use crate::base::{GroupId, Mutant, NodeId, mutant};
-use crate::cluster::commit::driver::Driver;
-use crate::cluster::node::state::NodeState;
-use crate::cluster::rpc::router::Router;
-use crate::config::Config;
-use crate::host::Clock;
-use crate::raft::{Confirmer, Gathering, Group, GroupOptions, Groups, HibernationOptions, Links};
-use crate::storage::archive::Archive;
-use crate::storage::{Journal, Snapshots};
+use crate::commit::driver::Driver;
+use crate::node::state::NodeState;
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, Mutant, NodeId, mutant};
+use quorate_config::Config;
+use quorate_host::Clock;
+use quorate_raft::{Confirmer, Gathering, Group, GroupOptions, Groups, HibernationOptions, Links};
+use quorate_storage::archive::Archive;
+use quorate_storage::{Journal, Snapshots};
 
 /// What replicas need of the node.
 #[derive(Clone)]

@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::base::{GroupId, NodeId, codec};
-use crate::cluster::joining::remembered::last_map;
-use crate::machine::Rules;
-use crate::raft::{Remainder, remainder};
-use crate::storage::{Identity, Journal, Record, Store};
+use crate::joining::remembered::last_map;
+use quorate_base::{GroupId, NodeId, codec};
+use quorate_machine::Rules;
+use quorate_raft::{Remainder, remainder};
+use quorate_storage::{Identity, Journal, Record, Store};
 
 /// Name of the record with the cluster's id before, and the lost nodes, until all is done and repaired.
 const BEGUN: &str = "salvage";
@@ -170,7 +170,7 @@ async fn write(journal: &Journal, records: Vec<Record>) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::open_store;
+    use quorate_storage::open_store;
 
     #[test]
     fn all_nodes_that_are_left_get_the_same_new_id_even_if_one_begins_again() {

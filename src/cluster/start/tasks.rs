@@ -12,20 +12,20 @@ use super::repair::Repairing;
 use super::replicas::Replicas;
 use super::salvage::Pending;
 use super::{MAP, join};
-use crate::cluster::commit::forgetting;
-use crate::cluster::commit::recovery::Recovery;
-use crate::cluster::joining::host;
-use crate::cluster::joining::remembered::last_users;
-use crate::cluster::node::Node;
-use crate::cluster::upkeep::digests::Digests;
-use crate::cluster::upkeep::founding;
-use crate::cluster::upkeep::housekeeping::Housekeeping;
-use crate::cluster::upkeep::moving::Moving;
-use crate::cluster::upkeep::planning::Planning;
-use crate::cluster::upkeep::relieving::Relieving;
-use crate::cluster::upkeep::slots::SlotMoving;
-use crate::raft::ClusterData;
-use crate::storage::Store;
+use crate::commit::forgetting;
+use crate::commit::recovery::Recovery;
+use crate::joining::host;
+use crate::joining::remembered::last_users;
+use crate::node::Node;
+use crate::upkeep::digests::Digests;
+use crate::upkeep::founding;
+use crate::upkeep::housekeeping::Housekeeping;
+use crate::upkeep::moving::Moving;
+use crate::upkeep::planning::Planning;
+use crate::upkeep::relieving::Relieving;
+use crate::upkeep::slots::SlotMoving;
+use quorate_raft::ClusterData;
+use quorate_storage::Store;
 
 impl Node {
     /// Follows the cluster map, and tells the others where this node is reached.

@@ -8,11 +8,11 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use crate::base::{Mutant, NodeId, mutant};
-use crate::cluster::rpc::messages::PeerRequest;
-use crate::cluster::rpc::router::Router;
-use crate::machine::{Body, Request};
-use crate::raft::{Group, Links, Term};
+use crate::rpc::messages::PeerRequest;
+use crate::rpc::router::Router;
+use quorate_base::{Mutant, NodeId, mutant};
+use quorate_machine::{Body, Request};
+use quorate_raft::{Group, Links, Term};
 
 /// Time for a leader to commit an entry.
 const COMMIT: Duration = Duration::from_secs(5);

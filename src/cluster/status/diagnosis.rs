@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::base::NodeId;
-use crate::cluster::rpc::payloads::Slowness;
-use crate::host::tls::EXPIRED;
+use crate::rpc::payloads::Slowness;
+use quorate_base::NodeId;
+use quorate_host::tls::EXPIRED;
 
 /// Most names in a sentence.
 const NAMES_MAX: usize = 4;

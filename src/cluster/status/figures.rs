@@ -8,13 +8,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::base::limits::WAIT_STEP_MS;
-use crate::base::{GroupId, Millis};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::Size;
-use crate::machine::Tally;
-use crate::raft::Group;
+use crate::node::Node;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::Size;
+use quorate_base::limits::WAIT_STEP_MS;
+use quorate_base::{GroupId, Millis};
+use quorate_machine::Tally;
+use quorate_raft::Group;
 
 /// Time for a group to answer.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::measures::Counted;
-use crate::base::{GroupId, NodeId};
-use crate::cluster::commit::outcomes::Outcomes;
-use crate::cluster::node::Node;
-use crate::machine::{Machine, Tally};
-use crate::raft::Group;
-use crate::storage::archive::{Archive, ArchiveFigures};
+use crate::commit::outcomes::Outcomes;
+use crate::node::Node;
+use quorate_base::measures::Counted;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::{Machine, Tally};
+use quorate_raft::Group;
+use quorate_storage::archive::{Archive, ArchiveFigures};
 
 /// Measurements of the node's log and disk. Times are in nanoseconds.
 #[derive(Debug, Clone, Default)]

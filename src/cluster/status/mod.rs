@@ -15,14 +15,14 @@ use std::time::Duration;
 use serde::Serialize;
 
 use self::diagnosis::{FullGroup, LostGroup};
-use crate::base::{GroupId, NodeId, Policy};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::payloads::Slowness;
-use crate::cluster::settings::SettingStatus;
-use crate::cluster::upkeep::delays::Delay;
-use crate::host::tls::Credentials;
-use crate::machine::Machine;
-use crate::raft::GroupStatus;
+use crate::node::Node;
+use crate::rpc::payloads::Slowness;
+use crate::settings::SettingStatus;
+use crate::upkeep::delays::Delay;
+use quorate_base::{GroupId, NodeId, Policy};
+use quorate_host::tls::Credentials;
+use quorate_machine::Machine;
+use quorate_raft::GroupStatus;
 
 #[derive(Debug, Clone, Serialize)]
 pub struct NodeStatus {
@@ -182,7 +182,7 @@ impl Node {
             ShardShare {
                 shard,
                 slots,
-                share: slots as f64 * 100.0 / f64::from(crate::ring::SLOTS),
+                share: slots as f64 * 100.0 / f64::from(quorate_ring::SLOTS),
                 keys: held.filter(|_| !filling).map(|(keys, _)| keys),
                 filling,
                 prepared: held.map(|(_, prepared)| prepared),

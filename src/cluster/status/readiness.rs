@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use crate::base::{GroupId, NodeId};
-use crate::cluster::node::Node;
-use crate::cluster::upkeep::leader_watch::clock_is_off;
-use crate::cluster::upkeep::outage::names;
-use crate::raft::{DiskLevel, Missing};
+use crate::node::Node;
+use crate::upkeep::leader_watch::clock_is_off;
+use crate::upkeep::outage::names;
+use quorate_base::{GroupId, NodeId};
+use quorate_raft::{DiskLevel, Missing};
 
 /// The state of a node for health checks.
 ///

@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::base::{GroupId, NodeId, TxnId};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::raft::SlowStep;
+use crate::node::Node;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use quorate_base::{GroupId, NodeId, TxnId};
+use quorate_raft::SlowStep;
 
 /// Time for the nodes to answer. What one of them knows is missing if it doesn't.
 const PATIENCE: Duration = Duration::from_secs(1);

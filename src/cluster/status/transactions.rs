@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::base::{GroupId, Millis, TxnId};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::machine::{Listing, Row, State, Wait};
+use crate::node::Node;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use quorate_base::{GroupId, Millis, TxnId};
+use quorate_machine::{Listing, Row, State, Wait};
 
 /// Time for a group to answer. Short, so that a group without a leader doesn't hold up the list.
 const PATIENCE: Duration = Duration::from_secs(1);

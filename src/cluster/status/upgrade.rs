@@ -11,14 +11,14 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::base::NodeId;
-use crate::cluster::node::Node;
-use crate::cluster::rpc::errors::unexpected;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::Release;
-use crate::cluster::upkeep::rules::{HOME, releases};
-use crate::machine::map::MapChange;
-use crate::machine::{Body, Read, Request, Response, Rules, Seen};
+use crate::node::Node;
+use crate::rpc::errors::unexpected;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::Release;
+use crate::upkeep::rules::{HOME, releases};
+use quorate_base::NodeId;
+use quorate_machine::map::MapChange;
+use quorate_machine::{Body, Read, Request, Response, Rules, Seen};
 
 /// Time for the map, and for the nodes.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -5,11 +5,11 @@ use bytes::Bytes;
 
 use super::Tracking;
 use super::table::Written;
-use crate::base::{GroupId, RequestId};
-use crate::cluster::rpc::known_map::KnownMap;
-use crate::cluster::rpc::router::Router;
-use crate::machine::{Command, Touches};
-use crate::ring::Ring;
+use crate::rpc::known_map::KnownMap;
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, RequestId};
+use quorate_machine::{Command, Touches};
+use quorate_ring::Ring;
 
 /// A client that tracks.
 #[derive(Clone)]

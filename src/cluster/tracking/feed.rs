@@ -15,11 +15,11 @@ use tokio::time::Instant;
 
 use super::Inner;
 use super::source::{CONFIRM, NEXT};
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::{TrackReply, TrackRequest};
-use crate::cluster::rpc::router::Router;
-use crate::machine::TrackerId;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::{TrackReply, TrackRequest};
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::TrackerId;
 
 /// Time for an answer, in addition to the time for which the source may wait.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
+use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
 
 /// What a client has to remove from its cache.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -42,13 +42,13 @@ pub use source::Sources;
 use table::Table;
 pub use table::TrackingOptions;
 
-use crate::base::limits::TRACKED_PREFIXES_MAX;
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::payloads::{TrackReply, TrackRequest};
-use crate::cluster::rpc::router::Router;
-use crate::cluster::settings::Settings;
-use crate::host::free;
-use crate::ring::{Placement, Ring};
+use crate::rpc::payloads::{TrackReply, TrackRequest};
+use crate::rpc::router::Router;
+use crate::settings::Settings;
+use quorate_base::limits::TRACKED_PREFIXES_MAX;
+use quorate_base::{GroupId, NodeId};
+use quorate_host::free;
+use quorate_ring::{Placement, Ring};
 
 /// How long `CLIENT TRACKING ON` waits until the sources know the client's prefixes. If they know them only
 /// later, the client is then told to invalidate everything.

@@ -15,12 +15,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::{TrackReply, TrackRequest};
-use crate::cluster::rpc::router::Router;
-use crate::machine::{Changes, TrackerId};
-use crate::raft::Group;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::{TrackReply, TrackRequest};
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::{Changes, TrackerId};
+use quorate_raft::Group;
 
 /// How long [`TrackRequest::Next`] waits for a write.
 pub const NEXT: Duration = Duration::from_secs(1);

@@ -15,10 +15,10 @@ use smallvec::SmallVec;
 pub use own::Written;
 
 use super::inbox::{Inbox, Invalidation};
-use crate::base::database::split;
-use crate::base::limits::TRACKED_BYTES_MAX;
-use crate::base::{GroupId, RequestId};
-use crate::machine::Changes;
+use quorate_base::database::split;
+use quorate_base::limits::TRACKED_BYTES_MAX;
+use quorate_base::{GroupId, RequestId};
+use quorate_machine::Changes;
 
 /// The options of `CLIENT TRACKING`.
 #[derive(Debug, Clone, Default)]

@@ -9,12 +9,12 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::rules::HOME;
-use crate::base::GroupId;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::LogEnd;
-use crate::cluster::rpc::router::Router;
-use crate::raft::Group;
-use crate::storage::archive::{Archive, LogEnds};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::LogEnd;
+use crate::rpc::router::Router;
+use quorate_base::GroupId;
+use quorate_raft::Group;
+use quorate_storage::archive::{Archive, LogEnds};
 
 const EVERY: Duration = Duration::from_secs(1);
 

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::outage::names;
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::messages::PeerRequest;
-use crate::cluster::rpc::router::Router;
-use crate::raft::Links;
+use crate::rpc::messages::PeerRequest;
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, NodeId};
+use quorate_raft::Links;
 
 const EVERY: Duration = Duration::from_secs(1);
 /// How long a node's word counts. It repeats it every second.

@@ -8,8 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::base::NodeId;
-use crate::cluster::rpc::payloads::Slowness;
+use crate::rpc::payloads::Slowness;
+use quorate_base::NodeId;
 
 /// The shortest of so many measurements counts, so that a single hiccup doesn't.
 const MEASUREMENTS: usize = 5;

@@ -22,11 +22,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::Router;
-use crate::machine::{Body, Digest, Request};
-use crate::raft::{Group, Groups};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::{Body, Digest, Request};
+use quorate_raft::{Group, Groups};
 
 pub struct Digests {
     pub me: NodeId,

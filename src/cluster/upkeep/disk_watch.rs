@@ -7,19 +7,19 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::delays::{Delay, Delays};
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::messages::PeerRequest;
-use crate::cluster::rpc::router::Router;
-use crate::host::blocking;
-use crate::raft::{DiskLevel, Group, Groups, Links};
-use crate::storage::Journal;
+use crate::rpc::messages::PeerRequest;
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, NodeId};
+use quorate_host::blocking;
+use quorate_raft::{DiskLevel, Group, Groups, Links};
+use quorate_storage::Journal;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How often the other nodes get a report while space is short. They get one at once when refusals start or end.
 const TELL_EVERY: Duration = Duration::from_millis(500);
 const MIB: u64 = 1 << 20;
 
-pub(in crate::cluster) struct DiskWatch {
+pub(crate) struct DiskWatch {
     pub me: NodeId,
     pub groups: Arc<Groups>,
     pub links: Links,

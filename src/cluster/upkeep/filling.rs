@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::machine::Shard;
-use crate::raft::{DiskLevel, Group};
+use quorate_machine::Shard;
+use quorate_raft::{DiskLevel, Group};
 
 /// A node is being filled if its keys have grown by so many bytes within this time.
 const GROWTH_BYTES_MIN: u64 = 16 << 20;

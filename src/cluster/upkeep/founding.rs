@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::rules::{HOME, in_map, releases};
-use crate::base::NodeId;
-use crate::cluster::joining::remembered::member_of;
-use crate::cluster::rpc::router::Router;
-use crate::config::Config;
-use crate::machine::map::{ClusterMap, MapChange};
-use crate::machine::{Body, Request, Rules};
+use crate::joining::remembered::member_of;
+use crate::rpc::router::Router;
+use quorate_base::NodeId;
+use quorate_config::Config;
+use quorate_machine::map::{ClusterMap, MapChange};
+use quorate_machine::{Body, Request, Rules};
 
 const LOOK: Duration = Duration::from_millis(50);
 /// Time for a node to answer.

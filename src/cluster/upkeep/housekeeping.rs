@@ -12,16 +12,16 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::filling::{Filling, Sizes};
 use super::leaders::Leaders;
 use super::rules::{Agreed, Raising};
-use crate::base::{GroupId, NodeId};
-use crate::cluster::blocking::blocked_clients::BlockedClients;
-use crate::cluster::memory::Memory;
-use crate::cluster::rpc::router::Router;
-use crate::cluster::rpc::writers::Writes;
-use crate::cluster::settings::Settings;
-use crate::cluster::tracking::Sources;
-use crate::config::Leading;
-use crate::machine::{Body, Machine, Request};
-use crate::raft::{Clocks, Group, Groups, Links, PeerHello};
+use crate::blocking::blocked_clients::BlockedClients;
+use crate::memory::Memory;
+use crate::rpc::router::Router;
+use crate::rpc::writers::Writes;
+use crate::settings::Settings;
+use crate::tracking::Sources;
+use quorate_base::{GroupId, NodeId};
+use quorate_config::Leading;
+use quorate_machine::{Body, Machine, Request};
+use quorate_raft::{Clocks, Group, Groups, Links, PeerHello};
 
 const TICK: Duration = Duration::from_millis(100);
 /// The log that is kept behind a snapshot is the size of log that makes a snapshot due, divided by this.

@@ -23,14 +23,14 @@ use tokio::time::{Instant, timeout};
 use super::delays::{Delay, Delays};
 use super::outage::Outage;
 use super::rules::{Agreed, HOME};
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::known_map::KnownMap;
-use crate::cluster::rpc::known_users::{self, KnownUsers};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::{LogEnd, Pulse};
-use crate::cluster::rpc::router::Router;
-use crate::machine::{Coordinator, Machine, Read};
-use crate::raft::{ClockVerdict, Clocks, Group};
+use crate::rpc::known_map::KnownMap;
+use crate::rpc::known_users::{self, KnownUsers};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::{LogEnd, Pulse};
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::{Coordinator, Machine, Read};
+use quorate_raft::{ClockVerdict, Clocks, Group};
 
 /// How often the other nodes are asked.
 const EVERY: Duration = Duration::from_millis(500);

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::writers::Writes;
+use crate::rpc::writers::Writes;
+use quorate_base::{GroupId, NodeId};
 
 /// At a lower rate of writes, another leader isn't worth an election.
 const WRITES_A_SECOND_MIN: f64 = 200.0;
@@ -109,7 +109,7 @@ impl Tenure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::rpc::writers::Writers;
+    use crate::rpc::writers::Writers;
 
     const GROUP: GroupId = GroupId::Shard(0);
     const LOOK: Duration = Duration::from_secs(2);

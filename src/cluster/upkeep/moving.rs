@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::rules::HOME;
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::messages::PeerRequest;
-use crate::cluster::rpc::router::Router;
-use crate::machine::map::{ClusterMap, MapChange};
-use crate::machine::{Body, Machine, Request, Rules};
-use crate::raft::{Changing, Group};
-use crate::ring::planner::voters_after;
+use crate::rpc::messages::PeerRequest;
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::map::{ClusterMap, MapChange};
+use quorate_machine::{Body, Machine, Request, Rules};
+use quorate_raft::{Changing, Group};
+use quorate_ring::planner::voters_after;
 
 const EVERY: Duration = Duration::from_millis(100);
 /// Time to report a move. It is reported again until the map has it.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::GroupId;
-use crate::raft::Missing;
+use quorate_base::GroupId;
+use quorate_raft::Missing;
 
 /// A change is logged when it has lasted this long. Elections are shorter.
 const SETTLED: Duration = Duration::from_secs(4);

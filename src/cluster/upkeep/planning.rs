@@ -10,14 +10,14 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::rules::HOME;
-use crate::base::{Millis, NodeId};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::Router;
-use crate::machine::map::{ClusterMap, MapChange};
-use crate::machine::{Body, Coordinator, Machine, Request};
-use crate::raft::Group;
-use crate::ring::planner::{Seen, Sizes, next_changes};
-use crate::ring::slots::next_slots;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use quorate_base::{Millis, NodeId};
+use quorate_machine::map::{ClusterMap, MapChange};
+use quorate_machine::{Body, Coordinator, Machine, Request};
+use quorate_raft::Group;
+use quorate_ring::planner::{Seen, Sizes, next_changes};
+use quorate_ring::slots::next_slots;
 
 /// How often to look for changes that the map doesn't tell of.
 const EVERY: Duration = Duration::from_millis(500);

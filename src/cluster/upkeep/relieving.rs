@@ -10,13 +10,13 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::rules::HOME;
-use crate::base::GroupId;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::Router;
-use crate::machine::map::{ClusterMap, MapChange};
-use crate::machine::{Body, Request};
-use crate::raft::Group;
-use crate::ring::relief::{Load, Measure, overloaded, relief};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use quorate_base::GroupId;
+use quorate_machine::map::{ClusterMap, MapChange};
+use quorate_machine::{Body, Request};
+use quorate_raft::Group;
+use quorate_ring::relief::{Load, Measure, overloaded, relief};
 
 /// A shard hands over slots when so many checks in a row have found it overloaded.
 const CHECKS: u32 = 15;

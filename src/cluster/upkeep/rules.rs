@@ -15,12 +15,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::base::{GroupId, NodeId};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::payloads::Release;
-use crate::cluster::rpc::router::Router;
-use crate::machine::{Body, Coordinator, Machine, Request, Rules};
-use crate::raft::Group;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::Release;
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::{Body, Coordinator, Machine, Request, Rules};
+use quorate_raft::Group;
 
 /// The group whose state has the cluster map.
 pub const HOME: GroupId = GroupId::Coordinator(0);

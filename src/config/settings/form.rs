@@ -1,7 +1,7 @@
 //! Converts the value of a setting between text and the number that a node keeps.
 
-use crate::base::memory::parse_bytes;
-use crate::base::{Events, Policy};
+use quorate_base::memory::parse_bytes;
+use quorate_base::{Events, Policy};
 
 /// How a setting's value is parsed and shown.
 #[derive(Debug, Clone, Copy)]

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::form::Form;
-use crate::base::Policy;
+use quorate_base::Policy;
 
 const POSITIVE: Form = Form::Int(0, i64::MAX);
 const SMALL: Form = Form::Int(0, 2_147_483_647);

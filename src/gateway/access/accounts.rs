@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::limits::Place;
 use super::selector::Selector;
 use super::user::User;
-use crate::machine::users::Users;
+use quorate_machine::users::Users;
 
 /// The user of connections that haven't named another.
 pub const DEFAULT: &str = "default";

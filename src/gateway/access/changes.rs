@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::accounts::{Account, Accounts, DEFAULT};
 use super::user::User;
-use crate::base::Reply;
-use crate::base::limits::USERS_BYTES_MAX;
-use crate::cluster::Node;
-use crate::host::random_u64;
-use crate::machine::users::UsersChange;
+use quorate_base::Reply;
+use quorate_base::limits::USERS_BYTES_MAX;
+use quorate_cluster::Node;
+use quorate_host::random_u64;
+use quorate_machine::users::UsersChange;
 
 /// How often a change is tried if other clients change the users at the same time.
 const TRIES: usize = 64;

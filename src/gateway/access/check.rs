@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::index::{self, Entry};
 use super::selector::{Access, Selector};
 use super::user::User;
-use crate::gateway::catalogue::command::places;
-use crate::machine::commands::{self, key_places};
+use crate::catalogue::command::places;
+use quorate_machine::commands::{self, key_places};
 
 /// Why a user may not run a request.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use super::check::Denied;
 use super::index::{self, Entry};
 use super::limits::{Limited, Limits, Usages};
 use super::refusals::{Context, Refusal, Refusals, kept};
-use crate::base::Reply;
-use crate::cluster::KnownUsers;
+use quorate_base::Reply;
+use quorate_cluster::KnownUsers;
 
 const UNSURE: &str =
     "CLUSTERDOWN this node is cut off, and doesn't know whether its users are still right. Nothing was done";
@@ -221,7 +221,7 @@ impl Doors {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::users::{UserRules, Users, UsersChange};
+    use quorate_machine::users::{UserRules, Users, UsersChange};
 
     #[test]
     fn a_node_that_is_cut_off_tells_its_users_only_its_state() {

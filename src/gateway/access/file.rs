@@ -11,9 +11,9 @@ use super::accounts::{Accounts, DEFAULT};
 use super::changes::{Edit, change};
 use super::selector::{RuleError, has_space};
 use super::user::{User, merged};
-use crate::base::Reply;
-use crate::cluster::Node;
-use crate::config::AccessSection;
+use quorate_base::Reply;
+use quorate_cluster::Node;
+use quorate_config::AccessSection;
 
 /// The users in a config. `None`: it has none.
 pub type FirstUsers = Option<BTreeMap<Bytes, User>>;

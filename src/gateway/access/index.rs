@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use crate::base::Names;
-use crate::gateway::catalogue::facts::{self, Fact};
+use crate::catalogue::facts::{self, Fact};
+use quorate_base::Names;
 
 /// In Redis's order.
 pub const CATEGORIES: &[&str] = &[
@@ -166,8 +166,8 @@ pub fn called(request: &[Bytes]) -> Option<&'static Entry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::catalogue::table::{GATEWAY_COMMANDS, SUBCOMMANDS};
-    use crate::machine::commands::COMMANDS;
+    use crate::catalogue::table::{GATEWAY_COMMANDS, SUBCOMMANDS};
+    use quorate_machine::commands::COMMANDS;
 
     #[test]
     fn every_command_can_be_named_in_rules() {

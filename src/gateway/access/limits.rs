@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::accounts::{Account, Login};
 use super::selector::RuleError;
-use crate::base::memory::parse_bytes;
+use quorate_base::memory::parse_bytes;
 
 /// How the rules begin.
 pub const PREFIX: &[u8] = b"limit:";
@@ -144,10 +144,10 @@ impl Usages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::access::accounts::Accounts;
-    use crate::gateway::access::doors::Doors;
-    use crate::gateway::access::user::User;
-    use crate::machine::users::{Users, UsersChange};
+    use crate::access::accounts::Accounts;
+    use crate::access::doors::Doors;
+    use crate::access::user::User;
+    use quorate_machine::users::{Users, UsersChange};
 
     /// A new connection of a user with these rules.
     fn login(rules: &[&'static str]) -> Login {

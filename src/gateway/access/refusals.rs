@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::base::Reply;
+use quorate_base::Reply;
 
 /// The values of [`Refusal::reason`].
 const REASONS: [&str; 4] = ["auth", "command", "key", "channel"];

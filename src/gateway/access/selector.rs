@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::allowed::Allowed;
 use super::index::{self, CATEGORIES};
-use crate::machine::glob::matches;
+use quorate_machine::glob::matches;
 
 /// Why a rule is refused. The texts are Redis's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

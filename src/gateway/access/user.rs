@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::limits::{self, Limits};
 use super::selector::{RuleError, Selector};
-use crate::machine::users::UserRules;
+use quorate_machine::users::UserRules;
 
 /// The length of a password's hash in hexadecimal digits.
 const HASH_DIGITS: usize = 64;

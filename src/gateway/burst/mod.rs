@@ -21,11 +21,11 @@ use smallvec::SmallVec;
 
 pub use self::order::{Order, Rest, after_failure, is_failure};
 pub use self::run::run;
-use crate::base::{Reply, RequestId, Result};
-use crate::cluster::{Node, Outcome};
-use crate::gateway::connections::tracking_options::ToRemember;
-use crate::gateway::observe::stats::Place;
-use crate::machine::{Command, Touches};
+use crate::connections::tracking_options::ToRemember;
+use crate::observe::stats::Place;
+use quorate_base::{Reply, RequestId, Result};
+use quorate_cluster::{Node, Outcome};
+use quorate_machine::{Command, Touches};
 
 /// A client's number for a request, and the smallest number whose reply the client may still ask for.
 pub type Number = (RequestId, u64);
@@ -117,7 +117,7 @@ pub fn only(outcome: Result<Outcome>) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
+    use quorate_machine::commands::parsed;
 
     #[test]
     fn the_slow_log_gets_the_first_command_that_runs() {

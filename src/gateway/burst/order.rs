@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::base::{Error, Mutant, Reply, mutant};
+use quorate_base::{Error, Mutant, Reply, mutant};
 
 #[derive(Debug, Default)]
 pub struct Order {

@@ -6,11 +6,11 @@ use futures::future::join_all;
 
 use super::order::{Order, after_failure};
 use super::{Item, note_writes, only};
-use crate::base::limits::{BURST_COMMANDS_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
-use crate::base::{Error, Reply};
-use crate::cluster::{Execution, MoveWaits, Node, Outcome};
-use crate::machine::{Command, Touches};
-use crate::ring::Ring;
+use quorate_base::limits::{BURST_COMMANDS_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
+use quorate_base::{Error, Reply};
+use quorate_cluster::{Execution, MoveWaits, Node, Outcome};
+use quorate_machine::{Command, Touches};
+use quorate_ring::Ring;
 
 /// Most scripts of one client that run together.
 const SCRIPTS_MAX: usize = 100;

@@ -11,9 +11,9 @@ use smallvec::SmallVec;
 
 use super::Item;
 use super::run::{OnShard, Running};
-use crate::base::{Error, Mutant, Reply, Result, mutant};
-use crate::cluster::{Answered, MoveWaits};
-use crate::machine::Command;
+use quorate_base::{Error, Mutant, Reply, Result, mutant};
+use quorate_cluster::{Answered, MoveWaits};
+use quorate_machine::Command;
 
 /// After reads had to be sent again, the next step has this many times the reads that counted, and at least [`READS_MIN`]. So keys that
 /// change all the time cost work in proportion to the pipeline's length.

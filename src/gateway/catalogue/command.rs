@@ -8,10 +8,10 @@ use super::docs::{self, words};
 use super::errors;
 use super::facts::{self, Begin, Fact, Find, KeySpec, Nowhere};
 use super::table::{GATEWAY_COMMANDS, find, fits};
-use crate::base::Reply;
-use crate::base::limits::COMMAND_NAMES_MAX;
-use crate::machine::commands::{COMMANDS, Flag, find as find_spec};
-use crate::machine::glob;
+use quorate_base::Reply;
+use quorate_base::limits::COMMAND_NAMES_MAX;
+use quorate_machine::commands::{COMMANDS, Flag, find as find_spec};
+use quorate_machine::glob;
 
 /// `since` in `COMMAND DOCS`, for commands that Redis doesn't have.
 const OWN_SINCE: &str = concat!("quorate ", env!("CARGO_PKG_VERSION"));

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use crate::base::Reply;
+use quorate_base::Reply;
 
 /// Each command's paragraph. If both files have one, that of `own_docs.txt` counts.
 static PARAGRAPHS: LazyLock<BTreeMap<&str, &str>> = LazyLock::new(|| {

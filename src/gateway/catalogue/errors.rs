@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::base::Reply;
+use quorate_base::Reply;
 
 /// Unsupported commands of Redis 8 and Valkey 9, as (feature, reason, names), without those of modules. A newer subcommand has the name of
 /// its command in front. `docs/commands.md` lists them.

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use crate::machine::commands::parse_i64;
+use quorate_machine::commands::parse_i64;
 
 /// A command of Redis, or a subcommand (`name|sub`).
 #[derive(Debug)]

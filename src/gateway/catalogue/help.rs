@@ -1,6 +1,6 @@
 //! Redis's replies to `HELP` subcommands.
 
-use crate::base::Reply;
+use quorate_base::Reply;
 
 const ACL: &str = "\
 CAT [<category>]

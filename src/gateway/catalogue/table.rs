@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::errors::{self, arity};
 use super::facts;
-use crate::base::{Names, Reply};
-use crate::machine::commands;
+use quorate_base::{Names, Reply};
+use quorate_machine::commands;
 
 /// A command that the gateway answers itself.
 #[derive(Debug)]

@@ -5,20 +5,20 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::cluster::Node;
-use crate::gateway::access::accounts::{Accounts, DEFAULT, Login};
-use crate::gateway::access::changes::{Edit, change};
-use crate::gateway::access::check::Denied;
-use crate::gateway::access::file;
-use crate::gateway::access::index::CATEGORIES;
-use crate::gateway::access::selector::Selector;
-use crate::gateway::access::user::User;
-use crate::gateway::catalogue::errors::{self, text};
-use crate::gateway::catalogue::{command, help};
-use crate::gateway::shared::Shared;
-use crate::host::{blocking, random_u64};
-use crate::machine::commands::parse_i64;
+use crate::access::accounts::{Accounts, DEFAULT, Login};
+use crate::access::changes::{Edit, change};
+use crate::access::check::Denied;
+use crate::access::file;
+use crate::access::index::CATEGORIES;
+use crate::access::selector::Selector;
+use crate::access::user::User;
+use crate::catalogue::errors::{self, text};
+use crate::catalogue::{command, help};
+use crate::shared::Shared;
+use quorate_base::Reply;
+use quorate_cluster::Node;
+use quorate_host::{blocking, random_u64};
+use quorate_machine::commands::parse_i64;
 
 /// Bits of a password, if `ACL GENPASS` names no other number.
 const PASSWORD_BITS: i64 = 256;

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::export::{name_of, named};
-use crate::base::{Reply, Result};
-use crate::cluster::{CopiedShard, Node};
+use quorate_base::{Reply, Result};
+use quorate_cluster::{CopiedShard, Node};
 
 pub async fn backup(node: &Node, args: &[Bytes]) -> Reply {
     match args {

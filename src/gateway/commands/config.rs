@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::base::limits::{
+use crate::access::accounts::{Accounts, DEFAULT};
+use crate::access::changes::{Edit, change};
+use crate::access::{file, refusals};
+use crate::catalogue::errors::text;
+use crate::catalogue::help;
+use crate::connections::limits::clients_max;
+use crate::connections::output::STALL;
+use crate::shared::Shared;
+use quorate_base::Reply;
+use quorate_base::limits::{
     BULK_BYTES_MAX, COMMAND_BYTES_MAX, OUTPUT_BYTES_MAX, PUSHES_BYTES_MAX, SCRIPT_MS_MAX, TXN_BYTES_MAX,
 };
-use crate::cluster::{Node, Setting};
-use crate::gateway::access::accounts::{Accounts, DEFAULT};
-use crate::gateway::access::changes::{Edit, change};
-use crate::gateway::access::{file, refusals};
-use crate::gateway::catalogue::errors::text;
-use crate::gateway::catalogue::help;
-use crate::gateway::connections::limits::clients_max;
-use crate::gateway::connections::output::STALL;
-use crate::gateway::shared::Shared;
-use crate::host::backlog;
-use crate::machine::glob::matches;
+use quorate_cluster::{Node, Setting};
+use quorate_host::backlog;
+use quorate_machine::glob::matches;
 
 #[derive(Clone, Copy)]
 enum Value {
@@ -258,7 +258,7 @@ async fn set(node: &Node, pairs: &[Bytes]) -> Reply {
     }
 }
 
-fn done(changed: crate::base::Result<()>) -> Reply {
+fn done(changed: quorate_base::Result<()>) -> Reply {
     changed.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
 }
 

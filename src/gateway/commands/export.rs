@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
-use crate::base::Result;
-use crate::cluster::{ClusterCopy, CopiedShard, Node};
-use crate::machine::rdb::file::FileWriter;
-use crate::machine::{Libraries, PartStart};
+use quorate_base::Result;
+use quorate_cluster::{ClusterCopy, CopiedShard, Node};
+use quorate_machine::rdb::file::FileWriter;
+use quorate_machine::{Libraries, PartStart};
 
 /// How often the nodes hear that copies are needed which come later in the file.
 const TOUCH: Duration = Duration::from_secs(60);

@@ -5,13 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::base::limits::{FUNCTIONS_BYTES_MAX, FUNCTIONS_RESTORE_MS_MAX};
-use crate::base::{Error, Reply};
-use crate::cluster::Node;
-use crate::gateway::catalogue::errors::{arity, text};
-use crate::machine::glob;
-use crate::machine::{Function, FunctionChange, Library, RestorePolicy, dumped_codes, too_much};
-use crate::script;
+use crate::catalogue::errors::{arity, text};
+use quorate_base::limits::{FUNCTIONS_BYTES_MAX, FUNCTIONS_RESTORE_MS_MAX};
+use quorate_base::{Error, Reply};
+use quorate_cluster::Node;
+use quorate_machine::glob;
+use quorate_machine::{Function, FunctionChange, Library, RestorePolicy, dumped_codes, too_much};
 
 /// The reply of a subcommand. An `Err` is also sent to the client.
 type Answer = Result<Reply, Reply>;
@@ -92,7 +91,7 @@ async fn load(node: &Node, args: &[Bytes]) -> Answer {
     let replace = !options.is_empty();
     if !replace {
         // As in Redis, this error precedes errors in the code. The state machine checks again, since the library may appear meanwhile.
-        let name = script::library_name(code)?;
+        let name = quorate_script::library_name(code)?;
         if node.libraries().await.map_err(failed)?.get(&name).is_some() {
             return Err(Reply::err(format!("ERR Library '{name}' already exists")));
         }

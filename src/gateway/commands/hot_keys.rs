@@ -1,7 +1,7 @@
 //! `QUORATE HOTKEYS`: the keys that this node's clients use most, as the console shows them.
 
-use crate::base::Reply;
-use crate::gateway::observe::hot_keys::{HotKey, HotKeys};
+use crate::observe::hot_keys::{HotKey, HotKeys};
+use quorate_base::Reply;
 
 /// A map for each key, the hottest first.
 pub fn hot_keys(keys: &HotKeys) -> Reply {

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::cluster::{Node, Size};
-use crate::gateway::catalogue::errors::{self, text};
-use crate::gateway::catalogue::help;
-use crate::gateway::observe::process::{self, Explained};
+use crate::catalogue::errors::{self, text};
+use crate::catalogue::help;
+use crate::observe::process::{self, Explained};
+use quorate_base::Reply;
+use quorate_cluster::{Node, Size};
 
 const CALM: &str = "Hi Sam, I can't find any memory issue in your instance. I can only account for what occurs on this base.\n";
 const NEAR: &str = "Sam, I detected a few issues in this Quorate node's memory:\n\n * It uses more than nine tenths of the machine's \

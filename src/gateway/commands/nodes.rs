@@ -3,10 +3,10 @@
 
 use serde_json::Value;
 
-use crate::base::{NodeId, Reply, Result};
-use crate::cluster::{About, Node, NodeRow, PlanRow, Presence, Reason};
-use crate::gateway::catalogue::errors::text;
-use crate::machine::map::{MapChange, Why};
+use crate::catalogue::errors::text;
+use quorate_base::{NodeId, Reply, Result};
+use quorate_cluster::{About, Node, NodeRow, PlanRow, Presence, Reason};
+use quorate_machine::map::{MapChange, Why};
 
 /// The fields of a map.
 pub(super) type Fields = Vec<(Reply, Reply)>;
@@ -216,8 +216,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::base::GroupId;
-    use crate::machine::map::Member;
+    use quorate_base::GroupId;
+    use quorate_machine::map::Member;
 
     #[test]
     fn nodes_that_are_away_have_only_what_the_map_knows() {

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::cluster::Node;
-use crate::gateway::burst::{self, Item};
-use crate::machine::commands;
+use crate::burst::{self, Item};
+use quorate_base::Reply;
+use quorate_cluster::Node;
+use quorate_machine::commands;
 
 const NOT_LFU: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching \
                        between policies at runtime LRU and LFU data will take some time to adjust.";

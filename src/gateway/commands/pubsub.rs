@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::cluster::{Kind, Node};
-use crate::gateway::catalogue::errors::{arity, text};
-use crate::machine::glob::matches;
+use crate::catalogue::errors::{arity, text};
+use quorate_base::Reply;
+use quorate_cluster::{Kind, Node};
+use quorate_machine::glob::matches;
 
 /// `PUBLISH channel message`, `SPUBLISH channel message`.
 pub async fn publish(node: &Node, name: &str, args: &[Bytes]) -> Reply {

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::cluster::Node;
-use crate::gateway::catalogue::errors::{arity, text};
-use crate::machine::commands::{Eval, Spec};
-use crate::script;
+use crate::catalogue::errors::{arity, text};
+use quorate_base::Reply;
+use quorate_cluster::Node;
+use quorate_machine::commands::{Eval, Spec};
 
 /// Called before an `EVALSHA` is parsed. Gets its script from another node if this one doesn't have it.
 pub async fn look_up(node: &Node, spec: &Spec, args: &[Bytes]) {
@@ -28,10 +27,10 @@ pub fn resolve(node: &Node, eval: &mut Eval) -> Result<(), Reply> {
     }
     match &eval.body {
         Some(body) => {
-            eval.sha = script::sha1_hex(body);
+            eval.sha = quorate_script::sha1_hex(body);
             // Stored scripts have been checked before.
             if node.scripts().find(&eval.sha).is_none() {
-                script::check(body)?;
+                quorate_script::check(body)?;
                 node.scripts().learn_passing(&eval.sha, body);
             }
         }
@@ -48,7 +47,7 @@ pub fn resolve(node: &Node, eval: &mut Eval) -> Result<(), Reply> {
 pub async fn script(node: &Node, args: &[Bytes]) -> Reply {
     let (sub, rest) = (args[0].to_ascii_lowercase(), &args[1..]);
     match (sub.as_slice(), rest) {
-        (b"load", [body]) => match script::check(body) {
+        (b"load", [body]) => match quorate_script::check(body) {
             Err(reply) => reply,
             Ok(()) => match node.load_script(body).await {
                 Some(name) => Reply::bulk(name),

@@ -13,11 +13,11 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use self::masters::{Masters, Place, host_of};
-use crate::base::{NodeId, Reply};
-use crate::cluster::Node;
-use crate::gateway::catalogue::help;
-use crate::gateway::shared::Shared;
-use crate::machine::map::Member;
+use crate::catalogue::help;
+use crate::shared::Shared;
+use quorate_base::{NodeId, Reply};
+use quorate_cluster::Node;
+use quorate_machine::map::Member;
 
 /// When a silent node counts as down. The same on all nodes, so only for display.
 const DOWN_AFTER_MS: &str = "2000";
@@ -199,7 +199,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::resp::{Protocol, encode};
+    use quorate_base::resp::{Protocol, encode};
 
     /// Node 1 of three. Node 2 is the master, and node 3 down.
     fn view() -> View {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{config, info, memory, unsupported};
-use crate::base::Reply;
-use crate::cluster::Node;
-use crate::gateway::shared::Shared;
+use crate::shared::Shared;
+use quorate_base::Reply;
+use quorate_cluster::Node;
 
 /// Runs a command about the server that needs no session.
 pub async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[Bytes]) -> Reply {

@@ -4,11 +4,11 @@
 use bytes::Bytes;
 
 use super::nodes::{Fields, done, field, int, list, word};
-use crate::base::slot::{SLOTS, slot_of_name};
-use crate::base::{GroupId, Reply};
-use crate::cluster::{Giving, Node, ShardRow, SlotsRow};
-use crate::gateway::catalogue::errors::text;
-use crate::machine::SlotSet;
+use crate::catalogue::errors::text;
+use quorate_base::slot::{SLOTS, slot_of_name};
+use quorate_base::{GroupId, Reply};
+use quorate_cluster::{Giving, Node, ShardRow, SlotsRow};
+use quorate_machine::SlotSet;
 
 /// `QUORATE SHARDS`: a map for each shard. `OF key` names the one that has a key. `SET n` changes how many there are, `MOVE from to [slots]`
 /// moves slots of one shard to another, and `STOP` ends that.
@@ -101,8 +101,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cluster::ShardLoad;
-    use crate::gateway::commands::nodes::as_json;
+    use crate::commands::nodes::as_json;
+    use quorate_cluster::ShardLoad;
 
     #[test]
     fn slots_are_a_number_or_ranges() {

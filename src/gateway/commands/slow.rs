@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::cluster::Node;
-use crate::gateway::observe::slowlog::{Slowlog, count};
+use crate::observe::slowlog::{Slowlog, count};
+use quorate_base::Reply;
+use quorate_cluster::Node;
 
 /// How often to ask the nodes for the steps of new slow commands. They remember them for longer, unless very many are slow.
 pub const ASK_EVERY: Duration = Duration::from_millis(500);

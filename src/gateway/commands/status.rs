@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 
-use crate::cluster::{Node, NodeStatus};
-use crate::gateway::observe::history::Point;
-use crate::gateway::shared::Shared;
+use crate::observe::history::Point;
+use crate::shared::Shared;
+use quorate_cluster::{Node, NodeStatus};
 
 #[derive(Debug, Serialize)]
 pub struct Status {

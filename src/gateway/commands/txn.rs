@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::limits::TXN_WAIT_MS_MAX;
-use crate::base::{GroupId, Millis, Reply, TxnId};
-use crate::cluster::{Known, Node, Overview, TransactionRow};
-use crate::machine::Row;
+use quorate_base::limits::TXN_WAIT_MS_MAX;
+use quorate_base::{GroupId, Millis, Reply, TxnId};
+use quorate_cluster::{Known, Node, Overview, TransactionRow};
+use quorate_machine::Row;
 
 const USAGE: &str = "ERR unknown subcommand or wrong number of arguments. Try TXN LIST, TXN INFO id, TXN STATUS id, \
                      TXN WAIT id ms, TXN RESOLVE id.";

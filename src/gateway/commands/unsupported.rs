@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 
-use crate::base::{REDIS_VERSION, Reply};
-use crate::gateway::catalogue::help;
-use crate::machine::commands::parse_i64;
+use crate::catalogue::help;
+use quorate_base::{REDIS_VERSION, Reply};
+use quorate_machine::commands::parse_i64;
 
 /// `CLUSTER`, `READONLY`, `READWRITE`, `ASKING`.
 pub fn cluster() -> Reply {

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::cluster::Node;
+use quorate_base::Reply;
+use quorate_cluster::Node;
 
 pub async fn upgrade(node: &Node, args: &[Bytes]) -> Reply {
     let answer = match args {

@@ -16,12 +16,12 @@ use super::buffers::Buffers;
 use super::filters::{About, Asks, Filters};
 use super::pause::Runs;
 use super::signal::Signal;
-use crate::base::Reply;
-use crate::cluster::Inbox;
-use crate::gateway::access::accounts::{Account, Accounts, Login};
-use crate::gateway::catalogue::errors::{arity, text};
-use crate::machine::commands::{parse_i64, shown};
-use crate::resp::Protocol;
+use crate::access::accounts::{Account, Accounts, Login};
+use crate::catalogue::errors::{arity, text};
+use quorate_base::Reply;
+use quorate_base::resp::Protocol;
+use quorate_cluster::Inbox;
+use quorate_machine::commands::{parse_i64, shown};
 
 /// The part of a connection that other tasks can access.
 #[derive(Debug)]

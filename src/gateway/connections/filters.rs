@@ -4,10 +4,10 @@ use std::mem::discriminant;
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::gateway::access::accounts::Accounts;
-use crate::gateway::catalogue::errors::text;
-use crate::machine::commands::parse_i64;
+use crate::access::accounts::Accounts;
+use crate::catalogue::errors::text;
+use quorate_base::Reply;
+use quorate_machine::commands::parse_i64;
 
 /// All letters of `flags` in Redis and Valkey. Quorate's connections have only some of them.
 const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreThIiEHN";

@@ -11,8 +11,10 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use crate::base::Reply;
-use crate::base::limits::{COMMAND_BYTES_MAX, LARGE_BYTES, LARGE_COMMANDS_BYTES_MAX, LARGE_QUEUES_BYTES_MAX};
+use quorate_base::Reply;
+use quorate_base::limits::{
+    COMMAND_BYTES_MAX, LARGE_BYTES, LARGE_COMMANDS_BYTES_MAX, LARGE_QUEUES_BYTES_MAX,
+};
 
 /// A client that has a ticket and sends nothing for this long is disconnected.
 const STALL: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! How many clients a node accepts: as many as configured, unless its process may not have enough open files.
 
-use crate::cluster::Node;
-use crate::host::{backlog, files};
+use quorate_cluster::Node;
+use quorate_host::{backlog, files};
 
 /// Redis's default backlog. The node warns if the system allows less.
 const BACKLOG_MIN: u32 = 511;

@@ -23,8 +23,8 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 
 use super::clients::Client;
-use crate::base::limits::{OUTPUT_BYTES_MAX, OUTPUTS_BYTES_MAX};
-use crate::host::Stream;
+use quorate_base::limits::{OUTPUT_BYTES_MAX, OUTPUTS_BYTES_MAX};
+use quorate_host::Stream;
 
 /// A client that reads nothing for this long while the output buffers are over their limits is disconnected.
 pub const STALL: Duration = Duration::from_secs(60);

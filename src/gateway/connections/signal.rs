@@ -27,8 +27,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::base::Reply;
-    use crate::gateway::connections::clients::Clients;
+    use crate::connections::clients::Clients;
+    use quorate_base::Reply;
 
     #[tokio::test]
     async fn a_connection_that_has_to_end_can_only_be_killed_instead() {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::clients::Clients;
-use crate::base::Reply;
-use crate::cluster::Inbox;
-use crate::gateway::catalogue::errors::text;
-use crate::machine::commands::{Flag, find, parse_i64};
-use crate::machine::{Command, Touches};
+use crate::catalogue::errors::text;
+use quorate_base::Reply;
+use quorate_cluster::Inbox;
+use quorate_machine::commands::{Flag, find, parse_i64};
+use quorate_machine::{Command, Touches};
 
 /// The keys for which a client gets invalidation messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::request::{Counted, Form, Frame, Meta, Request, TOO_LARGE};
-use crate::machine::commands::memcached::{Memcached, Mode, Store};
+use quorate_machine::commands::memcached::{Memcached, Mode, Store};
 
 /// The beginning of a request, which may be all of it.
 #[derive(Debug)]

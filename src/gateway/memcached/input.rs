@@ -6,7 +6,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::head::{Head, Start};
 use super::request::Request;
 use super::{binary, text};
-use crate::base::limits::{MEMCACHED_GETS_BYTES_MAX, MEMCACHED_LINE_BYTES_MAX};
+use quorate_base::limits::{MEMCACHED_GETS_BYTES_MAX, MEMCACHED_LINE_BYTES_MAX};
 
 const TOO_LONG: &str = "CLIENT_ERROR line too long";
 /// Spaces that may precede a command.

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use super::binary::{SASL_AUTH, SASL_LIST, SASL_STEP};
 use super::request::{AUTH_FAILURE, Counted, Form, Request, UNAUTHENTICATED, UNKNOWN_COMMAND};
 use super::session::Session;
-use crate::base::Reply;
-use crate::gateway::access::accounts::Login;
-use crate::gateway::access::doors::Refused;
-use crate::gateway::access::refusals::{Context, Refusal, kept};
-use crate::machine::Command;
-use crate::machine::commands::Memcached;
-use crate::machine::commands::memcached::Mode;
+use crate::access::accounts::Login;
+use crate::access::doors::Refused;
+use crate::access::refusals::{Context, Refusal, kept};
+use quorate_base::Reply;
+use quorate_machine::Command;
+use quorate_machine::commands::Memcached;
+use quorate_machine::commands::memcached::Mode;
 
 type Words = Vec<Bytes>;
 

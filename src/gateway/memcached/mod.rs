@@ -43,7 +43,7 @@ pub fn refusal(begun: &[u8], line: &str) -> BytesMut {
 pub(super) fn fuzzed<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<String> {
     use request::Form;
 
-    use crate::base::limits::{BULK_BYTES_MAX, COMMAND_BYTES_MAX};
+    use quorate_base::limits::{BULK_BYTES_MAX, COMMAND_BYTES_MAX};
     let mut reader = input::Reader::new(BULK_BYTES_MAX);
     let (mut buffer, mut all) = (BytesMut::new(), Vec::new());
     for piece in pieces {

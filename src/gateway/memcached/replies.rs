@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::request::{Counted, OUT_OF_MEMORY};
 use super::stats::{Counter, Stats};
-use crate::base::Reply;
-use crate::machine::commands::memcached::Word;
+use quorate_base::Reply;
+use quorate_machine::commands::memcached::Word;
 
 /// An item from a reply.
 pub struct Found<'a> {

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::machine::Command;
-pub use crate::machine::commands::memcached::TOO_LARGE;
-use crate::machine::commands::memcached::{Delete, Delta, Look, Memcached};
+use quorate_machine::Command;
+pub use quorate_machine::commands::memcached::TOO_LARGE;
+use quorate_machine::commands::memcached::{Delete, Delta, Look, Memcached};
 
 /// The version of memcached that clients see.
 pub const VERSION: &str = "1.6.18";

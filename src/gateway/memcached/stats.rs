@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 
 use super::request::{BAD_FORMAT, Form, Listed, Request, UNKNOWN_COMMAND, VERSION, number};
-use crate::base::Policy;
-use crate::cluster::Node;
-use crate::gateway::connections::limits::clients_max;
-use crate::gateway::shared::Shared;
-use crate::machine::Command;
+use crate::connections::limits::clients_max;
+use crate::shared::Shared;
+use quorate_base::Policy;
+use quorate_cluster::Node;
+use quorate_machine::Command;
 
 /// Defines the counters with their names in `stats`, in the order of `stats`.
 macro_rules! counters {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::base::NodeId;
+use quorate_base::NodeId;
 
 /// A node is gone when it has had no link for this time. Nodes renew their links now and then, which takes milliseconds.
 const GONE_AFTER: Duration = Duration::from_millis(300);

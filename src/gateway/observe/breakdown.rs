@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::base::spent::micros;
-use crate::base::{GroupId, NodeId, Reply, Spent, TxnId};
-use crate::cluster::sent::Sent;
-use crate::raft::SlowStep;
+use quorate_base::spent::micros;
+use quorate_base::{GroupId, NodeId, Reply, Spent, TxnId};
+use quorate_cluster::sent::Sent;
+use quorate_raft::SlowStep;
 
 /// Steps that are kept of a command, the longest ones.
 const PARTS_MAX: usize = 8;

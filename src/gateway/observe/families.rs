@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::base::measures::{Buckets, Count, nanos};
+use quorate_base::measures::{Buckets, Count, nanos};
 
 /// The commands of one group.
 #[derive(Debug)]

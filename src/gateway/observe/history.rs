@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::stats::Stats;
-use crate::base::Millis;
+use quorate_base::Millis;
 
 /// Length of a step.
 const STEP: Duration = Duration::from_secs(5);

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::base::database;
-use crate::machine::{Command, Touches};
+use quorate_base::database;
+use quorate_machine::{Command, Touches};
 
 /// One of this many commands is sampled. A prime, so that a regular pattern of commands doesn't hide some of them.
 const ONE_OF: usize = 257;

@@ -9,10 +9,10 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
 use super::stats::Stats;
-use crate::base::limits::LATENCY_SAMPLES_MAX;
-use crate::base::{Millis, Reply};
-use crate::gateway::catalogue::errors::{arity, text};
-use crate::gateway::catalogue::help;
+use crate::catalogue::errors::{arity, text};
+use crate::catalogue::help;
+use quorate_base::limits::LATENCY_SAMPLES_MAX;
+use quorate_base::{Millis, Reply};
 
 /// The event of a slow command.
 pub const COMMAND: &str = "command";

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use crate::base::Millis;
-use crate::cluster::{Kind, Listener, PubSub};
-use crate::gateway::catalogue::table;
-use crate::machine::commands;
+use crate::catalogue::table;
+use quorate_base::Millis;
+use quorate_cluster::{Kind, Listener, PubSub};
+use quorate_machine::commands;
 
 /// The channel that all monitoring clients listen to.
 const LINES: &[u8] = b"monitor";

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write};
 
-use crate::base::measures::Counted;
+use quorate_base::measures::Counted;
 
 /// Its content type.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -149,7 +149,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::measures::Buckets;
+    use quorate_base::measures::Buckets;
 
     #[test]
     fn names_types_and_labels_are_written_as_prometheus_reads_them() {

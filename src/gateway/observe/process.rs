@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::limits::JOURNAL_MEMORY_BYTES;
+use quorate_base::limits::JOURNAL_MEMORY_BYTES;
 
 /// Memory that each node may need besides its keys: recent log, tables, buffers, interpreters, the snapshot that is being written. Nobody
 /// counts it, so this is a rough size of a node without data that has been busy.

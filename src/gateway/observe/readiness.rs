@@ -1,6 +1,6 @@
 //! What keeps a node from being ready, for people.
 
-use crate::cluster::Readiness;
+use quorate_cluster::Readiness;
 
 /// Formats in one line what keeps a node from being ready.
 pub fn in_words(readiness: &Readiness) -> String {

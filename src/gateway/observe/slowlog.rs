@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::breakdown::{self, Part, Told, int};
-use crate::base::limits::{EXPLAINED_MAX, SLOWLOG_ARG_BYTES_MAX, SLOWLOG_ARGS_MAX, SLOWLOG_LEN_MAX};
-use crate::base::{Millis, NodeId, Reply};
-use crate::cluster::SlowRequests;
-use crate::cluster::sent::Sent;
-use crate::gateway::catalogue::errors::{self, text};
-use crate::gateway::catalogue::help;
-use crate::machine::commands::parse_i64;
-use crate::raft::SlowStep;
+use crate::catalogue::errors::{self, text};
+use crate::catalogue::help;
+use quorate_base::limits::{EXPLAINED_MAX, SLOWLOG_ARG_BYTES_MAX, SLOWLOG_ARGS_MAX, SLOWLOG_LEN_MAX};
+use quorate_base::{Millis, NodeId, Reply};
+use quorate_cluster::SlowRequests;
+use quorate_cluster::sent::Sent;
+use quorate_machine::commands::parse_i64;
+use quorate_raft::SlowStep;
 
 #[derive(Debug)]
 struct Entry {
@@ -250,7 +250,7 @@ impl Slowlog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{GroupId, Spent, TxnId};
+    use quorate_base::{GroupId, Spent, TxnId};
 
     fn slow(request: &[Bytes], others: usize, sent: Vec<Sent>) -> Slow<'_> {
         static NAME: Bytes = Bytes::new();

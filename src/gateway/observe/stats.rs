@@ -13,11 +13,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::families::Families;
-use crate::base::Reply;
-use crate::base::limits::{ERROR_KIND_BYTES_MAX, ERROR_KINDS_MAX};
-use crate::gateway::catalogue::facts;
-use crate::gateway::catalogue::table::{self, GATEWAY_COMMANDS, SUBCOMMANDS};
-use crate::machine::commands::{self, COMMANDS, Spec};
+use crate::catalogue::facts;
+use crate::catalogue::table::{self, GATEWAY_COMMANDS, SUBCOMMANDS};
+use quorate_base::Reply;
+use quorate_base::limits::{ERROR_KIND_BYTES_MAX, ERROR_KINDS_MAX};
+use quorate_machine::commands::{self, COMMANDS, Spec};
 
 /// Samples of the counters from which [`Stats::rates`] are computed, and the time between two samples.
 const SAMPLES: usize = 16;

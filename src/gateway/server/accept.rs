@@ -11,14 +11,14 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{Semaphore, TryAcquireError};
 
 use super::starting::{ClientProtocol, Starting};
-use crate::cluster::sent;
-use crate::gateway::connections::clients::Client;
-use crate::gateway::connections::limits::clients_max;
-use crate::gateway::memcached;
-use crate::gateway::session::Session;
-use crate::gateway::shared::Shared;
-use crate::host::files::{self, Caller};
-use crate::host::{Listener, Stream};
+use crate::connections::clients::Client;
+use crate::connections::limits::clients_max;
+use crate::memcached;
+use crate::session::Session;
+use crate::shared::Shared;
+use quorate_cluster::sent;
+use quorate_host::files::{self, Caller};
+use quorate_host::{Listener, Stream};
 
 /// Pause after a failed `accept`, for example for lack of file descriptors, before the next one.
 const PAUSE: Duration = Duration::from_millis(100);

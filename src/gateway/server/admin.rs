@@ -34,17 +34,17 @@ use serde_json::Value;
 
 use super::metrics;
 use super::starting::Starting;
-use crate::base::Reply;
-use crate::cluster::Node;
-use crate::gateway::access::accounts::Login;
-use crate::gateway::access::doors::Refused;
-use crate::gateway::access::refusals::{Context, Refusal, kept};
-use crate::gateway::commands::status::{self, Status};
-use crate::gateway::commands::{nodes, shards};
-use crate::gateway::observe::page;
-use crate::gateway::shared::Shared;
-use crate::host::files::{self, Caller};
-use crate::host::{Listener, Stream};
+use crate::access::accounts::Login;
+use crate::access::doors::Refused;
+use crate::access::refusals::{Context, Refusal, kept};
+use crate::commands::status::{self, Status};
+use crate::commands::{nodes, shards};
+use crate::observe::page;
+use crate::shared::Shared;
+use quorate_base::Reply;
+use quorate_cluster::Node;
+use quorate_host::files::{self, Caller};
+use quorate_host::{Listener, Stream};
 
 /// Pause after an error while accepting a connection.
 const PAUSE: Duration = Duration::from_secs(1);

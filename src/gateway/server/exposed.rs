@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use crate::cluster::Node;
-use crate::config::{ClientCertificates, Config, NodeSection, Port};
-use crate::gateway::access::accounts::Accounts;
+use crate::access::accounts::Accounts;
+use quorate_cluster::Node;
+use quorate_config::{ClientCertificates, Config, NodeSection, Port};
 
 const PASSWORD: &str = "
 under [access], or at any time by CONFIG SET requirepass:

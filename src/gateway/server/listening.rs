@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::node::ServerError;
-use crate::base::NodeId;
-use crate::config::Config;
-use crate::host::look_up;
+use quorate_base::NodeId;
+use quorate_config::Config;
+use quorate_host::look_up;
 
 /// The config with IP addresses in place of the host names in this node's own addresses.
 ///

@@ -19,17 +19,17 @@ use super::admin;
 use super::security::Security;
 use super::starting::{ClientProtocol, Starting};
 use super::{exposed, listening, pulse, rights, stopping, threads};
-use crate::base::NodeId;
-use crate::cluster::{Env, Node, NodeOptions, StartError};
-use crate::config::{Config, NodeSection, Port};
-use crate::gateway::access::file::{self, FirstUsers};
-use crate::gateway::commands::sentinel::masters::Switches;
-use crate::gateway::commands::slow;
-use crate::gateway::connections::limits;
-use crate::gateway::observe::{process, stats};
-use crate::gateway::shared::Shared;
-use crate::host::tls::FileError;
-use crate::host::{Listener, Network, files};
+use crate::access::file::{self, FirstUsers};
+use crate::commands::sentinel::masters::Switches;
+use crate::commands::slow;
+use crate::connections::limits;
+use crate::observe::{process, stats};
+use crate::shared::Shared;
+use quorate_base::NodeId;
+use quorate_cluster::{Env, Node, NodeOptions, StartError};
+use quorate_config::{Config, NodeSection, Port};
+use quorate_host::tls::FileError;
+use quorate_host::{Listener, Network, files};
 
 /// How long to wait for threads that still work for the node after it has ended. Until they finish, its data directory is in use.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(10);

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::NodeId;
-use crate::cluster::Node;
-use crate::raft::Missing;
+use quorate_base::NodeId;
+use quorate_cluster::Node;
+use quorate_raft::Missing;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A peer counts as lost after this time. By then it is known why it can't be reached. Nodes renew their links now and then, which takes

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::cluster::Node;
+use quorate_cluster::Node;
 
 const BEAT: Duration = Duration::from_secs(1);
 

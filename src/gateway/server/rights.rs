@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::cluster::{Kind, Node};
-use crate::gateway::access::accounts::Accounts;
-use crate::gateway::shared::Shared;
+use crate::access::accounts::Accounts;
+use crate::shared::Shared;
+use quorate_cluster::{Kind, Node};
 
 /// Follows the users until the runtime ends. A change of them isn't acknowledged before this has seen it.
 pub async fn enforce(node: Node, shared: Arc<Shared>) {

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::base::NodeId;
-use crate::config::{ClientCertificates, PeersSection, Port, TlsSection};
-use crate::host::files::Caller;
-use crate::host::tls::{self, Credentials, FileError, NodeFiles};
-use crate::host::{Clock, Listener, Network, NodeNetwork, Proofs, Renewable, Secrets, keep_fresh};
+use quorate_base::NodeId;
+use quorate_config::{ClientCertificates, PeersSection, Port, TlsSection};
+use quorate_host::files::Caller;
+use quorate_host::tls::{self, Credentials, FileError, NodeFiles};
+use quorate_host::{Clock, Listener, Network, NodeNetwork, Proofs, Renewable, Secrets, keep_fresh};
 
 /// What the config's sections about TLS and peers say, with the files that they name.
 pub struct Security {

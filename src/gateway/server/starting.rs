@@ -18,15 +18,15 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::peers;
-use crate::base::REDIS_VERSION;
-use crate::base::limits::INLINE_BYTES_MAX;
-use crate::cluster::Node;
-use crate::gateway::catalogue::table;
-use crate::gateway::memcached;
-use crate::gateway::observe::readiness::in_words;
-use crate::host::Stream;
-use crate::raft::{Links, Missing};
-use crate::resp::RequestReader;
+use crate::catalogue::table;
+use crate::memcached;
+use crate::observe::readiness::in_words;
+use quorate_base::REDIS_VERSION;
+use quorate_base::limits::INLINE_BYTES_MAX;
+use quorate_base::resp::RequestReader;
+use quorate_cluster::Node;
+use quorate_host::Stream;
+use quorate_raft::{Links, Missing};
 
 /// Clients that connect within this time after the start wait instead of getting errors. A restart in a healthy cluster takes less time,
 /// so its clients see no error.

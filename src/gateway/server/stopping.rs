@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use super::starting::Starting;
-use crate::cluster::Node;
-use crate::gateway::shared::Shared;
+use crate::shared::Shared;
+use quorate_cluster::Node;
 
 /// Time for other nodes to take over the groups that are led here. They usually need some milliseconds.
 const HAND_OVER: Duration = Duration::from_secs(3);

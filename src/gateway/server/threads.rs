@@ -8,8 +8,8 @@ use tracing::Span;
 use tracing::span::EnteredSpan;
 
 use super::node::ServerOptions;
-use crate::base::NodeId;
-use crate::config::NodeSection;
+use quorate_base::NodeId;
+use quorate_config::NodeSection;
 
 /// Stack of each thread of a node's runtime, sized for scripts: Lua allows 200 nested calls through C functions such as `string.gsub`, of some
 /// 10 KiB each, and `cjson` handles tables that are nested 1,000 deep. Only the part that is used takes memory.

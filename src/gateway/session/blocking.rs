@@ -4,12 +4,12 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::requests::Session;
-use crate::base::{Mutant, Reply, mutant};
-use crate::gateway::burst::{self, Item};
-use crate::gateway::connections::tracking_options::ToRemember;
-use crate::gateway::observe::stats::Place;
-use crate::machine::commands::{Need, Spec, Waits};
-use crate::machine::{Command, Condition};
+use crate::burst::{self, Item};
+use crate::connections::tracking_options::ToRemember;
+use crate::observe::stats::Place;
+use quorate_base::{Mutant, Reply, mutant};
+use quorate_machine::commands::{Need, Spec, Waits};
+use quorate_machine::{Command, Condition};
 
 /// A blocking command, and the keys that it waits for.
 pub struct Blocking {

@@ -11,16 +11,16 @@ use super::multi::Multi;
 use super::numbered;
 use super::requests::Session;
 use super::socket::Stop;
-use crate::base::Reply;
-use crate::cluster::{sent, traces};
-use crate::gateway::burst::Item;
-use crate::gateway::catalogue::table::{self, PUBLISHES};
-use crate::gateway::commands::{cluster, functions};
-use crate::gateway::observe::latency;
-use crate::gateway::observe::slowlog::Slow;
-use crate::gateway::observe::stats::Place;
-use crate::machine::Command;
-use crate::machine::commands::{self, Flag, Where};
+use crate::burst::Item;
+use crate::catalogue::table::{self, PUBLISHES};
+use crate::commands::{cluster, functions};
+use crate::observe::latency;
+use crate::observe::slowlog::Slow;
+use crate::observe::stats::Place;
+use quorate_base::Reply;
+use quorate_cluster::{sent, traces};
+use quorate_machine::Command;
+use quorate_machine::commands::{self, Flag, Where};
 
 /// After a command that took longer, the client's idle time starts when the command ends instead of when it was sent.
 const LONG: Duration = Duration::from_millis(100);

@@ -9,14 +9,14 @@ use super::blocking::Blocking;
 use super::numbered;
 use super::requests::{SELECT, Session};
 use super::socket::Stop;
-use crate::base::Reply;
-use crate::gateway::burst::{Burst, Item, is_failure};
-use crate::gateway::catalogue::facts;
-use crate::gateway::catalogue::table::{self, GatewayCommand};
-use crate::gateway::commands::{object, scripts};
-use crate::gateway::connections::tracking_options::ToRemember;
-use crate::gateway::observe::stats::Place;
-use crate::machine::commands::{self, Spec, with_keys};
+use crate::burst::{Burst, Item, is_failure};
+use crate::catalogue::facts;
+use crate::catalogue::table::{self, GatewayCommand};
+use crate::commands::{object, scripts};
+use crate::connections::tracking_options::ToRemember;
+use crate::observe::stats::Place;
+use quorate_base::Reply;
+use quorate_machine::commands::{self, Spec, with_keys};
 
 /// What a request is to a burst.
 #[derive(Clone, Copy)]

@@ -4,12 +4,12 @@
 use bytes::Bytes;
 
 use super::replica::Replica;
-use crate::base::limits::CLIENT_NAME_BYTES_MAX;
-use crate::base::{REDIS_VERSION, Reply};
-use crate::gateway::access::accounts::Login;
-use crate::gateway::catalogue::errors::text;
-use crate::machine::commands::{Where, parse_i64};
-use crate::resp::Protocol;
+use crate::access::accounts::Login;
+use crate::catalogue::errors::text;
+use quorate_base::limits::CLIENT_NAME_BYTES_MAX;
+use quorate_base::resp::Protocol;
+use quorate_base::{REDIS_VERSION, Reply};
+use quorate_machine::commands::{Where, parse_i64};
 
 /// What a connection remembers between commands, except for `MULTI`.
 #[derive(Debug, Clone, Default)]

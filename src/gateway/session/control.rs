@@ -9,12 +9,12 @@ use futures::future::{OptionFuture, join};
 use super::client_state::switch;
 use super::replies::ALWAYS;
 use super::requests::Session;
-use crate::base::Reply;
-use crate::base::limits::WAIT_MS_MAX;
-use crate::cluster::ClientPause;
-use crate::gateway::catalogue::errors::text;
-use crate::gateway::commands::{cluster, sentinel, server};
-use crate::machine::commands::parse_i64;
+use crate::catalogue::errors::text;
+use crate::commands::{cluster, sentinel, server};
+use quorate_base::Reply;
+use quorate_base::limits::WAIT_MS_MAX;
+use quorate_cluster::ClientPause;
+use quorate_machine::commands::parse_i64;
 
 impl Session {
     /// `CLIENT`. The number of arguments must have been checked.

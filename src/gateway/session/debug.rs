@@ -7,16 +7,16 @@ use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
 use super::requests::Session;
-use crate::base::Reply;
-use crate::base::database::key_in;
-use crate::base::limits::{DEBUG_DIGEST_KEYS_MAX, DEBUG_SLEEP_MS_MAX};
-use crate::cluster::{Node, Setting};
-use crate::gateway::burst::{self, Item};
-use crate::gateway::catalogue::errors::{self, text};
-use crate::gateway::catalogue::help;
-use crate::machine::commands::{self, parse_f64, parse_i64};
-use crate::machine::glob::matches;
-use crate::resp::Protocol;
+use crate::burst::{self, Item};
+use crate::catalogue::errors::{self, text};
+use crate::catalogue::help;
+use quorate_base::Reply;
+use quorate_base::database::key_in;
+use quorate_base::limits::{DEBUG_DIGEST_KEYS_MAX, DEBUG_SLEEP_MS_MAX};
+use quorate_base::resp::Protocol;
+use quorate_cluster::{Node, Setting};
+use quorate_machine::commands::{self, parse_f64, parse_i64};
+use quorate_machine::glob::matches;
 
 const OFF: &str = "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local \
                    connection, otherwise you need to set this option in the configuration file, and then restart the server.";

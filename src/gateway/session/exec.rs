@@ -16,15 +16,15 @@ use tokio::time::Instant;
 
 use super::multi::{Multi, Queued};
 use super::requests::Session;
-use crate::base::{Error, Mutant, Reply, RequestId, mutant};
-use crate::cluster::{Execution, Outcome, run_for_client};
-use crate::gateway::access::index;
-use crate::gateway::burst;
-use crate::gateway::catalogue::table::PUBLISHES;
-use crate::gateway::commands::functions;
-use crate::gateway::connections::tracking_options::{On, ToRemember};
-use crate::gateway::observe::stats::Place;
-use crate::machine::{Command, Condition};
+use crate::access::index;
+use crate::burst;
+use crate::catalogue::table::PUBLISHES;
+use crate::commands::functions;
+use crate::connections::tracking_options::{On, ToRemember};
+use crate::observe::stats::Place;
+use quorate_base::{Error, Mutant, Reply, RequestId, mutant};
+use quorate_cluster::{Execution, Outcome, run_for_client};
+use quorate_machine::{Command, Condition};
 
 #[rustfmt::skip]
 const CHANGE_SERVER: &[&str] = &[

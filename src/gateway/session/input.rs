@@ -6,9 +6,9 @@ use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX};
-use crate::gateway::connections::large::Ticket;
-use crate::resp::RequestReader;
+use crate::connections::large::Ticket;
+use quorate_base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX};
+use quorate_base::resp::RequestReader;
 
 /// Usual size of a connection's read buffer.
 const BUFFER_BYTES: usize = 16 << 10;

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 
 use tokio::runtime::Handle;
 
-use crate::base::limits::{SESSION_LOCKS_BYTES_MAX, SESSION_LOCKS_MAX};
-use crate::cluster::Node;
-use crate::gateway::burst::{self, Item};
-use crate::machine::Command;
-use crate::machine::commands::Spec;
+use crate::burst::{self, Item};
+use quorate_base::limits::{SESSION_LOCKS_BYTES_MAX, SESSION_LOCKS_MAX};
+use quorate_cluster::Node;
+use quorate_machine::Command;
+use quorate_machine::commands::Spec;
 
 /// Dropping it releases the locks.
 pub struct Leases {

@@ -8,16 +8,16 @@ use bytes::Bytes;
 use super::multi::{Multi, Queued};
 use super::numbered;
 use super::requests::Session;
-use crate::base::Reply;
-use crate::cluster::{Kind, Node};
-use crate::gateway::access::accounts::{Accounts, DEFAULT, Login};
-use crate::gateway::access::doors::Refused;
-use crate::gateway::access::index;
-use crate::gateway::access::refusals::{Context, Refusal, kept};
-use crate::gateway::burst::Item;
-use crate::gateway::connections::clients::Client;
-use crate::gateway::shared::Shared;
-use crate::machine::commands::Guard;
+use crate::access::accounts::{Accounts, DEFAULT, Login};
+use crate::access::doors::Refused;
+use crate::access::index;
+use crate::access::refusals::{Context, Refusal, kept};
+use crate::burst::Item;
+use crate::connections::clients::Client;
+use crate::shared::Shared;
+use quorate_base::Reply;
+use quorate_cluster::{Kind, Node};
+use quorate_machine::commands::Guard;
 
 /// The largest request of a client that has to authenticate first, in bytes.
 const STRANGERS_BYTES_MAX: usize = 16 << 10;

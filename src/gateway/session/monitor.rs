@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::requests::Session;
-use crate::base::Reply;
+use quorate_base::Reply;
 
 impl Session {
     /// `MONITOR`.

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 
 use super::client_state::ClientState;
-use crate::base::Reply;
-use crate::base::limits::{TXN_BYTES_MAX, TXN_COMMAND_BYTES, TXN_MEMORY_BYTES_MAX};
-use crate::gateway::catalogue::table::PUBLISHES;
-use crate::gateway::commands::functions;
-use crate::gateway::connections::large::{Large, Room};
-use crate::machine::Command;
-use crate::machine::commands::{Flag, Spec, Where};
+use crate::catalogue::table::PUBLISHES;
+use crate::commands::functions;
+use crate::connections::large::{Large, Room};
+use quorate_base::Reply;
+use quorate_base::limits::{TXN_BYTES_MAX, TXN_COMMAND_BYTES, TXN_MEMORY_BYTES_MAX};
+use quorate_machine::Command;
+use quorate_machine::commands::{Flag, Spec, Where};
 
 /// A queued command.
 #[derive(Debug)]

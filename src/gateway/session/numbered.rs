@@ -4,14 +4,14 @@
 use bytes::Bytes;
 
 use super::requests::Session;
-use crate::base::{Reply, RequestId, gateway_of};
-use crate::cluster::{Execution, run_for_client};
-use crate::gateway::burst::{self, Burst, Item};
-use crate::gateway::catalogue::facts;
-use crate::gateway::commands::scripts;
-use crate::gateway::connections::tracking_options::ToRemember;
-use crate::gateway::observe::stats::Place;
-use crate::machine::{Command, commands};
+use crate::burst::{self, Burst, Item};
+use crate::catalogue::facts;
+use crate::commands::scripts;
+use crate::connections::tracking_options::ToRemember;
+use crate::observe::stats::Place;
+use quorate_base::{Reply, RequestId, gateway_of};
+use quorate_cluster::{Execution, run_for_client};
+use quorate_machine::{Command, commands};
 
 /// Words of `QUORATE CALL session seq below` before the command.
 const WORDS: usize = 5;

@@ -7,9 +7,9 @@
 use bytes::Bytes;
 
 use super::requests::Session;
-use crate::base::Reply;
-use crate::cluster::Node;
-use crate::gateway::commands::{backup, config, hot_keys, nodes, shards, slow, status, upgrade};
+use crate::commands::{backup, config, hot_keys, nodes, shards, slow, status, upgrade};
+use quorate_base::Reply;
+use quorate_cluster::Node;
 
 impl Session {
     pub(super) async fn quorate(&mut self, args: &[Bytes]) -> Reply {
@@ -79,7 +79,7 @@ impl Session {
 
 /// `QUORATE DIGEST`: for each replica on this node, its group, the last applied index, and the checksum of the state at that index.
 fn digests(node: &Node) -> Reply {
-    let row = |group: crate::raft::Group| match group.digest() {
+    let row = |group: quorate_raft::Group| match group.digest() {
         Ok((index, digest)) => Reply::Array(vec![
             Reply::bulk(group.id().to_string()),
             Reply::Int(i64::try_from(index).unwrap_or(i64::MAX)),

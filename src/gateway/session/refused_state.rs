@@ -16,10 +16,10 @@ use bytes::Bytes;
 use super::client_state::NO_DATABASE;
 use super::numbered;
 use super::requests::Session;
-use crate::base::Reply;
-use crate::gateway::access::accounts::DEFAULT;
-use crate::gateway::catalogue::table;
-use crate::machine::commands::parse_i64;
+use crate::access::accounts::DEFAULT;
+use crate::catalogue::table;
+use quorate_base::Reply;
+use quorate_machine::commands::parse_i64;
 
 const NO_LOGIN: &str = "NOAUTH the last login of this connection was refused. Nothing was read or written. Send AUTH again, or RESET";
 const NO_MULTI: &str = "ERR the MULTI before this command was refused. Nothing was read or written. Send DISCARD to go on without it";

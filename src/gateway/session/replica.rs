@@ -19,13 +19,13 @@ use tokio::time::Instant;
 
 use super::requests::Session;
 use super::socket::sleep_until;
-use crate::base::Reply;
-use crate::base::limits::INLINE_BYTES_MAX;
-use crate::gateway::catalogue::errors::text;
-use crate::gateway::commands::export::{Content, Export, named};
-use crate::gateway::connections::output::Exchanged;
-use crate::host::{Stream, random_u64};
-use crate::resp::RequestReader;
+use crate::catalogue::errors::text;
+use crate::commands::export::{Content, Export, named};
+use crate::connections::output::Exchanged;
+use quorate_base::Reply;
+use quorate_base::limits::INLINE_BYTES_MAX;
+use quorate_base::resp::RequestReader;
+use quorate_host::{Stream, random_u64};
 
 /// Parts of the file that wait for the client.
 const PARTS_AHEAD: usize = 1;

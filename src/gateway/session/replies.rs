@@ -4,9 +4,9 @@
 use tokio::task::yield_now;
 
 use super::requests::Session;
-use crate::base::Reply;
-use crate::gateway::connections::output::VALUE_BYTES_MIN;
-use crate::resp::{encode, header};
+use crate::connections::output::VALUE_BYTES_MIN;
+use quorate_base::Reply;
+use quorate_base::resp::{encode, header};
 
 /// All replies are suppressed (`CLIENT REPLY OFF`).
 pub const ALWAYS: u8 = u8::MAX;

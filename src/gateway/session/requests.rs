@@ -11,18 +11,18 @@ use super::client_state::ClientState;
 use super::leases::Leases;
 use super::multi::{Multi, Queued};
 use super::refused_state::RefusedState;
-use crate::base::{Reply, RequestId};
-use crate::cluster::{Listener, Node};
-use crate::gateway::burst::{self, Burst, Order};
-use crate::gateway::catalogue::table::{self, GatewayCommand};
-use crate::gateway::catalogue::{command, errors};
-use crate::gateway::commands::{acl, cluster, functions, pubsub, scripts, txn};
-use crate::gateway::connections::clients::{self, Client};
-use crate::gateway::connections::output::Output;
-use crate::gateway::connections::tracking_options::On;
-use crate::gateway::observe::stats::Place;
-use crate::gateway::shared::Shared;
-use crate::machine::{Command, Condition, commands};
+use crate::burst::{self, Burst, Order};
+use crate::catalogue::table::{self, GatewayCommand};
+use crate::catalogue::{command, errors};
+use crate::commands::{acl, cluster, functions, pubsub, scripts, txn};
+use crate::connections::clients::{self, Client};
+use crate::connections::output::Output;
+use crate::connections::tracking_options::On;
+use crate::observe::stats::Place;
+use crate::shared::Shared;
+use quorate_base::{Reply, RequestId};
+use quorate_cluster::{Listener, Node};
+use quorate_machine::{Command, Condition, commands};
 
 pub struct Session {
     pub(super) node: Node,

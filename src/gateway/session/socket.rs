@@ -16,16 +16,16 @@ use super::input::Input;
 use super::multi::Multi;
 use super::requests::Session;
 use super::subscriptions::shown;
-use crate::base::Reply;
-use crate::base::limits::{LARGE_BYTES, LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES};
-use crate::cluster::{Listener, Message, sent};
-use crate::gateway::burst::{self, Rest};
-use crate::gateway::catalogue::errors::text;
-use crate::gateway::connections::large::{STALLED, Ticket};
-use crate::gateway::connections::output::Exchanged;
-use crate::gateway::connections::signal::Signal;
-use crate::host::{Stream, elsewhere};
-use crate::machine::Command;
+use crate::burst::{self, Rest};
+use crate::catalogue::errors::text;
+use crate::connections::large::{STALLED, Ticket};
+use crate::connections::output::Exchanged;
+use crate::connections::signal::Signal;
+use quorate_base::Reply;
+use quorate_base::limits::{LARGE_BYTES, LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES};
+use quorate_cluster::{Listener, Message, sent};
+use quorate_host::{Stream, elsewhere};
+use quorate_machine::Command;
 
 /// Bytes in the output buffer from which on no pub/sub messages are added. They stay in the subscriber's queue, whose limits decide when
 /// a client is too slow.

@@ -4,10 +4,10 @@
 use bytes::Bytes;
 
 use super::requests::Session;
-use crate::base::Reply;
-use crate::base::limits::LISTENED_BYTES_MAX;
-use crate::cluster::{Kind, Listener, Message};
-use crate::resp::Protocol;
+use quorate_base::Reply;
+use quorate_base::limits::LISTENED_BYTES_MAX;
+use quorate_base::resp::Protocol;
+use quorate_cluster::{Kind, Listener, Message};
 
 /// A confirmation has the total number of subscriptions of these kinds.
 const PLAIN: &[Kind] = &[Kind::Channel, Kind::Pattern];

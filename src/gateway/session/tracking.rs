@@ -7,12 +7,12 @@ use bytes::Bytes;
 
 use super::requests::Session;
 use super::subscriptions::push;
-use crate::base::Reply;
-use crate::base::database::name_of;
-use crate::cluster::{Invalidations, TrackingClient, TrackingOptions, run_for_client};
-use crate::gateway::burst::{self, Item};
-use crate::gateway::connections::tracking_options::{Mode, On, ToRemember, check, error, parse};
-use crate::resp::Protocol;
+use crate::burst::{self, Item};
+use crate::connections::tracking_options::{Mode, On, ToRemember, check, error, parse};
+use quorate_base::Reply;
+use quorate_base::database::name_of;
+use quorate_base::resp::Protocol;
+use quorate_cluster::{Invalidations, TrackingClient, TrackingOptions, run_for_client};
 
 /// The channel for RESP2 clients, which get the messages on another connection that subscribes to it.
 const CHANNEL: &str = "__redis__:invalidate";

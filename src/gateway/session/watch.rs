@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::requests::Session;
-use crate::base::Reply;
-use crate::base::database::key_in;
-use crate::base::limits::{KEY_BYTES_MAX, WATCHED_BYTES_MAX, WATCHED_KEYS_MAX};
-use crate::machine::Condition;
+use quorate_base::Reply;
+use quorate_base::database::key_in;
+use quorate_base::limits::{KEY_BYTES_MAX, WATCHED_BYTES_MAX, WATCHED_KEYS_MAX};
+use quorate_machine::Condition;
 
 impl Session {
     pub(super) async fn watch(&mut self, names: &[Bytes]) -> Reply {

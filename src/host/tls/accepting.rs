@@ -14,9 +14,9 @@ use tokio_rustls::TlsAcceptor;
 use super::connector::connect;
 use super::explain::explain;
 use super::{Credentials, TlsStream};
-use crate::host::door::{Check, Door};
-use crate::host::files::Caller;
-use crate::host::net::{Listener, Stream};
+use crate::door::{Check, Door};
+use crate::files::Caller;
+use crate::net::{Listener, Stream};
 
 /// How long a client that speaks no TLS may take to send another request, which is answered, too.
 const NEXT_REQUEST: Duration = Duration::from_millis(200);
@@ -90,7 +90,7 @@ impl Credentials {
     ///
     /// # Errors
     /// The other side has no certificate of a node, or doesn't accept this one's.
-    pub(in crate::host) async fn accept_node(&self, stream: Stream, plain: bool) -> io::Result<Stream> {
+    pub(crate) async fn accept_node(&self, stream: Stream, plain: bool) -> io::Result<Stream> {
         let (stream, first) = begun(stream).await?;
         if plain && first != HANDSHAKE {
             return Ok(stream);
@@ -105,7 +105,7 @@ impl Credentials {
     ///
     /// # Errors
     /// As for [`Credentials::accept_node`].
-    pub(in crate::host) async fn connect_to_node(&self, stream: Stream) -> io::Result<Stream> {
+    pub(crate) async fn connect_to_node(&self, stream: Stream) -> io::Result<Stream> {
         match self.for_nodes() {
             Some(nodes) => connect(nodes.connecting, nodes.name, stream).await,
             None => Ok(stream),

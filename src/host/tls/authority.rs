@@ -6,7 +6,7 @@ use rcgen::{
 };
 use x509_parser::time::ASN1Time;
 
-use crate::base::Millis;
+use quorate_base::Millis;
 
 const DAY: Millis = 86_400_000;
 const AUTHORITY_DAYS: u64 = 3650;

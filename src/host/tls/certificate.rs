@@ -3,7 +3,7 @@
 use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
 
-use crate::base::Millis;
+use quorate_base::Millis;
 
 /// The parts of a certificate that matter here besides its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +52,7 @@ mod tests {
     use rustls::pki_types::pem::PemObject;
 
     use super::*;
-    use crate::host::tls::Authority;
+    use crate::tls::Authority;
 
     const DAY: Millis = 86_400_000;
 

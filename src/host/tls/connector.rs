@@ -14,8 +14,8 @@ use tokio_rustls::TlsConnector;
 use super::explain::explain;
 use super::material::{FileError, Own, authorities, read};
 use super::{TlsStream, provider};
-use crate::host::BoxFuture;
-use crate::host::net::{Listener, Network, Stream, Tcp};
+use crate::BoxFuture;
+use crate::net::{Listener, Network, Stream, Tcp};
 
 /// Which certificates to accept and to show. The default suits servers whose certificates the system trusts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -15,8 +15,8 @@ use super::certificate::Certificate;
 use super::material::{FileError, Own, authorities, read};
 use super::nodes::OnlyNodes;
 use super::{connector, provider};
-use crate::base::Millis;
-use crate::host::renewal::Renewable;
+use crate::renewal::Renewable;
+use quorate_base::Millis;
 
 /// Certificates that end within this time are warned of.
 const SOON: Millis = 30 * 86_400_000;

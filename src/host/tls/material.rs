@@ -35,7 +35,7 @@ impl FileError {
 ///
 /// # Errors
 /// The file can't be read.
-pub(in crate::host) fn read(file: &Path) -> Result<Vec<u8>, FileError> {
+pub(crate) fn read(file: &Path) -> Result<Vec<u8>, FileError> {
     fs::read(file).map_err(|e| FileError::new(file, format!("cannot be read: {e}")))
 }
 
@@ -118,7 +118,7 @@ pub(super) fn authorities(file: &Path, text: &[u8]) -> Result<Arc<RootCertStore>
 #[cfg(all(test, feature = "server"))]
 mod tests {
     use super::*;
-    use crate::host::tls::Authority;
+    use crate::tls::Authority;
 
     #[test]
     fn errors_name_the_file_and_what_to_do() {

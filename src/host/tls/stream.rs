@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 #[cfg(feature = "server")]
 use super::certificate::Certificate;
 use super::explain::explain;
-use crate::host::net::Stream;
+use crate::net::Stream;
 
 /// TLS over another connection.
 ///
@@ -24,13 +24,13 @@ impl TlsStream {
     }
 
     /// The connection that carries the encrypted bytes.
-    pub(in crate::host) fn below(&self) -> &Stream {
+    pub(crate) fn below(&self) -> &Stream {
         self.0.get_ref().0
     }
 
     /// The common name in the other side's certificate.
     #[cfg(feature = "server")]
-    pub(in crate::host) fn certified_name(&self) -> Option<String> {
+    pub(crate) fn certified_name(&self) -> Option<String> {
         let certificates = self.0.get_ref().1.peer_certificates()?;
         Certificate::read(certificates.first()?)?.name
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::streams::selects_by_time;
 use super::{Call, Command, ExpireWhen, Expiry, find, hashes, parse_plain};
-use crate::base::Reply;
+use quorate_base::Reply;
 
 impl Command {
     /// Appends commands that repeat the change which this command made when it replied `reply`, if they run on the same
@@ -214,9 +214,9 @@ fn xadd(args: &[Bytes], reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
-    use crate::machine::keyspace::Keyspace;
-    use crate::machine::overlay::Overlay;
+    use crate::commands::parsed;
+    use crate::keyspace::Keyspace;
+    use crate::overlay::Overlay;
 
     /// Runs commands, and on the same state their repetitions with another time and seed. Returns the writes of both.
     fn twice(before: &[&str], commands: &[&str]) -> (String, String) {

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::machine::values::Cursor;
+use crate::values::Cursor;
+use quorate_base::Reply;
 
 /// The arguments after the command's name.
 #[derive(Debug)]

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::args::{Args, parse_f64, parse_i64};
 use super::{Command, Done, lists, zsets};
-use crate::base::database::name_of;
-use crate::base::{Millis, Reply};
-use crate::machine::overlay::Overlay;
-use crate::machine::values::stream::{self, Id};
-use crate::machine::values::{Kind, Value};
+use crate::overlay::Overlay;
+use crate::values::stream::{self, Id};
+use crate::values::{Kind, Value};
+use quorate_base::database::name_of;
+use quorate_base::{Millis, Reply};
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
@@ -168,7 +168,7 @@ impl Command {
 fn flatten(reply: &Reply, out: &mut Vec<Bytes>) -> Option<()> {
     match reply {
         Reply::Bulk(bytes) => out.push(bytes.clone()),
-        Reply::Double(number) => out.push(crate::base::float::general(*number).into()),
+        Reply::Double(number) => out.push(quorate_base::float::general(*number).into()),
         Reply::Array(items) => {
             for item in items {
                 flatten(item, out)?;
@@ -314,8 +314,8 @@ pub fn bzmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::{find, parse};
-    use crate::machine::keyspace::Keyspace;
+    use crate::commands::{find, parse};
+    use crate::keyspace::Keyspace;
 
     fn command(words: &[&str]) -> Command {
         let words: Vec<Bytes> = words

@@ -13,10 +13,10 @@ use super::blocking::Waits;
 use super::table::{self, Flag, Movable, Spec};
 use super::{Command, Done};
 use super::{geo, hashes, sort, streams, strings};
-use crate::base::Reply;
-use crate::base::database::split;
-use crate::machine::keyspace::Keyspace;
-use crate::machine::overlay::Overlay;
+use crate::keyspace::Keyspace;
+use crate::overlay::Overlay;
+use quorate_base::Reply;
+use quorate_base::database::split;
 
 /// The function that executes a command of the table.
 pub type Run = fn(&mut Overlay<'_>, &mut Args<'_>) -> Done;

@@ -5,12 +5,12 @@ use bytes::Bytes;
 use super::args::{Args, parse_i64, wrong_arity};
 use super::expiry::ExpireWhen;
 use super::{Done, View};
-use crate::base::LARGE_DUMP;
-use crate::base::limits::DUMPED_BYTES_MAX;
-use crate::base::{Millis, Reply};
-use crate::machine::Rules;
-use crate::machine::rdb::{self, Refused};
-use crate::machine::values::{Kind, Value};
+use crate::Rules;
+use crate::rdb::{self, Refused};
+use crate::values::{Kind, Value};
+use quorate_base::LARGE_DUMP;
+use quorate_base::limits::DUMPED_BYTES_MAX;
+use quorate_base::{Millis, Reply};
 
 /// `FREQ` is of one byte in Redis.
 const FREQUENCY_MAX: i64 = 255;

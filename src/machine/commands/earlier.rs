@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::base::Reply;
-use crate::base::slot::SLOTS;
-use crate::machine::glob;
-use crate::machine::overlay::Overlay;
+use crate::glob;
+use crate::overlay::Overlay;
+use quorate_base::Reply;
+use quorate_base::slot::SLOTS;
 
 /// `SCAN` with a cursor of shard × 16384 + slot. It returned whole slots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,9 +78,9 @@ pub fn first_key(view: &Overlay<'_>) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::codec;
-    use crate::machine::Command;
-    use crate::machine::keyspace::{Blob, Keyspace, Object, Value};
+    use crate::Command;
+    use crate::keyspace::{Blob, Keyspace, Object, Value};
+    use quorate_base::codec;
 
     /// The bytes are `SCAN 5 COUNT 3` and `RANDOMKEY` as the first release encoded them.
     #[test]
@@ -95,7 +95,7 @@ mod tests {
             command.run(&mut Overlay::new(&keyspace, 0, 3 << 16))
         };
         let (scanned, drawn) = (run(&[22, 5, 0, 3, 0, 4]), run(&[24]));
-        let slot = crate::base::slot::slot_of(b"{tag}");
+        let slot = quorate_base::slot::slot_of(b"{tag}");
         let all = (1..=5).map(|n| Reply::bulk(format!("{{tag}}{n}")));
         let page = vec![Reply::bulk((slot + 1).to_string()), Reply::Array(all.collect())];
         assert_eq!(scanned, Reply::Array(page));

@@ -15,11 +15,11 @@ use super::expiry::Expiry;
 use super::memcached::Memcached;
 use super::strings::SetReply;
 use super::{Command, Touches};
-use crate::base::Reply;
-use crate::base::events::Events;
-use crate::machine::keyspace::Blob;
-use crate::machine::notices::{Before, Notice, Touched};
-use crate::machine::overlay::Overlay;
+use crate::keyspace::Blob;
+use crate::notices::{Before, Notice, Touched};
+use crate::overlay::Overlay;
+use quorate_base::Reply;
+use quorate_base::events::Events;
 use streams::Streams;
 
 /// Commands with one event for each key that they change, followed by `del` if the key is gone: name, class, event.

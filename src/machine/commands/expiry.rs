@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::args::{Args, parse_i64};
-use crate::base::{Millis, Reply};
+use quorate_base::{Millis, Reply};
 
 /// Takes the place of the current time, which a parser doesn't know, where Redis checks that a relative expiry doesn't
 /// overflow. It is in the year 2100.

@@ -3,8 +3,8 @@
 use rust_decimal::Decimal;
 
 use super::args::parse_f64;
-use crate::base::Reply;
-use crate::machine::values::zset::Score;
+use crate::values::zset::Score;
+use quorate_base::Reply;
 
 pub fn not_a_float() -> Reply {
     Reply::err("ERR value is not a valid float")

@@ -9,9 +9,9 @@ use super::float::{add, not_finite};
 use super::random::{self, Draw};
 use super::scan::members::{Scanned, scan};
 use super::{Done, parse_f64};
-use crate::base::Reply;
-use crate::machine::overlay::Overlay;
-use crate::machine::values::{Item, Kind, Value, hash};
+use crate::overlay::Overlay;
+use crate::values::{Item, Kind, Value, hash};
+use quorate_base::Reply;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 

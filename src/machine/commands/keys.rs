@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use super::Command;
 use super::args::{Args, parse_i64, shown};
 use super::expiry::ExpireWhen;
-use crate::base::Reply;
-use crate::base::database::{DATABASES_MAX, key_in, name_of};
-use crate::machine::arrangement::Arrangement;
-use crate::machine::glob;
-use crate::machine::overlay::Overlay;
+use crate::arrangement::Arrangement;
+use crate::glob;
+use crate::overlay::Overlay;
+use quorate_base::Reply;
+use quorate_base::database::{DATABASES_MAX, key_in, name_of};
 
 /// `EXPIRE`, `PEXPIRE`, `EXPIREAT`, `PEXPIREAT`, with `NX XX GT LT`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

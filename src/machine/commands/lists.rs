@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use super::Done;
 use super::args::{Args, parse_i64};
-use crate::base::Reply;
-use crate::base::database::name_of;
-use crate::machine::overlay::Overlay;
-pub use crate::machine::values::list::End;
-use crate::machine::values::{Item, Kind, Value, list};
+use crate::overlay::Overlay;
+pub use crate::values::list::End;
+use crate::values::{Item, Kind, Value, list};
+use quorate_base::Reply;
+use quorate_base::database::name_of;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 

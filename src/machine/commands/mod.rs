@@ -50,7 +50,7 @@ pub use memcached::Memcached;
 pub use scan::{ScanCommand, cursor_at, slot_at};
 pub use script::{Eval, Guard};
 pub use split::SplitCommand;
-pub(in crate::machine) use streams::added_up_to;
+pub(crate) use streams::added_up_to;
 pub use streams::has_block_option;
 pub use strings::hll::hll_registers;
 pub use strings::{SetCommand, SetCondition, SetReply};
@@ -62,7 +62,7 @@ pub use table::{
 use super::arrangement::Arrangement;
 use super::keyspace::{Blob, Value};
 use super::overlay::Overlay;
-use crate::base::{Millis, Reply, codec};
+use quorate_base::{Millis, Reply, codec};
 
 /// One parsed data command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -351,7 +351,7 @@ impl Command {
         own + keys + 32
     }
 
-    /// See [`crate::machine::Request::detach`].
+    /// See [`crate::Request::detach`].
     pub fn detach(&mut self) {
         let copy = |bytes: &mut Bytes| *bytes = Bytes::copy_from_slice(bytes);
         match self {
@@ -451,9 +451,9 @@ fn flat(done: Done) -> Reply {
     done.unwrap_or_else(|error| error)
 }
 
-/// The command that a line of words stands for.
-#[cfg(test)]
-pub(crate) fn parsed(text: &str) -> Command {
+/// The command that a line of words stands for. For the tests of all layers.
+#[must_use]
+pub fn parsed(text: &str) -> Command {
     let words: Vec<Bytes> = text.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
     let spec = find(&words[0]).expect("a command");
     parse_plain(spec, &words[1..]).expect("its arguments")

@@ -3,12 +3,12 @@
 use super::args::{Args, parse_i64, subcommand};
 use super::table::Subcommands;
 use super::{Done, View};
-use crate::base::Reply;
-use crate::base::database::split;
-use crate::machine::keyspace::Value;
-use crate::machine::keyspace::object::cost_of;
-use crate::machine::rdb;
-use crate::machine::values::Kind;
+use crate::keyspace::Value;
+use crate::keyspace::object::cost_of;
+use crate::rdb;
+use crate::values::Kind;
+use quorate_base::Reply;
+use quorate_base::database::split;
 
 /// Redis stores strings up to this length in one allocation with their header.
 const EMBEDDED_BYTES_MAX: usize = 44;

@@ -2,9 +2,9 @@
 
 use super::Done;
 use super::args::{Args, parse_i64};
-use crate::base::Reply;
-use crate::base::limits::REPLIES_BYTES_MAX;
-use crate::machine::overlay::Overlay;
+use crate::overlay::Overlay;
+use quorate_base::Reply;
+use quorate_base::limits::REPLIES_BYTES_MAX;
 
 /// Random numbers, generated from the log entry's seed.
 #[derive(Debug)]

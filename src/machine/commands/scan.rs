@@ -24,13 +24,13 @@ use serde::{Deserialize, Serialize};
 use self::spread::Spread;
 use super::Command;
 use super::args::{Args, parse_i64};
-use crate::base::Reply;
-use crate::base::limits::SCAN_PAGE_BYTES_MAX;
-use crate::base::slot::SLOTS;
-use crate::machine::SlotSet;
-use crate::machine::glob;
-use crate::machine::keyspace::slots::{PLACE_FIRST, PLACES};
-use crate::machine::overlay::Overlay;
+use crate::SlotSet;
+use crate::glob;
+use crate::keyspace::slots::{PLACE_FIRST, PLACES};
+use crate::overlay::Overlay;
+use quorate_base::Reply;
+use quorate_base::limits::SCAN_PAGE_BYTES_MAX;
+use quorate_base::slot::SLOTS;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanCommand {

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Command;
 use super::args::{Args, parse_i64};
-use crate::base::Reply;
-use crate::base::database::name_of;
+use quorate_base::Reply;
+use quorate_base::database::name_of;
 
 type Check = dyn Fn(&[Bytes], bool) -> Result<(), Reply> + Send + Sync;
 

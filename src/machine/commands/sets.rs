@@ -7,9 +7,9 @@ use super::args::{Args, parse_i64};
 use super::lists::positive;
 use super::random::{Draw, Numbers};
 use super::scan::members::{Scanned, scan};
-use crate::base::Reply;
-use crate::machine::overlay::Overlay;
-use crate::machine::values::{Item, Kind, Value, set};
+use crate::overlay::Overlay;
+use crate::values::{Item, Kind, Value, set};
+use quorate_base::Reply;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 

@@ -10,10 +10,10 @@ use super::args::Args;
 use super::float::double;
 use super::script::Eval;
 use super::{Command, Done, View};
-use crate::base::Reply;
-use crate::machine::keyspace::Blob;
-use crate::machine::overlay::Overlay;
-use crate::machine::values::{Item, Kind, hash, list, set, zset};
+use crate::keyspace::Blob;
+use crate::overlay::Overlay;
+use crate::values::{Item, Kind, hash, list, set, zset};
+use quorate_base::Reply;
 
 /// The argument of `BY` or `GET`: `prefix*suffix` refers to a key for each element, `prefix*suffix->field` to a field of a hash.
 #[derive(Debug, PartialEq)]

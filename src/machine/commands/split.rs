@@ -8,8 +8,8 @@ use super::args::Args;
 use super::call::Call;
 use super::lists::{counted, counted_keys};
 use super::{Command, table};
-use crate::base::Reply;
-use crate::base::database::name_of;
+use quorate_base::Reply;
+use quorate_base::database::name_of;
 
 /// A command that was split into reads and changes.
 #[derive(Debug, Clone, PartialEq)]

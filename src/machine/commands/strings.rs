@@ -23,9 +23,9 @@ use super::args::{Args, parse_i64, wrong_arity};
 use super::expiry::{ExpireWhen, Expiry, ExpiryOption};
 use super::float::{add, not_a_float, not_finite};
 use super::{Command, Done};
-use crate::base::limits::BULK_BYTES_MAX;
-use crate::base::{Millis, Reply, codec};
-use crate::machine::overlay::Overlay;
+use crate::overlay::Overlay;
+use quorate_base::limits::BULK_BYTES_MAX;
+use quorate_base::{Millis, Reply, codec};
 
 /// When `SET` sets the key. Digests are as `DIGEST` returns them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

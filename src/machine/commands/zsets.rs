@@ -14,11 +14,11 @@ use super::float;
 use super::lists::{counted, counted_keys, positive};
 use super::random::{Draw, Numbers};
 use super::scan::members::{Scanned, scan};
-use crate::base::Reply;
-use crate::base::database::name_of;
-use crate::machine::overlay::Overlay;
-use crate::machine::values::zset::{self, Score};
-use crate::machine::values::{Item, Kind, Value};
+use crate::overlay::Overlay;
+use crate::values::zset::{self, Score};
+use crate::values::{Item, Kind, Value};
+use quorate_base::Reply;
+use quorate_base::database::name_of;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
@@ -370,7 +370,7 @@ pub fn zrandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 pub fn zscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     // Scans reply scores as text even in RESP3.
-    let text = |score: Score| Some(Reply::bulk(crate::base::float::general(score.into_inner())));
+    let text = |score: Score| Some(Reply::bulk(quorate_base::float::general(score.into_inner())));
     scan(a, read(view, &key), |value, cursor, count| {
         match zset::large(value) {
             None => Scanned::all(zset::iter(value).map(|(item, score)| (item.to_bytes(), text(score)))),
@@ -391,8 +391,8 @@ pub fn zscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
-    use crate::machine::keyspace::Keyspace;
+    use crate::commands::parsed;
+    use crate::keyspace::Keyspace;
 
     #[test]
     fn a_rank_may_come_with_the_score() {

@@ -8,10 +8,10 @@
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::base::limits::FUNCTIONS_BYTES_MAX;
-use crate::machine::Libraries;
-use crate::machine::rdb::trailer;
+use crate::Libraries;
+use crate::rdb::trailer;
+use quorate_base::Reply;
+use quorate_base::limits::FUNCTIONS_BYTES_MAX;
 
 /// What a library takes in memory besides its code, at least: it has a name and one or more functions.
 const LIBRARY_COST: usize = 64;

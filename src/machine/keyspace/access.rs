@@ -17,7 +17,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::object::{Object, USES_BITS};
-use crate::base::Millis;
+use quorate_base::Millis;
 
 /// What is recorded about the uses of keys, which depends on the eviction policy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -65,12 +65,12 @@ impl Access {
     }
 
     /// Must be called before a log entry of this time is applied.
-    pub(in crate::machine) fn apply(&mut self, time: Millis) {
+    pub(crate) fn apply(&mut self, time: Millis) {
         self.entry = time;
     }
 
     /// Records a read.
-    pub(in crate::machine) fn read(&self, object: &Object, now: Millis) {
+    pub(crate) fn read(&self, object: &Object, now: Millis) {
         object.note_uses(match self.counted {
             Counted::Last => IS_TIME | seconds(now),
             Counted::Often { log_factor, .. } => {
@@ -81,7 +81,7 @@ impl Access {
     }
 
     /// Records a write by the current log entry. There is none while a snapshot is loaded.
-    pub(in crate::machine) fn write(&self, object: &Object) {
+    pub(crate) fn write(&self, object: &Object) {
         if self.entry == 0 {
             return;
         }
@@ -153,7 +153,7 @@ fn since(now: u32, then: u32, most: u32, ahead: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::values::{Blob, Value};
+    use crate::values::{Blob, Value};
 
     const DAY: Millis = 24 * 60 * 60 * 1000;
     const OFTEN: Counted = Counted::Often {

@@ -3,8 +3,8 @@
 
 use super::database::Database;
 use super::{Keyspace, Object, Value};
-use crate::base::database::split;
-use crate::machine::slots::SlotSet;
+use crate::slots::SlotSet;
+use quorate_base::database::split;
 
 /// The keys that arrive for a database have this number plus the database's own.
 pub(super) const ARRIVING: u16 = 1 << 15;
@@ -26,7 +26,7 @@ impl Keyspace {
     }
 
     /// The arriving keys, by the number of their database.
-    pub(in crate::machine) fn arriving(&self) -> impl Iterator<Item = (u16, &Database)> {
+    pub(crate) fn arriving(&self) -> impl Iterator<Item = (u16, &Database)> {
         self.arriving.iter().map(|(&number, database)| (number, database))
     }
 

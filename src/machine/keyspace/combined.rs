@@ -17,8 +17,8 @@ impl Keyspace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::keyspace::Object;
-    use crate::machine::values::{Blob, Value};
+    use crate::keyspace::Object;
+    use crate::values::{Blob, Value};
 
     #[test]
     fn a_combined_keyspace_has_all_keys_and_its_changes_stay_its_own() {

@@ -7,9 +7,9 @@ use super::object::{Object, cost};
 use super::slot_counts::SlotCounts;
 use super::slots::{Slot, SlotPage};
 use super::{Edited, Key, Value};
-use crate::base::Millis;
-use crate::base::slot::{SLOTS, slot_of_name};
-use crate::machine::digest::{share, share_by_bytes};
+use crate::digest::{share, share_by_bytes};
+use quorate_base::Millis;
+use quorate_base::slot::{SLOTS, slot_of_name};
 
 /// Keys by the time at which something of them expires.
 pub(super) type Expiries = BTreeSet<(Millis, Key)>;
@@ -368,7 +368,7 @@ impl Database {
 mod tests {
     use super::super::{Blob, Keyspace};
     use super::*;
-    use crate::machine::Arrangement;
+    use crate::Arrangement;
 
     #[test]
     fn a_removed_database_is_freed_with_its_indexes_by_another_thread() {

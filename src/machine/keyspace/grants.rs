@@ -5,11 +5,11 @@
 //! ```
 //!
 //! Versions only grow, also when a key moves to another shard or comes from a backup (see
-//! [`SlotState::ahead`](crate::machine::SlotState::ahead)). So a token is larger than those of all earlier grants of its key, whatever has
+//! [`SlotState::ahead`](crate::SlotState::ahead)). So a token is larger than those of all earlier grants of its key, whatever has
 //! happened to the key since: it needn't be remembered. An entry has commands of many clients, and may grant the same lock to several of
 //! them one after another, hence the counter. Tokens have 53 bits, because some clients read integers as doubles.
 
-use crate::base::{Mutant, Reply, mutant};
+use quorate_base::{Mutant, Reply, mutant};
 
 const COUNTER_BITS: u32 = 13;
 const COUNTER_MAX: u64 = (1 << COUNTER_BITS) - 1;

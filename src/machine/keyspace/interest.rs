@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::tracked::Tracked;
-use crate::machine::notices::Notices;
+use crate::notices::Notices;
 
 /// The recorded writes; see the module.
 #[derive(Debug, Clone, Default)]

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::base::Millis;
-use crate::machine::values::Value;
+use crate::values::Value;
+use quorate_base::Millis;
 
 /// A key's value, expiry and version, and when it was used.
 #[derive(Debug)]
@@ -62,24 +62,24 @@ impl Object {
     }
 
     /// Log index of the entry that last changed the key, modulo [`VERSIONS`]. At 1000 entries a second it wraps after 35 years. On a shard
-    /// that has got keys from others it is higher, see [`SlotState::ahead`](crate::machine::SlotState::ahead).
+    /// that has got keys from others it is higher, see [`SlotState::ahead`](crate::SlotState::ahead).
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version_and_uses.load(Ordering::Relaxed) >> USES_BITS
     }
 
-    pub(in crate::machine) fn set_version(&mut self, version: u64) {
+    pub(crate) fn set_version(&mut self, version: u64) {
         let word = self.version_and_uses.get_mut();
         *word = version << USES_BITS | *word & USES;
     }
 
     /// The last use, in the format of `access.rs`. 0: none.
-    pub(in crate::machine) fn uses(&self) -> u32 {
+    pub(crate) fn uses(&self) -> u32 {
         (self.version_and_uses.load(Ordering::Relaxed) & USES) as u32
     }
 
     /// No update is lost: the version changes only through an exclusive reference.
-    pub(in crate::machine) fn note_uses(&self, uses: u32) {
+    pub(crate) fn note_uses(&self, uses: u32) {
         let old = self.version_and_uses.load(Ordering::Relaxed);
         let new = old & !USES | u64::from(uses) & USES;
         // Repeated reads within a second don't write, so the cache line stays shared.
@@ -96,7 +96,7 @@ impl Object {
         }
     }
 
-    pub(in crate::machine) fn value_mut(&mut self) -> &mut Value {
+    pub(crate) fn value_mut(&mut self) -> &mut Value {
         match &mut self.body {
             Body::Persistent(value) => value,
             Body::Expiring(expiring) => &mut expiring.0,
@@ -126,12 +126,7 @@ impl Object {
 
     /// Replaces a string in place. Does nothing and returns `false` if the old value isn't a string of this length that only this object
     /// refers to, or if only one of the old and new expiry exists.
-    pub(in crate::machine) fn overwrite(
-        &mut self,
-        bytes: &[u8],
-        expires: Option<Millis>,
-        version: u64,
-    ) -> bool {
+    pub(crate) fn overwrite(&mut self, bytes: &[u8], expires: Option<Millis>, version: u64) -> bool {
         let (value, old) = match (&mut self.body, expires) {
             (Body::Persistent(value), None) => (value, None),
             (Body::Expiring(expiring), Some(at)) => (&mut expiring.0, Some((&mut expiring.1, at))),
@@ -150,7 +145,7 @@ impl Object {
         true
     }
 
-    pub(in crate::machine) fn into_value(self) -> Value {
+    pub(crate) fn into_value(self) -> Value {
         match self.body {
             Body::Persistent(value) => value,
             Body::Expiring(expiring) => expiring.0,

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use super::grants::Grants;
 use super::interest::WriteWatch;
 use super::{Database, Garbage, Keyspace};
-use crate::base::database::split;
-use crate::base::slot::slot_of_name;
-use crate::machine::rules::Rules;
+use crate::rules::Rules;
+use quorate_base::database::split;
+use quorate_base::slot::slot_of_name;
 
 impl Keyspace {
     /// An empty keyspace, made of one that has no other keys than these. That is much cheaper than a new one, which has a place for every
@@ -36,7 +36,7 @@ impl Keyspace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::database::key_in;
+    use quorate_base::database::key_in;
 
     #[test]
     fn a_keyspace_is_used_again_only_if_nothing_is_left_in_it() {

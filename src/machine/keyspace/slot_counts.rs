@@ -1,12 +1,12 @@
 //! The number of keys in each slot, to find the nth key of a shard without counting all keys. `RANDOMKEY` needs that.
 
-use crate::base::slot::SLOTS;
+use quorate_base::slot::SLOTS;
 
 /// Slots per block. Blocks have sums of their own, so that a search adds up to 256 numbers instead of 16384.
 const BLOCK: usize = 128;
 
 #[derive(Debug, Clone)]
-pub(in crate::machine) struct SlotCounts {
+pub(crate) struct SlotCounts {
     /// Keys by slot.
     slots: Vec<u32>,
     /// Keys by block of [`BLOCK`] slots.
@@ -25,7 +25,7 @@ impl Default for SlotCounts {
 
 impl SlotCounts {
     /// Sets the number of keys in a slot.
-    pub(in crate::machine) fn set(&mut self, slot: u16, keys: usize) {
+    pub(crate) fn set(&mut self, slot: u16, keys: usize) {
         let slot = usize::from(slot);
         let keys = u32::try_from(keys).unwrap_or(u32::MAX);
         let before = std::mem::replace(&mut self.slots[slot], keys);
@@ -34,7 +34,7 @@ impl SlotCounts {
     }
 
     /// The number of keys in all slots before this one.
-    pub(in crate::machine) fn before(&self, slot: u16) -> usize {
+    pub(crate) fn before(&self, slot: u16) -> usize {
         let slot = usize::from(slot);
         let blocks: u64 = self.blocks[..slot / BLOCK].iter().sum();
         let slots = &self.slots[slot / BLOCK * BLOCK..slot];
@@ -43,7 +43,7 @@ impl SlotCounts {
     }
 
     /// The slot of the nth key, counted from 0, and the key's number within the slot. `None` if there are not so many keys.
-    pub(in crate::machine) fn find(&self, nth: usize) -> Option<(u16, usize)> {
+    pub(crate) fn find(&self, nth: usize) -> Option<(u16, usize)> {
         let mut left = nth as u64;
         let mut walk = |count: u64| {
             let here = left < count;

@@ -24,8 +24,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::object::Object;
 use super::tree::Tree;
-use crate::base::limits::SCAN_PAGE_BYTES_MAX;
-use crate::machine::values::Key;
+use crate::values::Key;
+use quorate_base::limits::SCAN_PAGE_BYTES_MAX;
 
 /// Upper limit of places. A cursor of `SCAN` consists of a slot and a place, which together take 53 bits.
 pub const PLACES: u64 = 1 << 39;
@@ -367,7 +367,7 @@ impl FromIterator<(Key, Object)> for Slot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::values::{Blob, Value};
+    use crate::values::{Blob, Value};
 
     fn key(n: u64) -> Key {
         Key::from(format!("{{tag}}:{n}").as_bytes())

@@ -1,7 +1,7 @@
 //! Counters of a replica for `INFO`. They aren't part of the replicated state: replicas differ in them, and digests and snapshots leave
 //! them out.
 
-use crate::base::measures::Count;
+use quorate_base::measures::Count;
 
 /// The counters of one replica.
 #[derive(Debug, Default)]

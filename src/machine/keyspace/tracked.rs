@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::base::RequestId;
-use crate::base::database::split;
-use crate::base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX, TRACKED_KEYS_MAX};
+use quorate_base::RequestId;
+use quorate_base::database::split;
+use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX, TRACKED_KEYS_MAX};
 
 /// Identifies the tracker of a gateway. A process never uses an id twice.
 pub type TrackerId = u64;
@@ -134,17 +134,17 @@ impl Tracked {
     }
 
     /// Sets the request to which the following writes belong.
-    pub(in crate::machine) fn by(&mut self, request: Option<RequestId>) {
+    pub(crate) fn by(&mut self, request: Option<RequestId>) {
         self.by = request;
     }
 
-    pub(in crate::machine) fn note(&mut self, key: &[u8]) {
+    pub(crate) fn note(&mut self, key: &[u8]) {
         for tracker in self.trackers.values_mut() {
             tracker.note(key, self.by);
         }
     }
 
-    pub(in crate::machine) fn note_all(&mut self) {
+    pub(crate) fn note_all(&mut self) {
         self.trackers.values_mut().for_each(Tracker::note_all);
     }
 

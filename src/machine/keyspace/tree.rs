@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
 use super::object::{Object, warm_values};
-use crate::machine::values::Key;
+use crate::values::Key;
 
 #[derive(Debug, Default)]
 pub struct Tree(pub BTreeMap<Key, Object>);

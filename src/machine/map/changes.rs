@@ -5,10 +5,10 @@ use std::collections::btree_map::Entry;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterMap, Member, Move, SlotMove};
-use crate::base::limits::SHARDS_MAX;
-use crate::base::mutant::{self, Mutant};
-use crate::base::{GroupId, NodeId};
-use crate::machine::slots::SlotSet;
+use crate::slots::SlotSet;
+use quorate_base::limits::SHARDS_MAX;
+use quorate_base::mutant::{self, Mutant};
+use quorate_base::{GroupId, NodeId};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MapChange {
@@ -238,7 +238,7 @@ impl ClusterMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::map::Why;
+    use crate::map::Why;
 
     fn map() -> ClusterMap {
         let group = GroupId::Shard(0);

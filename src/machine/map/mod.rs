@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 pub use changes::{MapChange, MapRefusal};
 pub use slots::{SlotMove, Slots};
 
-use crate::base::mutant::{self, Mutant};
-use crate::base::{GroupId, Millis, NodeId};
+use quorate_base::mutant::{self, Mutant};
+use quorate_base::{GroupId, Millis, NodeId};
 
 /// A node of the cluster, as others reach it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,10 +12,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::MapRefusal;
-use crate::base::Millis;
-use crate::base::limits::SHARDS_MAX;
-use crate::base::slot::SLOTS;
-use crate::machine::slots::SlotSet;
+use crate::slots::SlotSet;
+use quorate_base::Millis;
+use quorate_base::limits::SHARDS_MAX;
+use quorate_base::slot::SLOTS;
 
 /// Slots on their way from one shard to another.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,8 +181,8 @@ impl Slots {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::GroupId;
-    use crate::machine::map::{ClusterMap, MapChange, Member};
+    use crate::map::{ClusterMap, MapChange, Member};
+    use quorate_base::GroupId;
 
     /// Four shards with a quarter of the slots each.
     fn map() -> ClusterMap {

@@ -13,8 +13,8 @@
 use super::trailer::checksum;
 use super::writer::Writer;
 use super::{Refused, save};
-use crate::base::{Millis, REDIS_VERSION};
-use crate::machine::values::Value;
+use crate::values::Value;
+use quorate_base::{Millis, REDIS_VERSION};
 
 const HEADER: &[u8] = b"REDIS0010";
 
@@ -144,9 +144,9 @@ impl FileWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::rdb::reader::Reader;
-    use crate::machine::values::list::End;
-    use crate::machine::values::{Blob, Kind, list, set};
+    use crate::rdb::reader::Reader;
+    use crate::values::list::End;
+    use crate::values::{Blob, Kind, list, set};
 
     fn text(bytes: &[u8]) -> String {
         String::from_utf8_lossy(bytes).into_owned()

@@ -14,8 +14,8 @@ use super::packing::{Items, Packing};
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{PACKED_ITEM_BYTES_MAX, Refused, form, ziplist};
-use crate::base::Millis;
-use crate::machine::values::{Item, Kind, PACKED_BYTES_MAX, Value, hash};
+use crate::values::{Item, Kind, PACKED_BYTES_MAX, Value, hash};
+use quorate_base::Millis;
 
 /// The most fields of a hash that Redis packs.
 const PACKED_FIELDS_MAX: usize = 512;
@@ -176,7 +176,7 @@ pub fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::rdb::{dump, load as load_payload, trailer};
+    use crate::rdb::{dump, load as load_payload, trailer};
 
     /// A hash with these fields, each with a value and a time, or 0.
     fn hash_of(fields: &[(&str, &str, Millis)]) -> Value {
@@ -268,10 +268,10 @@ mod tests {
                     &vec![b'x'; bytes]
                 ));
             }
-            let payload = crate::machine::rdb::dump(&inserted).expect("it is small");
+            let payload = crate::rdb::dump(&inserted).expect("it is small");
             assert_eq!(payload[0], form::HASH_LISTPACK);
             assert_eq!(
-                crate::machine::rdb::load(&payload),
+                crate::rdb::load(&payload),
                 Ok(inserted),
                 "{fields} fields of {bytes} bytes"
             );

@@ -5,7 +5,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::Refused;
 use super::packing::{COUNTED_MAX, END, Element, Items, Packing, integer, sized};
-use crate::machine::commands::parse_i64;
+use crate::commands::parse_i64;
 
 /// The size in bytes (4) and the number of elements (2).
 const HEAD_BYTES: usize = 6;

@@ -33,7 +33,7 @@ mod zsets;
 use std::borrow::Cow;
 
 use super::values::{Blob, Kind, Value, stream as streams};
-use crate::base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
+use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
 use reader::Reader;
 use writer::Writer;
 

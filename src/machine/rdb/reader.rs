@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::packing::{Items, Packing};
 use super::{Budget, Refused};
-use crate::base::limits::BULK_BYTES_MAX;
+use quorate_base::limits::BULK_BYTES_MAX;
 
 /// The highest ratio of decompressed to compressed bytes in LZF: a back reference of three bytes copies at most 264.
 const LZF_EXPANSION_MAX: usize = 264 / 3;

@@ -4,8 +4,8 @@ use super::listpack;
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{Refused, form, intset};
-use crate::machine::commands::parse_i64;
-use crate::machine::values::{Kind, Value, set};
+use crate::commands::parse_i64;
+use crate::values::{Kind, Value, set};
 
 /// The most members of an intset in Redis.
 const NUMBERS_MAX: usize = 512;

@@ -1,8 +1,8 @@
 //! Writes lengths and strings as Redis 7.0 encodes them in RDB payloads.
 
 use super::{Budget, Refused, trailer};
-use crate::base::limits::BULK_BYTES_MAX;
-use crate::machine::commands::parse_i64;
+use crate::commands::parse_i64;
+use quorate_base::limits::BULK_BYTES_MAX;
 
 /// The longest text of an `i32`. Longer strings are never stored as integers.
 const NUMBER_BYTES_MAX: usize = 11;

@@ -5,9 +5,9 @@ use super::packing::{Element, Items, Packing};
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{PACKED_ITEM_BYTES_MAX, Refused, form, ziplist};
-use crate::base::float;
-use crate::machine::values::zset::{self, Score};
-use crate::machine::values::{Kind, Value};
+use crate::values::zset::{self, Score};
+use crate::values::{Kind, Value};
+use quorate_base::float;
 
 /// The most members of a sorted set that Redis packs.
 const PACKED_MEMBERS_MAX: usize = 128;

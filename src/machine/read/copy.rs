@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::limits::COPY_PART_BYTES;
-use crate::base::{AttemptId, Millis};
-use crate::machine::Libraries;
-use crate::machine::keyspace::object::warm_strings;
-use crate::machine::keyspace::slots::place_of;
-use crate::machine::keyspace::{FrozenDatabase, Object, Slot};
-use crate::machine::locks::Scope;
-use crate::machine::rdb::Refused;
-use crate::machine::rdb::file::FileWriter;
-use crate::machine::shard::Shard;
+use crate::Libraries;
+use crate::keyspace::object::warm_strings;
+use crate::keyspace::slots::place_of;
+use crate::keyspace::{FrozenDatabase, Object, Slot};
+use crate::locks::Scope;
+use crate::rdb::Refused;
+use crate::rdb::file::FileWriter;
+use crate::shard::Shard;
+use quorate_base::limits::COPY_PART_BYTES;
+use quorate_base::{AttemptId, Millis};
 
 /// Keys that are looked up at once.
 const PAGE_KEYS: usize = 1024;

@@ -5,9 +5,9 @@
 use bytes::Bytes;
 
 use super::Seen;
-use crate::base::Millis;
-use crate::machine::shard::{Shard, replies};
-use crate::machine::{Command, Touches};
+use crate::shard::{Shard, replies};
+use crate::{Command, Touches};
+use quorate_base::Millis;
 
 impl Shard {
     /// A version up to which this replica has applied all writes. The writes of a prepared transaction will get the version of its

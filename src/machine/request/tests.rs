@@ -1,6 +1,6 @@
 use super::*;
-use crate::base::codec;
-use crate::machine::commands;
+use crate::commands;
+use quorate_base::codec;
 
 #[test]
 fn only_commands_that_set_strings_leave_nothing_in_the_state() {

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Answered, Shard};
-use crate::base::database::key_in;
-use crate::base::limits::SNAPSHOT_SECTION_BYTES;
-use crate::base::{RequestId, gateway_of};
-use crate::machine::digest::share_at;
-use crate::machine::keyspace::arriving::digest_in;
-use crate::machine::keyspace::{Database, Key, Object, Slot, cost};
-use crate::machine::slots::{Arrival, SlotSet};
+use crate::digest::share_at;
+use crate::keyspace::arriving::digest_in;
+use crate::keyspace::{Database, Key, Object, Slot, cost};
+use crate::slots::{Arrival, SlotSet};
+use quorate_base::database::key_in;
+use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
+use quorate_base::{RequestId, gateway_of};
 
 /// The keys of some slots at one moment.
 #[derive(Debug, Clone, Default)]
@@ -114,7 +114,7 @@ impl SlotsCopy {
         bytes
     }
 
-    /// The digest that the keys have where they arrive, for [`SlotStep::Seal`](crate::machine::SlotStep::Seal).
+    /// The digest that the keys have where they arrive, for [`SlotStep::Seal`](crate::SlotStep::Seal).
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.digest_since(&SlotsCopy::default(), 0)

@@ -11,20 +11,20 @@ use bytes::Bytes;
 
 use super::Applying;
 use super::Shard;
-use crate::base::database::{key_in, split};
-use crate::base::events::Events;
-use crate::base::limits::EXPIRE_KEYS_MAX;
-use crate::base::memory::Policy;
-use crate::base::slot::SLOTS;
-use crate::base::{Millis, Reply};
-use crate::machine::keyspace::access::Access;
-use crate::machine::keyspace::cost;
-use crate::machine::keyspace::{Key, Object};
-use crate::machine::notices::Notice;
-use crate::machine::overlay::Overlay;
-use crate::machine::request::Condition;
-use crate::machine::{Arrangement, Writes};
-use crate::machine::{Command, Failed};
+use crate::keyspace::access::Access;
+use crate::keyspace::cost;
+use crate::keyspace::{Key, Object};
+use crate::notices::Notice;
+use crate::overlay::Overlay;
+use crate::request::Condition;
+use crate::{Arrangement, Writes};
+use crate::{Command, Failed};
+use quorate_base::database::{key_in, split};
+use quorate_base::events::Events;
+use quorate_base::limits::EXPIRE_KEYS_MAX;
+use quorate_base::memory::Policy;
+use quorate_base::slot::SLOTS;
+use quorate_base::{Millis, Reply};
 
 /// How many keys are looked at for each wanted candidate, if only keys with an expiry may be evicted.
 const LOOKED_AT: usize = 16;
@@ -61,7 +61,7 @@ impl Shard {
     }
 
     /// Records reads that no command has made.
-    pub(in crate::machine) fn note_reads(&self, keys: &[Bytes], now: Millis) {
+    pub(crate) fn note_reads(&self, keys: &[Bytes], now: Millis) {
         for object in keys.iter().filter_map(|key| self.keyspace.get(key)) {
             self.keyspace.access.read(object, now);
         }
@@ -148,7 +148,7 @@ impl Shard {
     }
 
     /// Removes the chosen keys, except those that have changed since they were chosen, or aren't free.
-    pub(in crate::machine) fn evict(&mut self, keys: &[(Bytes, u64)], version: u64) {
+    pub(crate) fn evict(&mut self, keys: &[(Bytes, u64)], version: u64) {
         let go = |(key, chosen): &&(Bytes, u64)| {
             let same = self
                 .keyspace
@@ -180,7 +180,7 @@ impl Shard {
 
     /// Removes up to [`EXPIRE_KEYS_MAX`] expired keys, earliest expiry first, and then expired fields of hashes. Locked ones stay until
     /// their transaction is decided, those in closed slots until these are open.
-    pub(in crate::machine) fn sweep(&mut self, version: u64) {
+    pub(crate) fn sweep(&mut self, version: u64) {
         let expired = self.keyspace.expiring(self.head.time).map(|(_, key)| key);
         let keys: Vec<Bytes> = expired
             .filter(|key| self.is_free(key))
@@ -233,7 +233,7 @@ impl Shard {
 
 impl Applying {
     /// For commands that are executed together or not at all: the first one that must be refused because memory is full.
-    pub(in crate::machine) fn left_out(&self, commands: &[Command]) -> Option<Failed> {
+    pub(crate) fn left_out(&self, commands: &[Command]) -> Option<Failed> {
         let at = commands.iter().position(Command::grows).filter(|_| self.full)?;
         Some(Failed {
             at: u32::try_from(at).unwrap_or(u32::MAX),
@@ -244,14 +244,14 @@ impl Applying {
 
 /// The reply to a command that may need more memory when memory is full.
 #[must_use]
-pub(in crate::machine) fn out_of_memory() -> Reply {
-    Reply::err(crate::base::Error::OutOfMemory.to_string())
+pub(crate) fn out_of_memory() -> Reply {
+    Reply::err(quorate_base::Error::OutOfMemory.to_string())
 }
 
-impl crate::machine::keyspace::Keyspace {
+impl crate::keyspace::Keyspace {
     /// Passes keys to `look` until it returns `false`, or until `most` keys were passed. Starts after the last key of the previous call,
     /// and passes each key at most once.
-    pub(in crate::machine) fn walk(
+    pub(crate) fn walk(
         &self,
         walk: &mut Walk,
         most: usize,

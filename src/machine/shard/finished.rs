@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::base::{Ascending, AttemptId, Millis, RequestId, SessionId};
+use quorate_base::{Ascending, AttemptId, Millis, RequestId, SessionId};
 
 /// An attempt's id without its session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -169,7 +169,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::codec;
+    use quorate_base::codec;
 
     fn attempt((session, seq, number): (u8, u8, u8)) -> AttemptId {
         let session = SessionId::from(session);

@@ -4,10 +4,10 @@ use super::replies;
 use super::stamps::stamp;
 use super::strict::failed;
 use super::{Applying, Intent, Shard};
-use crate::base::limits::{PARKED_MAX, PREPARED_MAX};
-use crate::base::{AttemptId, Millis, Mutant, mutant};
-use crate::machine::overlay::Overlay;
-use crate::machine::request::{Body, Condition, No, Prepare, Request, Response, Ticket, Vote};
+use crate::overlay::Overlay;
+use crate::request::{Body, Condition, No, Prepare, Request, Response, Ticket, Vote};
+use quorate_base::limits::{PARKED_MAX, PREPARED_MAX};
+use quorate_base::{AttemptId, Millis, Mutant, mutant};
 
 impl Shard {
     /// Votes on an attempt. `None`: the prepare is parked.

@@ -9,11 +9,11 @@ use super::Fate;
 use super::Intent;
 use super::Shard;
 use super::parked::Parked;
-use crate::base::database::split;
-use crate::base::limits::{LISTED_KEY_BYTES_MAX, LISTED_ROWS_MAX, LISTED_WAITS_MAX};
-use crate::base::{AttemptId, GroupId, Millis, TxnId};
-use crate::machine::Scope;
-use crate::machine::request::Body;
+use crate::Scope;
+use crate::request::Body;
+use quorate_base::database::split;
+use quorate_base::limits::{LISTED_KEY_BYTES_MAX, LISTED_ROWS_MAX, LISTED_WAITS_MAX};
+use quorate_base::{AttemptId, GroupId, Millis, TxnId};
 
 /// A transaction or request, as one group knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -311,7 +311,7 @@ fn prepared_row(attempt: AttemptId, intent: &Intent) -> Row {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::database::key_in;
+    use quorate_base::database::key_in;
 
     #[test]
     fn keys_are_named_as_clients_know_them() {

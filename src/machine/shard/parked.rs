@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::{AttemptId, Millis};
-use crate::machine::{Prepare, Request, Response, Scope, Ticket};
+use crate::{Prepare, Request, Response, Scope, Ticket};
+use quorate_base::{AttemptId, Millis};
 
 /// A request that waits for the locks of its scope.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(in crate::machine) struct Parked {
+pub(crate) struct Parked {
     pub request: Request,
     pub scope: Scope,
     pub deadline: Millis,
@@ -29,7 +29,7 @@ impl Parked {
 
 /// The parked requests of a shard, with indexes by deadline and by attempt.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(in crate::machine) struct ParkedTable {
+pub(crate) struct ParkedTable {
     parked: BTreeMap<Ticket, Parked>,
     deadlines: BTreeSet<(Millis, Ticket)>,
     attempts: BTreeMap<AttemptId, Ticket>,

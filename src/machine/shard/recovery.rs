@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Applying, Shard};
-use crate::machine::slots::{SlotSet, SlotState};
+use crate::slots::{SlotSet, SlotState};
 
 /// What a shard has.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

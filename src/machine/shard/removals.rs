@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::slot::slot_of;
-use crate::machine::{Rules, Writes};
+use crate::{Rules, Writes};
+use quorate_base::slot::slot_of;
 
 /// Number of groups of keys under [`Rules::REMOVALS_BY_HASH`].
 const BUCKETS: u64 = 4096;

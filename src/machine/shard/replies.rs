@@ -10,15 +10,15 @@ use bytes::Bytes;
 
 use super::eviction::out_of_memory;
 use super::strict::Failed;
-use crate::base::limits::{
+use crate::commands::{Command, Memcached, SetReply, Touches};
+use crate::keyspace::Keyspace;
+use crate::overlay::Overlay;
+use crate::request::Condition;
+use crate::rules::Rules;
+use quorate_base::limits::{
     BULK_BYTES_MAX, LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES, REPLIES_BYTES_MAX, SHARDS_MAX,
 };
-use crate::base::{Mutant, Reply, mutant};
-use crate::machine::commands::{Command, Memcached, SetReply, Touches};
-use crate::machine::keyspace::Keyspace;
-use crate::machine::overlay::Overlay;
-use crate::machine::request::Condition;
-use crate::machine::rules::Rules;
+use quorate_base::{Mutant, Reply, mutant};
 
 /// A write replies with at most so many times the weight of its keys' values and its arguments.
 const REPLY_PER_VALUE: usize = 32;
@@ -160,7 +160,7 @@ fn run_one(command: &Command, view: &mut Overlay<'_>, full: bool) -> Reply {
 
 /// Runs independent commands until their replies are large, or one is refused by a limit. At least one gets a reply. The
 /// view must have no buffered writes.
-pub(in crate::machine) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool) -> Vec<Reply> {
+pub(crate) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool) -> Vec<Reply> {
     let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for command in commands {
         let tried = || command.run(&mut Overlay::new(view.base(), view.now(), view.seed));
@@ -235,7 +235,7 @@ pub(super) fn mark_if_large(replies: &mut Vec<Reply>, rules: Rules) {
 
 /// Runs all commands, and replaces the replies that don't fit into one response by errors. That suits reads. Logs before
 /// [`Rules::WHOLE_REPLIES`] have treated writes so, too.
-pub(in crate::machine) fn truncated(commands: &[Command], view: &mut Overlay<'_>, full: bool) -> Vec<Reply> {
+pub(crate) fn truncated(commands: &[Command], view: &mut Overlay<'_>, full: bool) -> Vec<Reply> {
     truncated_to(REPLIES_BYTES_MAX, commands, view, full)
 }
 
@@ -280,8 +280,8 @@ fn elements(view: &Overlay<'_>, key: &Bytes) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
-    use crate::machine::keyspace::Keyspace;
+    use crate::commands::parsed;
+    use crate::keyspace::Keyspace;
 
     /// What became of each command: `ran`, `left out` after it ran, or `not run`.
     fn outcomes(rules: Rules) -> Vec<&'static str> {

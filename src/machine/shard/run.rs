@@ -4,15 +4,15 @@ use super::Applying;
 use super::Shard;
 use super::replies;
 use super::strict::failed;
-use crate::base::{Mutant, mutant};
-use crate::machine::commands::Command;
-use crate::machine::overlay::{Done, Overlay};
-use crate::machine::request::{Condition, Mode, Refusal, Response};
-use crate::machine::rules::Rules;
+use crate::commands::Command;
+use crate::overlay::{Done, Overlay};
+use crate::request::{Condition, Mode, Refusal, Response};
+use crate::rules::Rules;
+use quorate_base::{Mutant, mutant};
 
 impl Shard {
     /// Runs commands as part of the current log entry, if the conditions hold.
-    pub(in crate::machine) fn run(
+    pub(crate) fn run(
         &mut self,
         commands: &[Command],
         conditions: &[Condition],

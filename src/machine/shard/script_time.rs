@@ -5,9 +5,9 @@
 //! that millisecond. Replicas may therefore differ in it, and nothing that they store depends on it.
 
 use super::Shard;
-use crate::base::limits::SCRIPT_TIME_AHEAD_MS;
-use crate::base::{Micros, Millis};
-use crate::machine::{Condition, Rules};
+use crate::{Condition, Rules};
+use quorate_base::limits::SCRIPT_TIME_AHEAD_MS;
+use quorate_base::{Micros, Millis};
 
 /// The last microsecond of a millisecond.
 pub(super) fn end_of(time: Millis) -> Micros {
@@ -28,7 +28,7 @@ impl Shard {
         }
     }
 
-    pub(in crate::machine) fn script_time(&self) -> Option<Condition> {
+    pub(crate) fn script_time(&self) -> Option<Condition> {
         let is_known = self.script_time > 0 && self.keyspace.rules >= Rules::SCRIPT_TIME;
         is_known.then_some(Condition::Time(self.script_time))
     }

@@ -4,16 +4,16 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Applying, Intent, Shard};
-use crate::base::{AttemptId, GroupId, Millis, Mutant, Reply, mutant};
-use crate::machine::Writes;
-use crate::machine::locks::Scope;
-use crate::machine::request::{Finish, No, Response, Vote};
+use crate::Writes;
+use crate::locks::Scope;
+use crate::request::{Finish, No, Response, Vote};
+use quorate_base::{AttemptId, GroupId, Millis, Mutant, Reply, mutant};
 
 /// The vote of a committed attempt. It is kept until the coordinator's log has the decision, because an inquiry may ask for it again.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(in crate::machine) struct Kept {
-    pub(in crate::machine) coordinator: GroupId,
-    pub(in crate::machine) replies: Vec<Reply>,
+pub(crate) struct Kept {
+    pub(crate) coordinator: GroupId,
+    pub(crate) replies: Vec<Reply>,
 }
 
 impl Shard {
@@ -26,7 +26,7 @@ impl Shard {
     }
 
     /// Votes yes if the attempt is prepared or committed here. Otherwise votes no, and refuses the attempt from now on.
-    pub(in crate::machine) fn inquire(
+    pub(crate) fn inquire(
         &mut self,
         attempt: AttemptId,
         deadline: Millis,
@@ -67,7 +67,7 @@ impl Shard {
     }
 
     /// Commits or aborts an attempt.
-    pub(in crate::machine) fn finish(&mut self, finish: Finish, applying: &mut Applying) {
+    pub(crate) fn finish(&mut self, finish: Finish, applying: &mut Applying) {
         let Finish {
             attempt,
             commit,
@@ -147,26 +147,21 @@ impl Shard {
     }
 
     /// Remembers how an attempt ended until its deadline. After that, prepares of it are refused as late.
-    pub(in crate::machine) fn remember_finished(
-        &mut self,
-        attempt: AttemptId,
-        deadline: Millis,
-        committed: bool,
-    ) {
+    pub(crate) fn remember_finished(&mut self, attempt: AttemptId, deadline: Millis, committed: bool) {
         if deadline >= self.head.time {
             self.head.finished.insert(attempt, deadline, committed);
         }
     }
 
     /// Forgets the votes of committed attempts.
-    pub(in crate::machine) fn forget_kept(&mut self, attempts: &[AttemptId]) {
+    pub(crate) fn forget_kept(&mut self, attempts: &[AttemptId]) {
         for attempt in attempts {
             self.head.kept.remove(attempt);
         }
     }
 
     /// Forgets attempts whose deadline has passed.
-    pub(in crate::machine) fn forget_finished(&mut self) {
+    pub(crate) fn forget_finished(&mut self) {
         let gone = self.head.finished.forget_before(self.head.time);
         if mutant::is(Mutant::VoteForgottenAtDeadline) {
             self.forget_kept(&gone);

@@ -1,9 +1,9 @@
 //! Tells the wait queues of blocking commands (`cluster/blocking/blocked_clients.rs`) whether a key has something for them.
 
 use super::Shard;
-use crate::base::Millis;
-use crate::machine::commands::Need;
-use crate::machine::keyspace::{Object, Value};
+use crate::commands::Need;
+use crate::keyspace::{Object, Value};
+use quorate_base::Millis;
 
 impl Shard {
     /// How many blocking commands with this need could now run on the key one after another.

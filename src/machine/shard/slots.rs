@@ -5,14 +5,14 @@ use bytes::Bytes;
 
 use super::script_time::end_of;
 use super::{Answered, Applying, Intent, Shard};
-use crate::base::limits::CLOSED_MS_MAX;
-use crate::base::slot::slot_of;
-use crate::base::{Millis, Mutant, RequestId, mutant};
-use crate::machine::keyspace::object::VERSIONS;
-use crate::machine::request::{Body, Condition, Request, Response};
-use crate::machine::sessions::Known;
-use crate::machine::slots::{Arrival, Arriving, Closed, Released, SlotSet, SlotState, SlotStep};
-use crate::machine::{Command, Scope, Touches};
+use crate::keyspace::object::VERSIONS;
+use crate::request::{Body, Condition, Request, Response};
+use crate::sessions::Known;
+use crate::slots::{Arrival, Arriving, Closed, Released, SlotSet, SlotState, SlotStep};
+use crate::{Command, Scope, Touches};
+use quorate_base::limits::CLOSED_MS_MAX;
+use quorate_base::slot::slot_of;
+use quorate_base::{Millis, Mutant, RequestId, mutant};
 
 impl SlotState {
     /// Whether there are requests that the shard refuses because of slots.
@@ -82,17 +82,12 @@ impl Shard {
     /// Whether a request is refused because another shard has its keys, or is about to get them. To be asked after the reply table, and
     /// before conditions are checked.
     #[inline]
-    pub(in crate::machine) fn is_moved(
-        &self,
-        commands: &[Command],
-        conditions: &[Condition],
-        reads_only: bool,
-    ) -> bool {
+    pub(crate) fn is_moved(&self, commands: &[Command], conditions: &[Condition], reads_only: bool) -> bool {
         self.is_partial && self.slots.refuses_any(commands, conditions, reads_only)
     }
 
     /// As [`Shard::is_moved`], for a read of these keys.
-    pub(in crate::machine) fn are_moved(&self, keys: &[Bytes]) -> bool {
+    pub(crate) fn are_moved(&self, keys: &[Bytes]) -> bool {
         self.is_partial && keys.iter().any(|key| self.slots.refuses(slot_of(key), true))
     }
 

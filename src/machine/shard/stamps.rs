@@ -12,10 +12,10 @@
 use bytes::Bytes;
 
 use super::{Applying, Intent, Shard};
-use crate::base::{Millis, Mutant, Reply, mutant};
-use crate::machine::digest::share_of;
-use crate::machine::keyspace::Value;
-use crate::machine::{Command, Held, Rules, Writes};
+use crate::digest::share_of;
+use crate::keyspace::Value;
+use crate::{Command, Held, Rules, Writes};
+use quorate_base::{Millis, Mutant, Reply, mutant};
 
 /// What a shard has replied to [`Command::Stamp`].
 #[derive(Debug, Clone, PartialEq, Eq)]

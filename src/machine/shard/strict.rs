@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::{Error, Mutant, Reply, mutant};
-use crate::machine::Command;
+use crate::Command;
+use quorate_base::{Error, Mutant, Reply, mutant};
 
 /// Why a strict transaction was rolled back: the first failed command of one shard.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ impl Failed {
 }
 
 /// The first failed command. `None` if all have succeeded, or if the transaction isn't strict.
-pub(in crate::machine) fn failed(strict: bool, commands: &[Command], replies: &[Reply]) -> Option<Failed> {
+pub(crate) fn failed(strict: bool, commands: &[Command], replies: &[Reply]) -> Option<Failed> {
     if mutant::is(Mutant::StrictErrorsApplied) {
         return None;
     }

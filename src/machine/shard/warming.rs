@@ -13,14 +13,14 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::Intent;
-use crate::base::AttemptId;
-use crate::base::database::split;
-use crate::base::slot::slot_of_name;
-use crate::machine::commands::{Command, Touches};
-use crate::machine::keyspace::{Database, Keyspace, Object};
-use crate::machine::locks::Scope;
-use crate::machine::read::Read;
-use crate::machine::request::{Body, Request};
+use crate::commands::{Command, Touches};
+use crate::keyspace::{Database, Keyspace, Object};
+use crate::locks::Scope;
+use crate::read::Read;
+use crate::request::{Body, Request};
+use quorate_base::AttemptId;
+use quorate_base::database::split;
+use quorate_base::slot::slot_of_name;
 
 /// With fewer keys it doesn't pay.
 const KEYS_MIN: usize = 4;
@@ -48,11 +48,7 @@ impl<'a> Finder<'a> {
 }
 
 /// Loads the keys that the requests name, and those that they change by committing a transaction.
-pub(in crate::machine) fn warm(
-    keyspace: &Keyspace,
-    prepared: &BTreeMap<AttemptId, Intent>,
-    requests: &[Request],
-) {
+pub(crate) fn warm(keyspace: &Keyspace, prepared: &BTreeMap<AttemptId, Intent>, requests: &[Request]) {
     let (mut places, finder) = (Places::new(), Finder(keyspace));
     for request in requests {
         match &request.body {
@@ -75,7 +71,7 @@ pub(in crate::machine) fn warm(
 }
 
 /// Loads the keys that the reads name.
-pub(in crate::machine) fn warm_for_reads<'a>(keyspace: &Keyspace, reads: impl Iterator<Item = &'a Read>) {
+pub(crate) fn warm_for_reads<'a>(keyspace: &Keyspace, reads: impl Iterator<Item = &'a Read>) {
     let (mut places, finder) = (Places::new(), Finder(keyspace));
     for read in reads {
         match read {

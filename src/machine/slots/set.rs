@@ -5,7 +5,7 @@ use std::fmt;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::base::slot::SLOTS;
+use quorate_base::slot::SLOTS;
 
 const WORDS: usize = SLOTS as usize / 64;
 
@@ -201,7 +201,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::codec;
+    use quorate_base::codec;
 
     proptest! {
         #[test]

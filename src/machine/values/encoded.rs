@@ -69,9 +69,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::base::codec;
-    use crate::machine::values::stream::{Group, Id, Memory};
-    use crate::machine::values::{Packed, Value};
+    use crate::values::stream::{Group, Id, Memory};
+    use crate::values::{Packed, Value};
+    use quorate_base::codec;
 
     fn id(ms: u64) -> Id {
         Id { ms, seq: 0 }

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::members::MemberValue;
 use super::{Blob, Key, Kind, Large, Members, Packed, Value, hash};
-use crate::base::Millis;
+use quorate_base::Millis;
 
 /// When a field expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -271,7 +271,7 @@ impl<'de> Deserialize<'de> for Expiring {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::codec;
+    use quorate_base::codec;
 
     fn decoded(bytes: &[u8]) -> Value {
         let value: Value = codec::decode(bytes).expect("it decodes");

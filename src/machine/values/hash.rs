@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::expiring::Expiring;
 use super::{Blob, Item, Kind, Large, Members, Packed, Value};
-use crate::base::Millis;
+use quorate_base::Millis;
 
 fn members(hash: &Value) -> Option<&Members<Blob>> {
     match hash {

@@ -12,7 +12,7 @@ use std::marker::PhantomData;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::stored::Blob;
-use crate::base::limits::SCAN_PAGE_BYTES_MAX;
+use quorate_base::limits::SCAN_PAGE_BYTES_MAX;
 
 /// Number of leading bits of a hash that a cursor holds.
 const CURSOR_BITS: u32 = 40;

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::Millis;
+use quorate_base::Millis;
 
 pub use expiring::Expiring;
 pub use flagged::Flagged;
@@ -343,7 +343,7 @@ impl Large {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::codec;
+    use quorate_base::codec;
 
     #[test]
     fn a_claimed_length_allocates_nothing() {

@@ -164,7 +164,7 @@ impl<T: for<'a> From<&'a [u8]>> Visitor<'_> for FromBytes<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::codec;
+    use quorate_base::codec;
 
     #[test]
     fn keys_and_strings_are_ordered_and_encoded_like_bytes() {

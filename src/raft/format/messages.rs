@@ -6,9 +6,9 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::base::NodeId;
-use crate::raft::format::{Formatted, Of};
-use crate::raft::{Entry, LogId, TypeConfig, Vote};
+use crate::format::{Formatted, Of};
+use crate::{Entry, LogId, TypeConfig, Vote};
+use quorate_base::NodeId;
 
 #[derive(Serialize, Deserialize)]
 pub struct Append {
@@ -202,7 +202,7 @@ mod tests {
     use openraft::EntryPayload;
 
     use super::*;
-    use crate::raft::format::tests::{check, id};
+    use crate::format::tests::{check, id};
 
     #[test]
     fn appends_and_snapshots_keep_their_bytes() {

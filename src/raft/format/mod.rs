@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::entry::Payload;
 use super::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
-use crate::base::{NodeId, codec};
+use quorate_base::{NodeId, codec};
 
 /// A value that is encoded as another one.
 pub trait Formatted: Sized {
@@ -213,7 +213,7 @@ mod tests {
     use openraft::testing::log_id;
 
     use super::*;
-    use crate::raft::{TypeConfig, entry};
+    use crate::{TypeConfig, entry};
 
     pub fn id(index: u64) -> LogId {
         log_id::<TypeConfig>(7, 2, index)

@@ -6,7 +6,7 @@ use futures::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
-use crate::raft::TypeConfig;
+use crate::TypeConfig;
 
 /// Longest delay of a commit index.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(10);
@@ -40,8 +40,8 @@ mod tests {
     use openraft::testing::log_id;
 
     use super::*;
-    use crate::raft::entry::Payload;
-    use crate::raft::{Entry, Vote};
+    use crate::entry::Payload;
+    use crate::{Entry, Vote};
 
     /// An append with the commit index `committed`, and with one entry if `has_entry`.
     fn append(committed: u64, has_entry: bool) -> AppendEntriesRequest<TypeConfig> {

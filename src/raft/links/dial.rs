@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::link::Links;
 use super::peers::Peer;
 use super::whereabouts::Whereabouts;
-use crate::base::NodeId;
-use crate::host::{Stream, random_u64};
+use quorate_base::NodeId;
+use quorate_host::{Stream, random_u64};
 
 /// Longest time to connect. TCP alone would repeat its first packet at growing intervals, and notice late that the network is back.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ impl std::fmt::Display for Missing {
 
 /// Why there is no link to a peer.
 #[derive(Debug, Clone)]
-pub(in crate::raft) struct Trouble {
+pub(crate) struct Trouble {
     why: String,
     /// True if the peer answered, but its hello doesn't match ours.
     refused: bool,
@@ -62,7 +62,7 @@ impl Links {
     }
 
     /// Records that a peer's hello doesn't match ours.
-    pub(in crate::raft) fn note_refusal(&self, node: NodeId, why: &io::Error) {
+    pub(crate) fn note_refusal(&self, node: NodeId, why: &io::Error) {
         let why = why.to_string();
         let before = self.inner.troubles.lock().insert(
             node,

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio_util::codec::LengthDelimitedCodec;
 
-use crate::base::limits::{FRAGMENT_BYTES, FRAME_BYTES_MAX};
+use quorate_base::limits::{FRAGMENT_BYTES, FRAME_BYTES_MAX};
 
 const WHOLE: u8 = 0;
 const PIECE: u8 = 1;
@@ -33,7 +33,7 @@ pub fn time_for(bytes: usize) -> Duration {
 }
 
 /// The decoder that splits a link's bytes into frames for [`Incoming`].
-pub(in crate::raft) fn codec() -> LengthDelimitedCodec {
+pub(crate) fn codec() -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder()
         .max_frame_length(FRAGMENT_BYTES + 1)
         .new_codec()
@@ -48,7 +48,7 @@ fn put_frame(kind: u8, bytes: &[u8], out: &mut BytesMut) -> io::Result<()> {
 
 /// Turns the messages of one side of a link into frames.
 #[derive(Debug)]
-pub(in crate::raft) struct Outgoing {
+pub(crate) struct Outgoing {
     /// Longest piece. Longer messages are split.
     piece_bytes: usize,
     /// Long messages, of which the first is partly sent.
@@ -104,7 +104,7 @@ impl Outgoing {
 
 /// Puts the messages of the other side together.
 #[derive(Debug, Default)]
-pub(in crate::raft) struct Incoming {
+pub(crate) struct Incoming {
     long: BytesMut,
 }
 

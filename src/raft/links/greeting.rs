@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::newcomers;
 use super::wire::{self, Hello, Offer};
-use crate::base::{NodeId, codec};
-use crate::host::{PROOF_MARK, Stream};
+use quorate_base::{NodeId, codec};
+use quorate_host::{PROOF_MARK, Stream};
 
 pub(super) const HELLO_BYTES_MAX: usize = 4096;
 /// Nodes of earlier wire versions speak only one, and would take an offer for something else.
@@ -142,8 +142,8 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::host::{Listener, Tcp};
-    use crate::raft::{ClusterData, LinkOptions, Links, PeerHello};
+    use crate::{ClusterData, LinkOptions, Links, PeerHello};
+    use quorate_host::{Listener, Tcp};
 
     /// Otherwise a node that has lost its disk as well, and is linked only with that one, would take the cluster for a new one.
     #[tokio::test]

@@ -4,8 +4,8 @@
 use openraft::error::RaftError;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 
-use crate::base::NodeId;
-use crate::raft::{Raft, TypeConfig, Vote};
+use crate::{Raft, TypeConfig, Vote};
+use quorate_base::NodeId;
 
 /// Whether an append has the commit index of a later leader than the one that sends it.
 ///

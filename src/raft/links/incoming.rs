@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::wire::SnapshotPart;
-use crate::base::{GroupId, NodeId};
-use crate::host::{Urgency, background, blocking};
-use crate::raft::state::snapshot::{SnapshotHandle, snapshot_name, thaw};
-use crate::raft::{SnapshotMeta, Vote};
-use crate::storage::{SnapshotWriter, Snapshots};
+use crate::state::snapshot::{SnapshotHandle, snapshot_name, thaw};
+use crate::{SnapshotMeta, Vote};
+use quorate_base::{GroupId, NodeId};
+use quorate_host::{Urgency, background, blocking};
+use quorate_storage::{SnapshotWriter, Snapshots};
 
 /// A transfer without a new part for this long is given up.
 const SILENCE: Duration = Duration::from_secs(30);
@@ -188,7 +188,7 @@ impl Incoming {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::Directory;
+    use quorate_storage::Directory;
 
     fn part(transfer: u64, seq: u64) -> SnapshotPart {
         SnapshotPart {

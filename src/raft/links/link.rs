@@ -35,10 +35,10 @@ use super::greeting::{self, Greeting, greet};
 use super::newcomers::{self, Admit};
 use super::peers::Peers;
 use super::wire::{Call, Frame, Hello, Offer, Return, newest_wire_version, versions};
-use crate::base::limits::{FRAGMENT_BYTES, FRAME_BYTES_MAX, LINK_QUEUE_MAX};
-use crate::base::{NodeId, codec};
-use crate::host::files::{self, Caller};
-use crate::host::{Listener, Network, ReadHalf, Stream, WriteHalf, elsewhere};
+use quorate_base::limits::{FRAGMENT_BYTES, FRAME_BYTES_MAX, LINK_QUEUE_MAX};
+use quorate_base::{NodeId, codec};
+use quorate_host::files::{self, Caller};
+use quorate_host::{Listener, Network, ReadHalf, Stream, WriteHalf, elsewhere};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 const BEAT: Duration = Duration::from_millis(250);
@@ -63,7 +63,7 @@ impl Responder {
         self.respond(Return::Service(message));
     }
 
-    pub(in crate::raft) fn respond(self, body: Return) {
+    pub(crate) fn respond(self, body: Return) {
         let Some(queue) = self.answers.upgrade() else {
             return;
         };
@@ -110,7 +110,7 @@ pub struct PeerHello {
     pub foreign: bool,
 }
 
-pub(in crate::raft) trait Dispatch: Send + Sync {
+pub(crate) trait Dispatch: Send + Sync {
     /// Handles all calls except service messages.
     fn call(&self, from: NodeId, call: Call) -> BoxFuture<'static, Return>;
 
@@ -120,14 +120,14 @@ pub(in crate::raft) trait Dispatch: Send + Sync {
 /// All links of a node. Clones share them.
 #[derive(Clone)]
 pub struct Links {
-    pub(in crate::raft) inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
 }
 
-pub(in crate::raft) struct Inner {
-    pub(in crate::raft) options: LinkOptions,
+pub(crate) struct Inner {
+    pub(crate) options: LinkOptions,
     pub(super) peers: Mutex<Peers>,
     /// Why peers aren't linked.
-    pub(in crate::raft) troubles: Mutex<BTreeMap<NodeId, Trouble>>,
+    pub(crate) troubles: Mutex<BTreeMap<NodeId, Trouble>>,
     greeting: Mutex<Greeting>,
     pub(super) conns: Mutex<BTreeMap<NodeId, Conn>>,
     next_call: AtomicU64,
@@ -214,7 +214,7 @@ impl Links {
         let _ = tokio::time::timeout(patience, all_there).await;
     }
 
-    pub(in crate::raft) fn set_dispatch(&self, dispatch: Arc<dyn Dispatch>) {
+    pub(crate) fn set_dispatch(&self, dispatch: Arc<dyn Dispatch>) {
         // It is set once, before the node listens.
         let _ = self.inner.dispatch.set(dispatch);
     }
@@ -266,7 +266,7 @@ impl Links {
     }
 
     /// Exchanges hellos, then serves the link until it breaks. Returns an error if there was no link at all.
-    pub(in crate::raft) async fn run(&self, mut stream: Stream, expected: Option<NodeId>) -> io::Result<()> {
+    pub(crate) async fn run(&self, mut stream: Stream, expected: Option<NodeId>) -> io::Result<()> {
         let mine = self.inner.greeting.lock().clone();
         let greeted = tokio::time::timeout(HELLO_TIMEOUT, greet(&mut stream, &mine))
             .await

@@ -18,14 +18,14 @@ use super::bare_commits::with_fewer_bare_commits;
 use super::framing::time_for;
 use super::link::Links;
 use super::wire::{Call, LinkError, Return, SnapshotPart};
-use crate::base::limits::{LARGE_BYTES, SNAPSHOT_FRAME_BYTES};
-use crate::base::{GroupId, Mutant, NodeId, mutant};
-use crate::host::{blocking, elsewhere, random_u64};
-use crate::raft::log_store::PurgedReads;
-use crate::raft::state::pace::Copying;
-use crate::raft::state::shared::Shared;
-use crate::raft::state::snapshot::SnapshotHandle;
-use crate::raft::{TypeConfig, Vote};
+use crate::log_store::PurgedReads;
+use crate::state::pace::Copying;
+use crate::state::shared::Shared;
+use crate::state::snapshot::SnapshotHandle;
+use crate::{TypeConfig, Vote};
+use quorate_base::limits::{LARGE_BYTES, SNAPSHOT_FRAME_BYTES};
+use quorate_base::{GroupId, Mutant, NodeId, mutant};
+use quorate_host::{blocking, elsewhere, random_u64};
 
 type OurSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
@@ -81,7 +81,7 @@ fn unexpected(target: NodeId, answer: &Return) -> RPCError<TypeConfig> {
 }
 
 /// Size of the data that an entry has for the state machine.
-pub(in crate::raft) fn payload_bytes(entry: &crate::raft::Entry) -> u64 {
+pub(crate) fn payload_bytes(entry: &crate::Entry) -> u64 {
     match &entry.payload {
         EntryPayload::Normal(payload) => payload.0.len() as u64,
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,

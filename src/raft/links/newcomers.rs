@@ -19,8 +19,8 @@ use super::greeting::{HELLO_BYTES_MAX, wants};
 use super::link::Links;
 use super::whereabouts::Whereabouts;
 use super::wire::{WIRE_VERSION, versions};
-use crate::base::codec;
-use crate::host::{Network, Stream};
+use quorate_base::codec;
+use quorate_host::{Network, Stream};
 
 /// The first four bytes of a newcomer's greeting, read as the length of a hello.
 pub(super) const MARK: usize = u32::from_be_bytes(*b"JOIN") as usize;
@@ -199,8 +199,8 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::host::{Listener, Tcp};
-    use crate::raft::LinkOptions;
+    use crate::LinkOptions;
+    use quorate_host::{Listener, Tcp};
 
     const PATIENCE: Duration = Duration::from_secs(20);
 

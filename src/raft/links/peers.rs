@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use super::link::Links;
-use crate::base::NodeId;
+use quorate_base::NodeId;
 
 /// An address of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,8 +137,8 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::host::{Listener, Tcp};
-    use crate::raft::links::link::LinkOptions;
+    use crate::links::link::LinkOptions;
+    use quorate_host::{Listener, Tcp};
 
     fn addresses(all: &[(NodeId, &str)]) -> BTreeMap<NodeId, String> {
         all.iter()

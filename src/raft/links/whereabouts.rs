@@ -7,8 +7,6 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use crate::host;
-
 /// How long an attempt to connect waits for a look-up. Without an answer from its server, one takes much longer.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -31,7 +29,7 @@ impl Whereabouts {
             known: address.parse().into_iter().collect(),
             address,
             looking: None,
-            look_up: |name| async move { host::look_up(&name).await }.boxed(),
+            look_up: |name| async move { quorate_host::look_up(&name).await }.boxed(),
         }
     }
 

@@ -9,9 +9,9 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::base::{GroupId, NodeId, codec, version};
-use crate::raft::follower::ReadIndex;
-use crate::raft::{SnapshotMeta, TypeConfig, Vote, format};
+use crate::follower::ReadIndex;
+use crate::{SnapshotMeta, TypeConfig, Vote, format};
+use quorate_base::{GroupId, NodeId, codec, version};
 
 /// The newest version of the messages between nodes that this program speaks. `src/ARCHITECTURE.md` tells how to change them.
 pub const WIRE_VERSION: u32 = 18;

@@ -12,11 +12,11 @@ use openraft::{ChangeMembers, Precondition, ServerState};
 use serde::{Deserialize, Serialize};
 
 use super::set::Members;
-use crate::base::NodeId;
-use crate::raft::group::{Group, GroupError};
-use crate::raft::upkeep::keeps_up;
-use crate::raft::{LogId, TypeConfig};
-use crate::storage::GroupLog;
+use crate::group::{Group, GroupError};
+use crate::upkeep::keeps_up;
+use crate::{LogId, TypeConfig};
+use quorate_base::NodeId;
+use quorate_storage::GroupLog;
 
 /// How long a call waits for a change to be committed. A later call finds out what has become of it.
 const STEP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -285,8 +285,8 @@ impl Group {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::Membership;
-    use crate::storage::Record;
+    use crate::Membership;
+    use quorate_storage::Record;
 
     fn members(voters: &[&[NodeId]], learners: &[NodeId]) -> Members {
         let sets = voters.iter().map(|set| set.iter().copied().collect());

@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::set::Members;
-use crate::base::{Mutant, mutant};
-use crate::raft::{Membership, StoredMembership};
+use crate::{Membership, StoredMembership};
+use quorate_base::{Mutant, mutant};
 
 /// The members of a group, as far as this replica's log tells.
 #[derive(Debug, Default)]
@@ -120,8 +120,8 @@ mod tests {
     use openraft::testing::log_id;
 
     use super::*;
-    use crate::base::NodeId;
-    use crate::raft::TypeConfig;
+    use crate::TypeConfig;
+    use quorate_base::NodeId;
 
     fn membership(voters: &[&[NodeId]], learners: &[NodeId]) -> Membership {
         let sets = voters.iter().map(|set| set.iter().copied().collect());

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::raft::LogId;
+use crate::LogId;
 
 /// What a replica had before it was removed from this node.
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ mod tests {
     use openraft::testing::log_id;
 
     use super::*;
-    use crate::raft::TypeConfig;
+    use crate::TypeConfig;
 
     #[test]
     fn a_replica_votes_again_when_it_has_as_much_log_as_before() {

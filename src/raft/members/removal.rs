@@ -3,15 +3,15 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::base::GroupId;
-use crate::host::blocking;
-use crate::raft::group::Group;
-use crate::raft::log_store::LogStore;
-use crate::storage::{Journal, Snapshots};
+use crate::group::Group;
+use crate::log_store::LogStore;
+use quorate_base::GroupId;
+use quorate_host::blocking;
+use quorate_storage::{Journal, Snapshots};
 
 impl Group {
     /// Stops the replica, and deletes its log and snapshots. Its vote stays on disk.
-    pub(in crate::raft) async fn remove(&self) -> io::Result<()> {
+    pub(crate) async fn remove(&self) -> io::Result<()> {
         self.shutdown().await;
         // Others may still hold this handle, and the vote may say that this replica leads. Without members, no quorum confirms their reads.
         self.inner.shared.members.forget();

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::{Mutant, NodeId, mutant};
-use crate::raft::Membership;
+use crate::Membership;
+use quorate_base::{Mutant, NodeId, mutant};
 
 /// The members of a group at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,13 +26,13 @@ impl Members {
     }
 
     /// Whether a leader and one follower are a quorum without any other node.
-    pub(in crate::raft) fn are_quorum(&self, leader: NodeId, follower: NodeId) -> bool {
+    pub(crate) fn are_quorum(&self, leader: NodeId, follower: NodeId) -> bool {
         mutant::is(Mutant::LearnerConfirmsReads) && self.learners.contains(&follower)
             || self.is_quorum(|node| node == leader || node == follower)
     }
 
     /// Whether a follower may answer reads. A learner may not: the vote that it would send to the leader doesn't count.
-    pub(in crate::raft) fn may_answer(&self, follower: NodeId) -> bool {
+    pub(crate) fn may_answer(&self, follower: NodeId) -> bool {
         mutant::is(Mutant::LearnerConfirmsReads) || self.is_voter(follower)
     }
 

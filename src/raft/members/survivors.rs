@@ -17,10 +17,10 @@ use openraft::storage::RaftLogStorage;
 use openraft::{EntryPayload, RaftLogReader};
 
 use super::set::Members;
-use crate::base::{GroupId, NodeId};
-use crate::raft::log_store::LogStore;
-use crate::raft::{Entry, LogId, Membership, SnapshotMeta, Vote, entry, format};
-use crate::storage::{Journal, Record};
+use crate::log_store::LogStore;
+use crate::{Entry, LogId, Membership, SnapshotMeta, Vote, entry, format};
+use quorate_base::{GroupId, NodeId};
+use quorate_storage::{Journal, Record};
 
 /// More elections than there can have been since the last entry.
 const TERMS: u64 = 1 << 32;
@@ -139,8 +139,8 @@ mod tests {
     use openraft::testing::log_id;
 
     use super::*;
-    use crate::raft::TypeConfig;
-    use crate::storage::open_store;
+    use crate::TypeConfig;
+    use quorate_storage::open_store;
 
     const GROUP: GroupId = GroupId::Shard(3);
 

@@ -22,12 +22,12 @@ use std::time::Duration;
 
 use openraft::raft::VoteRequest;
 
-use crate::base::NodeId;
-use crate::raft::group::Group;
-use crate::raft::links::link::Links;
-use crate::raft::links::wire::{Call, Return};
-use crate::raft::log_store::LogStore;
-use crate::raft::{LogId, Vote};
+use crate::group::Group;
+use crate::links::link::Links;
+use crate::links::wire::{Call, Return};
+use crate::log_store::LogStore;
+use crate::{LogId, Vote};
+use quorate_base::NodeId;
 
 /// Time for a peer to tell its vote.
 const ANSWER: Duration = Duration::from_secs(1);

@@ -9,12 +9,12 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::oneshot;
 
 use super::slow::{Applied, SlowSteps};
-use crate::base::NodeId;
-use crate::base::measures::{Buckets, Count, Longest};
-use crate::machine::Request;
-use crate::raft::group::{Group, GroupError, dropped};
-use crate::raft::waiter::Waiter;
-use crate::storage::Journal;
+use crate::group::{Group, GroupError, dropped};
+use crate::waiter::Waiter;
+use quorate_base::NodeId;
+use quorate_base::measures::{Buckets, Count, Longest};
+use quorate_machine::Request;
+use quorate_storage::Journal;
 
 /// What all replicas of a node measure together. Clones share it.
 #[derive(Debug, Clone)]

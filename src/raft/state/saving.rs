@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use super::snapshot::encode;
 use super::state_machine::Cut;
-use crate::host::{Urgency, background};
-use crate::raft::group::{Group, GroupError};
-use crate::storage::archive::Archive;
+use crate::group::{Group, GroupError};
+use quorate_host::{Urgency, background};
+use quorate_storage::archive::Archive;
 
 /// How long to wait before another try, if a different snapshot is being written or openraft hasn't taken this one yet.
 const AGAIN: Duration = Duration::from_millis(50);

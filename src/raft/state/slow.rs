@@ -14,10 +14,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::base::limits::SLOW_STEPS_MAX;
-use crate::base::spent::micros;
-use crate::base::{GroupId, Spent, TxnId};
-use crate::machine::Response;
+use quorate_base::limits::SLOW_STEPS_MAX;
+use quorate_base::spent::micros;
+use quorate_base::{GroupId, Spent, TxnId};
+use quorate_machine::Response;
 
 /// Appends to a log whose end is remembered. Few entries are under way at a time.
 const SYNCS_KEPT: usize = 16;

@@ -2,11 +2,11 @@
 
 use std::{fmt, io};
 
-use crate::base::codec::CodecError;
-use crate::host::random_u64;
-use crate::machine::{Frozen, Machine, Thaw};
-use crate::raft::SnapshotMeta;
-use crate::storage::{Claim, SnapshotWriter, Snapshots};
+use crate::SnapshotMeta;
+use quorate_base::codec::CodecError;
+use quorate_host::random_u64;
+use quorate_machine::{Frozen, Machine, Thaw};
+use quorate_storage::{Claim, SnapshotWriter, Snapshots};
 
 const READ_BYTES: usize = 256 << 10;
 

@@ -17,13 +17,13 @@ use tokio::time::Instant;
 
 use super::shared::{Retry, Shared};
 use super::snapshot::{self, SnapshotHandle, Written, snapshot_name, thaw};
-use crate::base::GroupId;
-use crate::base::limits::BATCH_BYTES_MAX;
-use crate::host::{Urgency, background, blocking, elsewhere, free};
-use crate::machine::Frozen;
-use crate::raft::format;
-use crate::raft::{LogId, SnapshotMeta, StoredMembership, TypeConfig, delete_replica};
-use crate::storage::{Journal, Record, SnapshotWriter, Snapshots};
+use crate::format;
+use crate::{LogId, SnapshotMeta, StoredMembership, TypeConfig, delete_replica};
+use quorate_base::GroupId;
+use quorate_base::limits::BATCH_BYTES_MAX;
+use quorate_host::{Urgency, background, blocking, elsewhere, free};
+use quorate_machine::Frozen;
+use quorate_storage::{Journal, Record, SnapshotWriter, Snapshots};
 
 type OurSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 

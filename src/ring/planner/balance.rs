@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use super::sketch::{At, Node, Sketch, Standing};
 use super::{Plan, STEPS_MAX, Step};
-use crate::machine::map::{MapChange, Why};
+use quorate_machine::map::{MapChange, Why};
 
 /// Groups for which one call changes the preferred leader. Each may hand over its leadership, during which its writes wait.
 const LEADERS_MAX: usize = 50;

@@ -3,8 +3,8 @@
 use super::Plan;
 use super::sketch::{At, Group, Sketch, Standing};
 use super::waiting::Waiting;
-use crate::base::GroupId;
-use crate::machine::map::{ClusterMap, MapChange, Why};
+use quorate_base::GroupId;
+use quorate_machine::map::{ClusterMap, MapChange, Why};
 
 /// Groups that one call creates. They start on their nodes and elect their leaders at the same time.
 const CREATES_MAX: usize = 64;

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 
 use super::sketch::{At, Group, Sketch, Standing};
 use super::{Plan, Step};
-use crate::base::GroupId;
-use crate::machine::map::Why;
+use quorate_base::GroupId;
+use quorate_machine::map::Why;
 
 /// What a shard counts in addition to its size, in MiB. So shards are spread evenly before they have data.
 const SHARD_MIB: u64 = 1024;

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use super::sketch::{At, Sketch, Standing};
 use super::waiting::Waiting;
 use super::{Plan, RECEIVES_MAX, STEPS_MAX, Step};
-use crate::machine::map::Why;
+use quorate_machine::map::Why;
 
 /// What a group needs, most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

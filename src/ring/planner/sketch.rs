@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::Seen;
-use crate::base::{GroupId, NodeId};
-use crate::machine::map::ClusterMap;
+use quorate_base::{GroupId, NodeId};
+use quorate_machine::map::ClusterMap;
 
 /// A node's place in [`Sketch::nodes`].
 pub type At = usize;

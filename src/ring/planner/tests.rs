@@ -3,9 +3,9 @@ mod sizes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::GroupId;
-use crate::machine::map::Member;
-use crate::ring::place;
+use crate::place;
+use quorate_base::GroupId;
+use quorate_machine::map::Member;
 
 /// A map, and what the planner is told besides. Checks each change that the planner makes.
 struct World {

@@ -4,8 +4,8 @@ use std::fmt;
 
 use super::sketch::Standing;
 use super::{Plan, RECEIVES_MAX, SENDS_MAX, STEPS_MAX, Seen};
-use crate::base::{GroupId, Millis, NodeId};
-use crate::machine::map::{ClusterMap, Move, Why};
+use quorate_base::{GroupId, Millis, NodeId};
+use quorate_machine::map::{ClusterMap, Move, Why};
 
 /// Something that isn't done yet. Its text is for people.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! How many slots each shard should have.
 
-use crate::base::slot::SLOTS;
-use crate::ring::table::LOAD_BOUND_PERCENT;
+use crate::table::LOAD_BOUND_PERCENT;
+use quorate_base::slot::SLOTS;
 
 const ALL: usize = SLOTS as usize;
 

@@ -1,10 +1,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::slot::SLOTS;
-use crate::machine::map::Member;
-use crate::ring::planner::next_changes;
-use crate::ring::{Ring, VIRTUAL_NODES_DEFAULT, place};
+use crate::planner::next_changes;
+use crate::{Ring, VIRTUAL_NODES_DEFAULT, place};
+use quorate_base::slot::SLOTS;
+use quorate_machine::map::Member;
 
 const ALL: usize = SLOTS as usize;
 

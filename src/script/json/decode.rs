@@ -4,7 +4,7 @@ use mlua::{Error, Lua, Value};
 
 use super::DEPTH_MAX;
 use super::settings::Settings;
-use crate::script::convert::located;
+use crate::convert::located;
 
 #[derive(Debug, Clone, PartialEq)]
 enum Token {

@@ -4,9 +4,9 @@ use mlua::{Error, Lua, Table, Value};
 
 use super::DEPTH_MAX;
 use super::settings::{Invalid, Settings};
-use crate::base::float::general_with;
-use crate::script::convert::{located, number};
-use crate::script::memory::output_max;
+use crate::convert::{located, number};
+use crate::memory::output_max;
+use quorate_base::float::general_with;
 
 struct Encoder<'a> {
     lua: &'a Lua,

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::bad_argument;
-use crate::script::convert::{argument, number};
+use crate::convert::{argument, number};
 
 /// The settings of one run of a script, or of one `cjson.new()`.
 #[derive(Debug, Clone, Copy)]

@@ -15,7 +15,7 @@ use mlua::{Error, Function, Lua, LuaString, MultiValue, Table, Value};
 use self::matcher::{Captured, Matcher, is_plain};
 use self::steps::{Fault, Steps};
 use super::convert::located;
-use crate::base::limits::SCRIPT_MEMORY_BYTES_MAX;
+use quorate_base::limits::SCRIPT_MEMORY_BYTES_MAX;
 
 /// A function that tells whether the current run has to stop. `Engine::watch` sets it for each run.
 pub type Stop = Rc<RefCell<Box<dyn Fn() -> bool>>>;

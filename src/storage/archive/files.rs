@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, BufMut, Bytes};
 
 use super::Put;
-use crate::base::Millis;
+use quorate_base::Millis;
 
 pub(super) const LOG_MAGIC: &[u8; 8] = b"quoralg1";
 const STATE_MAGIC: &[u8; 8] = b"quorast1";

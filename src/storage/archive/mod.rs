@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 pub use files::{ArchiveFiles, ArchivedEntries, ArchivedEntry, LogEnds, LogFile, StateFile, files_in};
 
 use self::writer::{Item, Writer};
-use crate::base::measures::Count;
-use crate::base::{Millis, NodeId};
+use quorate_base::measures::Count;
+use quorate_base::{Millis, NodeId};
 
 /// Entries that wait for the writer, and their bytes. One larger entry is taken if no other waits.
 const QUEUE_MAX: usize = 16_384;

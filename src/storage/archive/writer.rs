@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use super::files::{ArchivedEntry, LOG_MAGIC, LogEnds, LogFile, files_in};
 use super::{DAY_MS, Known, Now, UNFINISHED};
-use crate::base::Millis;
-use crate::base::limits::CLOCK_OFF_MS;
+use quorate_base::Millis;
+use quorate_base::limits::CLOCK_OFF_MS;
 
 /// How often the file is synced.
 const SYNC_MS: Millis = 1000;

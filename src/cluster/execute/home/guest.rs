@@ -9,17 +9,17 @@ use bytes::Bytes;
 use fail::fail_point;
 use tokio::time::Instant;
 
-use crate::base::limits::LARGE_BYTES;
-use crate::base::{Error, GroupId, Mutant, NodeId, mutant};
-use crate::cluster::batches::{Job, Lane, Queued};
-use crate::cluster::execute::alone::evals;
-use crate::cluster::execute::batch::patiently;
-use crate::cluster::execute::{Known, Outcome};
-use crate::cluster::node::Node;
-use crate::cluster::rpc::home::{Guest, HomeReply, HomeRequest, Offer, Offered};
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::sent::Sent;
-use crate::machine::Command;
+use crate::batches::{Job, Lane, Queued};
+use crate::execute::alone::evals;
+use crate::execute::batch::patiently;
+use crate::execute::{Known, Outcome};
+use crate::node::Node;
+use crate::rpc::home::{Guest, HomeReply, HomeRequest, Offer, Offered};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::sent::Sent;
+use quorate_base::limits::LARGE_BYTES;
+use quorate_base::{Error, GroupId, Mutant, NodeId, mutant};
+use quorate_machine::Command;
 
 /// Texts of scripts up to this size are always sent. Longer ones are sent only if the home asks for them.
 const SHORT_BYTES: usize = 128;
@@ -50,7 +50,7 @@ fn weight(job: &Job) -> usize {
 }
 
 /// Whether a transaction can run on another node.
-pub(in crate::cluster::execute) fn may_leave(job: &Job) -> bool {
+pub(in crate::execute) fn may_leave(job: &Job) -> bool {
     weight(job) <= JOB_BYTES_MAX && evals(&job.request).all(|eval| eval.refuse.is_none())
 }
 
@@ -97,7 +97,7 @@ fn is_permitted(job: &Job, offered: &Offered) -> bool {
 
 impl Node {
     /// Sends the transactions on a group of keys to its home, until nobody waits.
-    pub(in crate::cluster::execute) async fn send_home(self, group: Bytes) {
+    pub(in crate::execute) async fn send_home(self, group: Bytes) {
         let lane = Lane::Leaving(group.clone());
         loop {
             // Lets tasks that are ready to run add their transactions.

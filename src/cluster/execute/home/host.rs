@@ -10,23 +10,23 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::base::limits::LARGE_BYTES;
-use crate::base::{Error, GroupId, Mutant, Result, mutant};
-use crate::cluster::commit::numbering::{Numbered, UNKNOWN_KEPT};
-use crate::cluster::execute::batch::{READ, TURN, patiently};
-use crate::cluster::execute::fetching::Fresh;
-use crate::cluster::execute::run::{Done, Results, Task};
-use crate::cluster::execute::values::Values;
-use crate::cluster::execute::{Execution, Known, Number, Outcome, Ran, WriteOptions};
-use crate::cluster::node::Node;
-use crate::cluster::pubsub::events;
-use crate::cluster::rpc::home::{Guest, HomeReply, Offer, Offered};
-use crate::cluster::rpc::traces;
-use crate::cluster::rpc::work_time::time_for_commands;
-use crate::cluster::visits::{Answer, Visit};
-use crate::machine::commands::Guard;
-use crate::machine::{Command, Condition, Mode, Notice};
-use crate::txn::{Optimistic, Plan, Work};
+use crate::commit::numbering::{Numbered, UNKNOWN_KEPT};
+use crate::execute::batch::{READ, TURN, patiently};
+use crate::execute::fetching::Fresh;
+use crate::execute::run::{Done, Results, Task};
+use crate::execute::values::Values;
+use crate::execute::{Execution, Known, Number, Outcome, Ran, WriteOptions};
+use crate::node::Node;
+use crate::pubsub::events;
+use crate::rpc::home::{Guest, HomeReply, Offer, Offered};
+use crate::rpc::traces;
+use crate::rpc::work_time::time_for_commands;
+use crate::visits::{Answer, Visit};
+use quorate_base::limits::LARGE_BYTES;
+use quorate_base::{Error, GroupId, Mutant, Result, mutant};
+use quorate_machine::commands::Guard;
+use quorate_machine::{Command, Condition, Mode, Notice};
+use quorate_txn::{Optimistic, Plan, Work};
 
 /// How often a batch runs before its transactions are returned to their gateways.
 const TRIES_MAX: usize = 8;
@@ -91,7 +91,7 @@ enum Tried {
 
 impl Node {
     /// Starts a task for each group of keys that gateways send transactions for, as long as the node runs.
-    pub(in crate::cluster) async fn receive_visits(self) {
+    pub(crate) async fn receive_visits(self) {
         let visits = &self.node_state().visits;
         let mut tidied = Instant::now();
         loop {

@@ -6,9 +6,9 @@
 use bytes::Bytes;
 
 use super::{CLIENT_BYTES, Invalidation, Table};
-use crate::base::database::split;
-use crate::base::limits::TRACKED_WRITES_MAX;
-use crate::base::{GroupId, RequestId};
+use quorate_base::database::split;
+use quorate_base::limits::TRACKED_WRITES_MAX;
+use quorate_base::{GroupId, RequestId};
 
 /// What a request may have written in one shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,8 +78,8 @@ mod tests {
 
     use super::super::TrackingOptions;
     use super::*;
-    use crate::cluster::tracking::inbox::Inbox;
-    use crate::machine::Changes;
+    use crate::tracking::inbox::Inbox;
+    use quorate_machine::Changes;
 
     const GROUP: GroupId = GroupId::Shard(0);
     const REQUEST: RequestId = RequestId { session: 1, seq: 1 };

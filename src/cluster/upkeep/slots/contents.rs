@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::base::SessionId;
-use crate::host::{Urgency, background, is_simulated};
-use crate::machine::{Arrival, SlotsCopy};
+use quorate_base::SessionId;
+use quorate_host::{Urgency, background, is_simulated};
+use quorate_machine::{Arrival, SlotsCopy};
 
 /// Limits of one log entry: so much is applied in a millisecond or two.
 const ITEMS_MAX: usize = 1000;
@@ -87,8 +87,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::base::RequestId;
-    use crate::machine::Response;
+    use quorate_base::RequestId;
+    use quorate_machine::Response;
 
     #[test]
     fn chunks_have_limited_numbers_of_items_and_bytes() {

@@ -20,10 +20,10 @@ use tokio::time::timeout;
 
 use self::mover::Mover;
 use super::moving::Progress;
-use crate::base::GroupId;
-use crate::cluster::rpc::router::Router;
-use crate::machine::map::ClusterMap;
-use crate::raft::Group;
+use crate::rpc::router::Router;
+use quorate_base::GroupId;
+use quorate_machine::map::ClusterMap;
+use quorate_raft::Group;
 
 /// How often to look for moves whose shard has got its leader here.
 const EVERY: Duration = Duration::from_millis(100);

@@ -15,15 +15,15 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::contents::{SentReplies, changes, chunks};
-use crate::base::GroupId;
-use crate::cluster::rpc::messages::{PeerReply, PeerRequest};
-use crate::cluster::rpc::router::Router;
-use crate::cluster::upkeep::moving::Progress;
-use crate::cluster::upkeep::rules::HOME;
-use crate::host::elsewhere;
-use crate::machine::map::{MapChange, SlotMove};
-use crate::machine::{Arrival, Body, Request, Response, Shard, SlotStep, SlotsCopy};
-use crate::raft::{Copying, Group, GroupError};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use crate::upkeep::moving::Progress;
+use crate::upkeep::rules::HOME;
+use quorate_base::GroupId;
+use quorate_host::elsewhere;
+use quorate_machine::map::{MapChange, SlotMove};
+use quorate_machine::{Arrival, Body, Request, Response, Shard, SlotStep, SlotsCopy};
+use quorate_raft::{Copying, Group, GroupError};
 
 /// Time for one step. Then it is sent again.
 const STEP: Duration = Duration::from_secs(2);

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::base::slot::{SLOTS, slot_of_name};
-use crate::cluster::Node;
-use crate::gateway::burst::{self, Item};
-use crate::machine::Command;
-use crate::machine::commands::{self, Where, cursor_at, parse_i64, slot_at};
+use crate::burst::{self, Item};
+use quorate_base::Reply;
+use quorate_base::slot::{SLOTS, slot_of_name};
+use quorate_cluster::Node;
+use quorate_machine::Command;
+use quorate_machine::commands::{self, Where, cursor_at, parse_i64, slot_at};
 
 /// Keys to read from a slot at a time.
 const PAGE: usize = 1000;

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::info;
-use crate::base::{GroupId, Reply};
-use crate::cluster::Node;
-use crate::gateway::catalogue::table::{self, GatewayCommand};
-use crate::gateway::catalogue::{errors, help};
-use crate::gateway::shared::Shared;
+use crate::catalogue::table::{self, GatewayCommand};
+use crate::catalogue::{errors, help};
+use crate::shared::Shared;
+use quorate_base::{GroupId, Reply};
+use quorate_cluster::Node;
 use replies::Shown;
 pub use share::confined;
 

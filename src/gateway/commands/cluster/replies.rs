@@ -5,10 +5,10 @@ use std::fmt::Write;
 use std::iter::once;
 use std::net::IpAddr;
 
-use crate::base::slot::SLOTS;
-use crate::base::{Millis, NodeId, Reply};
-use crate::cluster::{ShownNode, Topology};
-use crate::gateway::catalogue::errors::text;
+use crate::catalogue::errors::text;
+use quorate_base::slot::SLOTS;
+use quorate_base::{Millis, NodeId, Reply};
+use quorate_cluster::{ShownNode, Topology};
 
 /// The cluster as a node shows it.
 pub struct Shown {
@@ -245,7 +245,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::resp::{Protocol, encode};
+    use quorate_base::resp::{Protocol, encode};
 
     const ID: &str = "000000000000000000000000000000090000000";
 

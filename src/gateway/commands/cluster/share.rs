@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use crate::cluster::Node;
-use crate::gateway::burst::Item;
-use crate::gateway::shared::Shared;
-use crate::machine::{Command, SlotSet};
+use crate::burst::Item;
+use crate::shared::Shared;
+use quorate_cluster::Node;
+use quorate_machine::{Command, SlotSet};
 
 /// The command, confined to this node's share if it reads all keys.
 pub fn confined(node: &Node, shared: &Shared, mut command: Command) -> Item {

@@ -1,7 +1,7 @@
 //! The sections of `INFO` that have a line for each command or error code.
 
 use super::{Line, Source};
-use crate::gateway::observe::stats::Shown;
+use crate::observe::stats::Shown;
 
 pub fn commandstats(source: &Source<'_>) -> Vec<Line> {
     let commands = source.shared.stats.commands();

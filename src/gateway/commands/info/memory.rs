@@ -1,8 +1,8 @@
 //! `INFO memory`. `docs/memory.md` explains the fields.
 
 use super::{Line, Source, line};
-use crate::cluster::Node;
-use crate::gateway::observe::process::{self, Explained, human};
+use crate::observe::process::{self, Explained, human};
+use quorate_cluster::Node;
 
 /// The memory of keys is this node's. The other values are for the process, which has several nodes in `quorate dev`.
 pub fn memory(source: &Source<'_>) -> Vec<Line> {

@@ -10,9 +10,9 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::cluster::{Node, Size, Topology};
-use crate::gateway::shared::Shared;
+use crate::shared::Shared;
+use quorate_base::Reply;
+use quorate_cluster::{Node, Size, Topology};
 
 type Line = (String, String);
 

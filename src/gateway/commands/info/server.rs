@@ -1,11 +1,11 @@
 //! The sections of `INFO` about the node, its clients and the cluster.
 
 use super::{Line, Source, line};
-use crate::base::REDIS_VERSION;
-use crate::cluster::{Kind, Setting, Size};
-use crate::gateway::connections::limits::clients_max;
-use crate::gateway::observe::process;
-use crate::gateway::observe::readiness::in_words;
+use crate::connections::limits::clients_max;
+use crate::observe::process;
+use crate::observe::readiness::in_words;
+use quorate_base::REDIS_VERSION;
+use quorate_cluster::{Kind, Setting, Size};
 
 pub fn server(source: &Source<'_>) -> Vec<Line> {
     let (node, counts) = (source.node, source.shared.counts());
@@ -84,7 +84,7 @@ pub fn persistence(source: &Source<'_>) -> Vec<Line> {
 pub fn stats(source: &Source<'_>) -> Vec<Line> {
     let (node, stats) = (source.node, &source.shared.stats);
     let tallies = node.tallies();
-    let sum = |count: fn(&crate::machine::Tally) -> u64| tallies.iter().map(|t| count(t)).sum::<u64>();
+    let sum = |count: fn(&quorate_machine::Tally) -> u64| tallies.iter().map(|t| count(t)).sum::<u64>();
     let [commands, bytes_in, bytes_out] = stats.rates();
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     let (_, tracked) = node.tracking().counts();

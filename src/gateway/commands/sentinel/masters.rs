@@ -11,10 +11,10 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::base::NodeId;
-use crate::cluster::Node;
-use crate::gateway::shared::Shared;
-use crate::machine::map::{ClusterMap, Member};
+use crate::shared::Shared;
+use quorate_base::NodeId;
+use quorate_cluster::Node;
+use quorate_machine::map::{ClusterMap, Member};
 
 /// Clients listen to this channel to hear of another master.
 const CHANNEL: &[u8] = b"+switch-master";

@@ -1,7 +1,7 @@
 use tokio::io::DuplexStream;
 
 use super::*;
-use crate::gateway::connections::clients::Clients;
+use crate::connections::clients::Clients;
 
 const SOCKET_BYTES: usize = 1000;
 

@@ -5,14 +5,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::HEADER_BYTES;
 use super::opcodes::{ADD, ADDQ, GATK, GATKQ, GETK, GETKQ, REPLACE, REPLACEQ, TOUCH};
 use super::parse::{SHORT_BODY, WRONG_LENGTHS};
-use crate::base::Reply;
-use crate::gateway::memcached::replies::{self, Found, item, number, tally, word, wrong};
-use crate::gateway::memcached::request::{
+use crate::memcached::replies::{self, Found, item, number, tally, word, wrong};
+use crate::memcached::request::{
     self, AUTH_FAILURE, DELAYED_FLUSH, Form, Frame, OUT_OF_MEMORY, Request, TOO_LARGE, UNAUTHENTICATED,
     UNKNOWN_COMMAND, VERSION,
 };
-use crate::gateway::memcached::stats::{Counter, Stats};
-use crate::machine::commands::memcached::{NOT_A_NUMBER, Word};
+use crate::memcached::stats::{Counter, Stats};
+use quorate_base::Reply;
+use quorate_machine::commands::memcached::{NOT_A_NUMBER, Word};
 
 /// The first byte of an answer.
 const MAGIC: u8 = 0x81;
@@ -246,8 +246,8 @@ fn refusal(opcode: u8, word: Word) -> Option<Word> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::memcached::binary::opcodes::{DELETEQ, GET, SETQ, STAT};
-    use crate::gateway::memcached::request::Counted;
+    use crate::memcached::binary::opcodes::{DELETEQ, GET, SETQ, STAT};
+    use crate::memcached::request::Counted;
 
     fn answered(opcode: u8, request: &Request, reply: Reply) -> Vec<u8> {
         let (mut out, stats) = (BytesMut::new(), Stats::default());

@@ -8,11 +8,11 @@ use super::opcodes::{
     GATQ, GET, GETK, GETKQ, GETQ, INCREMENT, INCREMENTQ, NOOP, PREPEND, PREPENDQ, QUIT, QUITQ, REPLACE,
     REPLACEQ, SASL_AUTH, SASL_LIST, SASL_STEP, SET, SETQ, STAT, TOUCH, VERBOSITY, VERSION,
 };
-use crate::base::limits::MEMCACHED_KEY_BYTES_MAX;
-use crate::gateway::memcached::head::{Head, Start};
-use crate::gateway::memcached::request::{Form, Frame, Request, UNKNOWN_COMMAND};
-use crate::gateway::memcached::stats;
-use crate::machine::commands::memcached::{Delta, Mode, Store, Word};
+use crate::memcached::head::{Head, Start};
+use crate::memcached::request::{Form, Frame, Request, UNKNOWN_COMMAND};
+use crate::memcached::stats;
+use quorate_base::limits::MEMCACHED_KEY_BYTES_MAX;
+use quorate_machine::commands::memcached::{Delta, Mode, Store, Word};
 
 /// The first byte of a request.
 pub const MAGIC: u8 = 0x80;
@@ -248,9 +248,9 @@ mod tests {
     use bytes::BufMut;
 
     use super::*;
-    use crate::gateway::memcached::input::Reader;
-    use crate::machine::Command;
-    use crate::machine::commands::Memcached;
+    use crate::memcached::input::Reader;
+    use quorate_machine::Command;
+    use quorate_machine::commands::Memcached;
 
     const ITEM_MAX: usize = 100;
 

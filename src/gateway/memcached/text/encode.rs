@@ -4,11 +4,11 @@ use std::fmt::Write;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::base::Reply;
-use crate::gateway::memcached::replies::{Found, GET, TOUCH, failed_touch, item, number, tally, word, wrong};
-use crate::gateway::memcached::request::{Counted, Echo, Form, Kind, Meta, Request, TOO_LARGE, VERSION};
-use crate::gateway::memcached::stats::{Counter, Stats};
-use crate::machine::commands::memcached::{STALE, WINS, WON_BEFORE, Word};
+use crate::memcached::replies::{Found, GET, TOUCH, failed_touch, item, number, tally, word, wrong};
+use crate::memcached::request::{Counted, Echo, Form, Kind, Meta, Request, TOO_LARGE, VERSION};
+use crate::memcached::stats::{Counter, Stats};
+use quorate_base::Reply;
+use quorate_machine::commands::memcached::{STALE, WINS, WON_BEFORE, Word};
 
 /// Appends replies to a client's output buffer.
 pub struct Encoder<'a> {

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::meta;
-use crate::base::limits::MEMCACHED_KEY_BYTES_MAX;
-use crate::gateway::memcached::head::{Head, Start};
-use crate::gateway::memcached::request::{BAD_FORMAT, Counted, Form, Request, UNKNOWN_COMMAND, number};
-use crate::gateway::memcached::stats;
-use crate::machine::commands::memcached::{Delta, Memcached, Mode, Store};
+use crate::memcached::head::{Head, Start};
+use crate::memcached::request::{BAD_FORMAT, Counted, Form, Request, UNKNOWN_COMMAND, number};
+use crate::memcached::stats;
+use quorate_base::limits::MEMCACHED_KEY_BYTES_MAX;
+use quorate_machine::commands::memcached::{Delta, Memcached, Mode, Store};
 
 /// The range that `cache_memlimit` accepts, in megabytes. The command has no effect.
 const MEMLIMIT: std::ops::RangeInclusive<u64> = 8..=1_000_000_000;

@@ -5,10 +5,10 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
 use super::line::{Parsed, bad_format, error, is_key, length};
-use crate::base::limits::MEMCACHED_KEY_BYTES_MAX;
-use crate::gateway::memcached::head::{Head, Start};
-use crate::gateway::memcached::request::{BAD_FORMAT, Echo, Form, Kind, Meta, Request, number};
-use crate::machine::commands::memcached::{Delete, Delta, Look, Memcached, Mode, Store};
+use crate::memcached::head::{Head, Start};
+use crate::memcached::request::{BAD_FORMAT, Echo, Form, Kind, Meta, Request, number};
+use quorate_base::limits::MEMCACHED_KEY_BYTES_MAX;
+use quorate_machine::commands::memcached::{Delete, Delta, Look, Memcached, Mode, Store};
 
 /// Words of a line, including the command's name.
 const WORDS_MAX: usize = 19;

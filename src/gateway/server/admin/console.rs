@@ -14,11 +14,11 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::{Admin, Unavailable};
-use crate::base::{GroupId, Millis, NodeId, Policy};
-use crate::cluster::{Fault, Node, NodeRow, Presence, Problem, Signs, headline, problems};
-use crate::gateway::commands::{nodes, txn};
-use crate::gateway::observe::history::Point;
-use crate::gateway::observe::hot_keys::HotKey;
+use crate::commands::{nodes, txn};
+use crate::observe::history::Point;
+use crate::observe::hot_keys::HotKey;
+use quorate_base::{GroupId, Millis, NodeId, Policy};
+use quorate_cluster::{Fault, Node, NodeRow, Presence, Problem, Signs, headline, problems};
 
 const PAGE: &str = include_str!("console/page.html");
 const STYLE: &str = include_str!("console/style.css");

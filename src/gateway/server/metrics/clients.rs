@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::Node;
-use crate::gateway::connections::limits::clients_max;
-use crate::gateway::observe::families::Family;
-use crate::gateway::observe::page::{Labels, Page, Unit, labels};
-use crate::gateway::shared::Shared;
+use crate::connections::limits::clients_max;
+use crate::observe::families::Family;
+use crate::observe::page::{Labels, Page, Unit, labels};
+use crate::shared::Shared;
+use quorate_cluster::Node;
 
 /// The reasons for which requests are denied, as `ACL LOG` has them.
 const DENIALS: [&str; 4] = ["auth", "command", "key", "channel"];

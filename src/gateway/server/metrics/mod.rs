@@ -8,9 +8,9 @@ mod released;
 mod replicas;
 mod resources;
 
-use crate::cluster::Node;
-use crate::gateway::observe::page::Page;
-use crate::gateway::shared::Shared;
+use crate::observe::page::Page;
+use crate::shared::Shared;
+use quorate_cluster::Node;
 
 /// Writes the page. Wait with [`Node::wait_until_free`] first.
 pub fn page(node: &Node, shared: &Shared) -> String {

@@ -1,10 +1,10 @@
 //! The metrics of the first release. Their names and types stay, though some aren't what Prometheus recommends: users have them in their
 //! alert rules and dashboards.
 
-use crate::cluster::{Node, NodeStatus};
-use crate::gateway::observe::page::{Page, labels};
-use crate::gateway::shared::Shared;
-use crate::raft::GroupStatus;
+use crate::observe::page::{Page, labels};
+use crate::shared::Shared;
+use quorate_cluster::{Node, NodeStatus};
+use quorate_raft::GroupStatus;
 
 pub fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus) {
     let (counts, readiness) = (shared.counts(), node.readiness());

@@ -1,7 +1,7 @@
 //! Metrics of the replicas on a node, of its links, and of groups that change their replicas.
 
-use crate::cluster::{Node, NodeStatus, ReplicaFigures, ShardFigures};
-use crate::gateway::observe::page::{Labels, Page, labels};
+use crate::observe::page::{Labels, Page, labels};
+use quorate_cluster::{Node, NodeStatus, ReplicaFigures, ShardFigures};
 
 pub fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
     let replicas = node.replica_figures();

@@ -1,9 +1,9 @@
 //! Metrics of the process and its machine: memory, disk, clock, certificate.
 
-use crate::cluster::{LogFigures, Node, NodeStatus};
-use crate::gateway::observe::page::{Page, Unit, labels};
-use crate::gateway::observe::process;
-use crate::gateway::shared::Shared;
+use crate::observe::page::{Page, Unit, labels};
+use crate::observe::process;
+use crate::shared::Shared;
+use quorate_cluster::{LogFigures, Node, NodeStatus};
 
 pub fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus) {
     let build = labels(&[("version", status.version)]);

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::{Collector, is};
-use crate::base::Reply;
-use crate::base::events::Events;
-use crate::machine::commands::hashes::expiring::{DELETED, sets_times};
-use crate::machine::notices::Touched;
-use crate::machine::overlay::Overlay;
-use crate::machine::values::hash;
+use crate::commands::hashes::expiring::{DELETED, sets_times};
+use crate::notices::Touched;
+use crate::overlay::Overlay;
+use crate::values::hash;
+use quorate_base::Reply;
+use quorate_base::events::Events;
 
 /// Whether any of the fields after `FIELDS numfields` exists. `step` is 2 if each has a value behind it.
 fn any_exists(args: &[Bytes], step: usize, view: &Overlay<'_>) -> bool {
@@ -60,9 +60,9 @@ impl Collector {
 
 #[cfg(test)]
 mod tests {
-    use crate::machine::commands::parsed;
-    use crate::machine::keyspace::Keyspace;
-    use crate::machine::overlay::Overlay;
+    use crate::commands::parsed;
+    use crate::keyspace::Keyspace;
+    use crate::overlay::Overlay;
 
     #[test]
     fn events_are_those_of_redis() {

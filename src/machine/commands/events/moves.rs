@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{Collector, is};
-use crate::base::events::Events;
-use crate::machine::notices::Touched;
+use crate::notices::Touched;
+use quorate_base::events::Events;
 
 impl Collector {
     /// Commands that move an element or choose the end from which they pop. Returns whether this is one.

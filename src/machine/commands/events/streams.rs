@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Collector, Command, Events, Overlay, Touched, is, keys};
-use crate::machine::values::stream::{self, Stream};
+use crate::values::stream::{self, Stream};
 
 /// What is compared before and after a command on streams.
 #[derive(Debug, Default, PartialEq, Eq)]

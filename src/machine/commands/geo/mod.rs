@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::args::{Args, parse_f64};
 use super::{Done, View, zsets};
-use crate::base::Reply;
-use crate::machine::values::{Value, zset};
+use crate::values::{Value, zset};
 use point::Point;
+use quorate_base::Reply;
 
 pub use search::{
     georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore, keys, writes,

@@ -4,7 +4,7 @@
 // Not the platform's functions: replicas on different platforms must compute the same distances.
 use libm::{asin, cos, sin};
 
-use crate::base::Reply;
+use quorate_base::Reply;
 
 /// In metres, as in Redis.
 const EARTH_RADIUS: f64 = 6_372_797.560_856;

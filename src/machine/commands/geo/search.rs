@@ -5,12 +5,12 @@ use smallvec::SmallVec;
 
 use super::point::Point;
 use super::{coordinates, distance, float, place, point, unit};
-use crate::base::Reply;
-use crate::machine::commands::args::{Args, parse_i64};
-use crate::machine::commands::{Done, View, zsets};
-use crate::machine::overlay::Overlay;
-use crate::machine::values::Value;
-use crate::machine::values::zset::{self, Score};
+use crate::commands::args::{Args, parse_i64};
+use crate::commands::{Done, View, zsets};
+use crate::overlay::Overlay;
+use crate::values::Value;
+use crate::values::zset::{self, Score};
+use quorate_base::Reply;
 
 #[derive(Debug, Clone)]
 enum From {

@@ -5,10 +5,10 @@
 use bytes::Bytes;
 
 use super::{View, bulk, read};
-use crate::base::{Millis, Reply};
-use crate::machine::commands::args::{Args, parse_i64, shown, wrong_arity};
-use crate::machine::commands::{Done, expiry};
-use crate::machine::values::{Kind, Value, hash};
+use crate::commands::args::{Args, parse_i64, shown, wrong_arity};
+use crate::commands::{Done, expiry};
+use crate::values::{Kind, Value, hash};
+use quorate_base::{Millis, Reply};
 
 /// Redis's limit for the time at which a field expires. It is in the year 4199.
 const LATEST: Millis = (1 << 46) - 1;

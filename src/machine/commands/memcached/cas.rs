@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use super::super::View;
 use super::Item;
-use crate::base::Reply;
-use crate::machine::overlay::Overlay;
+use crate::overlay::Overlay;
+use quorate_base::Reply;
 
 const STAMP_BITS: u32 = 20;
 const STAMP_MAX: u32 = (1 << STAMP_BITS) - 1;

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::super::{Done, View};
 use super::{Item, Word, cas, expiry, ttl};
-use crate::base::Reply;
-use crate::machine::keyspace::Blob;
+use crate::keyspace::Blob;
+use quorate_base::Reply;
 
 /// The error for data that is no number, as memcached words it.
 pub const NOT_A_NUMBER: &str = "CLIENT_ERROR cannot increment or decrement non-numeric value";

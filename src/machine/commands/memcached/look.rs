@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::{Done, View};
 use super::{Item, STALE, WINS, WON_BEFORE, Word, cas, expiry, ttl};
-use crate::base::Reply;
+use quorate_base::Reply;
 
 /// `gat`, `gats`, `mg`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -28,11 +28,11 @@ pub use look::Look;
 pub use store::{Delete, Mode, Store};
 
 use super::{Done, View};
-use crate::base::limits::BULK_BYTES_MAX;
-use crate::base::{Millis, Reply};
-use crate::machine::keyspace::{Blob, Value};
-use crate::machine::overlay::Overlay;
-use crate::machine::values::Flagged;
+use crate::keyspace::{Blob, Value};
+use crate::overlay::Overlay;
+use crate::values::Flagged;
+use quorate_base::limits::BULK_BYTES_MAX;
+use quorate_base::{Millis, Reply};
 
 /// The error for data that is too large, as memcached words it.
 pub const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, parse_i64};
-use crate::machine::glob;
-use crate::machine::values::{Cursor, Value};
+use crate::commands::Done;
+use crate::commands::args::{Args, parse_i64};
+use crate::glob;
+use crate::values::{Cursor, Value};
+use quorate_base::Reply;
 
 /// The members on a page, each with its value or score if it has one, and the cursor of the next page.
 #[derive(Debug, Default)]

@@ -6,9 +6,9 @@
 //! ```
 
 use super::{PLACES, ScanCommand, cursor};
-use crate::base::Reply;
-use crate::base::slot::{SLOTS, slot_of_name};
-use crate::machine::SlotSet;
+use crate::SlotSet;
+use quorate_base::Reply;
+use quorate_base::slot::{SLOTS, slot_of_name};
 
 /// Where a part of the scan is.
 #[derive(Debug, Clone, PartialEq, Eq)]

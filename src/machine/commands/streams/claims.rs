@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::{View, edit_group, entry, id_reply, ids, no_group, read};
-use crate::base::{Millis, Reply};
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, parse_i64, shown};
-use crate::machine::values::Key;
-use crate::machine::values::stream::{Group, Id, Pending, Stream};
+use crate::commands::Done;
+use crate::commands::args::{Args, parse_i64, shown};
+use crate::values::Key;
+use crate::values::stream::{Group, Id, Pending, Stream};
+use quorate_base::{Millis, Reply};
 
 /// `XAUTOCLAIM` examines this many pending entries for each that it may claim.
 const LOOKED_AT: usize = 10;

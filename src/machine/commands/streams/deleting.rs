@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::{View, edit, ids, read};
-use crate::base::Reply;
-use crate::machine::commands::Done;
-use crate::machine::commands::args::Args;
-use crate::machine::values::stream::{Id, References, Stream};
+use crate::commands::Done;
+use crate::commands::args::Args;
+use crate::values::stream::{Id, References, Stream};
+use quorate_base::Reply;
 
 /// What the commands reply for an id.
 const MISSING: i64 = -1;

@@ -1,9 +1,9 @@
 //! Delivers entries of a stream to a consumer of a group, for `XREADGROUP`, and limits the replies of it and of `XREAD`.
 
 use super::{added_up_to, entry, has_gaps, id_reply, times};
-use crate::base::{Millis, Reply};
-use crate::machine::values::Key;
-use crate::machine::values::stream::{Group, Id, Pending, Stream};
+use crate::values::Key;
+use crate::values::stream::{Group, Id, Pending, Stream};
+use quorate_base::{Millis, Reply};
 
 /// What a reply may still hold. `MAXCOUNT` and `MAXSIZE` limit the entries of all streams together.
 #[derive(Debug, Clone, Copy)]

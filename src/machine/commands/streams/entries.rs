@@ -6,12 +6,12 @@ use super::deleting;
 use super::ids::{self, New};
 use super::producing::Idempotent;
 use super::{View, edit, entry, id_reply, read};
-use crate::base::Reply;
-use crate::machine::Rules;
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, parse_i64, wrong_arity};
-use crate::machine::values::stream::{self, Id, References, Stream};
-use crate::machine::values::{Kind, Packed};
+use crate::Rules;
+use crate::commands::Done;
+use crate::commands::args::{Args, parse_i64, wrong_arity};
+use crate::values::stream::{self, Id, References, Stream};
+use crate::values::{Kind, Packed};
+use quorate_base::Reply;
 
 /// How many entries `~` removes at most if there is no `LIMIT`, as in Redis.
 const APPROXIMATE_MAX: usize = 10_000;

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::base::{Millis, Reply};
-use crate::machine::commands::{find, parse_plain, parsed};
-use crate::machine::keyspace::Keyspace;
-use crate::machine::overlay::Overlay;
-use crate::machine::{Rules, Writes};
+use crate::commands::{find, parse_plain, parsed};
+use crate::keyspace::Keyspace;
+use crate::overlay::Overlay;
+use crate::{Rules, Writes};
+use quorate_base::{Millis, Reply};
 
 /// A keyspace at a time that the test sets.
 struct Talk {
@@ -447,9 +447,9 @@ fn streams_with_producers_and_released_entries_survive_dump_and_restore() {
     let mut view = Overlay::new(&talk.nothing, talk.now, 1);
     view.writes = talk.writes;
     let (value, _) = view.get(b"s").expect("the stream");
-    let dumped = crate::machine::rdb::dump(value).expect("it can be dumped");
+    let dumped = crate::rdb::dump(value).expect("it can be dumped");
     assert_eq!(dumped[0], 27);
-    assert_eq!(crate::machine::rdb::load(&dumped).as_ref(), Ok(value));
+    assert_eq!(crate::rdb::load(&dumped).as_ref(), Ok(value));
 }
 
 #[test]

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use super::{View, edit, edit_group, id_reply, ids, no_group, read, times};
-use crate::base::Reply;
-use crate::base::database::split;
-use crate::machine::Rules;
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, parse_i64, shown, subcommand};
-use crate::machine::commands::table::Subcommands;
-use crate::machine::values::Kind;
-use crate::machine::values::stream::{self, Group, Id, Stream};
+use crate::Rules;
+use crate::commands::Done;
+use crate::commands::args::{Args, parse_i64, shown, subcommand};
+use crate::commands::table::Subcommands;
+use crate::values::Kind;
+use crate::values::stream::{self, Group, Id, Stream};
+use quorate_base::Reply;
+use quorate_base::database::split;
 
 /// The error for wrong arguments of the subcommand `given`.
 pub(super) fn wrong_arguments(a: &Args<'_>, given: &[u8]) -> Reply {

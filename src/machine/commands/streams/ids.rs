@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::machine::commands::args::{Args, parse_i64};
-use crate::machine::values::stream::Id;
+use crate::commands::args::{Args, parse_i64};
+use crate::values::stream::Id;
+use quorate_base::Reply;
 
 pub fn invalid() -> Reply {
     Reply::err("ERR Invalid stream ID specified as stream command argument")

@@ -4,12 +4,12 @@ use bytes::Bytes;
 
 use super::groups::wrong_arguments;
 use super::{View, added_up_to, entry, has_gaps, id_reply, read, times};
-use crate::base::database::split;
-use crate::base::{Millis, Reply};
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, parse_i64, shown, subcommand};
-use crate::machine::commands::table::Subcommands;
-use crate::machine::values::stream::{Consumer, Group, Id, Stream};
+use crate::commands::Done;
+use crate::commands::args::{Args, parse_i64, shown, subcommand};
+use crate::commands::table::Subcommands;
+use crate::values::stream::{Consumer, Group, Id, Stream};
+use quorate_base::database::split;
+use quorate_base::{Millis, Reply};
 
 /// The most entries in a node of Redis's tree, for an estimate of the number of nodes.
 const NODE_ENTRIES: usize = 100;

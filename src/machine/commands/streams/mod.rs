@@ -15,12 +15,12 @@ mod releasing;
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::base::database::split;
-use crate::machine::commands::args::shown;
-use crate::machine::overlay::Overlay;
-use crate::machine::values::stream::{self, Group, Id, Stream};
-use crate::machine::values::{Kind, Packed};
+use crate::commands::args::shown;
+use crate::overlay::Overlay;
+use crate::values::stream::{self, Group, Id, Stream};
+use crate::values::{Kind, Packed};
+use quorate_base::Reply;
+use quorate_base::database::split;
 
 pub use claims::{xautoclaim, xclaim};
 pub use deleting::{xackdel, xdelex};
@@ -87,7 +87,7 @@ fn no_group(key: &[u8], group: &[u8]) -> Reply {
 /// The number of entries ever added up to `id`; `None` if deleted entries make it unknown.
 ///
 /// Equals Redis's `streamEstimateDistanceFromFirstEverEntry`.
-pub(in crate::machine) fn added_up_to(stream: &Stream, id: Id) -> Option<u64> {
+pub(crate) fn added_up_to(stream: &Stream, id: Id) -> Option<u64> {
     if stream.added == 0 {
         return Some(0);
     }

@@ -5,11 +5,11 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::ids::{self, New};
 use super::{View, edit, read};
-use crate::base::{Millis, Reply};
-use crate::machine::Rules;
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, parse_i64};
-use crate::machine::values::stream::{Id, Memory, Producers, Stream};
+use crate::Rules;
+use crate::commands::Done;
+use crate::commands::args::{Args, parse_i64};
+use crate::values::stream::{Id, Memory, Producers, Stream};
+use quorate_base::{Millis, Reply};
 
 /// `IDMP producer id` or `IDMPAUTO producer`, if one of them is given.
 #[derive(Debug)]

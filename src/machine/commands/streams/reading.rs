@@ -6,14 +6,14 @@ use smallvec::SmallVec;
 use super::delivering::{Consumer, Room};
 use super::info::LAST;
 use super::{View, edit_group, entry, ids, no_group, read};
-use crate::base::database::name_of;
-use crate::base::{Millis, Reply};
-use crate::machine::Rules;
-use crate::machine::commands::args::{Args, parse_i64};
-use crate::machine::commands::blocking::{Need, Waits};
-use crate::machine::commands::table::{self, Movable, Spec};
-use crate::machine::commands::{Command, Done};
-use crate::machine::values::stream::{Id, Stream};
+use crate::Rules;
+use crate::commands::args::{Args, parse_i64};
+use crate::commands::blocking::{Need, Waits};
+use crate::commands::table::{self, Movable, Spec};
+use crate::commands::{Command, Done};
+use crate::values::stream::{Id, Stream};
+use quorate_base::database::name_of;
+use quorate_base::{Millis, Reply};
 
 /// The position from which a stream is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -443,7 +443,7 @@ pub fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 impl Need {
     /// How many commands with this need could read from a stream, one after another.
-    pub(in crate::machine) fn served_by_stream(&self, stream: Option<&Stream>, now: Millis) -> usize {
+    pub(crate) fn served_by_stream(&self, stream: Option<&Stream>, now: Millis) -> usize {
         match (self, stream) {
             (Need::Claimable { group, min_idle }, Some(stream)) => match stream.group(group) {
                 Some(group) => {

@@ -2,10 +2,10 @@
 
 use super::claims::check_group;
 use super::{View, edit, ids};
-use crate::base::Reply;
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, parse_i64, shown};
-use crate::machine::values::stream::{Group, Stream};
+use crate::commands::Done;
+use crate::commands::args::{Args, parse_i64, shown};
+use crate::values::stream::{Group, Stream};
+use quorate_base::Reply;
 
 /// Stands for an entry that no consumer can process.
 const FATAL: u64 = i64::MAX.cast_unsigned();

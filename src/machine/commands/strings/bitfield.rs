@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use super::bits::{bit, extend, offset, set_bit};
 use super::current;
-use crate::base::Reply;
-use crate::machine::commands::args::{Args, parse_i64};
-use crate::machine::commands::{Done, View};
+use crate::commands::args::{Args, parse_i64};
+use crate::commands::{Done, View};
+use quorate_base::Reply;
 
 #[derive(Debug, Clone, Copy)]
 struct Field {

@@ -5,16 +5,16 @@ use bytes::Bytes;
 
 use super::current;
 use super::too_long;
-use crate::base::Reply;
-use crate::base::limits::BULK_BYTES_MAX;
-use crate::machine::commands::args::{Args, parse_i64};
-use crate::machine::commands::{Done, View};
+use crate::commands::args::{Args, parse_i64};
+use crate::commands::{Done, View};
+use quorate_base::Reply;
+use quorate_base::limits::BULK_BYTES_MAX;
 
 /// Bit offsets must be smaller than this, as in Redis.
 const OFFSET_MAX: u64 = 1 << 32;
 
 /// Parses an offset in bits. If `width` is given, `#n` stands for the n-th field of this width.
-pub(in crate::machine::commands) fn offset(text: &[u8], width: Option<u64>) -> Result<u64, Reply> {
+pub(in crate::commands) fn offset(text: &[u8], width: Option<u64>) -> Result<u64, Reply> {
     let invalid = || Reply::err("ERR bit offset is not an integer or out of range");
     let (text, step) = match (text.strip_prefix(b"#"), width) {
         (Some(n), Some(width)) => (n, width),
@@ -26,7 +26,7 @@ pub(in crate::machine::commands) fn offset(text: &[u8], width: Option<u64>) -> R
 }
 
 /// Appends zeros until the string contains all bits before `end`.
-pub(in crate::machine::commands) fn extend(bytes: &mut Vec<u8>, end: u64) -> Result<(), Reply> {
+pub(in crate::commands) fn extend(bytes: &mut Vec<u8>, end: u64) -> Result<(), Reply> {
     let wanted = usize::try_from(end.div_ceil(8)).unwrap_or(usize::MAX);
     if wanted > BULK_BYTES_MAX {
         return Err(too_long());
@@ -35,13 +35,13 @@ pub(in crate::machine::commands) fn extend(bytes: &mut Vec<u8>, end: u64) -> Res
     Ok(())
 }
 
-pub(in crate::machine::commands) fn bit(bytes: &[u8], at: u64) -> bool {
+pub(in crate::commands) fn bit(bytes: &[u8], at: u64) -> bool {
     let byte = usize::try_from(at / 8).ok().and_then(|byte| bytes.get(byte));
     byte.is_some_and(|byte| byte >> (7 - at % 8) & 1 == 1)
 }
 
 /// Sets a bit, which must lie within the string.
-pub(in crate::machine::commands) fn set_bit(bytes: &mut [u8], at: u64, on: bool) {
+pub(in crate::commands) fn set_bit(bytes: &mut [u8], at: u64, on: bool) {
     let byte = usize::try_from(at / 8).ok().and_then(|byte| bytes.get_mut(byte));
     if let Some(byte) = byte {
         let mask = 1 << (7 - at % 8);
@@ -50,7 +50,7 @@ pub(in crate::machine::commands) fn set_bit(bytes: &mut [u8], at: u64, on: bool)
 }
 
 fn string(view: View<'_, '_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
-    Ok(view.get_str(key)?.map(crate::machine::commands::Blob::to_bytes))
+    Ok(view.get_str(key)?.map(crate::commands::Blob::to_bytes))
 }
 
 pub fn setbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {

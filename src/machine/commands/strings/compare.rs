@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use super::SetCondition;
 use super::told::write;
-use crate::base::Reply;
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, wrong_arity};
-use crate::machine::overlay::Overlay;
-use crate::machine::values::{Blob, Value};
+use crate::commands::Done;
+use crate::commands::args::{Args, wrong_arity};
+use crate::overlay::Overlay;
+use crate::values::{Blob, Value};
+use quorate_base::Reply;
 
 /// A digest is XXH3 with 64 bits, as hexadecimal digits.
 const DIGEST_DIGITS: usize = 16;
@@ -61,7 +61,7 @@ impl SetCondition {
     }
 
     /// The value or digest that is compared.
-    pub(in crate::machine::commands) fn operand(&self) -> Option<&Bytes> {
+    pub(in crate::commands) fn operand(&self) -> Option<&Bytes> {
         use SetCondition as C;
         match self {
             C::Always | C::IfAbsent | C::IfPresent => None,
@@ -72,8 +72,8 @@ impl SetCondition {
         }
     }
 
-    /// See [`crate::machine::Request::detach`].
-    pub(in crate::machine::commands) fn detach(&mut self) {
+    /// See [`crate::Request::detach`].
+    pub(in crate::commands) fn detach(&mut self) {
         use SetCondition as C;
         match self {
             C::Always | C::IfAbsent | C::IfPresent => {}
@@ -140,8 +140,8 @@ pub fn digest_of(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
-    use crate::machine::keyspace::Keyspace;
+    use crate::commands::parsed;
+    use crate::keyspace::Keyspace;
 
     /// Runs commands one after another, and compares their replies as text.
     fn replies(lines: &[(&str, &str)]) {
@@ -231,10 +231,10 @@ mod tests {
 
     #[test]
     fn conditions_exclude_each_other() {
-        let spec = crate::machine::commands::find(b"set").expect("a command");
+        let spec = crate::commands::find(b"set").expect("a command");
         for text in ["k v IFEQ a NX", "k v XX IFNE a", "k v IFEQ a IFDEQ b", "k v IFEQ"] {
             let args: Vec<Bytes> = text.split(' ').map(|word| word.to_owned().into()).collect();
-            let parsed = crate::machine::commands::parse_plain(spec, &args);
+            let parsed = crate::commands::parse_plain(spec, &args);
             assert_eq!(parsed, Err(Reply::syntax()), "{text}");
         }
     }

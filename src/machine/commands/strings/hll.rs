@@ -7,10 +7,10 @@
 use bytes::Bytes;
 use murmur2::murmur64a;
 
-use crate::base::{Millis, Reply};
-use crate::machine::commands::args::Args;
-use crate::machine::commands::{Done, View};
-use crate::machine::overlay::Overlay;
+use crate::commands::args::Args;
+use crate::commands::{Done, View};
+use crate::overlay::Overlay;
+use quorate_base::{Millis, Reply};
 
 const REGISTERS: usize = 1 << INDEX_BITS;
 const INDEX_BITS: u32 = 14;

@@ -4,13 +4,13 @@ use bytes::Bytes;
 
 use super::told::{Told, write};
 use super::{absolute, current};
-use crate::base::events::Events;
-use crate::base::{Millis, Reply};
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, parse_i64};
-use crate::machine::commands::expiry::{Expiry, ExpiryOption};
-use crate::machine::commands::float::{add, double, not_a_float, not_finite};
-use crate::machine::overlay::Overlay;
+use crate::commands::Done;
+use crate::commands::args::{Args, parse_i64};
+use crate::commands::expiry::{Expiry, ExpiryOption};
+use crate::commands::float::{add, double, not_a_float, not_finite};
+use crate::overlay::Overlay;
+use quorate_base::events::Events;
+use quorate_base::{Millis, Reply};
 
 /// The arguments after the key.
 #[derive(Debug, Default)]
@@ -221,8 +221,8 @@ pub fn increx(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
-    use crate::machine::keyspace::Keyspace;
+    use crate::commands::parsed;
+    use crate::keyspace::Keyspace;
 
     /// Runs commands one after another. Numbers in a reply are joined by spaces.
     fn replies(lines: &[(&str, &str)]) {

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::base::Reply;
-use crate::machine::commands::args::{Args, parse_i64};
-use crate::machine::commands::{Blob, Done, View};
+use crate::commands::args::{Args, parse_i64};
+use crate::commands::{Blob, Done, View};
+use quorate_base::Reply;
 
 /// The largest table that a command may allocate, in bytes.
 const TABLE_BYTES_MAX: usize = 64 << 20;

@@ -5,16 +5,16 @@
 use bytes::Bytes;
 
 use super::told::{Told, tell, write};
-use crate::base::database::name_of;
-use crate::base::limits::LISTED_KEY_BYTES_MAX;
-use crate::base::{Events, Millis, Mutant, Reply, mutant};
-use crate::machine::commands::args::{Args, parse_i64, shown};
-use crate::machine::commands::blocking::{Need, Owner, Waits};
-use crate::machine::commands::expiry::ExpireWhen;
-use crate::machine::commands::{Command, Done, find, parse_plain};
-use crate::machine::overlay::Overlay;
-use crate::machine::request::Condition;
-use crate::machine::values::{Blob, Locked, Value};
+use crate::commands::args::{Args, parse_i64, shown};
+use crate::commands::blocking::{Need, Owner, Waits};
+use crate::commands::expiry::ExpireWhen;
+use crate::commands::{Command, Done, find, parse_plain};
+use crate::overlay::Overlay;
+use crate::request::Condition;
+use crate::values::{Blob, Locked, Value};
+use quorate_base::database::name_of;
+use quorate_base::limits::LISTED_KEY_BYTES_MAX;
+use quorate_base::{Events, Millis, Mutant, Reply, mutant};
 
 /// The code of the error for a lock that isn't held with the given token.
 pub const LOST: &str = "LOCKLOST";
@@ -226,8 +226,8 @@ impl Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
-    use crate::machine::keyspace::Keyspace;
+    use crate::commands::parsed;
+    use crate::keyspace::Keyspace;
 
     fn ask(keyspace: &mut Keyspace, (entry, now): (u64, Millis), text: &str) -> Reply {
         let mut view = Overlay::direct(keyspace, entry, now, 1);

@@ -5,12 +5,12 @@ use smallvec::SmallVec;
 
 use super::absolute;
 use super::told::{Told, write};
-use crate::base::Reply;
-use crate::base::events::Events;
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, parse_i64};
-use crate::machine::commands::expiry::{Expiry, ExpiryOption};
-use crate::machine::overlay::Overlay;
+use crate::commands::Done;
+use crate::commands::args::{Args, parse_i64};
+use crate::commands::expiry::{Expiry, ExpiryOption};
+use crate::overlay::Overlay;
+use quorate_base::Reply;
+use quorate_base::events::Events;
 
 /// The keys among the arguments; none if the arguments are wrong.
 pub fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
@@ -91,9 +91,9 @@ pub fn msetex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::Touches;
-    use crate::machine::commands::{Command, find, parse_plain, parsed};
-    use crate::machine::keyspace::Keyspace;
+    use crate::Touches;
+    use crate::commands::{Command, find, parse_plain, parsed};
+    use crate::keyspace::Keyspace;
 
     #[test]
     fn all_keys_are_set_or_none() {

@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 
-use crate::base::Millis;
-use crate::base::events::Events;
-use crate::machine::notices::{Before, Notice};
-use crate::machine::overlay::Overlay;
+use crate::notices::{Before, Notice};
+use crate::overlay::Overlay;
+use quorate_base::Millis;
+use quorate_base::events::Events;
 
 /// An event of a write.
 pub type Told = (Events, &'static str);
@@ -47,8 +47,8 @@ pub fn tell(view: &mut Overlay<'_>, key: &Bytes, events: &[Told], write: impl Fn
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::commands::parsed;
-    use crate::machine::keyspace::Keyspace;
+    use crate::commands::parsed;
+    use crate::keyspace::Keyspace;
 
     #[test]
     fn events_tell_what_has_become_of_the_key() {

@@ -5,11 +5,11 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::{Form, Movable, Spec, checked, parse_plain};
-use crate::base::Reply;
-use crate::base::database::{is_marked, key_in};
-use crate::machine::arrangement::Arrangement;
-use crate::machine::commands::keys::{database, no_such_database};
-use crate::machine::commands::{Command, sort};
+use crate::arrangement::Arrangement;
+use crate::commands::keys::{database, no_such_database};
+use crate::commands::{Command, sort};
+use quorate_base::Reply;
+use quorate_base::database::{is_marked, key_in};
 
 /// The database that a client or script has selected, and how many there are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,7 +98,7 @@ pub fn with_keys<'a>(spec: &Spec, args: &'a [Bytes], database: u16) -> Cow<'a, [
 impl Command {
     /// Whether the command names a database with this number or a higher one.
     fn names_database_from(&self, first: u16) -> bool {
-        let database = |key: &Bytes| crate::base::database::split(key).0;
+        let database = |key: &Bytes| quorate_base::database::split(key).0;
         match self {
             Command::Copy(copy) => database(&copy.to) >= first,
             Command::Move { to, .. } => database(to) >= first,
@@ -141,8 +141,8 @@ impl Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::Touches;
-    use crate::machine::commands::find;
+    use crate::Touches;
+    use crate::commands::find;
 
     fn parsed(text: &str, database: u16) -> Result<Command, Reply> {
         let words: Vec<Bytes> = text.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
@@ -159,7 +159,7 @@ mod tests {
             return vec!["all".into()];
         };
         keys.iter()
-            .map(|key| crate::base::database::shown(key).into_owned())
+            .map(|key| quorate_base::database::shown(key).into_owned())
             .collect()
     }
 

@@ -1,17 +1,15 @@
 //! Every data command: one line each.
 
 use super::{Flag, Form, Movable, Spec};
-use crate::machine::commands::keys::{
-    TtlKind, parse_copy, parse_expire, parse_flush, parse_move, parse_swap,
-};
-use crate::machine::commands::scan::parse_scan;
-use crate::machine::commands::script::{parse_eval, parse_fcall};
-use crate::machine::commands::strings::{
+use crate::commands::keys::{TtlKind, parse_copy, parse_expire, parse_flush, parse_move, parse_swap};
+use crate::commands::scan::parse_scan;
+use crate::commands::script::{parse_eval, parse_fcall};
+use crate::commands::strings::{
     bitfield, bits, compare, hll, increx, lcs, lock, msetex, parse_decr_by, parse_get_ex, parse_get_set,
     parse_incr_by_float, parse_pairs, parse_set, parse_set_ex, parse_set_nx, parse_set_range,
 };
-use crate::machine::commands::zsets::{self, aggregates, ranges};
-use crate::machine::commands::{Command, blocking, dump, geo, hashes, lists, object, sets, sort, streams};
+use crate::commands::zsets::{self, aggregates, ranges};
+use crate::commands::{Command, blocking, dump, geo, hashes, lists, object, sets, sort, streams};
 
 const fn spec(
     group: &'static str,

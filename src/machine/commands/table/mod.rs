@@ -14,9 +14,9 @@ use super::args::{Args, check_subcommand, fits, wrong_arity};
 use super::blocking::Waiting;
 use super::call::{Call, Run};
 use super::{Command, Touches};
-use crate::base::LONG_KEY;
-use crate::base::limits::KEY_BYTES_MAX;
-use crate::base::{Names, Reply};
+use quorate_base::LONG_KEY;
+use quorate_base::limits::KEY_BYTES_MAX;
+use quorate_base::{Names, Reply};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flag {

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::double;
-use crate::base::Reply;
-use crate::machine::Rules;
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, parse_i64};
-use crate::machine::commands::sets::{limit, replace};
-use crate::machine::overlay::Overlay;
-use crate::machine::values::zset::{self, Score};
-use crate::machine::values::{Item, Kind, Value, set};
+use crate::Rules;
+use crate::commands::Done;
+use crate::commands::args::{Args, parse_i64};
+use crate::commands::sets::{limit, replace};
+use crate::overlay::Overlay;
+use crate::values::zset::{self, Score};
+use crate::values::{Item, Kind, Value, set};
+use quorate_base::Reply;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
@@ -102,7 +102,7 @@ impl Wanted {
             match word.as_str() {
                 "WEIGHTS" if combines && a.remaining() >= count => {
                     for weight in &mut wanted.weights {
-                        let number = crate::machine::commands::float::double(a.value()?);
+                        let number = crate::commands::float::double(a.value()?);
                         *weight = number.ok_or_else(|| Reply::err("ERR weight value is not a float"))?;
                     }
                 }

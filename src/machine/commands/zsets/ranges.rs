@@ -6,13 +6,13 @@ use bytes::Bytes;
 
 use super::pair;
 use super::read;
-use crate::base::Reply;
-use crate::machine::commands::Done;
-use crate::machine::commands::args::{Args, parse_f64, parse_i64};
-use crate::machine::commands::sets::replace;
-use crate::machine::overlay::Overlay;
-use crate::machine::values::zset::{self, Score};
-use crate::machine::values::{Kind, Value, list};
+use crate::commands::Done;
+use crate::commands::args::{Args, parse_f64, parse_i64};
+use crate::commands::sets::replace;
+use crate::overlay::Overlay;
+use crate::values::zset::{self, Score};
+use crate::values::{Kind, Value, list};
+use quorate_base::Reply;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 

@@ -14,7 +14,7 @@ use super::super::packing::{Element, Items};
 use super::super::reader::Reader;
 use super::super::writer::Writer;
 use super::{Id, Stream, raw_bytes, raw_id};
-use crate::machine::values::Packed;
+use crate::values::Packed;
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;

@@ -7,9 +7,9 @@ use super::super::reader::Reader;
 use super::super::writer::Writer;
 use super::super::{Refused, form};
 use super::{COUNTED_MAX, Id, Stream, counted, load_id, load_raw_id, raw_bytes, save_id};
-use crate::base::Millis;
-use crate::machine::commands::added_up_to;
-use crate::machine::values::stream::{Group, Pending};
+use crate::commands::added_up_to;
+use crate::values::stream::{Group, Pending};
+use quorate_base::Millis;
 
 /// Pending entries (time of the last delivery, number of deliveries) whose consumer has not been read yet.
 type Open = BTreeMap<Id, (Millis, u64)>;

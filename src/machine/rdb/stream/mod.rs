@@ -9,8 +9,8 @@ use std::sync::Arc;
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{Refused, form};
-use crate::machine::values::stream::{Id, Stream};
-use crate::machine::values::{Large, Value};
+use crate::values::stream::{Id, Stream};
+use crate::values::{Large, Value};
 
 const COUNTED_MAX: u64 = i64::MAX.cast_unsigned();
 

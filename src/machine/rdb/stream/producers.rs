@@ -4,8 +4,8 @@ use super::super::Refused;
 use super::super::reader::Reader;
 use super::super::writer::Writer;
 use super::{COUNTED_MAX, Stream, counted, load_id, save_id};
-use crate::machine::values::Key;
-use crate::machine::values::stream::{Memory, Messages, Producers};
+use crate::values::Key;
+use crate::values::stream::{Memory, Messages, Producers};
 
 pub fn load(r: &mut Reader<'_>, stream: &mut Stream) -> Result<(), Refused> {
     let memory = Memory {

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::released::{ByTime, Released};
 use super::{Id, Key, OVERHEAD_BYTES, ascending};
-use crate::base::Millis;
+use quorate_base::Millis;
 
 /// An entry that was delivered to a consumer and is not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

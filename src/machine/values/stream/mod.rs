@@ -384,7 +384,7 @@ pub fn of_mut(value: &mut Value) -> &mut Stream {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::codec;
+    use quorate_base::codec;
 
     fn id(ms: u64) -> Id {
         Id { ms, seq: 0 }

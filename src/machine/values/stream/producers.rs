@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Id, Key, OVERHEAD_BYTES};
-use crate::base::Millis;
+use quorate_base::Millis;
 
 /// The most bytes that the messages of all producers of a stream may take, with their overhead. Beyond it, the producer that has been
 /// silent for the longest time loses its oldest messages.
@@ -284,7 +284,7 @@ impl<'de> Deserialize<'de> for Producers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::codec;
+    use quorate_base::codec;
 
     fn at(ms: u64) -> Id {
         Id { ms, seq: 0 }

@@ -3,7 +3,7 @@
 use imbl::{OrdMap, OrdSet};
 
 use super::Id;
-use crate::base::Millis;
+use quorate_base::Millis;
 
 /// The entries that `XNACK` has released, in the order in which it did. They are the first that consumers claim.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -8,15 +8,15 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
-use crate::base::{GroupId, NodeId};
-use crate::host::{Tcp, system_clock};
-use crate::machine::{Body, Machine, Request};
-use crate::raft::links::wire::{Call, Return};
-use crate::raft::{
+use crate::links::wire::{Call, Return};
+use crate::{
     Admission, Clocks, Confirmer, Entry, Group, GroupOptions, Groups, HibernationOptions, LinkOptions, Links,
     LogId, Membership, TypeConfig, Used, Vote,
 };
-use crate::storage::{Directory, Journal, Snapshots, open_store};
+use quorate_base::{GroupId, NodeId};
+use quorate_host::{Tcp, system_clock};
+use quorate_machine::{Body, Machine, Request};
+use quorate_storage::{Directory, Journal, Snapshots, open_store};
 
 const GROUP: GroupId = GroupId::Shard(0);
 const HOUR_MS: u64 = 3_600_000;

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Links, Pending};
-use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::{NodeId, codec};
-use crate::raft::links::wire::{Call, Frame, LinkError, Return};
+use crate::links::wire::{Call, Frame, LinkError, Return};
+use quorate_base::limits::FRAME_BYTES_MAX;
+use quorate_base::{NodeId, codec};
 
 impl Links {
     /// The wire version that this node and a peer speak with each other. `None`: they aren't linked.
@@ -21,7 +21,7 @@ impl Links {
     ///
     /// # Errors At once if the peer isn't linked or doesn't know the call, the queue is full or the call is too large. Later if the link
     /// breaks or the peer refuses.
-    pub(in crate::raft) fn call(
+    pub(crate) fn call(
         &self,
         peer: NodeId,
         body: Call,

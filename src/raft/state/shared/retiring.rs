@@ -1,8 +1,8 @@
 //! The end of a replica's state, when the replica is removed and the node goes on.
 
 use super::Shared;
-use crate::host::{Urgency, background};
-use crate::machine::Machine;
+use quorate_host::{Urgency, background};
+use quorate_machine::Machine;
 
 impl Shared {
     /// Gives up the callers that still wait, and counts the state's bytes no longer. The state is freed with the last handle to the

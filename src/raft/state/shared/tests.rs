@@ -1,9 +1,9 @@
 use openraft::testing::log_id;
 
 use super::*;
-use crate::machine::Origin;
-use crate::raft::TypeConfig;
-use crate::raft::gathering::Gathering;
+use crate::TypeConfig;
+use crate::gathering::Gathering;
+use quorate_machine::Origin;
 
 fn entry(time: Millis) -> Bytes {
     let origin = Origin { node: 1, nonce: 1 };
@@ -48,7 +48,7 @@ fn callers_are_answered_after_the_state_is_published_and_unlocked() {
             let at = (seen.applied(), latest.get(), gathered.present(), free);
             told.send(at).expect("the test listens");
         },
-        crate::raft::GroupError::Busy,
+        crate::GroupError::Busy,
     );
     let proposed = Proposed::new(vec![waiter], None, Some(gathering.come()));
     shared.expect(1, proposed);
@@ -56,7 +56,7 @@ fn callers_are_answered_after_the_state_is_published_and_unlocked() {
         origin: Origin { node: 1, nonce: 1 },
         time: 50,
         seed: 0,
-        requests: vec![crate::machine::Request::anonymous(Body::Sweep)],
+        requests: vec![quorate_machine::Request::anonymous(Body::Sweep)],
     };
     let entry = codec::encode(&batch).expect("it can be encoded");
     let opened = shared.open(log_id::<TypeConfig>(1, 1, 7), &entry.into());

@@ -1,9 +1,9 @@
 //! The examples of Redis's documentation, and what its source says about the rest.
 
 use super::*;
-use crate::machine::commands::parsed;
-use crate::machine::keyspace::Keyspace;
-use crate::machine::overlay::Overlay;
+use crate::commands::parsed;
+use crate::keyspace::Keyspace;
+use crate::overlay::Overlay;
 
 fn shown(reply: &Reply) -> String {
     let joined = |all: Vec<String>| all.join(" ");

@@ -5,7 +5,7 @@ pub mod planner;
 pub mod recovery;
 pub mod relief;
 pub mod slots;
-pub use crate::base::slot::{SLOTS, hash_tag, slot_of};
+pub use quorate_base::slot::{SLOTS, hash_tag, slot_of};
 mod table;
 
 pub use placement::{Placement, place};

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use addresses::Names;
 use check::Wrong;
 
-use crate::base::{GroupId, NodeId, Policy};
-use crate::ring::{Placement, Ring, VIRTUAL_NODES_DEFAULT, place};
+use quorate_base::{GroupId, NodeId, Policy};
+use quorate_ring::{Placement, Ring, VIRTUAL_NODES_DEFAULT, place};
 
 mod access;
 mod addresses;
@@ -216,7 +216,7 @@ impl Default for Timeouts {
 impl Default for LimitsSection {
     fn default() -> Self {
         LimitsSection {
-            connections: crate::base::limits::CONNECTIONS_MAX,
+            connections: quorate_base::limits::CONNECTIONS_MAX,
             snapshot_log_bytes: 16 << 20,
             maxmemory: 0,
             maxmemory_policy: Policy::NoEviction,

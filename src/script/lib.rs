@@ -34,10 +34,10 @@ pub use library::load;
 pub use random::Random;
 pub use shebang::library_name;
 
-use crate::base::{Micros, Reply};
-use crate::machine::commands::{Eval, choose_random_key};
-use crate::machine::overlay::Overlay;
-use crate::machine::{Command, Effects, Held, Libraries, Touches};
+use quorate_base::{Micros, Reply};
+use quorate_machine::commands::{Eval, choose_random_key};
+use quorate_machine::overlay::Overlay;
+use quorate_machine::{Command, Effects, Held, Libraries, Touches};
 
 /// The name of a script: its SHA-1 in hex.
 #[must_use]

@@ -75,7 +75,7 @@ openraft::declare_raft_types!(
 
 type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
-type Membership = openraft::Membership<crate::base::NodeId, openraft::impls::EmptyNode>;
+type Membership = openraft::Membership<quorate_base::NodeId, openraft::impls::EmptyNode>;
 type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;

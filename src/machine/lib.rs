@@ -72,7 +72,7 @@ pub use writes::Writes;
 
 use std::sync::Arc;
 
-use crate::base::{GroupId, Millis};
+use quorate_base::{GroupId, Millis};
 
 /// The state of one group.
 #[derive(Debug, Clone)]

@@ -2,6 +2,9 @@
 //!
 //! Nothing here does I/O, reads a clock or uses random numbers.
 
+// The client alone uses only a part of it.
+#![cfg_attr(not(feature = "server"), allow(dead_code))]
+
 #[cfg(feature = "server")]
 pub mod ascending;
 #[cfg(feature = "server")]
@@ -26,6 +29,8 @@ pub mod mutant;
 pub mod names;
 #[cfg(feature = "server")]
 pub mod reply;
+#[cfg(feature = "server")]
+pub mod resp;
 pub mod slot;
 #[cfg(feature = "server")]
 pub mod spent;

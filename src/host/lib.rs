@@ -11,6 +11,9 @@
 //!
 //! The disk is replaced through `storage::Disk`. Monotonic time comes from tokio, and a simulation pauses it.
 
+// The client alone uses only a part of it.
+#![cfg_attr(not(feature = "server"), allow(dead_code))]
+
 mod chance;
 #[cfg(feature = "server")]
 mod door;
@@ -57,7 +60,7 @@ pub use renewal::{Renewable, keep_fresh};
 pub use secret::{PROOF_MARK, Secrets};
 
 #[cfg(feature = "server")]
-use crate::base::{Micros, Millis};
+use quorate_base::{Micros, Millis};
 
 /// A future behind a pointer, as [`Network`] returns them.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

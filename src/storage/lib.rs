@@ -77,6 +77,11 @@ pub struct Store {
 }
 
 impl Store {
+    /// Whether the data directory has any journal files.
+    pub fn has_journal(&self) -> io::Result<bool> {
+        Ok(!self.disk.files("journal")?.is_empty())
+    }
+
     /// Opens the node's database `store`, or creates it.
     ///
     /// # Errors
@@ -95,13 +100,11 @@ impl Store {
 }
 
 /// Opens a store in a directory of the file system.
-#[cfg(test)]
-pub(crate) fn open_store(dir: &std::path::Path) -> io::Result<Store> {
+pub fn open_store(dir: &std::path::Path) -> io::Result<Store> {
     Store::open(Arc::new(Directory::open(dir)?))
 }
 
 /// As [`open_store`], with `bytes` as the limit for log entries in memory.
-#[cfg(test)]
-pub(crate) fn open_store_keeping(dir: &std::path::Path, bytes: usize) -> io::Result<Store> {
+pub fn open_store_keeping(dir: &std::path::Path, bytes: usize) -> io::Result<Store> {
     Store::open(Arc::new(Directory::open(dir)?.keeping(bytes)))
 }
