@@ -21,12 +21,16 @@ pub type FirstUsers = Option<BTreeMap<Bytes, User>>;
 /// Pause before the first users are tried again.
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
 
+/// Some editors begin a file with this.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
 /// The users of an ACL file. `file` is its name for errors. Without a line for `default`, that user may do everything.
 ///
 /// # Errors
 /// Redis's text about all wrong lines.
 pub fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, User>, String> {
     let (mut users, mut errors) = (BTreeMap::new(), String::new());
+    let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
     for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
         let words: Vec<Bytes> = line
             .split(u8::is_ascii_whitespace)
@@ -36,6 +40,7 @@ pub fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, User>, String> {
         // Writing to a string does not fail.
         let _ = match words.as_slice() {
             [] => Ok(()),
+            [comment, ..] if comment.starts_with(b"#") => Ok(()),
             [user, name, rules @ ..] if user == "user" => {
                 if users.contains_key(name) {
                     let name = String::from_utf8_lossy(name);

@@ -37,6 +37,11 @@ pub enum RuleError {
         "Limits are limit:connections=N, limit:requests=N (a second) and limit:replies=BYTES. 0 removes one"
     )]
     WrongLimit,
+    /// Valkey has such rules. Without them the user would get more rights.
+    #[error(
+        "A user can't be limited to some databases. Remove db= and resetdbs, and limit the user by key patterns"
+    )]
+    SomeDatabases,
 }
 
 /// Keys that may be read, written or both.
@@ -136,6 +141,10 @@ impl Selector {
             self.commands = Allowed::all(true);
         } else if is(&["nocommands", "-@all"]) {
             self.commands = Allowed::all(false);
+        } else if is(&["resetdbs"]) || rule.to_ascii_lowercase().starts_with(b"db=") {
+            return Err(RuleError::SomeDatabases);
+        } else if is(&["alldbs"]) {
+            // Valkey's rule for what always holds here.
         } else {
             return match rule {
                 [b'~', pattern @ ..] => self.add_keys(pattern, Access::BOTH),

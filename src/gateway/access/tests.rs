@@ -329,6 +329,31 @@ fn acl_files_are_read_as_a_whole_or_not_at_all() {
 }
 
 #[test]
+fn acl_files_are_read_as_servers_and_editors_save_them() {
+    let plain = file::parse(b"user ann on >pw ~* +@all (~a +get)\n", "f.acl").expect("it is right");
+    for text in [
+        "user ann on >pw ~* +@all (~a +get)\r\n",
+        "\u{feff}user ann on >pw ~* +@all (~a +get)",
+        "# our users\n  #ann\nuser ann on >pw ~* +@all (~a +get)\n",
+        "user ann on >pw ~* alldbs +@all (~a alldbs +get)\n",
+    ] {
+        assert_eq!(
+            file::parse(text.as_bytes(), "f.acl").as_ref(),
+            Ok(&plain),
+            "{text}"
+        );
+    }
+    for rule in ["db=1,2", "resetdbs", "(~a db=1)"] {
+        let why =
+            file::parse(format!("user ann {rule}").as_bytes(), "f.acl").expect_err("it limits the user");
+        assert!(
+            why.contains("f.acl:1: A user can't be limited to some databases"),
+            "{why}"
+        );
+    }
+}
+
+#[test]
 fn a_file_of_the_first_users_is_the_line_of_default() {
     let accounts = Accounts::first();
     let lines: Vec<Bytes> = accounts
