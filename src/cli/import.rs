@@ -28,6 +28,8 @@ const LEFT_OUT: u8 = 3;
 pub struct ImportOptions {
     /// A file that Redis or Valkey has saved, or a running server: redis://host:port, or rediss://host:port for TLS.
     ///
+    /// Any node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master.
+    ///
     /// A user can precede the host: redis://ann@old:6379. The password is the first line of --from-password-file, or else the environment
     /// variable `QUORATE_FROM_PASSWORD`, or else you are asked for it. redis://ann:password@old:6379 works, too, but shows the password to
     /// other users of this machine.
@@ -60,6 +62,15 @@ pub struct ImportOptions {
     /// The authority (PEM) that has issued the old server's certificate. Default: those that this system trusts.
     #[arg(long, value_name = "FILE")]
     from_cacert: Option<PathBuf>,
+    /// The certificate (PEM) to show to the old server, if it wants one.
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    from_cert: Option<PathBuf>,
+    /// The private key (PEM) of --from-cert.
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+    /// The master to import, if the address is of a Sentinel that watches several.
+    #[arg(long, value_name = "NAME")]
+    from_master: Option<String>,
     /// Directory for what the server has sent until it is in the cluster. It needs as much room as the server's dump.
     #[arg(long, default_value = "./quorate-import", value_name = "DIR")]
     dir: PathBuf,
@@ -120,7 +131,7 @@ impl ImportOptions {
         }
         let tls = TlsFiles {
             authority: self.from_cacert.clone(),
-            certificate: None,
+            certificate: self.from_cert.clone().zip(self.from_key.clone()),
         };
         let file = self.from_password_file.as_deref();
         let file = file.map(|file| ("--from-password-file", file));
@@ -172,7 +183,7 @@ async fn target(options: &NodeOptions, nodes: &Nodes) -> Result<Target, String> 
 async fn import(options: &ImportOptions, nodes: &Nodes, from: &Source<'_>) -> Result<ExitCode, String> {
     let importing = async |job: &Job<'_>| match from {
         Source::File(file) => import::from_file(file, job).await,
-        Source::Server(server) => import::from_server(server, job).await,
+        Source::Server(server) => import::from_server(server, options.from_master.as_deref(), job).await,
     };
     Box::pin(carry_out((&options.nodes, nodes), options.how(), importing)).await
 }

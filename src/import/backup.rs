@@ -112,6 +112,7 @@ pub async fn from_backup(name: &str, files: &[BackupFile], job: &Job<'_>) -> Res
             from: format!("the backup {name}"),
             held: 0,
             releasing: false,
+            lacks: false,
             place: Place::Files(vec![(0, 0); files.len()]),
         };
         let databases: Vec<u16> = keys.keys().copied().collect();
@@ -150,6 +151,7 @@ async fn write(files: &[BackupFile], job: &Job<'_>, mark: Mark) -> Result<(), Fa
         job.show.done(places.iter().map(|(position, _)| position).sum());
         let mark = Mark {
             place: Place::Files(places),
+            lacks: job.lacks(),
             ..mark.clone()
         };
         Ok(mark.write(&job.target).await?)

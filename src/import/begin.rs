@@ -1,32 +1,17 @@
 //! Makes room in the cluster for an import, or finds out where an interrupted one goes on; and ends it.
 
-use super::census::Census;
 use super::job::{Existing, Failed, Job};
 use super::mark::{self, Mark, Place};
 use super::target::no_such_database;
-use crate::base::Millis;
 
-/// Returns how far the import is. `held`: see [`Mark`].
-pub async fn begin(job: &Job<'_>, census: &Census, held: Millis) -> Result<Mark, Failed> {
-    let place = Place::Dump {
-        position: 0,
-        database: 0,
-    };
-    let databases: Vec<u16> = census.keys.keys().copied().collect();
-    let new = Mark {
-        from: census.from.clone(),
-        held,
-        releasing: false,
-        place,
-    };
-    at(job, &databases, new).await
-}
-
-/// As [`begin`]; `new` is the mark of an import that hasn't begun.
+/// Returns how far the import is. `new` is the mark of one that hasn't begun.
 pub async fn at(job: &Job<'_>, databases: &[u16], new: Mark) -> Result<Mark, Failed> {
     if let Some(found) = Mark::read(&job.target).await? {
         if found.from == new.from {
             job.show.say("an import was interrupted: going on with it");
+            if found.lacks {
+                job.leave_out("what the interrupted import has listed".into())?;
+            }
             return Ok(found);
         }
         if job.how.existing == Existing::Refuse {
@@ -36,7 +21,7 @@ pub async fn at(job: &Job<'_>, databases: &[u16], new: Mark) -> Result<Mark, Fai
                 found.from
             )));
         }
-        end(job).await?;
+        discard(job).await?;
     }
     make_room(job, databases).await?;
     new.write(&job.target).await?;
@@ -46,14 +31,7 @@ pub async fn at(job: &Job<'_>, databases: &[u16], new: Mark) -> Result<Mark, Fai
 async fn make_room(job: &Job<'_>, databases: &[u16]) -> Result<(), Failed> {
     let mut full = Vec::new();
     for &database in databases {
-        let size = match job.target.size(database).await {
-            Err(error) if no_such_database(&error) => {
-                return Err(Failed::told(format!(
-                    "the cluster has no database {database}. Raise `databases` in its config file, and restart the nodes one by one"
-                )));
-            }
-            size => size?,
-        };
+        let size = size(job, database).await?;
         match job.how.existing {
             _ if size == 0 => {}
             Existing::Refuse => full.push(format!("database {database} has {size} keys")),
@@ -71,6 +49,28 @@ async fn make_room(job: &Job<'_>, databases: &[u16]) -> Result<(), Failed> {
         "the cluster isn't empty: {}. Add --replace to delete them first, or --merge to keep those that the import doesn't have",
         full.join(", ")
     )))
+}
+
+/// The number of keys in a database that the import needs.
+pub async fn size(job: &Job<'_>, database: u16) -> Result<u64, Failed> {
+    match job.target.size(database).await {
+        Err(error) if no_such_database(&error) => Err(Failed::told(format!(
+            "the cluster has no database {database}. Raise `databases` in its config file, and restart the nodes one by one"
+        ))),
+        size => Ok(size?),
+    }
+}
+
+/// Gives up an interrupted import. With `--replace`, empties the databases that it has written to, since the next one may not have them.
+pub async fn discard(job: &Job<'_>) -> Result<(), Failed> {
+    if job.how.existing == Existing::Replace
+        && let Some(Place::Masters(masters)) = Mark::read(&job.target).await?.map(|mark| mark.place)
+    {
+        // The mark is in database 0, and goes last.
+        let databases: Vec<u16> = masters.databases.into_iter().rev().collect();
+        make_room(job, &databases).await?;
+    }
+    end(job).await
 }
 
 /// Marks the import as complete.

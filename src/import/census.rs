@@ -5,7 +5,8 @@ use std::fs::File;
 use std::path::Path;
 
 use super::job::{Failed, Job, Unit, shown};
-use super::rdb::{Dump, Item};
+use super::rdb::{Dump, Facts, Item};
+use super::source::Slots;
 
 /// Bytes after which other tasks get their turn. A replica must answer its server meanwhile.
 const TURN_BYTES: u64 = 1 << 20;
@@ -16,6 +17,7 @@ pub struct Census {
     pub bytes: u64,
     /// Keys by database, without those that the cluster can't take.
     pub keys: BTreeMap<u16, u64>,
+    pub facts: Facts,
 }
 
 /// Opens a dump, with the file's name in errors.
@@ -31,7 +33,8 @@ pub fn open_again(file: &Path) -> Result<Dump<File>, Failed> {
     Ok(dump)
 }
 
-pub async fn take(file: &Path, job: &Job<'_>) -> Result<Census, Failed> {
+/// `slots` are those of the server that has written the file.
+pub async fn take(file: &Path, slots: &Slots, job: &Job<'_>) -> Result<Census, Failed> {
     let mut dump = open(file)?;
     let bytes = file.metadata()?.len();
     job.show.step("checking", bytes, Unit::Bytes);
@@ -39,6 +42,12 @@ pub async fn take(file: &Path, job: &Job<'_>) -> Result<Census, Failed> {
     loop {
         let item = dump.item(|_| false);
         match item.map_err(|e| Failed::told(format!("{}: {e}", file.display())))? {
+            Item::Key(key) if !slots.has_key(key.name) => {
+                return Err(Failed::told(format!(
+                    "a master has {}, whose slot belongs to another one. Try again when no slots move",
+                    shown(key.database, key.name)
+                )));
+            }
             Item::Key(key) => match key.value {
                 Ok(_) => *keys.entry(key.database).or_default() += 1,
                 Err(why) => {
@@ -62,5 +71,6 @@ pub async fn take(file: &Path, job: &Job<'_>) -> Result<Census, Failed> {
         from: format!("a dump of {bytes} bytes with the checksum {:016x}", dump.sum()),
         bytes,
         keys,
+        facts: dump.facts(),
     })
 }

@@ -152,6 +152,11 @@ impl<'a> Job<'a> {
         self.left_out.lock().clone()
     }
 
+    /// Whether something was left out.
+    pub(super) fn lacks(&self) -> bool {
+        !self.left_out.lock().told.is_empty()
+    }
+
     pub(super) fn now(&self) -> Millis {
         (self.clock)()
     }

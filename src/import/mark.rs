@@ -1,5 +1,7 @@
 //! How far an import has come: a key of the cluster, which is there only until the import is complete.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -11,29 +13,51 @@ pub const NAME: &str = "quorate:import";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// What is imported: the size and checksum of a dump, or the address of a server that is scanned.
+    /// What is imported: the sizes and checksums of dumps, or the processes that are scanned.
     pub from: String,
     /// No imported key expires before this time; see `hold`. 0: keys expire when they should.
     pub held: Millis,
     /// Whether keys have begun to get their true expiry.
     pub releasing: bool,
+    /// Whether something was left out. The run that completes the import must say so, too.
+    #[serde(default)]
+    pub lacks: bool,
     pub place: Place,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Place {
     /// All before this position of the dump is in the cluster.
-    Dump { position: u64, database: u16 },
+    Dump {
+        position: u64,
+        database: u16,
+    },
     /// So are the whole dump, and all changes before this offset of the old server.
-    Changes { offset: u64, database: u16 },
+    Changes {
+        offset: u64,
+        database: u16,
+    },
     /// As `Dump`, for each file of a backup.
     Files(Vec<(u64, u16)>),
-    /// All keys that `SCAN` has replied before this cursor are in the cluster. `run` is the id of the process that gave the cursor.
+    /// All keys that `SCAN` has replied before this cursor are in the cluster.
     Scan {
+        #[serde(default)]
+        master: usize,
         database: u16,
         cursor: String,
-        run: String,
     },
+    Masters(Masters),
+}
+
+/// How far the import of a running source has come.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Masters {
+    /// `Dump` or `Changes`, for each master.
+    pub each: Vec<Place>,
+    /// The databases that the import has written to.
+    pub databases: BTreeSet<u16>,
+    /// Whether a change has set when fields of a hash expire. It may have come after the field had expired here.
+    pub prolongs_fields: bool,
 }
 
 /// Whether the key is the mark of an import that was under way when the dump was written.
@@ -42,6 +66,17 @@ pub fn is_it(database: u16, name: &[u8]) -> bool {
 }
 
 impl Mark {
+    /// The mark of an import that hasn't begun.
+    pub fn new(from: String, place: Place) -> Mark {
+        Mark {
+            from,
+            held: 0,
+            releasing: false,
+            lacks: false,
+            place,
+        }
+    }
+
     /// What the key holds.
     pub fn text(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()

@@ -1,9 +1,9 @@
 //! Copies all that a Redis has into a cluster: from a file that it has saved, or over the network, and then follows its changes.
 //!
 //! ```text
-//!  old server ─ as to a replica ─▶ spool/ ─ dump.rdb ─▶ rdb/ ─▶ store ───▶ cluster ◀─▶ compare
-//!      │                              └──── changes ──▶ changes ─▶ follow ─▶ │
-//!      └─ where replicas are forbidden ──▶ scan ────────────────▶ store ───▶ │
+//!  source/ ─ each master, as to a replica ─▶ spool ─ dump.rdb ─▶ rdb/ ─▶ store ─▶ cluster ◀─▶ compare/ ◀─▶ source/
+//!      │                                       └──── changes ──▶ follow/ ──────────▶ │
+//!      └─ where replicas are forbidden ────▶ scan ─────────────────────▶ store ────▶ │
 //! ```
 //!
 //! **Going on after an interruption.** The folder has what the old server has sent; a key in the cluster, the *mark*, says how much
@@ -11,24 +11,22 @@
 //! some also moves the mark, and fails if the mark isn't where it should be.
 //!
 //! **Expiry.** A key may expire in the dump before the change arrives that prolongs its life. So while the import is behind, no key may
-//! expire early: see `hold`.
+//! expire early: see `follow/hold.rs`.
 
 mod backup;
 mod begin;
 mod census;
-mod changes;
 mod compare;
 mod follow;
-mod hold;
 mod job;
 mod keys;
 mod live;
 mod mark;
-mod old;
 pub mod pieces;
 pub mod rdb;
 mod replica;
 mod scan;
+mod source;
 mod spool;
 mod store;
 mod target;
@@ -38,7 +36,9 @@ use std::path::Path;
 pub use backup::{BackupFile, Contents, from_backup, look_through};
 pub use job::{Check, Existing, Failed, Follow, How, Job, LeftOut, Show, Unit};
 pub use live::from_server;
-pub use old::Server;
+use mark::{Mark, Place};
+pub use source::Server;
+use source::Slots;
 pub use target::Target;
 
 /// Imports a file that Redis or Valkey has saved.
@@ -47,18 +47,49 @@ pub use target::Target;
 /// The import is not complete. What it has written stays, and the next one goes on from there.
 pub async fn from_file(file: &Path, job: &Job<'_>) -> Result<(), Failed> {
     let import = async {
-        let census = census::take(file, job).await?;
-        let begun = begin::begin(job, &census, 0).await?;
-        if begun.held != 0 {
+        if file.is_dir() {
+            return Err(Failed::told(format!(
+                "{} is a directory. Name the RDB file in it; for a backup, use `quorate restore`. If it has append-only files: {}",
+                file.display(),
+                rdb::FROM_SERVER
+            )));
+        }
+        let census = census::take(file, &Slots::all(), job).await?;
+        refuse_part(file, census.facts, job)?;
+        let databases: Vec<u16> = census.keys.keys().copied().collect();
+        let first = Place::Dump {
+            position: 0,
+            database: 0,
+        };
+        let mut mark = begin::at(job, &databases, Mark::new(census.from.clone(), first)).await?;
+        if mark.held != 0 {
             return Err(Failed::told(
-                "the interrupted import was to follow the old server's changes: add --follow or --until-caught-up",
+                "the interrupted import was to follow the old server's changes: name the server, and add --follow",
             ));
         }
-        store::dump(file, &census, job, begun).await?;
+        store::dump(file, &census, job, &mut mark, |place| Some(place)).await?;
         compare::with_files(&[(file, census.bytes)], census.keys.values().sum(), job).await?;
         begin::end(job).await?;
         compare::sizes(job, census.keys.into_iter().collect(), "in the file").await?;
         Ok(())
     };
     job.unless_stopped(Box::pin(import)).await
+}
+
+/// Refuses a file that has only a part of a server's data, unless the user puts parts together.
+fn refuse_part(file: &Path, facts: rdb::Facts, job: &Job<'_>) -> Result<(), Failed> {
+    let file = file.display();
+    if facts.is_base {
+        return Err(Failed::told(format!(
+            "{file} is the base of append-only files, and lacks the changes in the others. {}",
+            rdb::FROM_SERVER
+        )));
+    }
+    if facts.is_of_cluster && job.how.existing != Existing::Keep {
+        return Err(Failed::told(format!(
+            "{file} has only the slots of one master of a Redis Cluster. Import the whole cluster from any of its nodes as \
+             redis://host:port, or the file of each master with --merge"
+        )));
+    }
+    Ok(())
 }

@@ -9,16 +9,15 @@ use bytes::Buf;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::job::{Failed, Job, Unit};
-use super::old::{Link, Server};
+use super::job::Failed;
+use super::rdb::END_MARK_BYTES;
+use super::source::{Link, SILENCE, Server};
 use super::spool::Spool;
 use super::target::command;
 
 /// A server ends the connection to a replica that is silent for long.
 const ACKNOWLEDGED: Duration = Duration::from_secs(1);
 const AGAIN: Duration = Duration::from_secs(1);
-/// After this time without a byte a connection counts as broken, as for Redis's replicas. A server sends a PING every 10 s.
-const SILENCE: Duration = Duration::from_secs(60);
 
 /// A larger `repl-backlog-size` of the old server makes this rarer.
 pub const LOST: &str = "the old server no longer knows the changes since the connection broke";
@@ -43,8 +42,13 @@ enum Answer {
 }
 
 async fn ask(link: &mut Link, received: Option<(String, u64)>) -> Result<Answer, Failed> {
-    // Servers that don't know this say so, and go on.
-    link.ask(&[command(&["REPLCONF", "capa", "psync2"])]).await?;
+    // Servers that don't know these say so, and go on. Without `eof`, a server leaves the dump on its disk, and loads it at its next start.
+    // Without a version, Valkey writes a format that can't hold fields that expire.
+    let abilities = [
+        command(&["REPLCONF", "capa", "eof", "capa", "psync2"]),
+        command(&["REPLCONF", "version", "9.0.0"]),
+    ];
+    link.ask(&abilities).await?;
     let (id, next) = match received {
         Some((id, offset)) => (id, (offset + 1).to_string()),
         None => ("?".into(), "-1".into()),
@@ -69,12 +73,14 @@ async fn ask(link: &mut Link, received: Option<(String, u64)>) -> Result<Answer,
     }
 }
 
-/// Connects, and takes a new dump.
-pub async fn start(server: &Server, spool: &Spool, job: &Job<'_>) -> Result<Link, Failed> {
+/// Connects, and takes a new dump. `received` hears of each part's size.
+pub async fn start(server: &Server, spool: &Spool, received: &impl Fn(usize)) -> Result<Link, Failed> {
     let mut link = server.connect().await?;
     match ask(&mut link, None).await? {
         Answer::Dump(id, offset) => {
-            take_dump(&mut link, spool, job).await?;
+            let taken = take_dump(&mut link, spool, received).await;
+            taken
+                .map_err(|e| Failed::told(format!("the dump of the old server {}: {e}", server.address())))?;
             spool.keep(&id, offset)?;
             Ok(link)
         }
@@ -99,27 +105,42 @@ pub async fn go_on(server: &Server, spool: &Spool) -> Result<Link, Failed> {
     }
 }
 
-async fn take_dump(link: &mut Link, spool: &Spool, job: &Job<'_>) -> Result<(), Failed> {
+/// A dump begins with its size, or with random bytes that come again at its end.
+async fn take_dump(link: &mut Link, spool: &Spool, received: &impl Fn(usize)) -> io::Result<()> {
     let mut file = spool.clear()?;
-    job.show.state("the old server writes its dump");
     let line = link.line().await?;
-    let size = line.strip_prefix('$').and_then(|size| size.parse().ok());
-    let size: u64 =
-        size.ok_or_else(|| Failed::told(format!("the old server sends no dump, but {line:?}")))?;
-    job.show.step("receiving", size, Unit::Bytes);
-    let mut left = size;
-    while left > 0 {
-        if link.input.is_empty() {
-            link.receive().await?;
-        }
-        let part = link.input.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+    let end = line
+        .strip_prefix("$EOF:")
+        .filter(|end| end.len() == END_MARK_BYTES);
+    let mut left: usize = match (end, line.strip_prefix('$').map(str::parse)) {
+        (Some(_), _) => usize::MAX,
+        (_, Some(Ok(size))) => size,
+        _ => return Err(io::Error::other(format!("it sends {line:?} instead"))),
+    };
+    loop {
+        let here = link.input.len();
+        let (part, is_last) = match end.map(|end| find(&link.input, end.as_bytes())) {
+            Some(Some(at)) => (at, true),
+            // The last bytes may be the begin of the end.
+            Some(None) => (here.saturating_sub(END_MARK_BYTES), false),
+            None => (here.min(left), here >= left),
+        };
         file.write_all(&link.input[..part])
             .map_err(|e| spool.give_up(e))?;
         link.input.advance(part);
-        left -= part as u64;
-        job.show.done(size - left);
+        left -= part;
+        received(part);
+        if is_last {
+            link.input.advance(end.map_or(0, str::len));
+            return Ok(());
+        }
+        link.receive().await?;
     }
-    Ok(())
+}
+
+fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
+    let mut parts = bytes.windows(wanted.len());
+    parts.position(|part| part[0] == wanted[0] && part == wanted)
 }
 
 /// Receives changes until the connection breaks, or is silent for too long. TCP alone would notice a lost peer after a quarter of an hour,
@@ -153,11 +174,17 @@ async fn receive(
 
 /// Receives changes, and connects again when the connection breaks. Ends when the server doesn't know them any more.
 pub async fn follow(server: Server, spool: Arc<Spool>, mut link: Link, news: watch::Sender<News>) {
+    let mut address = server.addresses();
     loop {
-        let Err(e) = receive(&mut link, &spool, &news, SILENCE).await;
-        news.send_modify(|news| news.broken = Some(e.to_string()));
+        let why = tokio::select! {
+            Err(e) = receive(&mut link, &spool, &news, SILENCE) => e.to_string(),
+            Ok(()) = address.changed() => "another server has become the master".into(),
+        };
+        drop(link);
+        news.send_modify(|news| news.broken = Some(why));
         link = loop {
             tokio::time::sleep(AGAIN).await;
+            address.mark_unchanged();
             let why = match timeout(SILENCE, go_on(&server, &spool)).await {
                 Ok(Ok(link)) => break link,
                 Ok(Err(Failed::Again(_))) => {

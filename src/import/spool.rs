@@ -3,6 +3,7 @@
 //! ```text
 //!  dump.rdb                      the server's databases at one moment
 //!  changes-ID-OFFSET             what it has sent since: ID is that of its history, OFFSET the first byte's place in it
+//!  master-2/, master-3/, …       the same for the further masters of a Redis Cluster
 //! ```
 //!
 //! The server keeps few changes for a replica that is slow, and none for long. So they go to the disk at once, however long the dump takes
@@ -59,6 +60,16 @@ fn parse(name: &str) -> Option<(String, u64)> {
 }
 
 impl Spool {
+    /// Opens the folders for so many masters.
+    pub fn open_all(folder: &Path, masters: usize) -> io::Result<Vec<Spool>> {
+        let further = |number: usize| folder.join(format!("master-{number}"));
+        let mut all = vec![Spool::open(folder)?];
+        for number in 2..=masters {
+            all.push(Spool::open(&further(number))?);
+        }
+        Ok(all)
+    }
+
     /// Opens a folder, and finds what an interrupted import has left there.
     pub fn open(folder: &Path) -> io::Result<Spool> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;

@@ -204,21 +204,30 @@ async fn write(job: &Job<'_>, held: Millis, batch: Batch) -> Written {
     (batch.at, batch.bytes, refused)
 }
 
-/// Writes the rest of a dump, and moves the mark meanwhile.
-pub async fn dump(file: &Path, census: &Census, job: &Job<'_>, mut mark: Mark) -> Result<Mark, Failed> {
-    let Place::Dump { position, database } = mark.place else {
-        return Ok(mark);
+/// Writes the rest of a dump, and moves the mark meanwhile. `place` finds the dump's place in the mark.
+pub async fn dump(
+    file: &Path,
+    census: &Census,
+    job: &Job<'_>,
+    mark: &mut Mark,
+    place: impl Fn(&mut Place) -> Option<&mut Place>,
+) -> Result<(), Failed> {
+    let Some(&mut Place::Dump { position, database }) = place(&mut mark.place) else {
+        return Ok(());
     };
     job.show.step("writing", census.bytes, Unit::Bytes);
     let writes = Writes::new(job, mark.held);
     let reached = async |(position, database)| {
-        mark.place = Place::Dump { position, database };
+        if let Some(place) = place(&mut mark.place) {
+            *place = Place::Dump { position, database };
+        }
+        mark.lacks = job.lacks();
         job.show.done(position);
         Ok(mark.write(&job.target).await?)
     };
     write_file(file, (position, database), writes, reached).await?;
     job.show.done(census.bytes);
-    Ok(mark)
+    Ok(())
 }
 
 /// Writes a file's keys and libraries from a place on. Tells `reached` now and then up to where all are in the cluster.

@@ -1,172 +1,93 @@
-//! Compares keys of the cluster with what was imported. Both sides are asked for `DUMP`. Its bytes differ between releases, so what they
-//! hold is compared.
+//! Compares keys of the cluster with those of a running source, or of the files that were imported.
+
+mod counts;
+mod values;
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-use redis_protocol::resp2::types::BytesFrame as Reply;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::census::{self, Census};
-use super::follow::Follower;
+use super::census;
 use super::job::{Check, Failed, Job, Unit, shown};
 use super::mark;
-use super::old::{AT_OLD, Old};
 use super::pieces;
 use super::rdb::{Dump, Entry, Item};
+use super::source::{Source, Walk};
 use super::target::{bytes, command, number};
-use crate::base::Millis;
 use crate::client::Frame;
-use crate::machine::commands::hll_registers;
-use crate::machine::rdb;
-use crate::machine::values::list::{self, End};
-use crate::machine::values::stream::{self, Id, Stream};
-use crate::machine::values::{Kind, hash, set, zset};
+pub use counts::Counts;
+use values::{Answer, Held, ROUNDED_MS, are_same, is_hash};
 
 /// Keys in a sample, more or less.
-const SAMPLE: u64 = 10_000;
+pub const SAMPLE: u64 = 10_000;
 /// Keys that are asked for together.
-const PAGE_KEYS: usize = 64;
+const PAGE_KEYS: usize = 100;
 const PAGE_BYTES: usize = 4 << 20;
-/// By how much expiries may differ if the old server tells how much time is left, and not until when.
-const ROUNDED_MS: Millis = 2000;
-/// How often keys are compared again that clients of the old server may have changed meanwhile.
-const TRIES: u32 = 5;
 /// Differing keys that are named.
 const NAMED: usize = 20;
 
-/// What one side has replied for a key: the payload, empty if there is no such key, and when it expires; 0: never.
-type Answer = (Bytes, Millis);
+/// Chooses the keys to compare: one of so many.
+#[derive(Debug, Clone, Copy)]
+pub struct Choice(u64);
 
-/// What a key holds, and when it expires; 0: never.
-#[derive(Debug, PartialEq, Eq)]
-struct Held {
-    items: Vec<Vec<u8>>,
-    expires: Millis,
-}
+impl Choice {
+    pub const ALL: Choice = Choice(1);
 
-impl Held {
-    /// Leaves out fields of hashes that expire about `now`: one side may have removed them already. Both sides need the same `now`.
-    fn new((payload, expires): &Answer, now: Millis) -> Held {
-        let items = match &payload[..] {
-            [] => Vec::new(),
-            payload => items(payload, now + ROUNDED_MS),
-        };
-        Held {
-            items,
-            expires: *expires,
+    /// `None`: the user wants no comparison.
+    pub fn of(keys: u64, job: &Job<'_>) -> Option<Choice> {
+        match job.how.check {
+            Check::None => None,
+            Check::Sample => Some(Choice(keys / SAMPLE + 1)),
+            Check::All => Some(Choice::ALL),
         }
     }
 
-    /// Whether both hold the same, apart from rounded times.
-    fn is_same(&self, other: &Held) -> bool {
-        self.items == other.items
-            && (self.expires == 0) == (other.expires == 0)
-            && self.expires.abs_diff(other.expires) <= ROUNDED_MS
+    pub fn has(self, key: &[u8]) -> bool {
+        xxh3_64(key).is_multiple_of(self.0)
     }
 }
 
-fn are_same(one: &Answer, other: &Answer, now: Millis) -> bool {
-    Held::new(one, now).is_same(&Held::new(other, now))
+/// A key that isn't the same on both sides.
+pub struct Difference {
+    pub name: (u16, Bytes),
+    /// Whether it is a hash at a running source.
+    pub is_hash: bool,
 }
 
-/// Joins parts so that no others give the same.
-fn joined(parts: &[&[u8]]) -> Vec<u8> {
-    let mut all = Vec::new();
-    for part in parts {
-        all.extend_from_slice(&part.len().to_le_bytes());
-        all.extend_from_slice(part);
-    }
-    all
-}
-
-/// What a payload of `DUMP` holds, in an order that doesn't depend on the encoding. Without what differs by nature, such as when a
-/// consumer was last seen, or the estimate that Redis caches in a HyperLogLog.
-fn items(payload: &[u8], now: Millis) -> Vec<Vec<u8>> {
-    let Ok(mut value) = rdb::load(payload) else {
-        return vec![b"a value that can't be read".to_vec(), payload.to_vec()];
-    };
-    value.drop_expired(now);
-    if let Some(string) = value.as_str() {
-        let string = string.to_vec();
-        return match hll_registers(&string) {
-            Some(registers) => vec![b"HyperLogLog".to_vec(), registers],
-            None => vec![string],
-        };
-    }
-    let mut items: Vec<Vec<u8>> = match value.kind() {
-        Some(Kind::List) => return list::iter(&value, End::Left).map(|item| item.to_vec()).collect(),
-        Some(Kind::Set) => set::iter(&value).map(|item| item.to_vec()).collect(),
-        Some(Kind::Zset) => {
-            let each = zset::iter(&value);
-            each.map(|(member, score)| joined(&[&member, &score.into_inner().to_le_bytes()]))
-                .collect()
-        }
-        Some(Kind::Hash) => {
-            let expiry = |field: &[u8]| hash::expiry(&value, field).unwrap_or(0).to_le_bytes();
-            let each = hash::iter(&value);
-            each.map(|(field, text)| joined(&[&field, &text, &expiry(&field)]))
-                .collect()
-        }
-        Some(Kind::Stream) | None => stream::of(&value).map(of_stream).unwrap_or_default(),
-    };
-    items.sort_unstable();
-    items
-}
-
-fn of_stream(stream: &Stream) -> Vec<Vec<u8>> {
-    let mut all = vec![stream.last.to_string().into_bytes()];
-    for (id, fields) in stream.range(..) {
-        let id = id.to_string();
-        let parts: Vec<&[u8]> = [id.as_bytes()].into_iter().chain(fields.items()).collect();
-        all.push(joined(&parts));
-    }
-    for (name, group) in stream.groups() {
-        all.push(joined(&[name, group.delivered.to_string().as_bytes()]));
-        for (id, pending) in group.pending(Id::ZERO) {
-            all.push(joined(&[name, id.to_string().as_bytes(), &pending.consumer]));
-        }
-    }
-    all
-}
-
-/// Chooses the keys to compare.
+/// A comparison under way.
 pub struct Sample {
-    /// One of so many keys.
-    each: u64,
+    choice: Choice,
+    /// Keys that the source has listed.
+    seen: u64,
     compared: u64,
     /// Keys that were chosen, but are too large.
     large: u64,
-    /// The keys that differ.
-    differ: Vec<(u16, Bytes)>,
+    differ: Vec<Difference>,
 }
 
 impl Sample {
-    /// `None`: the user wants no comparison.
-    pub fn of(keys: u64, job: &Job<'_>) -> Option<Sample> {
-        let each = match job.how.check {
-            Check::None => return None,
-            Check::Sample => keys / SAMPLE + 1,
-            Check::All => 1,
-        };
-        Some(Sample {
-            each,
+    pub fn new(choice: Choice) -> Sample {
+        Sample {
+            choice,
+            seen: 0,
             compared: 0,
             large: 0,
             differ: Vec::new(),
-        })
+        }
     }
 
-    pub fn has(&self, key: &[u8]) -> bool {
-        xxh3_64(key).is_multiple_of(self.each)
+    /// `None`: the user wants no comparison.
+    fn of(keys: u64, job: &Job<'_>) -> Option<Sample> {
+        Choice::of(keys, job).map(Sample::new)
     }
 
     /// Reads a dump up to the next key that is to be compared. `None` at its end.
     fn next_of(&mut self, dump: &mut Dump<File>) -> io::Result<Option<Entry>> {
         loop {
-            let entry = match dump.item(|name| self.has(name))? {
+            let entry = match dump.item(|name| self.choice.has(name))? {
                 Item::Key(key) if key.value.as_ref().is_ok_and(|value| !value.is_empty()) => key.into_entry(),
                 Item::Key(_) | Item::Library(_) => continue,
                 Item::End => return Ok(None),
@@ -184,29 +105,71 @@ impl Sample {
         !is_large
     }
 
-    /// Compares keys with those of the old server.
-    pub async fn compare_with_old(
+    /// Compares the chosen ones among the source's next keys. Returns false if there are no more.
+    pub async fn compare_page(
         &mut self,
+        walk: &mut Walk,
+        source: &mut Source,
         job: &Job<'_>,
-        old: &mut Old,
-        database: u16,
-        keys: &[&Bytes],
+    ) -> Result<bool, Failed> {
+        let Some(mut keys) = walk.page(source).await? else {
+            return Ok(false);
+        };
+        self.seen += keys.len() as u64;
+        keys.retain(|(_, key)| self.choice.has(key));
+        self.compare_keys(keys, source, job).await?;
+        job.show.done(self.seen);
+        Ok(true)
+    }
+
+    /// Compares keys with those of the source.
+    pub async fn compare_keys(
+        &mut self,
+        keys: impl IntoIterator<Item = (u16, Bytes)>,
+        source: &mut Source,
+        job: &Job<'_>,
     ) -> Result<(), Failed> {
-        let (there, here) = (
-            there(job, old, database, keys).await?,
-            here(job, database, keys).await?,
-        );
-        let now = job.now();
-        for (&key, (there, here)) in keys.iter().zip(there.iter().zip(&here)) {
-            if !self.fits(&there.0) {
-                continue;
+        let keys = keys
+            .into_iter()
+            .filter(|(database, key)| !mark::is_it(*database, key));
+        for batch in source.batches(keys) {
+            let old = &mut source.masters[batch.master].old;
+            let mut page = Page::default();
+            for entry in old.entries(batch.database, &batch.keys, || job.now()).await? {
+                let is_compared = match &entry.payload {
+                    Ok(payload) => self.fits(payload),
+                    Err(_) => !job.lacks(),
+                };
+                if is_compared && let Some(full) = page.add(entry) {
+                    self.compare_entries(full, job).await?;
+                }
             }
+            self.compare_entries(page.entries, job).await?;
+        }
+        Ok(())
+    }
+
+    async fn compare_entries(&mut self, entries: Vec<Entry>, job: &Job<'_>) -> Result<(), Failed> {
+        let here = here(job, &entries).await?;
+        let now = job.now();
+        for (entry, here) in entries.into_iter().zip(here) {
             self.compared += 1;
-            if !are_same(there, here, now) {
-                self.differ.push((database, key.clone()));
+            let is_same = |payload: &Bytes| are_same(&(payload.clone(), entry.expires), &here, now);
+            if !entry.payload.as_ref().is_ok_and(is_same) {
+                self.differ.push(Difference {
+                    is_hash: entry.payload.is_ok_and(|payload| is_hash(&payload)),
+                    name: (entry.database, entry.key),
+                });
             }
         }
         Ok(())
+    }
+
+    /// Takes back the comparison of differing keys for which there is a reason.
+    pub fn excuse(&mut self, mut has_reason: impl FnMut(&Difference) -> bool) {
+        let before = self.differ.len();
+        self.differ.retain(|difference| !has_reason(difference));
+        self.compared -= (before - self.differ.len()) as u64;
     }
 
     /// Says what was compared.
@@ -215,9 +178,12 @@ impl Sample {
     /// Keys differ, other than those that were left out.
     pub fn tell(&self, whole: u64, job: &Job<'_>) -> Result<(), Failed> {
         let left_out = job.left_out().told;
-        let names = self.differ.iter().map(|(database, key)| shown(*database, key));
+        let names = self
+            .differ
+            .iter()
+            .map(|Difference { name, .. }| shown(name.0, &name.1));
         let differ: Vec<String> = names
-            .filter(|name| !left_out.iter().any(|line| line.starts_with(name.as_str())))
+            .filter(|name| !left_out.iter().any(|line| line.contains(name.as_str())))
             .collect();
         let compared = self.compared;
         if self.large > 0 {
@@ -239,9 +205,12 @@ impl Sample {
     }
 }
 
-/// What the cluster holds in some keys.
-async fn here(job: &Job<'_>, database: u16, keys: &[&Bytes]) -> Result<Vec<Answer>, Failed> {
-    let asked = keys.iter().flat_map(|key| {
+/// What the cluster holds in the keys of these entries, which are of one database.
+async fn here(job: &Job<'_>, entries: &[Entry]) -> Result<Vec<Answer>, Failed> {
+    let Some(&Entry { database, .. }) = entries.first() else {
+        return Ok(Vec::new());
+    };
+    let asked = entries.iter().flat_map(|Entry { key, .. }| {
         let ask = |name: &'static str| command(&[name.as_bytes(), &key[..]]);
         [ask("DUMP"), ask("PEXPIRETIME")]
     });
@@ -254,17 +223,7 @@ async fn here(job: &Job<'_>, database: u16, keys: &[&Bytes]) -> Result<Vec<Answe
     Ok(replies.chunks_exact(2).map(answer).collect())
 }
 
-/// What the old server holds in some keys.
-async fn there(job: &Job<'_>, old: &mut Old, database: u16, keys: &[&Bytes]) -> Result<Vec<Answer>, Failed> {
-    let dumps = old.dumps(database, keys, || job.now()).await?;
-    let answer = |(reply, expires)| match reply {
-        Reply::BulkString(payload) => (payload, expires),
-        _ => (Bytes::new(), 0),
-    };
-    Ok(dumps.into_iter().map(answer).collect())
-}
-
-/// Keys of one database that were chosen from a dump.
+/// Keys of one database that were chosen.
 #[derive(Default)]
 struct Page {
     entries: Vec<Entry>,
@@ -314,11 +273,7 @@ pub async fn with_files(files: &[(&Path, u64)], whole: u64, job: &Job<'_>) -> Re
 
 /// Compares keys with their entries in a dump.
 async fn compare(entries: &[Entry], sample: &mut Sample, job: &Job<'_>) -> Result<(), Failed> {
-    let Some(first) = entries.first() else {
-        return Ok(());
-    };
-    let keys: Vec<&Bytes> = entries.iter().map(|entry| &entry.key).collect();
-    let here = here(job, first.database, &keys).await?;
+    let here = here(job, entries).await?;
     let now = job.now();
     for (entry, here) in entries.iter().zip(here) {
         // The cluster's clock may be a little behind.
@@ -328,118 +283,24 @@ async fn compare(entries: &[Entry], sample: &mut Sample, job: &Job<'_>) -> Resul
         let imported = (entry.payload.clone().unwrap_or_default(), entry.expires);
         sample.compared += 1;
         if Held::new(&here, now) != Held::new(&imported, now) {
-            sample.differ.push((entry.database, entry.key.clone()));
+            sample.differ.push(Difference {
+                name: (entry.database, entry.key.clone()),
+                is_hash: false,
+            });
         }
     }
     Ok(())
 }
 
-/// Compares the cluster with the old server, for keys in the dump that was imported, and goes on importing changes meanwhile. Returns the
-/// keys that clients of the old server change all the time, so that they can't be compared yet.
-pub async fn with_server(
-    file: &Path,
-    census: &Census,
-    job: &Job<'_>,
-    follower: &mut Follower<'_>,
-) -> Result<Vec<(u16, Bytes)>, Failed> {
-    let whole = census.keys.values().sum();
-    let Some(mut sample) = Sample::of(whole, job) else {
-        return Ok(Vec::new());
-    };
-    job.show.step("comparing", census.bytes, Unit::Bytes);
-    let (mut dump, mut page) = (census::open_again(file)?, Page::default());
-    loop {
-        let (full, is_end) = match sample.next_of(&mut dump)? {
-            Some(entry) => (page.add(entry), false),
-            None => (Some(std::mem::take(&mut page.entries)), true),
-        };
-        if let Some(full) = full.filter(|full| !full.is_empty()) {
-            let keys: Vec<&Bytes> = full.iter().map(|entry| &entry.key).collect();
-            let database = full.first().map_or(0, |entry| entry.database);
-            sample
-                .compare_with_old(job, &mut follower.old, database, &keys)
-                .await?;
-            while follower.advance().await? {}
-            job.show.done(dump.place().0);
-        }
-        if is_end {
-            break;
-        }
-    }
-    let busy = again(&mut sample, job, follower).await?;
-    sample.compared -= busy.len() as u64;
-    sample.tell(whole, job)?;
-    Ok(busy)
-}
-
-/// Compares keys that differed once more, since clients may have changed them between the two questions. Returns those that change all the
-/// time.
-async fn again(
-    sample: &mut Sample,
-    job: &Job<'_>,
-    follower: &mut Follower<'_>,
-) -> Result<Vec<(u16, Bytes)>, Failed> {
-    let mut busy = Vec::new();
-    for (database, key) in std::mem::take(&mut sample.differ) {
-        let mut same = None;
-        for _ in 0..TRIES {
-            let before = there(job, &mut follower.old, database, &[&key]).await?;
-            follower.catch_up().await?;
-            let here = here(job, database, &[&key]).await?;
-            let after = there(job, &mut follower.old, database, &[&key]).await?;
-            let now = job.now();
-            let is_same = |a: &[Answer], b: &[Answer]| a.iter().zip(b).all(|(a, b)| are_same(a, b, now));
-            // If the old server's hasn't changed, the cluster has had the time to get it.
-            if is_same(&before, &after) {
-                same = Some(is_same(&here, &after));
-                break;
-            }
-        }
-        match same {
-            Some(true) => {}
-            Some(false) => sample.differ.push((database, key)),
-            None => busy.push((database, key)),
-        }
-    }
-    Ok(busy)
-}
-
-/// Compares the keys that changed all the time, now that clients write no more.
-pub async fn last(busy: Vec<(u16, Bytes)>, job: &Job<'_>, follower: &mut Follower<'_>) -> Result<(), Failed> {
-    if busy.is_empty() {
+/// Compares the cluster with a source that nobody writes to.
+pub async fn with_source(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
+    let mut walk = Walk::new(source).await?;
+    let Some(mut sample) = Sample::of(walk.whole, job) else {
         return Ok(());
-    }
-    let whole = busy.len() as u64;
-    let mut sample = Sample {
-        each: 1,
-        compared: whole,
-        large: 0,
-        differ: busy,
     };
-    let still = again(&mut sample, job, follower).await?;
-    if !still.is_empty() {
-        let text = format!(
-            "{} keys could not be compared, since clients of the old server still change them",
-            still.len()
-        );
-        job.show.say(&text);
-    }
-    sample.compared -= still.len() as u64;
-    sample.tell(whole, job)
-}
-
-/// Says how many keys the databases have, here and at the old server, and why it may have more.
-pub async fn sizes_at_old(job: &Job<'_>, databases: Vec<(u16, u64)>, old: &mut Old) -> Result<(), Failed> {
-    let fewer = sizes(job, databases, AT_OLD).await?;
-    // The import is complete, so it doesn't fail if the server has ended meanwhile.
-    let expiring = old.expiring().await.unwrap_or_default();
-    if fewer.iter().any(|database| expiring.contains(database)) {
-        job.show.say(
-            "the old server can have more keys than the cluster, since it also counts expired keys that it hasn't deleted yet. While its \
-             clients are paused, it deletes none",
-        );
-    }
-    Ok(())
+    job.show.step("comparing", walk.whole, Unit::Keys);
+    while sample.compare_page(&mut walk, source, job).await? {}
+    sample.tell(walk.whole, job)
 }
 
 /// Says how many keys the databases have, here and `there`. Returns those that have fewer here.
@@ -454,37 +315,4 @@ pub async fn sizes(job: &Job<'_>, databases: Vec<(u16, u64)>, there: &str) -> Re
         }
     }
     Ok(fewer)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::machine::rdb::dump;
-    use crate::machine::values::Value;
-
-    #[test]
-    fn equal_sets_in_another_order_are_equal() {
-        let payload = |members: [&[u8]; 2]| dump(&set::of(members)).expect("it is small");
-        let (one, other) = (payload([b"a", b"b"]), payload([b"b", b"a"]));
-        assert_eq!(items(&one, 0), items(&other, 0));
-        assert_ne!(items(&one, 0), items(&payload([b"a", b"c"]), 0));
-    }
-
-    #[test]
-    fn a_field_that_expires_during_the_comparison_makes_no_difference() {
-        let mut value = Value::empty(Kind::Hash);
-        let mut answer = |field: &[u8], expires| {
-            assert!(hash::insert(&mut value, field, b"text"));
-            assert!(expires == 0 || hash::expire(&mut value, field, expires));
-            (Bytes::from(dump(&value).expect("it is small")), 0)
-        };
-        let (without, with, later) = (answer(b"a", 0), answer(b"b", 5001), answer(b"c", 50_000));
-        assert!(are_same(&without, &with, 5000));
-        assert!(!are_same(&without, &with, 1000) && !are_same(&with, &later, 5000));
-    }
-
-    #[test]
-    fn joined_parts_are_not_confused() {
-        assert_ne!(joined(&[b"ab", b"c"]), joined(&[b"a", b"bc"]));
-    }
 }

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use crate::machine::commands::{check_arity, find, key_places};
 use crate::resp::{ProtocolError, RequestReader};
 
 /// A command for a database.
@@ -16,6 +17,43 @@ impl Change {
         self.command
             .first()
             .is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()))
+    }
+
+    pub fn is_any(&self, names: &[&str]) -> bool {
+        names.iter().any(|name| self.is(name))
+    }
+
+    /// The databases that it writes to.
+    pub fn databases(&self) -> Vec<u16> {
+        let at = |place: usize| -> Option<u16> {
+            std::str::from_utf8(self.command.get(place)?).ok()?.parse().ok()
+        };
+        let both = if self.is("SWAPDB") {
+            [at(1), at(2)]
+        } else if self.is("MOVE") {
+            [Some(self.database), at(2)]
+        } else if self.is("COPY") {
+            let option =
+                (3..self.command.len()).rfind(|&place| self.command[place].eq_ignore_ascii_case(b"DB"));
+            [Some(self.database), option.and_then(|place| at(place + 1))]
+        } else if self.is_any(&["PUBLISH", "SPUBLISH", "FUNCTION", "FLUSHALL"]) {
+            [None, None]
+        } else {
+            [Some(self.database), None]
+        };
+        both.into_iter().flatten().collect()
+    }
+
+    /// The keys that it names, in each of its databases.
+    pub fn keys(&self) -> Vec<(u16, &Bytes)> {
+        let Some((name, args)) = self.command.split_first() else {
+            return Vec::new();
+        };
+        let spec = find(name).filter(|spec| check_arity(spec, args).is_ok());
+        let places = spec.map(|spec| key_places(spec, args)).unwrap_or_default();
+        let databases = self.databases().into_iter();
+        let keys = databases.flat_map(|database| places.iter().map(move |&place| (database, &args[place])));
+        keys.collect()
     }
 }
 
@@ -80,7 +118,7 @@ impl Changes {
                     .and_then(|word| std::str::from_utf8(word).ok());
                 self.database = number.and_then(|word| word.parse().ok()).unwrap_or(0);
             }
-            let about_the_link = ["SELECT", "PING", "REPLCONF"].iter().any(|name| change.is(name));
+            let about_the_link = change.is_any(&["SELECT", "PING", "REPLCONF"]);
             if change.is("MULTI") {
                 self.open = Some(Vec::new());
             } else if change.is("EXEC") {

@@ -7,11 +7,12 @@
 
 use bytes::Bytes;
 
-use super::job::{Failed, Job};
-use super::old::Old;
-use super::target::{bytes, command, no_such_database, number};
+use super::lapses::Lapses;
 use crate::base::Millis;
 use crate::client::Frame;
+use crate::import::job::{Failed, Job};
+use crate::import::source::Source;
+use crate::import::target::{bytes, command, no_such_database, number};
 
 /// How far away the hold is: much longer than an import follows a server.
 pub const HELD_MS: Millis = 365 * 24 * 3_600_000;
@@ -112,7 +113,12 @@ impl Release {
     }
 
     /// Looks at the next keys. Returns true when no key has the hold's expiry any more.
-    pub async fn page(&mut self, job: &Job<'_>, old: &mut Old) -> Result<bool, Failed> {
+    pub async fn page(
+        &mut self,
+        job: &Job<'_>,
+        source: &mut Source,
+        lapses: &mut Lapses,
+    ) -> Result<bool, Failed> {
         let client = match job.target.client(self.database).await {
             Err(error) if no_such_database(&error) => {
                 self.database = 0;
@@ -125,7 +131,9 @@ impl Release {
         let page = client.command(&scan, false).await?;
         let (cursor, keys) =
             scanned(&page).ok_or_else(|| Failed::told("the cluster's reply to SCAN isn't a page of keys"))?;
-        self.release(&keys, job, old).await?;
+        let held = self.held_among(&keys, job).await?;
+        self.found += held.len();
+        release(held, job, source, lapses).await?;
         self.cursor = cursor.clone();
         if self.cursor == "0" {
             self.database += 1;
@@ -133,38 +141,49 @@ impl Release {
         Ok(false)
     }
 
-    async fn release(&mut self, keys: &[&Bytes], job: &Job<'_>, old: &mut Old) -> Result<(), Failed> {
+    /// Those keys that have the hold's expiry.
+    async fn held_among(&self, keys: &[&Bytes], job: &Job<'_>) -> Result<Vec<(u16, Bytes)>, Failed> {
         if keys.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let ask = |key: &&Bytes| command(&[&b"PEXPIRETIME"[..], &key[..]]);
         let asked: Vec<_> = keys.iter().map(ask).collect();
         let times = job.target.execute(self.database, &asked).await?;
         let held = i64::try_from(self.held).ok();
-        let is_held = |(_, time): &(&&Bytes, Frame)| number(time) == held;
-        let held: Vec<&Bytes> = keys
-            .iter()
-            .zip(times)
-            .filter(is_held)
-            .map(|(key, _)| *key)
-            .collect();
-        if held.is_empty() {
-            return Ok(());
-        }
-        self.found += held.len();
-        let left = old.times_to_live(self.database, &held).await?;
-        let now = job.now();
-        // A key without expiry or without a value there gets the change that made it so.
-        let set = held.iter().zip(left).filter_map(|(key, left)| {
-            let at = now + u64::try_from(left).ok()?;
-            Some(command(&[&b"PEXPIREAT"[..], &key[..], at.to_string().as_bytes()]))
-        });
-        let set: Vec<_> = set.collect();
-        if !set.is_empty() {
-            job.target.execute(self.database, &set).await?;
-        }
-        Ok(())
+        let found = keys.iter().zip(times).filter(|(_, time)| number(time) == held);
+        Ok(found.map(|(&key, _)| (self.database, key.clone())).collect())
     }
+}
+
+/// Gives keys of one database the expiry that they have at the source.
+async fn release(
+    keys: Vec<(u16, Bytes)>,
+    job: &Job<'_>,
+    source: &mut Source,
+    lapses: &mut Lapses,
+) -> Result<(), Failed> {
+    let (mut set, mut database) = (Vec::new(), 0);
+    for batch in source.batches(keys) {
+        database = batch.database;
+        let old = &mut source.masters[batch.master].old;
+        let times = old.times_to_live(database, &batch.keys).await?;
+        let now = job.now();
+        for (key, left) in batch.keys.iter().zip(times) {
+            // A key without expiry or without a value there gets the change that made it so.
+            if let Ok(left) = u64::try_from(left) {
+                lapses.expires(database, key, now + left, now);
+                set.push(command(&[
+                    &b"PEXPIREAT"[..],
+                    key,
+                    (now + left).to_string().as_bytes(),
+                ]));
+            }
+        }
+    }
+    if !set.is_empty() {
+        job.target.execute(database, &set).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,78 +1,76 @@
-//! Applies the old server's changes in their order. Each transaction has those that were made together, and moves the mark; so none is
-//! lost or applied twice, whatever breaks.
+//! Follows the changes of all masters of a source, until the switch.
 
-use std::io;
-use std::slice;
+mod apply;
+mod changes;
+mod feed;
+mod hold;
+mod lapses;
+mod switch;
+mod translate;
+
+use std::io::ErrorKind;
 use std::time::Duration;
 
-use bytes::Bytes;
+use futures::future::select_all;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::changes::{Change, Changes, Unit};
-use super::hold::{Release, hold};
-use super::job::{Existing, Failed, Follow, Job, shown};
-use super::mark::{self, Mark, Place};
-use super::old::{Old, Server};
+use super::job::{Failed, Follow, Job};
+use super::mark::{Mark, Masters, Place};
 use super::replica::{LOST, News};
+use super::source::Source;
 use super::spool::Spool;
-use super::target::{command, refusal};
-use crate::base::Error;
-use crate::client::{Client, Transaction};
+use crate::client::Client;
+use feed::Feed;
+pub use hold::HELD_MS;
+use lapses::Lapses;
+use switch::Changed;
 
-/// Commands and bytes of one transaction, unless the old server has made a larger one.
-const BATCH_COMMANDS: usize = 512;
-const BATCH_BYTES: usize = 1 << 20;
-/// Bytes that are read from the spool at once.
-const PART_BYTES: usize = 1 << 20;
-/// How often to look how far the import is behind, and pause before a transaction is tried again.
+/// How often to look how far the import is behind, and pause before something is tried again.
 const TICK: Duration = Duration::from_secs(1);
-/// Tries of a transaction while the cluster doesn't answer. Each takes as long as the client waits.
-const TRIES: u32 = 20;
-
-const MOVED: &str = "another import has gone on with this one";
+/// How long to wait for a master whose changes are needed. A failover takes 15 to 30 s with Redis's defaults.
+const PATIENCE: Duration = Duration::from_secs(90);
 
 pub struct Follower<'a> {
     job: &'a Job<'a>,
-    spool: &'a Spool,
-    news: watch::Receiver<News>,
-    pub old: Old,
-    changes: Changes,
+    source: &'a mut Source,
+    /// One for each master.
+    feeds: Vec<Feed<'a>>,
     client: Client,
-    /// The mark as it is in the cluster.
+    /// The mark as it is in the cluster, and its place.
     mark: Mark,
-    /// All changes up to this offset are in the cluster.
-    applied: u64,
-    /// Whether keys are kept alive; see `hold`.
-    holds: bool,
+    masters: Masters,
+    lapses: Lapses,
+    changed: Changed,
 }
 
 impl<'a> Follower<'a> {
-    /// Goes on at the mark, which is at a place in the changes.
+    /// Goes on at the mark, which is at a place in the changes of each master.
     pub async fn new(
         job: &'a Job<'_>,
-        spool: &'a Spool,
-        server: &Server,
-        (mark, news): (Mark, watch::Receiver<News>),
+        source: &'a mut Source,
+        spools: impl Iterator<Item = (&'a Spool, watch::Receiver<News>)>,
+        mark: Mark,
     ) -> Result<Follower<'a>, Failed> {
-        let Place::Changes { offset, database } = mark.place else {
-            return Err(Failed::told("the dump is not in the cluster yet"));
+        let Place::Masters(masters) = mark.place.clone() else {
+            return Err(Failed::told("this import was begun in another way"));
         };
+        let feeds = spools.zip(&masters.each);
+        let feeds = feeds.map(|((spool, news), place)| Feed::new(spool, news, place));
         Ok(Follower {
             job,
-            spool,
-            news,
-            old: Old::new(server),
-            changes: Changes::new(offset, database),
+            source,
+            feeds: feeds.collect::<Result<_, _>>()?,
             // One of its own: a refused transaction may leave a connection in another database.
             client: job.target.client(0).await?.select(0).await?,
-            holds: true,
             mark,
-            applied: offset,
+            masters,
+            lapses: Lapses::default(),
+            changed: Changed::default(),
         })
     }
 
-    /// Catches up, follows further if the user wants so, and prepares the switch: keys get their true expiry.
+    /// Catches up, follows further if the user wants so, and completes the import.
     pub async fn run(&mut self) -> Result<(), Failed> {
         let job = self.job;
         job.unless_stopped(Box::pin(self.catch_up())).await?;
@@ -81,59 +79,111 @@ impl<'a> Follower<'a> {
                 .say("caught up, and following the changes. Ctrl-C prepares the switch");
             self.stay(1).await?;
         }
-        self.release().await
-    }
-
-    /// Takes over the last changes, when the user says that there will be no more.
-    pub async fn finish(&mut self) -> Result<(), Failed> {
-        if self.job.how.follow == Follow::UntilStopped {
-            self.job
-                .show
+        Box::pin(self.prepare()).await?;
+        if job.how.follow == Follow::UntilStopped {
+            job.show
                 .say("ready for the switch. Stop all writes to the old server, then press Ctrl-C again");
             self.stay(2).await?;
         }
-        self.catch_up().await
+        Box::pin(self.finish()).await
     }
 
-    /// Applies all changes that the old server has made so far.
-    pub async fn catch_up(&mut self) -> Result<(), Failed> {
-        let (goal, answers) = match self.old.offset().await {
-            Ok(offset) => (offset, true),
-            // The server runs, and may have changes that it hasn't sent yet.
-            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => return Err(e.into()),
-            Err(e) => {
-                self.job
-                    .show
-                    .say(&format!("{e}. The changes that it had sent are imported"));
-                (self.news.borrow().received, false)
-            }
-        };
-        while self.applied < goal {
-            if !self.advance().await? {
-                if !answers {
-                    // What is left is an incomplete command.
-                    break;
+    /// Applies all changes that the masters have made so far.
+    async fn catch_up(&mut self) -> Result<(), Failed> {
+        for number in 0..self.feeds.len() {
+            let mut since = Instant::now();
+            loop {
+                let before = self.feeds[number].applied;
+                let why = match self.reach(number).await? {
+                    Ok(()) => break,
+                    Err(why) => why,
+                };
+                if self.feeds[number].applied != before {
+                    since = Instant::now();
+                } else if since.elapsed() >= PATIENCE {
+                    return Err(self.unsure(&why).await);
                 }
-                self.wait().await?;
+                self.job.show.state(&why);
+                self.look_again().await?.unwrap_or_default();
             }
-            self.tell(goal);
         }
         Ok(())
     }
 
-    /// Gives the keys their true expiry.
-    async fn release(&mut self) -> Result<(), Failed> {
-        let mark = Mark {
-            releasing: true,
-            ..self.mark.clone()
+    /// Asks a master where its history ends, and applies changes up to there. The inner error says why that isn't possible at the moment.
+    async fn reach(&mut self, number: usize) -> Result<Result<(), String>, Failed> {
+        let goal = match self.source.masters[number].old.position().await {
+            Ok(goal) => goal,
+            Err(e)
+                if e.kind() == ErrorKind::PermissionDenied
+                    || e.kind() == ErrorKind::ConnectionRefused && !self.source.fails_over() =>
+            {
+                return Err(self.unsure(&e.to_string()).await);
+            }
+            Err(e) => {
+                self.follow_for(TICK).await?;
+                return Ok(Err(e.to_string()));
+            }
         };
-        self.transact(&[], mark).await?;
-        self.holds = false;
-        self.job.show.say("giving the keys their true expiry");
-        let mut release = Release::new(self.mark.held);
-        while !release.page(self.job, &mut self.old).await? {
-            // Applies only the changes that are here by now, since a busy server always sends more.
-            self.catch_up().await?;
+        let mut moved = Instant::now();
+        while !self.feeds[number].has_reached(&goal) {
+            let before = self.feeds[number].applied.0;
+            if !self.advance().await? {
+                self.wait(TICK).await?;
+            }
+            let applied = self.feeds[number].applied.0;
+            if applied != before {
+                moved = Instant::now();
+            } else if moved.elapsed() >= TICK {
+                let broken = self.feeds[number].news.borrow().broken.clone();
+                return Ok(Err(
+                    broken.unwrap_or("the old server doesn't send its last changes".into())
+                ));
+            }
+            self.tell(goal.offset.unwrap_or(0).saturating_sub(applied));
+        }
+        Ok(Ok(()))
+    }
+
+    /// Applies the changes that are here, and returns the error for a source that can't tell whether they are all.
+    async fn unsure(&mut self, why: &str) -> Failed {
+        self.keep_up().await.err().unwrap_or(Failed::told(format!(
+            "{why}. The cluster has the changes that were received, but later ones may be missing"
+        )))
+    }
+
+    /// As [`Source::look_again`]. The inner error may pass.
+    async fn look_again(&mut self) -> Result<Result<(), String>, Failed> {
+        match self.source.look_again().await {
+            Err(Failed::Told(why)) => Ok(Err(why)),
+            looked => looked.map(Ok),
+        }
+    }
+
+    /// Applies the changes that are here by now. A busy server always sends more.
+    async fn keep_up(&mut self) -> Result<(), Failed> {
+        let goals: Vec<u64> = self
+            .feeds
+            .iter()
+            .map(|feed| feed.news.borrow().received)
+            .collect();
+        let is_behind = |feeds: &[Feed<'_>]| {
+            feeds
+                .iter()
+                .zip(&goals)
+                .any(|(feed, &goal)| feed.applied.0 < goal)
+        };
+        while is_behind(&self.feeds) && self.advance().await? {}
+        Ok(())
+    }
+
+    /// Applies changes as they come, for a while.
+    async fn follow_for(&mut self, time: Duration) -> Result<(), Failed> {
+        let end = Instant::now() + time;
+        while Instant::now() < end {
+            if !self.advance().await? {
+                self.wait(end.saturating_duration_since(Instant::now())).await?;
+            }
         }
         Ok(())
     }
@@ -145,229 +195,42 @@ impl<'a> Follower<'a> {
         while !job.is_asked(times) {
             if !self.advance().await? {
                 tokio::select! {
-                    waited = self.wait() => waited?,
+                    waited = self.wait(TICK) => waited?,
                     () = job.asked(times) => {}
                 }
             }
             if looked.elapsed() >= TICK {
-                if let Ok(offset) = self.old.offset().await {
-                    self.tell(offset);
+                // A master that is away only shows in the state, since it may come back.
+                self.look_again().await?.unwrap_or_default();
+                let mut behind = 0;
+                for (master, feed) in self.source.masters.iter_mut().zip(&self.feeds) {
+                    let end = master.old.position().await.ok().and_then(|end| end.offset);
+                    behind += end.unwrap_or(0).saturating_sub(feed.applied.0);
                 }
+                self.tell(behind);
                 looked = Instant::now();
             }
         }
         Ok(())
     }
 
-    fn tell(&self, end: u64) {
-        let broken = self.news.borrow().broken.clone();
-        let behind = end.saturating_sub(self.applied);
+    fn tell(&self, behind: u64) {
+        let broken = self
+            .feeds
+            .iter()
+            .find_map(|feed| feed.news.borrow().broken.clone());
         self.job.show.state(&match broken {
             Some(why) => format!("{behind} bytes behind; no connection: {why}"),
             None => format!("{behind} bytes behind"),
         });
     }
 
-    /// Waits for more changes, but no longer than a second.
-    async fn wait(&mut self) -> Result<(), Failed> {
-        let waited = tokio::time::timeout(TICK, self.news.changed()).await;
-        if self.news.borrow().lost || matches!(waited, Ok(Err(_))) {
-            return Err(Failed::Again(LOST));
-        }
-        Ok(())
-    }
-
-    /// Applies some of the changes that are here. Returns false if there are none.
-    pub async fn advance(&mut self) -> Result<bool, Failed> {
-        let units = self.units()?;
-        if units.is_empty() {
-            return Ok(false);
-        }
-        if self.apply(&units).await?.is_some() {
-            for unit in &units {
-                if let Some(why) = self.apply(slice::from_ref(unit)).await? {
-                    let named: Vec<String> = unit.changes.iter().map(named).collect();
-                    self.job.leave_out(format!("{}: {why}", named.join(", ")))?;
-                    self.applied = unit.end;
-                }
-            }
-        }
-        // What changes nothing, such as PING, doesn't move the mark. The next import would read from there.
-        if let Place::Changes { offset, .. } = self.mark.place {
-            self.spool.forget(offset)?;
-        }
-        Ok(true)
-    }
-
-    /// The next changes, as many as one transaction may have.
-    fn units(&mut self) -> Result<Vec<Unit>, Failed> {
-        let (mut units, mut commands, mut bytes) = (Vec::new(), 0, 0);
-        while commands < BATCH_COMMANDS && bytes < BATCH_BYTES {
-            let unit = self.changes.unit();
-            match unit
-                .map_err(|e| Failed::told(format!("the old server sends what can't be imported: {e}")))?
-            {
-                Some(unit) => {
-                    // Also those without changes, of which a quiet server sends many.
-                    commands += unit.changes.len().max(1);
-                    bytes += unit.bytes();
-                    units.push(unit);
-                }
-                None => {
-                    let part = self.spool.read(self.changes.taken(), PART_BYTES)?;
-                    if part.is_empty() {
-                        break;
-                    }
-                    self.changes.take(&part);
-                }
-            }
-        }
-        Ok(units)
-    }
-
-    /// Applies units in one transaction. Returns why the cluster refuses it, in which case nothing has happened.
-    async fn apply(&mut self, units: &[Unit]) -> Result<Option<String>, Failed> {
-        let Some(last) = units.last() else {
-            return Ok(None);
-        };
-        let changes = || units.iter().flat_map(|unit| &unit.changes);
-        let deletes_all = |change: &Change| change.is("FLUSHALL") || change.is("FLUSHDB");
-        if self.job.how.existing == Existing::Keep && changes().any(deletes_all) {
-            return Ok(Some(
-                "it would also delete keys that were in the cluster before".into(),
-            ));
-        }
-        for change in changes().filter(|change| change.is("FUNCTION")) {
-            if let Some(why) = self.change_functions(change).await? {
-                return Ok(Some(why));
-            }
-        }
-        let commands = self.commands(changes());
-        if !commands.is_empty() {
-            let place = Place::Changes {
-                offset: last.end,
-                database: last.database,
-            };
-            let mark = Mark {
-                place,
-                ..self.mark.clone()
-            };
-            if let Some(why) = self.transact(&commands, mark).await? {
-                return Ok(Some(why));
-            }
-        }
-        self.applied = last.end;
-        Ok(None)
-    }
-
-    /// Functions can't be changed in a transaction that may be rolled back. Their changes may happen twice.
-    async fn change_functions(&self, change: &Change) -> Result<Option<String>, Failed> {
-        let mut words = change.command.clone();
-        let sub = words
-            .get(1)
-            .map(|sub| sub.to_ascii_uppercase())
-            .unwrap_or_default();
-        match sub.as_slice() {
-            b"LOAD" if words.len() == 3 => words.insert(2, Bytes::from_static(b"REPLACE")),
-            b"RESTORE" if words.len() == 3 => words.push(Bytes::from_static(b"REPLACE")),
-            _ => {}
-        }
-        match self.client.command(&words, true).await {
-            Ok(_) => Ok(None),
-            Err(error) => match refusal(&error) {
-                Some(_) if sub == b"DELETE" => Ok(None),
-                Some(why) => Ok(Some(why)),
-                None => Err(error.into()),
-            },
+    /// Waits for more changes, but no longer than this.
+    async fn wait(&mut self, most: Duration) -> Result<(), Failed> {
+        let news = self.feeds.iter_mut().map(|feed| Box::pin(feed.news.changed()));
+        match timeout(most, select_all(news)).await {
+            Ok((Err(_), ..)) => Err(Failed::Again(LOST)),
+            _ => Ok(()),
         }
     }
-
-    /// The commands of a transaction, which ends in database 0, where the mark is.
-    fn commands<'c>(&self, changes: impl Iterator<Item = &'c Change>) -> Vec<Vec<Bytes>> {
-        let select = |database: u16| command(&["SELECT", &database.to_string()]);
-        let (mut all, mut selected) = (Vec::new(), 0);
-        for change in changes.filter(|change| !change.is("FUNCTION")) {
-            if change.is("SWAPDB") {
-                // The mark must not go to the other database.
-                all.extend([select(0), command(&["DEL", mark::NAME])]);
-                selected = 0;
-            }
-            if change.database != selected {
-                all.push(select(change.database));
-                selected = change.database;
-            }
-            let mut words = change.command.clone();
-            if self.holds {
-                hold(&mut words, self.mark.held);
-            }
-            all.push(words);
-        }
-        if selected != 0 {
-            all.push(select(0));
-        }
-        all
-    }
-
-    /// Executes commands and moves the mark, if it is where this import has left it. Returns why the cluster refuses a command, in which
-    /// case nothing has happened.
-    async fn transact(&mut self, commands: &[Vec<Bytes>], mark: Mark) -> Result<Option<String>, Failed> {
-        let texts = (self.mark.text(), mark.text());
-        let (before, after) = (texts.0.as_str(), texts.1.as_str());
-        let run = |mut tx: Transaction| async move {
-            let found = tx.get(mark::NAME).await?;
-            if found.as_deref() == Some(after.as_bytes()) {
-                // An earlier try whose outcome was unknown has committed.
-                return tx.commit(());
-            }
-            if found.as_deref() != Some(before.as_bytes()) {
-                return tx.abort(MOVED);
-            }
-            tx.strict();
-            for command in commands {
-                tx.command(command);
-            }
-            tx.set(mark::NAME, after);
-            tx.commit(())
-        };
-        let mut tries = 0;
-        loop {
-            tries += 1;
-            let error = match self.client.transaction(run).await {
-                Ok(()) => break,
-                Err(error) => error,
-            };
-            if matches!(&error, Error::Aborted(why) if why == MOVED) {
-                return Err(Failed::told(MOVED));
-            }
-            match refusal(&error) {
-                Some(why) => {
-                    self.client = self.client.select(0).await?;
-                    return Ok(Some(why));
-                }
-                None if tries < TRIES && may_pass(&error) => tokio::time::sleep(TICK).await,
-                None => return Err(error.into()),
-            }
-        }
-        self.mark = mark;
-        Ok(None)
-    }
-}
-
-/// Whether the transaction may succeed soon. If it has already, the mark tells.
-fn may_pass(error: &Error) -> bool {
-    let passes = matches!(
-        error,
-        Error::Retry(_) | Error::Unavailable(_) | Error::Unknown { .. } | Error::Aborted(_)
-    );
-    passes && !error.is_disk_full()
-}
-
-/// A change as the user sees it: the command's name, and the key.
-fn named(change: &Change) -> String {
-    let name = change
-        .command
-        .first()
-        .map(|name| String::from_utf8_lossy(name).into_owned());
-    let key = change.command.get(1).map_or(&b""[..], |key| &key[..]);
-    format!("{} ({})", name.unwrap_or_default(), shown(change.database, key))
 }

@@ -38,7 +38,7 @@ impl<R: Read> Input<R> {
     pub fn new(from: R) -> Input<R> {
         Input {
             from,
-            buffer: Vec::with_capacity(BUFFER_BYTES),
+            buffer: Vec::new(),
             next: 0,
             start: 0,
             sum: Some((0, 0)),
@@ -109,6 +109,19 @@ impl<R: Read> Input<R> {
         }
         self.next += 1;
         Ok(self.buffer[self.next - 1])
+    }
+
+    /// Reads up to `most` bytes; fewer if the file ends before.
+    pub fn rest(&mut self, most: usize) -> io::Result<Vec<u8>> {
+        let mut rest = Vec::new();
+        while rest.len() < most {
+            match self.byte() {
+                Ok(byte) => rest.push(byte),
+                Err(e) if e.kind() == ErrorKind::UnexpectedEof => break,
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(rest)
     }
 
     fn prefix(&mut self) -> io::Result<Prefix> {

@@ -7,6 +7,7 @@
 //!  a key: (when it expires) (how it was used) type name value
 //! ```
 
+mod foreign;
 mod input;
 mod values;
 
@@ -18,6 +19,7 @@ use bytes::Bytes;
 use crate::base::Millis;
 use crate::base::limits::{BULK_BYTES_MAX, IMPORTED_BYTES_MAX};
 use crate::machine::rdb::{self, form, trailer};
+pub use foreign::for_restore;
 use input::{Input, damaged};
 
 /// What a file has of a string besides its bytes: a length of 32 bits.
@@ -25,6 +27,8 @@ const LENGTH_BYTES: u64 = 5;
 
 /// Codes in place of a value's type.
 mod code {
+    /// In Valkey: slots that the server is taking over.
+    pub const ATTACHED: u8 = 243;
     pub const SLOT_INFO: u8 = 244;
     pub const LIBRARY: u8 = 245;
     pub const MODULE_FACTS: u8 = 247;
@@ -40,6 +44,23 @@ mod code {
 
 /// The first version of the format that ends with a checksum.
 const SUMMED: u32 = 5;
+/// A server that doesn't know the size of a dump in advance sends so many random hexadecimal digits behind it.
+pub const END_MARK_BYTES: usize = 40;
+
+/// What to do with an append-only file.
+pub const FROM_SERVER: &str =
+    "Start a Redis with the append-only files, and import from it as redis://host:port";
+
+/// What a file says about itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Facts {
+    /// The database of the changes that follow the dump. A replica passes them on without a `SELECT`.
+    pub selected: u16,
+    /// The file is the begin of append-only files.
+    pub is_base: bool,
+    /// A node of a Redis Cluster has written it. Those before Redis 7.4 and Valkey 8 don't say so.
+    pub is_of_cluster: bool,
+}
 
 /// A key of a server that is imported.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +84,7 @@ pub struct Key<'a> {
     pub form: u8,
     /// What the file has of the value, or why the cluster can't take it. Empty if it wasn't wanted.
     pub value: Result<Cow<'a, [u8]>, String>,
+    is_valkey: bool,
 }
 
 impl Key<'_> {
@@ -80,7 +102,8 @@ impl Key<'_> {
             if value.is_empty() {
                 return Bytes::new();
             }
-            payload(self.form, value)
+            let converted = foreign::converted(self.form, &value, self.is_valkey);
+            converted.unwrap_or_else(|| payload(self.form, value))
         };
         Entry {
             database: self.database,
@@ -121,6 +144,7 @@ pub struct Dump<R> {
     name: Vec<u8>,
     /// The checksum of the whole file, once it is known.
     sum: u64,
+    facts: Facts,
 }
 
 impl<R: Read + Seek> Dump<R> {
@@ -130,17 +154,18 @@ impl<R: Read + Seek> Dump<R> {
     /// This is no such file, or it can't be read.
     pub fn open(from: R) -> io::Result<Dump<R>> {
         let mut input = Input::new(from);
-        let header: [u8; 9] = input.array()?;
+        let header = input.rest(9)?;
         let text = std::str::from_utf8(&header).unwrap_or_default();
         let version = text.strip_prefix("REDIS").or(text.strip_prefix("VALKEY"));
         let version = version.and_then(|digits| digits.parse().ok());
         Ok(Dump {
             input,
-            version: version.ok_or_else(|| damaged("this isn't an RDB file of Redis or Valkey"))?,
+            version: version.ok_or_else(|| damaged(&other_file(&header)))?,
             is_valkey: text.starts_with("VALKEY"),
             database: 0,
             name: Vec::new(),
             sum: 0,
+            facts: Facts::default(),
         })
     }
 
@@ -161,6 +186,11 @@ impl<R: Read + Seek> Dump<R> {
     /// The checksum of a file that was read from its begin to its end, apart from the one that it ends with.
     pub fn sum(&self) -> u64 {
         self.sum
+    }
+
+    /// What the file has said about itself so far.
+    pub fn facts(&self) -> Facts {
+        self.facts
     }
 
     /// Doesn't compute the checksum, for a file that was checked before.
@@ -184,6 +214,7 @@ impl<R: Read + Seek> Dump<R> {
                     expires,
                     form,
                     value: refusal(form, bytes).map_or(Ok(value), Err),
+                    is_valkey: self.is_valkey,
                 })
             }
             Item::Library(payload) => Item::Library(payload),
@@ -210,15 +241,19 @@ impl<R: Read + Seek> Dump<R> {
                     input.number()?;
                     input.number()?;
                 }
+                code::ATTACHED if self.is_valkey => {
+                    return Err(damaged(
+                        "the server was taking over slots, so it had only a part of their keys. Try again when no slots move",
+                    ));
+                }
+                code::ATTACHED => values::attached(input)?,
                 code::SLOT_INFO => {
+                    self.facts.is_of_cluster = true;
                     input.number()?;
                     input.number()?;
                     input.number()?;
                 }
-                code::FACT => {
-                    input.skip_string()?;
-                    input.skip_string()?;
-                }
+                code::FACT => self.facts.read(input)?,
                 code::MODULE_FACTS => values::module(input)?,
                 code::LIBRARY => {
                     input.keep();
@@ -250,7 +285,45 @@ impl<R: Read + Seek> Dump<R> {
                 return Err(damaged("the checksum is wrong, so the file is damaged"));
             }
         }
+        match &self.input.rest(END_MARK_BYTES + 1)?[..] {
+            [] => Ok(()),
+            // `redis-cli --rdb -` leaves it there.
+            mark if mark.len() == END_MARK_BYTES && mark.iter().all(u8::is_ascii_hexdigit) => Ok(()),
+            [b'*' | b'#', ..] => Err(damaged(&format!(
+                "commands follow the dump, so this is an append-only file. {FROM_SERVER}"
+            ))),
+            _ => Err(damaged(
+                "more bytes follow the end of the dump, so the file is damaged, or several files were joined",
+            )),
+        }
+    }
+}
+
+impl Facts {
+    /// Reads a name and a value.
+    fn read<R: Read>(&mut self, input: &mut Input<R>) -> io::Result<()> {
+        let (mut name, mut value) = (Vec::new(), Vec::new());
+        input.name(&mut name)?;
+        input.name(&mut value)?;
+        match &name[..] {
+            b"repl-stream-db" => self.selected = String::from_utf8_lossy(&value).parse().unwrap_or(0),
+            b"aof-base" => self.is_base = value == b"1",
+            b"slot-info" => self.is_of_cluster = true,
+            _ => {}
+        }
         Ok(())
+    }
+}
+
+/// Says what a file is that begins with these bytes instead of a header.
+fn other_file(begin: &[u8]) -> String {
+    match begin {
+        [] => "the file is empty".into(),
+        [0x1f, 0x8b, ..] => "the file is compressed. Unpack it with gunzip".into(),
+        [b'*', b'0'..=b'9', ..] | [b'#', b'T', b'S', ..] | [b'f', b'i', b'l', b'e', b' ', ..] => {
+            format!("this is an append-only file, or the list of those. {FROM_SERVER}")
+        }
+        _ => "this isn't an RDB file of Redis or Valkey".into(),
     }
 }
 
@@ -264,8 +337,8 @@ struct Passed {
 
 /// Why the cluster can't take a value of this type and size, if it can't.
 fn refusal(form: u8, bytes: u64) -> Option<String> {
-    if form == values::MODULE {
-        Some("a module of the old server has made it".into())
+    if let Some(why) = foreign::lacking(form) {
+        Some(why.into())
     } else if form == form::STRING && bytes > BULK_BYTES_MAX as u64 + LENGTH_BYTES {
         Some(format!(
             "it has {bytes} bytes; a string may have {BULK_BYTES_MAX}"

@@ -10,7 +10,12 @@ const MODULE_1: u8 = 6;
 pub const MODULE: u8 = 7;
 const HASH_ZIPMAP: u8 = 9;
 /// Valkey's form for hashes with fields that expire.
-const VALKEY_HASH: u8 = 22;
+pub const VALKEY_HASH: u8 = 22;
+/// The forms for those in the release candidates of Redis 7.4.
+pub const EARLY_HASH_METADATA: u8 = 22;
+pub const EARLY_HASH_LISTPACK_EX: u8 = 23;
+/// An array of Redis 8.8.
+pub const ARRAY: u8 = 28;
 
 /// Scores that are stored in place of the length of a score's text.
 const SPECIAL_SCORES: u8 = 253;
@@ -76,6 +81,10 @@ pub fn skip<R: Read>(input: &mut Input<R>, code: u8, is_valkey: bool) -> io::Res
             strings(input, 2)?;
             input.skip(TIME_BYTES)
         }),
+        _ if is_valkey && code > VALKEY_HASH => Err(unknown(code)),
+        EARLY_HASH_METADATA => repeat(input, expiring_field),
+        EARLY_HASH_LISTPACK_EX => input.skip_string(),
+        ARRAY => array(input),
         form::HASH_METADATA => {
             input.skip(TIME_BYTES)?;
             repeat(input, expiring_field)
@@ -93,8 +102,39 @@ pub fn skip<R: Read>(input: &mut Input<R>, code: u8, is_valkey: bool) -> io::Res
         MODULE_1 => Err(damaged(
             "it has a value of a module, in a form that can't be skipped",
         )),
-        _ => Err(damaged(&format!("it has a value of the unknown type {code}"))),
+        _ => Err(unknown(code)),
     }
+}
+
+fn unknown(code: u8) -> io::Error {
+    damaged(&format!(
+        "it has a value of the unknown type {code}, and can't be read beyond that. Import from the running server with --scan and --skip"
+    ))
+}
+
+/// The number of elements, the place of the next insertion if there is one, and each element's index, kind and value.
+fn array<R: Read>(input: &mut Input<R>) -> io::Result<()> {
+    let count = input.number()?;
+    if input.number()? != 0 {
+        input.number()?;
+    }
+    for _ in 0..count {
+        input.number()?;
+        match input.number()? {
+            0 | 3 => input.skip_string()?,
+            1 | 2 => input.skip(8)?,
+            _ => return Err(damaged("an array is malformed")),
+        }
+    }
+    Ok(())
+}
+
+/// What modules have attached to a key: for each, 4 bytes that name it, and its data.
+pub fn attached<R: Read>(input: &mut Input<R>) -> io::Result<()> {
+    repeat(input, |input| {
+        input.skip(4)?;
+        module_data(input)
+    })
 }
 
 /// A time, a name and a value.
@@ -106,6 +146,10 @@ fn expiring_field<R: Read>(input: &mut Input<R>) -> io::Result<()> {
 /// What a module has stored: the module's id, and then numbers and strings, each after a code for its type.
 pub fn module<R: Read>(input: &mut Input<R>) -> io::Result<()> {
     input.number()?;
+    module_data(input)
+}
+
+fn module_data<R: Read>(input: &mut Input<R>) -> io::Result<()> {
     loop {
         match input.number()? {
             0 => return Ok(()),

@@ -8,27 +8,29 @@ use bytes::{Buf, Bytes, BytesMut};
 use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::types::BytesFrame as Reply;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
 
-use super::job::Failed;
-use super::target::command;
 use crate::base::Millis;
 use crate::client::{Credentials, parse_address};
 use crate::host::tls::{Connector, TlsFiles};
 use crate::host::{Network, Stream, Tcp};
+use crate::import::job::Failed;
+use crate::import::rdb::{Entry, for_restore};
+use crate::import::target::command;
 
 /// Redis's port, if an address has none.
 const PORT: u16 = 6379;
 /// Time for a connection, and for replies.
 const PATIENCE: Duration = Duration::from_secs(30);
-
-/// Names the old server in messages about its number of keys.
-pub const AT_OLD: &str = "at the old server";
+/// After this time without a byte a connection counts as broken, as for Redis's replicas. A server sends a PING every 10 s.
+pub const SILENCE: Duration = Duration::from_secs(60);
 
 /// Where the old server is, and how to log in there.
 #[derive(Clone)]
 pub struct Server {
-    /// `host:port`.
-    address: String,
+    /// `host:port`. Clones share it.
+    address: watch::Sender<String>,
+    pub(super) is_by_tls: bool,
     network: Arc<dyn Network>,
     credentials: Option<Credentials>,
 }
@@ -65,22 +67,72 @@ impl Server {
             named => ask(named.as_ref().map(Credentials::user))?,
         };
         Ok(Server {
-            address: with_port(&place.host),
+            address: watch::Sender::new(with_port(&place.host)),
+            is_by_tls: place.is_by_tls,
             network,
             credentials,
         })
     }
 
     #[must_use]
-    pub fn address(&self) -> &str {
-        &self.address
+    pub fn address(&self) -> String {
+        self.address.borrow().clone()
+    }
+
+    /// Hears of each new address.
+    pub(in crate::import) fn addresses(&self) -> watch::Receiver<String> {
+        self.address.subscribe()
+    }
+
+    /// Another server with the same login.
+    pub(super) fn at(&self, address: &str) -> Server {
+        Server {
+            address: watch::Sender::new(address.into()),
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn without_login(&self) -> Server {
+        Server {
+            credentials: None,
+            ..self.clone()
+        }
+    }
+
+    /// The server at this address has taken the place of this one.
+    pub(super) fn move_to(&self, address: &str) {
+        if self.address() != address {
+            self.address.send_replace(address.into());
+        }
+    }
+
+    /// Names the server in an error.
+    fn blamed(&self, error: &io::Error) -> io::Error {
+        let why = error.to_string();
+        // A server that wants a certificate says so by an alert, or just closes the connection.
+        let may_want_one = why.contains("wants a certificate")
+            || matches!(
+                error.kind(),
+                io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+            );
+        let advice = if self.is_by_tls && may_want_one {
+            ". --from-cert and --from-key name a certificate for it"
+        } else {
+            ""
+        };
+        io::Error::new(
+            error.kind(),
+            format!("the old server {}: {why}{advice}", self.address()),
+        )
     }
 
     /// Connects and logs in.
-    pub(super) async fn connect(&self) -> io::Result<Link> {
+    pub(in crate::import) async fn connect(&self) -> io::Result<Link> {
+        let address = self.address();
         let connecting = async {
             let mut link = Link {
-                stream: self.network.connect(&self.address).await?,
+                stream: self.network.connect(&address).await?,
+                address,
                 input: BytesMut::new(),
             };
             if let Some(credentials) = &self.credentials {
@@ -97,13 +149,14 @@ impl Server {
         };
         let connected = tokio::time::timeout(PATIENCE, connecting).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        connected.map_err(|e| io::Error::new(e.kind(), format!("the old server {}: {e}", self.address)))
+        connected.map_err(|e| self.blamed(&e))
     }
 }
 
 /// A connection.
 pub struct Link {
     stream: Stream,
+    address: String,
     /// What was received and not yet used.
     pub input: BytesMut,
 }
@@ -125,7 +178,7 @@ impl Link {
     /// Waits for more input.
     pub async fn receive(&mut self) -> io::Result<()> {
         self.input.reserve(64 << 10);
-        match self.stream.read_buf(&mut self.input).await? {
+        match tokio::time::timeout(SILENCE, self.stream.read_buf(&mut self.input)).await?? {
             0 => Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
                 "it has closed the connection",
@@ -178,13 +231,18 @@ impl Old {
         }
     }
 
+    pub fn server(&self) -> &Server {
+        &self.server
+    }
+
     async fn try_to_ask(&mut self, requests: &[Vec<Bytes>]) -> io::Result<Vec<Reply>> {
         let mut link = match self.link.take() {
-            Some(link) => link,
-            None => self.server.connect().await?,
+            Some(link) if link.address == self.server.address() => link,
+            _ => self.server.connect().await?,
         };
         let asked = tokio::time::timeout(PATIENCE, link.ask(requests)).await;
-        let replies = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+        let replies = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let replies = replies.map_err(|e| self.server.blamed(&e))?;
         self.link = Some(link);
         Ok(replies)
     }
@@ -198,27 +256,41 @@ impl Old {
         }
     }
 
-    /// Reads keys: the reply to `DUMP`, and when the key expires by the clock `now`; 0: never.
-    pub async fn dumps(
+    /// Reads keys, with their expiry by the clock `now`. The payload of one that doesn't exist is empty.
+    pub async fn entries(
         &mut self,
         database: u16,
-        keys: &[&Bytes],
+        keys: &[Bytes],
         now: impl Fn() -> Millis,
-    ) -> Result<Vec<(Reply, Millis)>, Failed> {
+    ) -> Result<Vec<Entry>, Failed> {
         const ABSENT: i64 = -2;
         // The times come first and alone, because large values take seconds, by which the keys would live longer.
         let times = self.times_to_live(database, keys).await?;
         let now = now();
-        let asked: Vec<_> = keys
-            .iter()
-            .map(|key| command(&[&b"DUMP"[..], &key[..]]))
-            .collect();
-        let payloads = self.ask_in(database, &asked).await?;
-        let both = payloads.into_iter().zip(times).map(|(payload, time)| match time {
-            ABSENT => (Reply::Null, 0),
-            left => (payload, u64::try_from(left).map_or(0, |left| now + left)),
-        });
-        Ok(both.collect())
+        let dump = |key: &Bytes| command(&[&b"DUMP"[..], &key[..]]);
+        let asked: Vec<_> = keys.iter().map(dump).collect();
+        let replies = self.ask_in(database, &asked).await?;
+        let entry = |((key, reply), left): ((&Bytes, Reply), i64)| {
+            let (payload, expires) = match reply {
+                Reply::BulkString(payload) if left != ABSENT => (
+                    for_restore(payload),
+                    u64::try_from(left).map_or(0, |left| now + left),
+                ),
+                Reply::BulkString(_) | Reply::Null => (Ok(Bytes::new()), 0),
+                other => {
+                    return Err(Failed::told(format!(
+                        "the old server's reply to DUMP is {other:?}"
+                    )));
+                }
+            };
+            Ok(Entry {
+                database,
+                key: key.clone(),
+                expires,
+                payload,
+            })
+        };
+        keys.iter().zip(replies).zip(times).map(entry).collect()
     }
 
     /// Asks questions about a database.
@@ -232,73 +304,132 @@ impl Old {
         }
     }
 
-    /// The lines `name:value` of a section of `INFO`.
-    pub async fn info(&mut self, section: &str) -> io::Result<Vec<(String, String)>> {
-        let replies = self.ask(&[command(&["INFO", section])]).await?;
-        let text = match replies.first() {
-            Some(Reply::BulkString(text)) => String::from_utf8_lossy(text).into_owned(),
-            Some(Reply::Error(why)) if why.starts_with("NOPERM") => {
-                let why = format!("the old server refuses INFO: {why}");
-                return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+    /// Asks a question whose reply is a text.
+    pub(super) async fn text(&mut self, words: &[&str]) -> io::Result<String> {
+        let (kind, why) = match self.ask(&[command(words)]).await?.remove(0) {
+            Reply::BulkString(text) => return Ok(String::from_utf8_lossy(&text).into_owned()),
+            Reply::Error(why) if why.starts_with("NOPERM") || why.starts_with("NOAUTH") => {
+                (io::ErrorKind::PermissionDenied, why.to_string())
             }
-            other => {
-                return Err(io::Error::other(format!(
-                    "the old server's reply to INFO is {other:?}"
-                )));
-            }
+            Reply::Error(why) => (io::ErrorKind::Other, why.to_string()),
+            other => (io::ErrorKind::InvalidData, format!("{other:?}")),
         };
-        let pair = |line: &str| {
-            let (name, value) = line.split_once(':')?;
-            Some((name.to_owned(), value.trim().to_owned()))
-        };
-        Ok(text.lines().filter_map(pair).collect())
+        let why = format!("it refuses {}: {why}", words.join(" "));
+        Err(self.server.blamed(&io::Error::new(kind, why)))
+    }
+
+    pub(super) async fn info(&mut self, section: &str) -> io::Result<Info> {
+        self.text(&["INFO", section]).await.map(Info)
     }
 
     /// An id of the server's process. Cursors of `SCAN` mean nothing to another one.
     pub async fn run(&mut self) -> io::Result<String> {
-        let facts = self.info("server").await?;
-        let id = facts.into_iter().find(|(name, _)| name == "run_id");
-        Ok(id.map(|(_, id)| id).unwrap_or_default())
+        Ok(self
+            .info("server")
+            .await?
+            .get("run_id")
+            .unwrap_or_default()
+            .into())
     }
 
-    /// The end of the server's history, as an offset.
-    pub async fn offset(&mut self) -> io::Result<u64> {
-        let facts = self.info("replication").await?;
-        let offset = facts.iter().find(|(name, _)| name == "master_repl_offset");
-        let offset = offset.and_then(|(_, value)| value.parse().ok());
-        offset.ok_or_else(|| io::Error::other("the old server's reply to INFO has no replication offset"))
+    /// The end of the server's history.
+    ///
+    /// # Errors
+    /// Also if it is a replica that may lack changes of its master.
+    pub async fn position(&mut self) -> io::Result<Position> {
+        let info = self.info("replication").await?;
+        if info.get("master_link_status").is_some_and(|link| link != "up") {
+            let why = "it is a replica without a connection to its master, so it may lack changes. Import from the master";
+            return Err(self.server.blamed(&io::Error::other(why)));
+        }
+        Ok(Position {
+            id: info.get("master_replid").map(Into::into),
+            earlier: info.get("master_replid2").map(Into::into),
+            offset: info
+                .get("master_repl_offset")
+                .and_then(|offset| offset.parse().ok()),
+        })
     }
 
-    /// The databases that have keys, with their number.
-    pub async fn databases(&mut self) -> io::Result<Vec<(u16, u64)>> {
-        let facts = self.info("keyspace").await?;
-        let size = |(name, value): &(String, String)| {
-            let keys = value.strip_prefix("keys=")?.split(',').next()?;
-            Some((name.strip_prefix("db")?.parse().ok()?, keys.parse().ok()?))
-        };
-        Ok(facts.iter().filter_map(size).collect())
+    /// The databases that have keys.
+    pub async fn sizes(&mut self) -> io::Result<Vec<(u16, Size)>> {
+        Ok(self.info("keyspace").await?.0.lines().filter_map(size).collect())
     }
 
-    /// The databases with keys that expire.
-    pub async fn expiring(&mut self) -> io::Result<Vec<u16>> {
-        let facts = self.info("keyspace").await?;
-        Ok(facts.iter().filter_map(has_expiring).collect())
+    /// Whether a dump for a replica would stay on the disk of a server that otherwise saves nothing. False if the server doesn't tell.
+    pub async fn would_keep_dump(&mut self) -> io::Result<bool> {
+        let names = ["repl-diskless-sync", "appendonly", "save", "rdb-del-sync-files"];
+        let replies = self
+            .ask(&names.map(|name| command(&["CONFIG", "GET", name])))
+            .await?;
+        let values: Vec<_> = replies.iter().map(|reply| super::strings(reply).pop()).collect();
+        let is = |at: usize, value: &str| values[at].as_deref() == Some(value);
+        Ok(is(0, "no") && is(1, "no") && is(2, "") && !is(3, "yes"))
     }
 
     /// The milliseconds after which keys expire. Negative for keys that never do, or don't exist.
-    pub async fn times_to_live(&mut self, database: u16, keys: &[&Bytes]) -> Result<Vec<i64>, Failed> {
-        let ask = |key: &&Bytes| command(&[&b"PTTL"[..], &key[..]]);
+    pub async fn times_to_live(&mut self, database: u16, keys: &[Bytes]) -> Result<Vec<i64>, Failed> {
+        let ask = |key: &Bytes| command(&[&b"PTTL"[..], &key[..]]);
         let asked: Vec<_> = keys.iter().map(ask).collect();
         let replies = self.ask_in(database, &asked).await?;
         replies.iter().map(time_left).collect()
     }
 }
 
-/// The database of a line such as `db0:keys=2,expires=1,avg_ttl=0`, if some of its keys expire.
-fn has_expiring((name, value): &(String, String)) -> Option<u16> {
-    let count = value.split(',').find_map(|part| part.strip_prefix("expires="))?;
-    let database = name.strip_prefix("db")?.parse().ok()?;
-    (count != "0").then_some(database)
+/// A section of `INFO`.
+pub(super) struct Info(String);
+
+impl Info {
+    pub fn get(&self, name: &str) -> Option<&str> {
+        let mut lines = self.0.lines();
+        lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
+    }
+}
+
+/// A place in a server's history. Servers before Redis 4 tell no ids, and some managed services nothing.
+#[derive(Debug, Clone)]
+pub struct Position {
+    id: Option<String>,
+    /// The history's id before the last failover.
+    earlier: Option<String>,
+    pub offset: Option<u64>,
+}
+
+impl Position {
+    /// Whether the offset counts in this history.
+    pub fn is_in(&self, history: &str) -> bool {
+        self.id.as_ref().is_none_or(|id| id == history)
+    }
+
+    /// Whether the server is known to have had this history.
+    pub fn continues(&self, history: &str) -> bool {
+        [&self.id, &self.earlier]
+            .into_iter()
+            .flatten()
+            .any(|id| id == history)
+    }
+}
+
+/// The keys of a database.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Size {
+    /// With those that have expired and aren't deleted yet.
+    pub keys: u64,
+    /// At least so many of them don't expire, neither as a whole nor field by field.
+    pub lasting: u64,
+}
+
+/// Reads a line such as `db0:keys=2,expires=1,avg_ttl=0`.
+fn size(line: &str) -> Option<(u16, Size)> {
+    let (database, counts) = line.trim().strip_prefix("db")?.split_once(':')?;
+    let count = |name: &str| -> Option<u64> {
+        let mut counts = counts.split(',');
+        counts.find_map(|part| part.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
+    };
+    let keys = count("keys")?;
+    let expiring = ["expires", "subexpiry", "keys_with_volatile_items"].map(count);
+    let lasting = keys.saturating_sub(expiring.into_iter().flatten().sum());
+    Some((database.parse().ok()?, Size { keys, lasting }))
 }
 
 /// The number in a reply to `PTTL`. If an error counted as "never", keys would live for ever.
@@ -329,9 +460,13 @@ mod tests {
 
     #[test]
     fn databases_with_expiring_keys_are_found() {
-        let found = |value: &str| has_expiring(&("db3".into(), value.into()));
-        assert_eq!(found("keys=20,expires=10,avg_ttl=5"), Some(3));
-        assert_eq!(found("keys=20,expires=0,avg_ttl=0"), None);
+        let lasting = |line: &str| size(line).map(|(database, size)| (database, size.keys, size.lasting));
+        assert_eq!(
+            lasting("db3:keys=20,expires=10,avg_ttl=5,subexpiry=4"),
+            Some((3, 20, 6))
+        );
+        assert_eq!(lasting("db0:keys=20,expires=0,avg_ttl=0"), Some((0, 20, 20)));
+        assert_eq!(lasting("# Keyspace"), None);
     }
 
     #[test]

@@ -51,7 +51,7 @@ pub use scan::{ScanCommand, cursor_at, slot_at};
 pub use script::{Eval, Guard};
 pub use split::SplitCommand;
 pub(in crate::machine) use streams::added_up_to;
-pub use streams::has_block_option;
+pub use streams::{has_block_option, message_id};
 pub use strings::hll::hll_registers;
 pub use strings::{SetCommand, SetCondition, SetReply};
 pub use table::{

@@ -27,7 +27,7 @@ pub use deleting::{xackdel, xdelex};
 pub use entries::{xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
 pub use groups::{XGROUP, xack, xgroup, xpending};
 pub use info::{XINFO, xinfo};
-pub use producing::{xcfgset, xidmprecord};
+pub use producing::{message_id, xcfgset, xidmprecord};
 pub use reading::{has_block_option, keys, selects_by_time, share, waits, xread, xreadgroup};
 pub use releasing::xnack;
 

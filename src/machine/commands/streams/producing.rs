@@ -66,7 +66,7 @@ impl Idempotent {
         let id = self.id;
         self.producer.map(|producer| Message {
             producer,
-            id: id.unwrap_or_else(|| id_of(fields)),
+            id: id.unwrap_or_else(|| message_id(fields)),
         })
     }
 }
@@ -82,7 +82,7 @@ fn filled(value: &Bytes, option: &str, what: &str) -> Result<Bytes, Reply> {
 
 /// The id of a message without one: a hash of its fields and values, whatever their order. Equals Redis's, so that streams with ids can
 /// move between the two.
-fn id_of(fields: &[Bytes]) -> Bytes {
+pub fn message_id(fields: &[Bytes]) -> Bytes {
     let halves = |hash: u128| [hash as u64, (hash >> 64) as u64];
     let (mut sums, mut xors) = ([0_u64; 2], [0_u64; 2]);
     for pair in fields.chunks_exact(2) {

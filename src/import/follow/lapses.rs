@@ -1,0 +1,112 @@
+//! Notices keys that may have expired in the cluster before a change for them arrived.
+//!
+//! Once keys have their true expiry, the cluster expires them by its own clock, while changes come with a delay. A session that is prolonged
+//! in its last moment would be lost. Such keys are copied anew at the switch.
+
+use std::collections::{BTreeSet, HashMap};
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::changes::Change;
+use crate::base::Millis;
+
+/// Later expiries aren't remembered, to save memory: the switch comes before them.
+const HORIZON_MS: Millis = 3_600_000;
+/// By how much the cluster's clock may be ahead of the import's.
+const SKEW_MS: Millis = 1000;
+
+#[derive(Default)]
+pub struct Lapses {
+    /// When keys expire in the cluster, by a hash of database and name.
+    due: HashMap<u64, Millis>,
+    /// Keys that may be wrong.
+    pub late: BTreeSet<(u16, Bytes)>,
+}
+
+fn hash(database: u16, key: &[u8]) -> u64 {
+    xxh3_64_with_seed(key, database.into())
+}
+
+impl Lapses {
+    pub fn expires(&mut self, database: u16, key: &[u8], at: Millis, now: Millis) {
+        if at < now + HORIZON_MS {
+            self.due.insert(hash(database, key), at);
+        } else {
+            self.due.remove(&hash(database, key));
+        }
+    }
+
+    /// Notes a change that was applied no later than `now`.
+    pub fn applied(&mut self, change: &Change, now: Millis) {
+        let keys = change.keys();
+        if change.is_any(&["DEL", "UNLINK"]) {
+            for (database, key) in keys {
+                self.due.remove(&hash(database, key));
+                self.late.remove(&(database, key.clone()));
+            }
+            return;
+        }
+        // These take the expiry to another key.
+        let passes_on = change.is_any(&["RENAME", "RENAMENX", "COPY", "MOVE"]);
+        let is_late = |&(database, key): &(u16, &Bytes)| {
+            let due = self.due.get(&hash(database, key));
+            due.is_some_and(|&at| passes_on || at <= now + SKEW_MS)
+                || self.late.contains(&(database, key.clone()))
+        };
+        if keys.iter().any(is_late) {
+            let names = keys
+                .iter()
+                .map(|&(database, key)| (database, Bytes::copy_from_slice(key)));
+            self.late.extend(names);
+        }
+        if let Some(at) = expiry(change) {
+            for (database, key) in keys {
+                self.expires(database, key, at, now);
+            }
+        }
+    }
+}
+
+/// The time at which a change lets its keys expire.
+fn expiry(change: &Change) -> Option<Millis> {
+    let words = &change.command;
+    let at = if change.is_any(&["PEXPIREAT", "RESTORE"]) {
+        words.get(2)
+    } else if change.is_any(&["SET", "MSETEX"]) {
+        let option = words
+            .windows(2)
+            .skip(3)
+            .rfind(|pair| pair[0].eq_ignore_ascii_case(b"PXAT"));
+        option.map(|pair| &pair[1])
+    } else {
+        None
+    };
+    std::str::from_utf8(at?).ok()?.parse().ok().filter(|&at| at > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::import::target::command;
+
+    #[test]
+    fn only_keys_that_were_changed_after_their_expiry_are_late() {
+        let mut lapses = Lapses::default();
+        for (now, line, late) in [
+            (0, "SET a 1 PXAT 5000", ""),
+            (0, "PEXPIREAT b 5000", ""),
+            (1000, "PEXPIREAT a 9000", ""),
+            (6000, "INCR a", ""),
+            (6000, "PEXPIREAT b 20000", "b"),
+            (6000, "SUNIONSTORE c b", "bc"),
+            (6000, "DEL b", "c"),
+            (6000, "RENAME a d", "acd"),
+        ] {
+            let command = command(&line.split(' ').collect::<Vec<_>>());
+            lapses.applied(&Change { database: 0, command }, now);
+            let found: Vec<u8> = lapses.late.iter().map(|(_, key)| key[0]).collect();
+            assert_eq!(found, late.as_bytes(), "{line}");
+        }
+    }
+}

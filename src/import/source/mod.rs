@@ -1,0 +1,301 @@
+//! Finds out what runs at an address, and which masters have its keys. A plain server is a source with one master that has all slots.
+
+mod nodes;
+mod old;
+mod walk;
+
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::Bytes;
+use redis_protocol::resp2::types::BytesFrame as Reply;
+
+use super::job::Failed;
+use super::target::command;
+use nodes::Node;
+pub use nodes::Slots;
+use old::Info;
+pub use old::{Link, Old, Position, SILENCE, Server, Size};
+pub use walk::Walk;
+
+/// A key that moves is deleted at one master and made at another, and their changes don't tell which came first.
+pub const SLOTS_MOVE: &str = "slots of the Redis Cluster move, or have moved";
+
+/// Keys whose values are read together.
+const READ_KEYS: usize = 100;
+
+enum Kind {
+    Single,
+    /// Sends a dump like a master, but no changes after it.
+    Quorate,
+    /// A Sentinel, and its name for the master.
+    Watched(Old, String),
+    /// The addresses of all nodes.
+    Cluster(Vec<String>),
+}
+
+pub struct Master {
+    /// Its address changes with a failover.
+    pub server: Server,
+    pub old: Old,
+    pub slots: Slots,
+}
+
+pub struct Source {
+    kind: Kind,
+    /// In the order of their first slots.
+    pub masters: Vec<Master>,
+}
+
+/// Keys that are read from one master together.
+pub struct Batch {
+    pub master: usize,
+    pub database: u16,
+    pub keys: Vec<Bytes>,
+}
+
+impl Master {
+    fn new(server: Server, slots: Slots) -> Master {
+        let old = Old::new(&server);
+        Master { server, old, slots }
+    }
+}
+
+impl Source {
+    /// Asks the server that the user has named. `master` chooses among those of a Sentinel.
+    pub async fn find(named: &Server, master: Option<&str>) -> Result<Source, Failed> {
+        let (mut old, info) = greet(named).await?;
+        let is_quorate = info.get("quorate_version").is_some();
+        let (kind, masters) = match mode(&info) {
+            "sentinel" => {
+                let name = watched(&mut old, master).await?;
+                let server = named.at(&master_of(&mut old, &name).await?);
+                (Kind::Watched(old, name), vec![Master::new(server, Slots::all())])
+            }
+            _ if master.is_some() => {
+                let why = format!("{} is no Sentinel: leave out --from-master", named.address());
+                return Err(Failed::Told(why));
+            }
+            "cluster" if is_quorate => {
+                return Err(Failed::told(
+                    "this is Quorate's port for clients in cluster mode: name its ordinary port",
+                ));
+            }
+            "cluster" => of_cluster(named, nodes_at(&mut old).await?)?,
+            _ => {
+                let kind = if is_quorate { Kind::Quorate } else { Kind::Single };
+                (kind, vec![Master::new(named.clone(), Slots::all())])
+            }
+        };
+        let mut source = Source { kind, masters };
+        source.look_again().await.map_err(|failed| match failed {
+            Failed::Again(why) => Failed::told(format!(
+                "{why}. Try again when `redis-cli --cluster check` finds no open slots"
+            )),
+            failed => failed,
+        })?;
+        for master in &mut source.masters {
+            master.old.position().await?;
+        }
+        Ok(source)
+    }
+
+    /// What the user is told about it, unless it is just the server that was named.
+    pub fn description(&self) -> Option<String> {
+        let addresses: Vec<String> = self
+            .masters
+            .iter()
+            .map(|master| master.server.address())
+            .collect();
+        let addresses = addresses.join(", ");
+        match &self.kind {
+            Kind::Single | Kind::Quorate => None,
+            Kind::Watched(_, name) => Some(format!("importing the Sentinel's master {name}: {addresses}")),
+            Kind::Cluster(_) => Some(format!("importing all masters of the Redis Cluster: {addresses}")),
+        }
+    }
+
+    pub fn sends_changes(&self) -> bool {
+        !matches!(self.kind, Kind::Quorate)
+    }
+
+    /// Whether another server may take the place of a master that has ended.
+    pub fn fails_over(&self) -> bool {
+        matches!(self.kind, Kind::Watched(..) | Kind::Cluster(_))
+    }
+
+    /// Checks that the masters still have their slots, and turns to those that have taken the place of others.
+    ///
+    /// # Errors
+    /// [`Failed::Again`] if slots move. Other errors may pass: not all masters have confirmed their slots.
+    pub async fn look_again(&mut self) -> Result<(), Failed> {
+        match &mut self.kind {
+            Kind::Single | Kind::Quorate => Ok(()),
+            Kind::Watched(sentinel, name) => {
+                self.masters[0].server.move_to(&master_of(sentinel, name).await?);
+                Ok(())
+            }
+            Kind::Cluster(addresses) => look_at_cluster(&mut self.masters, addresses).await,
+        }
+    }
+
+    /// The sizes of the databases that have keys, over all masters.
+    pub async fn sizes(&mut self) -> Result<BTreeMap<u16, Size>, Failed> {
+        let mut all: BTreeMap<u16, Size> = BTreeMap::new();
+        for master in &mut self.masters {
+            for (database, size) in master.old.sizes().await? {
+                let sum = all.entry(database).or_default();
+                sum.keys += size.keys;
+                sum.lasting += size.lasting;
+            }
+        }
+        Ok(all)
+    }
+
+    /// Sorts keys by their masters and databases.
+    pub fn batches(&self, keys: impl IntoIterator<Item = (u16, Bytes)>) -> Vec<Batch> {
+        let mut sorted: BTreeMap<(usize, u16), Vec<Bytes>> = BTreeMap::new();
+        for (database, key) in keys {
+            let master = self.masters.iter().position(|master| master.slots.has_key(&key));
+            sorted
+                .entry((master.unwrap_or(0), database))
+                .or_default()
+                .push(key);
+        }
+        let batches = sorted.iter().flat_map(|(&(master, database), keys)| {
+            keys.chunks(READ_KEYS).map(move |keys| Batch {
+                master,
+                database,
+                keys: keys.to_vec(),
+            })
+        });
+        batches.collect()
+    }
+}
+
+fn mode(info: &Info) -> &str {
+    let mode = info.get("redis_mode").or(info.get("server_mode"));
+    mode.unwrap_or_default()
+}
+
+/// Asks a server what it is. The user's password is that of the master, and a Sentinel often has none.
+async fn greet(named: &Server) -> io::Result<(Old, Info)> {
+    let mut old = Old::new(named);
+    let refused = match old.info("server").await {
+        Ok(info) => return Ok((old, info)),
+        Err(e) if e.kind() == io::ErrorKind::PermissionDenied => e,
+        Err(e) => return Err(e),
+    };
+    let mut old = Old::new(&named.without_login());
+    match old.info("server").await {
+        Ok(info) if mode(&info) == "sentinel" => Ok((old, info)),
+        _ => Err(refused),
+    }
+}
+
+/// The strings in a reply that is a list.
+fn strings(reply: &Reply) -> Vec<String> {
+    let string = |item: &Reply| match item {
+        Reply::BulkString(text) => Some(String::from_utf8_lossy(text).into_owned()),
+        _ => None,
+    };
+    match reply {
+        Reply::Array(items) => items.iter().filter_map(string).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// The name of the Sentinel's master that is meant.
+async fn watched(sentinel: &mut Old, wanted: Option<&str>) -> Result<String, Failed> {
+    let replies = sentinel.ask(&[command(&["SENTINEL", "MASTERS"])]).await?;
+    let [Reply::Array(masters)] = &replies[..] else {
+        return Err(Failed::told(format!(
+            "the Sentinel's reply to SENTINEL MASTERS is {replies:?}"
+        )));
+    };
+    // Each begins with the word `name`, and the name.
+    let names = masters
+        .iter()
+        .filter_map(|master| strings(master).into_iter().nth(1));
+    let mut names: Vec<String> = names.collect();
+    names.sort_unstable();
+    match (wanted, &names[..]) {
+        (_, []) => Err(Failed::told("this Sentinel watches no master")),
+        (None, [only]) => Ok(only.clone()),
+        (Some(wanted), _) if names.iter().any(|name| name == wanted) => Ok(wanted.into()),
+        _ => Err(Failed::told(format!(
+            "this Sentinel watches {}: choose one of them with --from-master",
+            names.join(", ")
+        ))),
+    }
+}
+
+/// The address of a Sentinel's master.
+async fn master_of(sentinel: &mut Old, name: &str) -> Result<String, Failed> {
+    let asked = [command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name])];
+    match &strings(&sentinel.ask(&asked).await?[0])[..] {
+        [host, port] => Ok(nodes::joined(host, port)),
+        _ => Err(Failed::told(format!("the Sentinel has no address for {name}"))),
+    }
+}
+
+async fn nodes_at(old: &mut Old) -> Result<Vec<Node>, Failed> {
+    let text = old.text(&["CLUSTER", "NODES"]).await?;
+    let (server, address) = (old.server(), old.server().address());
+    nodes::parse(&text, &address, server.is_by_tls).ok_or_else(|| {
+        Failed::told(format!(
+            "the old server {address} replies {text:?} to CLUSTER NODES"
+        ))
+    })
+}
+
+fn of_cluster(named: &Server, mut nodes: Vec<Node>) -> Result<(Kind, Vec<Master>), Failed> {
+    if !Slots::are_complete(nodes.iter().map(|node| &node.slots)) {
+        return Err(Failed::told(format!(
+            "{} is a node of a Redis Cluster in which not every slot has a master. `redis-cli --cluster check` tells more",
+            named.address()
+        )));
+    }
+    nodes.sort_by(|a, b| a.slots.cmp(&b.slots));
+    let masters = nodes.iter().filter(|node| node.slots.first().is_some());
+    let masters = masters.map(|node| Master::new(named.at(&node.address), node.slots.clone()));
+    let addresses = nodes.iter().map(|node| node.address.clone());
+    Ok((Kind::Cluster(addresses.collect()), masters.collect()))
+}
+
+async fn look_at_cluster(masters: &mut [Master], addresses: &[String]) -> Result<(), Failed> {
+    let (mut seen, mut own) = (Vec::new(), Vec::new());
+    for master in &mut *masters {
+        own.push(nodes_at(&mut master.old).await.map(|nodes| {
+            seen.extend_from_slice(&nodes);
+            nodes.into_iter().find(|node| node.is_myself)
+        }));
+    }
+    if seen.is_empty() {
+        for address in addresses {
+            let mut other = Old::new(&masters[0].server.at(address));
+            seen.extend(nodes_at(&mut other).await.unwrap_or_default());
+        }
+    }
+    let mut confirmed = Ok(());
+    for (master, own) in masters.iter().zip(own) {
+        let first = master.slots.first().unwrap_or_default();
+        let claims = seen.iter().filter(|node| node.slots.has(first));
+        let owner = claims.max_by_key(|node| (node.epoch, node.is_myself));
+        if owner.is_some_and(|owner| owner.slots != master.slots || owner.moves_slots) {
+            return Err(Failed::Again(SLOTS_MOVE));
+        }
+        if matches!((&own, owner), (Ok(Some(own)), Some(owner)) if own.id == owner.id && owner.is_myself) {
+            continue;
+        }
+        let replaced = format!(
+            "{} is no longer a master of the Redis Cluster",
+            master.server.address()
+        );
+        confirmed = Err(own.err().unwrap_or(Failed::Told(replaced)));
+        if let Some(owner) = owner {
+            master.server.move_to(&owner.address);
+        }
+    }
+    confirmed
+}

@@ -1,0 +1,120 @@
+//! An import that has followed a server ends with 0 only if the cluster has all that the server has.
+
+use quorate::resp::Protocol;
+
+use super::rig::{Import, Redis, Target, Writer, call};
+use crate::redis::Connection;
+
+/// A server with one key, and an import that follows it.
+fn following(flags: &[&str]) -> (Redis, Target, Import) {
+    let (mut redis, target) = (Redis::start(""), Target::start(1, 1));
+    redis.run(&["SET first 1"]);
+    let import = target.follow(&redis.url(), flags);
+    (redis, target, import)
+}
+
+fn falsify_later_key(redis: &mut Redis, target: &mut Target) {
+    redis.run(&["SET later right"]);
+    target.wait_for("GET later", "\"right\"");
+    target.ask("SET later wrong");
+}
+
+#[test]
+fn keys_that_were_made_after_the_dump_are_compared() {
+    let (mut redis, mut target, mut import) = following(&["--compare", "all"]);
+    falsify_later_key(&mut redis, &mut target);
+    import.signal("-INT");
+    import.wait_for("compared");
+    assert!(!import.said().contains("all are equal"));
+    import.ends(1, "differ: database 0, key \"later\"");
+}
+
+#[test]
+fn keys_that_were_made_after_the_comparison_are_compared_at_the_switch() {
+    let (mut redis, mut target, mut import) = following(&[]);
+    import.prepare();
+    falsify_later_key(&mut redis, &mut target);
+    import.switch().ends(1, "differ: database 0, key \"later\"");
+}
+
+#[test]
+fn keys_that_only_one_side_has_are_found_by_their_number() {
+    for (line, count) in [("SET extra 1", "has 2 keys"), ("DEL first", "has 0 keys")] {
+        let (_redis, mut target, mut import) = following(&[]);
+        import.prepare();
+        target.ask(line);
+        import.switch().ends(1, count);
+    }
+}
+
+#[test]
+fn a_server_that_ends_before_the_switch_may_have_had_more() {
+    let (redis, _target, mut import) = following(&[]);
+    import.prepare();
+    drop(redis);
+    import.switch().ends(1, "later ones may be missing");
+}
+
+#[test]
+fn keys_that_change_all_the_time_delay_only_the_end() {
+    let (mut redis, mut target, mut import) = following(&[]);
+    let mut client = Connection::open(redis.addr, Protocol::Resp3);
+    let writer = Writer::start(move |n| {
+        let pairs: Vec<String> = (0..40).map(|key| format!("k{key} {n}")).collect();
+        call(&mut client, &format!("MSET {}", pairs.join(" ")));
+    });
+    writer.go_on();
+    redis.run(&["CONFIG RESETSTAT"]);
+    import.prepare();
+    // Each key was read once, and not again and again until it stood still.
+    assert!(redis.ask("INFO commandstats").contains("cmdstat_dump:calls=41,"));
+    let mut import = import.switch();
+    import.wait_for("clients still write");
+    drop(writer);
+    import.ends(0, "compared 40 of 40 keys");
+    assert_eq!(target.ask("GET k39"), redis.ask("GET k39"));
+}
+
+#[test]
+fn a_key_that_expires_before_its_prolongation_arrives_is_not_lost() {
+    let (mut redis, mut target, mut import) = following(&["--compare", "none"]);
+    import.prepare();
+    // The changes wait until the first expiry has passed.
+    import.signal("-STOP");
+    redis.run(&[
+        "MULTI",
+        "HSET session user ann",
+        "PEXPIRE session 300",
+        "SET timer 1 PX 300",
+    ]);
+    redis.run(&["PERSIST session", "HSET session seen 1", "EXEC"]);
+    redis.wait_for("EXISTS timer", "0");
+    import.signal("-CONT");
+    import.switch().ends(0, "database 0");
+    assert_eq!(target.ask("HMGET session user seen"), r#"["ann", "1"]"#);
+}
+
+#[test]
+fn what_was_left_out_before_an_interruption_still_counts() {
+    let (mut redis, mut target, import) = following(&["--merge", "--skip"]);
+    redis.run(&["FLUSHDB", "SET later 1"]);
+    target.wait_for("GET later", "\"1\"");
+    drop(import);
+    let import = target.import(
+        &redis.url(),
+        &["--until-caught-up", "--merge", "--skip", "--compare", "none"],
+    );
+    import.ends(3, "what the interrupted import has listed");
+}
+
+#[test]
+fn a_database_that_the_server_begins_to_use_must_be_empty_too() {
+    let (mut redis, mut target, import) = following(&[]);
+    target.ask("SELECT 5");
+    target.ask("RPUSH list own");
+    redis.run(&["SELECT 5", "RPUSH list imported"]);
+    import.ends(1, "has begun to use database 5");
+    let import = target.import(&redis.url(), &["--until-caught-up", "--replace"]);
+    import.ends(0, "going on with it");
+    assert_eq!(target.ask("LRANGE list 0 -1"), r#"["imported"]"#);
+}
