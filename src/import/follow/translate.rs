@@ -13,7 +13,12 @@ type Words = Vec<Bytes>;
 pub fn translated(change: &Change) -> Vec<Words> {
     let mut words = change.command.clone();
     if change.is("XADD") {
-        return idempotent_add(&words).unwrap_or_else(|| vec![words]);
+        return add(&words).unwrap_or_else(|| vec![words]);
+    }
+    if change.is("XTRIM")
+        && let Some(limit) = (4..words.len() - 1).find(|&at| words[at].eq_ignore_ascii_case(b"LIMIT"))
+    {
+        words.drain(limit..limit + 2);
     }
     if change.is_any(&["RESTORE", "RESTORE-ASKING"]) {
         words[0] = Bytes::from_static(b"RESTORE");
@@ -25,8 +30,9 @@ pub fn translated(change: &Change) -> Vec<Words> {
     vec![words]
 }
 
-/// `XADD` with `IDMP` or `IDMPAUTO` comes with the entry's id, which clients must leave open. `None` for any other `XADD`.
-fn idempotent_add(words: &[Bytes]) -> Option<Vec<Words>> {
+/// With `IDMP` or `IDMPAUTO`, `XADD` comes with the entry's id, which clients must leave open. And as in `XTRIM`, trimming that was
+/// approximate comes as exact, but still with its `LIMIT`. `None` if the command is malformed.
+fn add(words: &[Bytes]) -> Option<Vec<Words>> {
     let (key, mut rest) = (words.get(1)?, &words[2..]);
     let (mut message, mut trimming) = (None, Vec::new());
     loop {
@@ -41,18 +47,21 @@ fn idempotent_add(words: &[Bytes]) -> Option<Vec<Words>> {
         let option = rest.split_off(..count)?;
         match option[0].to_ascii_uppercase().as_slice() {
             b"IDMP" | b"IDMPAUTO" => message = Some((&option[1], option.get(2))),
-            // The stream exists, or the command would not have been sent.
-            b"NOMKSTREAM" => {}
+            // Both have had their effect on what is sent.
+            b"NOMKSTREAM" | b"LIMIT" => {}
             _ => trimming.extend_from_slice(option),
         }
     }
-    let ((producer, message), (entry, fields)) = (message?, rest.split_first()?);
+    let with_key = |name: &str, rest: &[Bytes]| [&command(&[name.as_bytes(), key])[..], rest].concat();
+    let Some((producer, message)) = message else {
+        return Some(vec![with_key("XADD", &[&trimming[..], rest].concat())]);
+    };
+    let (entry, fields) = rest.split_first()?;
     if entry == "*" {
         // The server knew the message, and has added nothing.
         return Some(Vec::new());
     }
     let message = message.cloned().unwrap_or_else(|| message_id(fields));
-    let with_key = |name: &str, rest: &[Bytes]| [&command(&[name.as_bytes(), key])[..], rest].concat();
     let record = with_key("XIDMPRECORD", &[producer.clone(), message, entry.clone()]);
     let mut all = vec![with_key("XADD", rest), record];
     // Trimming comes last, since only an entry that exists can be recorded.

@@ -127,3 +127,17 @@ fn hyperloglogs_that_are_used_meanwhile_compare_as_equal() {
     import.switch().ends(0, "compared 2 of 2 keys");
     assert_eq!(target.ask("PFCOUNT growing"), "(integer) 4");
 }
+
+/// Redis sends such trimming in a form that it refuses from clients.
+#[test]
+fn streams_that_are_trimmed_with_a_limit_are_followed() {
+    let (mut redis, mut target) = (Redis::start("stream-node-max-entries 2"), Target::start(1, 1));
+    let mut import = target.follow(&redis.url(), &[]);
+    for _ in 0..9 {
+        redis.run(&["XADD s MAXLEN ~ 6 LIMIT 10 * limit 1"]);
+    }
+    redis.run(&["XTRIM s MAXLEN ~ 1 LIMIT 2"]);
+    import.prepare();
+    import.switch().ends(0, "compared 1 of 1 keys");
+    assert_eq!(target.ask("XRANGE s - +"), redis.ask("XRANGE s - +"));
+}
