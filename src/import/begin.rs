@@ -28,6 +28,16 @@ pub async fn at(job: &Job<'_>, databases: &[u16], new: Mark) -> Result<Mark, Fai
     Ok(new)
 }
 
+/// The number of keys in a database that the import needs.
+pub async fn size(job: &Job<'_>, database: u16) -> Result<u64, Failed> {
+    match job.target.size(database).await {
+        Err(error) if no_such_database(&error) => Err(Failed::told(format!(
+            "the cluster has no database {database}. Raise `databases` in its config file, and restart the nodes one by one"
+        ))),
+        size => Ok(size?),
+    }
+}
+
 async fn make_room(job: &Job<'_>, databases: &[u16]) -> Result<(), Failed> {
     let mut full = Vec::new();
     for &database in databases {
@@ -49,16 +59,6 @@ async fn make_room(job: &Job<'_>, databases: &[u16]) -> Result<(), Failed> {
         "the cluster isn't empty: {}. Add --replace to delete them first, or --merge to keep those that the import doesn't have",
         full.join(", ")
     )))
-}
-
-/// The number of keys in a database that the import needs.
-pub async fn size(job: &Job<'_>, database: u16) -> Result<u64, Failed> {
-    match job.target.size(database).await {
-        Err(error) if no_such_database(&error) => Err(Failed::told(format!(
-            "the cluster has no database {database}. Raise `databases` in its config file, and restart the nodes one by one"
-        ))),
-        size => Ok(size?),
-    }
 }
 
 /// Gives up an interrupted import. With `--replace`, empties the databases that it has written to, since the next one may not have them.

@@ -151,7 +151,7 @@ async fn receive(
         }
         Ok::<_, Failed>(heard)
     };
-    let news = try_join_all(source.masters.iter().zip(spools).map(|both| receive(both))).await?;
+    let news = try_join_all(source.masters.iter().zip(spools).map(&receive)).await?;
     if !further {
         // The dumps are of different moments, so a key that has moved meanwhile may be in none of them.
         source.look_again().await?;

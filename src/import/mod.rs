@@ -49,7 +49,7 @@ pub async fn from_file(file: &Path, job: &Job<'_>) -> Result<(), Failed> {
     let import = async {
         if file.is_dir() {
             return Err(Failed::told(format!(
-                "{} is a directory. Name the RDB file in it; for a backup, use `quorate restore`. If it has append-only files: {}",
+                "{} is a directory. Name the RDB file in it; for a backup, use `quorate restore`. Or does it have append-only files? {}",
                 file.display(),
                 rdb::FROM_SERVER
             )));

@@ -19,6 +19,8 @@ pub async fn run(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
         "reading key by key. Changes that clients make at the old server meanwhile may be missing here: let them stop writing there first",
     );
     let from = processes(source).await?;
+    // Not later, since a key that expires may be gone there a moment before it is here.
+    let sizes = source.sizes().await?;
     let mut walk = Walk::new(source).await?;
     let databases = walk.databases();
     let first = Place::Scan {
@@ -47,7 +49,7 @@ pub async fn run(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
         return Err(Failed::Again(RESTARTED));
     }
     compare::with_source(source, job).await?;
-    let counts = Counts::take(source.sizes().await?, databases, source, job).await?;
+    let counts = Counts::take(sizes, databases, source, job).await?;
     counts.check(job)?;
     begin::end(job).await?;
     counts.tell(job);

@@ -10,10 +10,22 @@ use super::rig::{Redis, Target, free_port};
 #[test]
 fn what_an_interrupted_import_has_received_is_not_taken_for_another_server() {
     let (mut first, mut second, mut target) = (Redis::start(""), Redis::start(""), Target::start(1, 1));
-    first.run(&["SET of-first 1", "SELECT 3", "SET of-first 1"]);
+    // The import stops at the key that has the name of its own.
+    first.run(&[
+        "SET quorate:import 1",
+        "SET of-first 1",
+        "SELECT 3",
+        "SET of-first 1",
+    ]);
     second.run(&["SET of-second 1"]);
-    drop(target.follow(&first.url(), &[]));
-    target.import(&second.url(), &[]).ends(1, "was of another server");
+    target
+        .import(&first.url(), &[])
+        .ends(1, "the import uses this name");
+    target.ask("SELECT 3");
+    target.ask("SET of-first 1");
+    target.ask("SELECT 0");
+    let other = target.import(&second.url(), &["--skip"]);
+    other.ends(1, "was of another server");
     target
         .import(&second.url(), &["--replace"])
         .ends(0, "all are equal");
