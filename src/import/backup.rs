@@ -119,6 +119,7 @@ pub async fn from_backup(
             from: replace_or_go_on(name, &databases, job).await?,
             held: 0,
             releasing: false,
+            lacks: false,
             place: Place::Files(vec![(0, 0); files.len()]),
         };
         let begun = begin::at(job, &databases, new).await?;
@@ -180,6 +181,7 @@ async fn write(files: &[BackupFile], job: &Job<'_>, mark: Mark) -> Result<(), Fa
         job.show.done(places.iter().map(|(position, _)| position).sum());
         let mark = Mark {
             place: Place::Files(places),
+            lacks: job.lacks(),
             ..mark.clone()
         };
         Ok(mark.write(&job.target).await?)
