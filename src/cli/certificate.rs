@@ -62,13 +62,13 @@ fn issue(options: &CertificateOptions) -> Result<(), String> {
         let text = fs::read_to_string(&file);
         text.map_err(|e| {
             format!(
-                "{}: {e}. --dir names the directory that `quorate init --tls` has made",
+                "{}: {e}. --dir must be the directory that `quorate init --tls` created",
                 file.display()
             )
         })
     };
     let authority = Authority::from_pem(&read("pem")?, &read("key")?)
-        .map_err(|why| format!("the authority in {} can't be used: {why}", dir.display()))?;
+        .map_err(|why| format!("the CA in {} can't be used: {why}", dir.display()))?;
     let now = system_clock()();
     let issued = if hosts.is_empty() {
         authority.for_client(name, now)?

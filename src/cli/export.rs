@@ -85,7 +85,7 @@ pub async fn interrupted() {
 
 async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> Result<(), String> {
     let reachable = options.nodes.reach(nodes).await?;
-    let address = reachable.first().ok_or("no node can be used")?;
+    let address = reachable.first().ok_or("no usable node")?;
     let failed = |why: String| format!("{address}: {why}");
     let mut stream = nodes.open(address).await.map_err(|e| failed(e.to_string()))?;
     stream
@@ -103,7 +103,7 @@ async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> R
     };
     target
         .finish()
-        .map_err(|e| format!("cannot keep the file: {e}"))?;
+        .map_err(|e| format!("cannot save the file: {e}"))?;
     // The file is complete, even if this line can't be printed.
     let _ = out::print(&told);
     Ok(())
@@ -130,7 +130,7 @@ pub async fn receive(
     line(from, &mut input).await?;
     let begin = line(from, &mut input).await?;
     let mark = begin.strip_prefix(MARKED).filter(|mark| mark.len() == MARK_BYTES);
-    let mark = mark.ok_or("it does not announce the data as expected; is it a node of Quorate?")?;
+    let mark = mark.ok_or("unexpected reply to SYNC; is this a Quorate node?")?;
     let mut sum = 0;
     let mut write = |bytes: &[u8]| {
         sum = trailer::checksum(sum, bytes);
@@ -146,10 +146,10 @@ pub async fn receive(
     input.truncate(input.len() - MARK_BYTES);
     let (rest, checksum) = input
         .split_last_chunk::<CHECKSUM_BYTES>()
-        .ok_or("the data is too short")?;
+        .ok_or("the RDB data is truncated")?;
     let sum = write(rest)?;
     if sum != u64::from_le_bytes(*checksum) {
-        return Err("the data has a wrong checksum".into());
+        return Err("the RDB data has a bad checksum".into());
     }
     write(checksum)?;
     Ok(())
@@ -175,10 +175,12 @@ async fn line(from: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> Resu
 async fn more(from: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> Result<(), String> {
     input.reserve(READ_BYTES);
     match timeout(SILENCE, from.read_buf(input)).await {
-        Ok(Ok(0)) => Err("it closed the connection before all data was there; its log says why".into()),
+        Ok(Ok(0)) => {
+            Err("the node closed the connection before the transfer was complete; see its log".into())
+        }
         Ok(Ok(_)) => Ok(()),
         Ok(Err(e)) => Err(e.to_string()),
-        Err(_) => Err(format!("it has sent nothing for {} s", SILENCE.as_secs())),
+        Err(_) => Err(format!("timed out: no data received for {} s", SILENCE.as_secs())),
     }
 }
 
@@ -198,7 +200,7 @@ impl Target {
         if file == Path::new("-") {
             if io::stdout().is_terminal() {
                 return Err(io::Error::other(
-                    "standard output is a terminal, and the data isn't text",
+                    "refusing to write binary data to a terminal; redirect standard output",
                 ));
             }
             return Ok(Target::Output);

@@ -305,7 +305,7 @@ fn next_steps(path: &Path, hosts: &[String], count: usize, options: &InitOptions
         "Copy the file to each machine, and start the nodes. Each also needs the directory tls beside it, with authority.pem and the node's \
          own two files, such as node-1.pem and node-1.key.\n"
     } else {
-        "Copy the file to each machine, and start the nodes. They have no passwords: let only machines that you trust reach their ports.\n"
+        "Copy the file to each machine, and start the nodes. They have no passwords, so allow only trusted machines to reach their ports.\n"
     };
     for node in 0..count {
         let place = hosts.get(node).map_or(String::new(), |host| format!("{host}: "));
@@ -334,11 +334,11 @@ fn next_steps(path: &Path, hosts: &[String], count: usize, options: &InitOptions
     if by_tls {
         let _ = write!(
             text,
-            "\nKeep {dir}/authority.key to yourself: whoever has it can issue certificates.\n"
+            "\nKeep {dir}/authority.key secret: it is the CA key, and anyone who has it can issue certificates.\n"
         );
     }
     if by_password {
-        text += "In a network where you trust everybody, --plain does without password and TLS.\n";
+        text += "On a trusted network, --plain turns off the password and TLS.\n";
     }
     text
 }

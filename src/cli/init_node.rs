@@ -46,15 +46,18 @@ pub fn init(arguments: &[String], seeds: &[String], base: u16, by_tls: bool) -> 
         let dir = path.with_file_name(certificate::DIR);
         let dir = dir.display();
         format!(
-            "Wrote {file}.\n\nIssue a certificate for the node, where the cluster's tls/authority.key is:\n  quorate certificate {name} \
-             --hosts {ip}\nCopy authority.pem, {name}.pem and {name}.key from there to {dir}.\n\n{start}"
+            "Wrote {file}.\n\n\
+             Issue a certificate for the node on the machine that has the CA key (tls/authority.key):\n  quorate certificate {name} \
+             --hosts {ip}\n\
+             Copy authority.pem, {name}.pem and {name}.key from there to {dir}.\n\n{start}"
         )
     } else if ip.is_loopback() {
         format!("Wrote {file}.\n\n{start}")
     } else {
         format!(
-            "Wrote {file}.\n\n{start}\nIf the cluster's nodes link by TLS, as `quorate init HOST…` lets them, remove the file \
-             and add --tls.\n"
+            "Wrote {file}.\n\n\
+             {start}\n\
+             If the cluster uses TLS between nodes (the default of `quorate init HOST…`), remove the file and run this again with --tls.\n"
         )
     })
 }
@@ -63,13 +66,13 @@ pub fn init(arguments: &[String], seeds: &[String], base: u16, by_tls: bool) -> 
 fn own_ip(seeds: &[String]) -> Result<IpAddr, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| e.to_string())?;
-    let mut failed = String::from("--join names no node");
+    let mut failed = String::from("--join needs at least one address");
     for seed in seeds {
         let found = runtime.block_on(async { tokio::time::timeout(LOOK_UP_TIMEOUT, look_up(seed)).await });
         let found = found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         match found.and_then(|found| ip_towards(found[0])) {
             Ok(ip) => return Ok(ip),
-            Err(e) => failed = format!("--join: this machine finds no way to {seed}: {e}"),
+            Err(e) => failed = format!("--join: no route to {seed}: {e}"),
         }
     }
     Err(failed)

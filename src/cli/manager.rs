@@ -38,7 +38,7 @@ impl Manager {
         if let Some((socket, to)) = &self.socket
             && let Err(e) = socket.send_to_addr(state.as_bytes(), to)
         {
-            tracing::warn!("cannot tell the service manager {state:?}: {e}");
+            tracing::warn!("cannot send {state:?} to the service manager (sd_notify): {e}");
         }
     }
 

@@ -131,7 +131,7 @@ enum Command {
     /// List unfinished transactions, look up the outcome of one, or force a decision.
     ///
     /// Exit code: 0 on success, 1 if a group or the node didn't answer or returned an error, 3 if the outcome is not known yet.
-    #[command(after_help = "--node is another name of --addr.")]
+    #[command(after_help = "--node is an alias of --addr.")]
     Txn(txn::TxnOptions),
     /// Write all data to an RDB file, which a Redis can load.
     ///

@@ -130,7 +130,7 @@ impl NodeOptions {
             key,
         } = &self.tls;
         if cert.is_some() != key.is_some() {
-            return Err("--cert and --key belong together".into());
+            return Err("--cert and --key must be given together".into());
         }
         let (way, user) = match &self.config {
             Some(file) => (
@@ -151,7 +151,7 @@ impl NodeOptions {
         Ok(Nodes {
             addresses: way.addresses,
             ids: way.ids,
-            tls: connector.map_err(|e| format!("{e}. --cacert names an authority"))?,
+            tls: connector.map_err(|e| format!("{e}. Pass the CA certificate with --cacert"))?,
             credentials: self.user.credentials(user)?.or(in_config),
         })
     }
@@ -207,7 +207,7 @@ impl NodeOptions {
         }
         if there.is_empty() {
             let tried = tried.join(", ");
-            return Err(format!("no node can be used: {tried}\n{}", self.advice()));
+            return Err(format!("no usable node: {tried}\n{}", self.advice()));
         }
         Ok(there)
     }
@@ -226,13 +226,12 @@ async fn read<T>(
 ) -> io::Result<T> {
     let mut input = BytesMut::new();
     loop {
-        let foreign =
-            |_| io::Error::other("it doesn't speak Redis's protocol; is this the port for clients?");
+        let foreign = |_| io::Error::other("not a Redis protocol (RESP) server; is this the client port?");
         if let Some(reply) = decode(&mut input).map_err(foreign)? {
             return Ok(reply);
         }
         if stream.read_buf(&mut input).await? == 0 {
-            return Err(io::Error::other("it closes the connection"));
+            return Err(io::Error::other("the server closed the connection"));
         }
     }
 }
@@ -300,7 +299,7 @@ impl Nodes {
                 Some(why) => Err(format!("loading: {why}")),
                 None if text.contains("max number of clients") => Err(text.to_string()),
                 None if text.contains("takes only TLS") => {
-                    Err("it takes only TLS: add --tls and --cacert".into())
+                    Err("the port requires TLS: add --tls and --cacert".into())
                 }
                 None => Ok(BytesFrame::Error(text)),
             },
@@ -357,9 +356,9 @@ impl Nodes {
             Ok(Err(e)) if e.kind() == io::ErrorKind::ConnectionRefused => Err("connection refused".into()),
             Ok(Err(e)) => Err(e.to_string()),
             Err(_) if connected => {
-                Err("no answer in time, though it takes connections: it may be starting".into())
+                Err("connected, but timed out waiting for a reply: the node may be starting".into())
             }
-            Err(_) => Err("no answer in time".into()),
+            Err(_) => Err("timed out".into()),
         }
     }
 

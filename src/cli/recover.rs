@@ -72,7 +72,7 @@ async fn recover(options: &RecoverOptions) -> Result<String, Failure> {
             .map(|(id, member)| format!("{id} at {}", member.peer));
         let nodes: Vec<String> = nodes.collect();
         let why = format!(
-            "--lost is missing: name all nodes that are lost for good. The cluster has {}",
+            "--lost is missing: list all nodes that are permanently lost. The cluster has {}",
             nodes.join(", ")
         );
         return Err(refusal(2, why));
@@ -124,7 +124,7 @@ fn open(dir: &Path) -> Result<Store, String> {
         Ok(Some(_)) => {}
         Ok(None) => {
             return Err(format!(
-                "the node runs: its data in {place} is in use. Stop it first"
+                "the node is running: its data in {place} is in use. Stop it first"
             ));
         }
         Err(e) => return Err(format!("{place}: {e}")),
@@ -139,7 +139,7 @@ fn report(salvaged: &Salvaged, lost: &BTreeSet<u64>) -> String {
     if !salvaged.is_changed {
         return format!("No group on this node needs the nodes {lost} any more. Start the node.\n");
     }
-    let mut table = Table::new(&["group", "goes on with nodes", "acknowledged writes"], &[]);
+    let mut table = Table::new(&["group", "surviving nodes", "acknowledged writes"], &[]);
     for left in &salvaged.groups {
         let writes = if left.is_whole {
             "all there"
@@ -159,15 +159,16 @@ fn report(salvaged: &Salvaged, lost: &BTreeSet<u64>) -> String {
     }
     let _ = write!(
         text,
-        "\nDo the same on all other nodes that are left, with the same --lost. Then start them.\n\
-         They serve clients once all of them run and have repaired the slots that were moving. Their logs name slots that may lack keys.\n\
+        "\nRun the same command, with the same --lost, on every other surviving node. Then start them.\n\
+         They serve clients once all of them are up and have repaired the slots that were migrating. Their logs list slots that may have \
+         lost keys.\n\
          Never start the nodes {lost} with their old data: move their data directories away first.\n"
     );
     if salvaged.has_only_newcomers {
-        text += "The cluster's config file names no node that is left. So start only one lost node at first, and wait until it is ready.\n";
+        text += "No surviving node is in the cluster's config file, so start only one lost node at first, and wait until it is ready.\n";
     }
     if salvaged.finalizes {
-        text += "The repair makes the cluster's upgrade final: all nodes have to run this release.\n";
+        text += "Recovery finalizes the cluster's upgrade: all nodes must run this release.\n";
     }
     text
 }

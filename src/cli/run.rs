@@ -55,7 +55,7 @@ pub fn make_parent(dir: &Path) {
         && std::fs::create_dir_all(parent).is_ok()
     {
         tracing::warn!(
-            "--data-dir: created {}, which did not exist. If a disk should be mounted there, the data now fills another one",
+            "--data-dir: created {}, which did not exist. If a disk should be mounted there, the data is now going to the wrong disk",
             parent.display()
         );
     }
@@ -187,7 +187,7 @@ async fn serve(config: &Config, servers: Vec<Server>) -> io::Result<ExitCode> {
     Ok(tokio::select! {
         code = stop(servers) => code,
         what = signals.next() => {
-            tracing::warn!("{what} again: ending at once");
+            tracing::warn!("{what} again: exiting immediately");
             ExitCode::SUCCESS
         }
     })

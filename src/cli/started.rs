@@ -45,7 +45,7 @@ impl Origin<'_> {
             Origin::File { config, .. } => format!("`{what}` of node {node} in {}", config.display()),
         };
         Some(match source.kind() {
-            ErrorKind::AddrInUse if in_use => format!("node {node} runs already"),
+            ErrorKind::AddrInUse if in_use => format!("node {node} is already running"),
             ErrorKind::AddrInUse => format!("another program uses the port; {place} sets it"),
             ErrorKind::AddrNotAvailable => {
                 format!("this machine has another address: is --node {node} right? {place} sets the address")

@@ -93,7 +93,7 @@ pub fn run(options: &StatusOptions) -> ExitCode {
         };
         let printed = out::print_more(&format!("{clear}{text}"));
         if answers.iter().all(|(_, answer)| answer.is_err()) {
-            out::error(format_args!("no node can be used. {}", named.advice()));
+            out::error(format_args!("no usable node. {}", named.advice()));
         }
         let healthy = answers.iter().all(|(_, answer)| answer.is_ok())
             && signs.lost.is_empty()
@@ -163,8 +163,8 @@ async fn status(nodes: &Nodes, address: &str) -> Result<Value, String> {
     match nodes.ask(address, "QUORATE STATUS").await? {
         BytesFrame::BulkString(json) => serde_json::from_slice(&json).map_err(|e| e.to_string()),
         BytesFrame::Error(why) if is_about_rights(&why) => Err(format!("{why} (see --user)")),
-        BytesFrame::Error(why) => Err(format!("not a node of Quorate: {why}")),
-        _ => Err("not a node of Quorate".into()),
+        BytesFrame::Error(why) => Err(format!("not a Quorate node: {why}")),
+        _ => Err("not a Quorate node".into()),
     }
 }
 
@@ -278,10 +278,10 @@ fn nodes_table(answers: &Answers) -> Table {
         "node",
         "address",
         "version",
-        "linked to",
+        "connected to",
         "commands/s",
-        "99 % within",
-        "keys take",
+        "p99",
+        "memory",
         "disk free",
         "cluster",
         "state",

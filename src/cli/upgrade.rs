@@ -86,7 +86,13 @@ fn exit_code(upgrade: &Value) -> u8 {
 }
 
 fn table(upgrade: &Value) -> Table {
-    let header = ["node", "release", "wire version", "knows rules", "follows rules"];
+    let header = [
+        "node",
+        "release",
+        "wire version",
+        "supported rules",
+        "active rules",
+    ];
     let mut table = Table::new(&header, &[0, 2, 3, 4]);
     for row in upgrade["nodes"].as_array().into_iter().flatten() {
         let release = &row["release"];
@@ -114,14 +120,14 @@ fn summary(upgrade: &Value) -> String {
     let waits: Vec<&str> = waits.filter_map(Value::as_str).collect();
     let waits = waits.join(", ");
     match upgrade["state"].as_str() {
-        Some("final") => format!("The cluster follows rules {rules}. There is nothing to do."),
+        Some("final") => format!("The cluster uses rules version {rules}. There is nothing to do."),
         Some("ready") => format!(
-            "The cluster follows rules {rules}, and all nodes know rules {newest}. Until `quorate upgrade --finalize`, they can go back."
+            "The cluster uses rules version {rules}, and all nodes support version {newest}. They can be rolled back until you run `quorate upgrade --finalize`."
         ),
         Some("finishing") => format!(
-            "The upgrade to rules {rules} is final. Some groups don't follow them yet: {waits}. A group follows when a majority of its replicas is there."
+            "The upgrade to rules version {rules} is finalized, but some groups have not switched yet: {waits}. A group switches once it has a quorum."
         ),
-        _ => format!("The cluster follows rules {rules}. It waits: {waits}."),
+        _ => format!("The cluster uses rules version {rules}. The upgrade is blocked: {waits}."),
     }
 }
 
@@ -141,7 +147,7 @@ mod tests {
         for (state, code, part) in [
             ("final", 0, "nothing to do"),
             ("ready", 3, "--finalize"),
-            ("finishing", 4, "don't follow them yet: node 3"),
+            ("finishing", 4, "have not switched yet: node 3"),
             ("waiting", 4, "node 3 doesn't answer"),
         ] {
             let (exit, text) = shown(state);
@@ -155,9 +161,9 @@ mod tests {
         let release = json!({"program": "1.0", "wire": 16, "rules": 2, "follows": 2});
         let nodes = json!([{"node": 1, "release": release}, {"node": 2, "release": null}]);
         let table = table(&json!({ "nodes": nodes })).to_string();
-        let expected = "node  release    wire version  knows rules  follows rules\n   \
-                        1  1.0                  16            2              2\n   \
-                        2  no answer             -            -              -\n";
+        let expected = "node  release    wire version  supported rules  active rules\n   \
+                        1  1.0                  16                2             2\n   \
+                        2  no answer             -                -             -\n";
         assert_eq!(table, expected);
     }
 }

@@ -57,7 +57,7 @@ pub fn credentials(
     } else if given.is_some() {
         let told = ask(user);
         told.map_err(|e| {
-            format!("cannot ask for the password ({e}): set {variable}, or name a file with it")
+            format!("cannot prompt for the password ({e}): set {variable}, or pass a password file")
         })?
     } else {
         return Ok(None);

@@ -66,7 +66,7 @@ impl<'a> Tries<'a> {
         let (error, is_last) = match lost {
             Lost::Nobody(error) => (error, true),
             Lost::Full => {
-                let error = Error::Retry("too many requests wait for this node".into());
+                let error = Error::Retry("too many requests are queued for this node".into());
                 sleep(PAUSE).await;
                 (error, self.is_last())
             }
@@ -80,7 +80,7 @@ impl<'a> Tries<'a> {
             }
             Lost::Late => {
                 self.sent = true;
-                (Error::Unavailable("no answer in time".into()), true)
+                (Error::Unavailable("timed out".into()), true)
             }
         };
         is_last.then(|| Err(self.last_error(error)))

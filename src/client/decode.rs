@@ -53,7 +53,7 @@ fn invalid(why: &str) -> io::Error {
 fn number(line: &[u8]) -> io::Result<i64> {
     let text = std::str::from_utf8(line).ok();
     let number = text.and_then(|text| text.parse().ok());
-    number.ok_or_else(|| invalid("the reply has a wrong number"))
+    number.ok_or_else(|| invalid("the reply has an invalid number"))
 }
 
 /// A length or a count. `None` for -1, which stands for nil.
@@ -71,7 +71,7 @@ fn double(line: &[u8]) -> io::Result<f64> {
     // Accepts `inf`, `-inf` and `nan`, as the protocol has them.
     let text = std::str::from_utf8(line).ok();
     let number = text.and_then(|text| text.parse().ok());
-    number.ok_or_else(|| invalid("the reply has a wrong number"))
+    number.ok_or_else(|| invalid("the reply has an invalid number"))
 }
 
 fn take(input: &mut BytesMut, length: usize) -> Bytes {
@@ -128,7 +128,7 @@ impl Decoder {
                 Part::Whole(value) => value,
                 Part::Begins(kind, 0) => kind.whole(Vec::new()),
                 Part::Begins(..) if self.open.len() >= DEPTH_MAX => {
-                    return Err(invalid("the reply has too many levels"));
+                    return Err(invalid("the reply is nested too deeply"));
                 }
                 Part::Begins(kind, count) => {
                     let items = Vec::with_capacity(count.min(RESERVED_ITEMS));

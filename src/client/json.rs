@@ -85,9 +85,9 @@ impl<T: DeserializeOwned> FromReply for Fields<T> {
         let fields: HashMap<String, String> = HashMap::from_reply(reply)?;
         let fields = fields.into_iter().map(|(name, text)| (name, Field(text)));
         let value = T::deserialize(MapDeserializer::new(fields));
-        value
-            .map(Fields)
-            .map_err(|e: serde_json::Error| Error::Invalid(format!("the hash has other fields: {e}")))
+        value.map(Fields).map_err(|e: serde_json::Error| {
+            Error::Invalid(format!("the hash doesn't have the expected fields: {e}"))
+        })
     }
 
     fn is_absent(reply: &Value) -> bool {

@@ -188,7 +188,7 @@ impl Link {
             quiet: 0,
             proof: None,
             node: (reach, address.into()),
-            why: "the program's runtime has ended".into(),
+            why: "the async runtime has shut down".into(),
         };
         tokio::spawn(driver);
         Link { queue }
@@ -380,7 +380,7 @@ impl Driver {
             let _ = caller.send(Err(Lost::Late));
         }
         if is_lost {
-            return Err(io::Error::other("no data arrives by this connection any more"));
+            return Err(io::Error::other("the connection has stopped receiving data"));
         }
         if self.quiet >= QUIET_TICKS && self.proof.is_none() {
             let (reach, address) = &self.node;

@@ -160,7 +160,7 @@ impl Holder {
         let waiting = self.client.wait_with(request).instrument(span);
         let reply = match until.and_then(|until| until.checked_add(self.client.inner.options.timeout)) {
             Some(deadline) => {
-                let late = |_| Error::Unavailable("no answer in time".into());
+                let late = |_| Error::Unavailable("timed out".into());
                 timeout_at(deadline, waiting).await.map_err(late)?
             }
             None => waiting.await,

@@ -91,7 +91,7 @@ impl Messages {
                     return Ok(());
                 }
                 Ok(Err(_)) => self.client.fail_over(&connection),
-                Err(_) => return Err(Error::Unavailable("no answer in time".into())),
+                Err(_) => return Err(Error::Unavailable("timed out".into())),
             }
         }
     }

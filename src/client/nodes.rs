@@ -206,7 +206,7 @@ impl Nodes {
                 return answer;
             }
             let found = timeout_at(deadline, Box::pin(self.find_home(lane, deadline))).await;
-            let late = |_| Err(Error::Unavailable("no node answers in time".into()));
+            let late = |_| Err(Error::Unavailable("timed out on all nodes".into()));
             found.unwrap_or_else(late).map_err(Lost::Nobody)?;
             now = Instant::now();
         }

@@ -54,7 +54,7 @@ impl Client {
     pub async fn snapshot<R: FromReply>(&self, reads: Reads) -> Result<R> {
         if let Some(name) = reads.refused {
             return Err(Error::Invalid(format!(
-                "{name} doesn't only read, so it can't be part of a snapshot"
+                "{name} is not read-only, so it can't be part of a snapshot"
             )));
         }
         reads.requests.iter().try_for_each(Request::check_size)?;

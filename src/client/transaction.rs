@@ -68,7 +68,7 @@ impl Transaction {
             }
             Err(_) => {
                 self.client.fail_over(&self.connection);
-                Err(Error::Retry("no answer in time".into()))
+                Err(Error::Retry("timed out".into()))
             }
         }
     }

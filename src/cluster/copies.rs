@@ -136,7 +136,10 @@ impl Copies {
                 return;
             };
             if read.elapsed() >= IDLE {
-                tracing::warn!("a backup or export of {} was given up: nobody reads it", name.1);
+                tracing::warn!(
+                    "a backup or export of {} was abandoned: its client stopped reading",
+                    name.1
+                );
                 return self.forget(name).await;
             }
             sleep_until(read + IDLE).await;

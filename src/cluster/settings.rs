@@ -121,8 +121,8 @@ impl Settings {
                 if let Some(in_file) = in_file.filter(|_| sources.understood.get(setting) != Some(value)) {
                     let (name, value, in_file) = (setting.name(), setting.show(*value), setting.show(*in_file));
                     tracing::warn!(
-                        "{name} is {value:?} by CONFIG SET, and not {in_file:?} as in the config file. `QUORATE SETTINGS RESET {name}` \
-                         lets the file count again"
+                        "{name} is {value:?} from CONFIG SET, which overrides {in_file:?} in the config file. `QUORATE SETTINGS RESET \
+                         {name}` reverts to the file's value"
                     );
                 }
             }

@@ -177,7 +177,7 @@ pub fn check_address(text: &str) -> Result<(), String> {
         return Err(format!("{text}: a port must be given"));
     }
     if address.name.is_none() && address.ip.ip().is_unspecified() {
-        return Err(format!("{text}: nobody can connect to this address"));
+        return Err(format!("{text}: not an address that others can connect to"));
     }
     Ok(())
 }

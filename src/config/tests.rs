@@ -97,7 +97,7 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     (
         "[limits]",
         "[settings]\nport = 1",
-        "line 5: settings.port: there is no such setting",
+        "line 5: settings.port: not a setting",
     ),
     (
         "[limits]",

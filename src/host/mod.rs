@@ -164,7 +164,7 @@ pub async fn blocking<T: Send + 'static>(
     }
     // tokio panics if it can't start a thread. The caller gets an error instead.
     let spawned = std::panic::catch_unwind(AssertUnwindSafe(|| tokio::task::spawn_blocking(work)));
-    let no_thread = |_| io::Error::new(io::ErrorKind::ResourceBusy, "no thread can be started");
+    let no_thread = |_| io::Error::new(io::ErrorKind::ResourceBusy, "cannot start a thread");
     spawned.map_err(no_thread)?.await.map_err(io::Error::other)?
 }
 

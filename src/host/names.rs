@@ -20,7 +20,7 @@ pub async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
         let mut found: Vec<_> = found.map_err(|e| unknown(&name, &e.to_string()))?.collect();
         found.sort_by_key(SocketAddr::is_ipv6);
         if found.is_empty() {
-            return Err(unknown(&name, "it has none"));
+            return Err(unknown(&name, "no DNS records"));
         }
         Ok(found)
     })

@@ -91,7 +91,7 @@ impl NodeNetwork {
         // Tells a node without a secret that it needs one.
         stream.write_all(&PROOF_MARK).await?;
         stream.shutdown().await?;
-        let why = "it doesn't prove that it knows the cluster's secret";
+        let why = "peer authentication failed: it did not prove that it knows the cluster's secret";
         Err(io::Error::new(ErrorKind::PermissionDenied, why))
     }
 

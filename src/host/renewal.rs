@@ -62,7 +62,7 @@ pub async fn keep_fresh(what: Arc<dyn Renewable>, clock: Clock) {
             }
             Ok(Err(error)) => {
                 if is_news(&mut failed, &error) {
-                    tracing::error!("{error}. What was read before stays in use");
+                    tracing::error!("{error}. The previously loaded version stays in use");
                 }
             }
             Err(e) => tracing::debug!("cannot read the files of certificates and secrets now: {e}"),

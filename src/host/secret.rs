@@ -73,7 +73,7 @@ fn parse(text: Vec<u8>) -> Result<Known, String> {
     }
     if secrets.iter().any(|secret| secret.len() < SECRET_BYTES_MIN) {
         return Err(format!(
-            "has a secret of less than {SECRET_BYTES_MIN} characters. This makes a good one: openssl rand -hex 32"
+            "has a secret of less than {SECRET_BYTES_MIN} characters. Generate one with: openssl rand -hex 32"
         ));
     }
     let key = |secret: &&[u8]| hmac::Key::new(hmac::HMAC_SHA256, secret);
@@ -112,7 +112,7 @@ impl Me {
     fn check(self, theirs: &[u8; GREETING_BYTES]) -> io::Result<()> {
         if theirs[PROOF_MARK.len()] != VERSION {
             return Err(refused(
-                "it runs another version of Quorate, which proves secrets in another way",
+                "it runs another version of Quorate, with an incompatible authentication handshake",
             ));
         }
         let cluster = theirs.last_chunk().map_or(0, |id| u128::from_be_bytes(*id));
@@ -192,7 +192,7 @@ impl Secrets {
             .write_all(&known.prove(Side::Connecting, &greetings))
             .await?;
         let mut proofs = [0; SECRETS_MAX * PROOF_BYTES];
-        let other_secret = "it has another secret than this node: compare the files that `secret_file` names";
+        let other_secret = "its secret differs from this node's: compare the files that `secret_file` names";
         stream
             .read_exact(&mut proofs)
             .await
@@ -292,7 +292,7 @@ mod tests {
             );
         }
         let [connected, accepted] = meet((OLD, one), (NEW, two)).await;
-        assert!(connected.is_err_and(|why| why.contains("another secret")));
+        assert!(connected.is_err_and(|why| why.contains("secret differs")));
         assert!(accepted.is_err_and(|why| why.contains("doesn't know")));
     }
 

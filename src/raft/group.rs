@@ -44,7 +44,7 @@ pub enum GroupError {
     #[error("not the leader (it may be {0:?})")]
     NotLeader(Option<NodeId>),
     /// The request had no effect: too many others are waiting.
-    #[error("too many requests wait")]
+    #[error("too many requests are queued (backpressure)")]
     Busy,
     /// The request had no effect: a disk is too full for it, or a node's program too old.
     #[error("{0}")]

@@ -39,7 +39,7 @@ pub struct GroupStatus {
 }
 
 /// Why a group refuses what only newer rules allow.
-pub const NOT_FINAL: &str = "the command needs an upgrade that is not final yet: see `quorate upgrade`";
+pub const NOT_FINAL: &str = "the command needs an upgrade that is not finalized yet: see `quorate upgrade`";
 
 impl Group {
     /// Lets an idle replica fall asleep, or wakes it. To be called about every 100 ms.

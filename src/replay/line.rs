@@ -205,7 +205,7 @@ impl Line {
         let (wanted, reach) = (self.wanted(), date::text(self.reach()));
         if wanted <= 1 && self.missed == 0 {
             return Err(format!(
-                "there is no archive of {group} for that time: name those of the nodes that had it, or a later moment"
+                "there is no archive of {group} for that time: add the archives of the nodes that had it, or choose a later time"
             ));
         }
         if self.missed >= wanted && self.next <= 1 {

@@ -151,7 +151,7 @@ impl Replay {
             Some(line) => line.check(group, moment).err().map(|why| (line.reach(), why)),
             None => Some((
                 0,
-                format!("there is no archive of {group}: name those of the nodes that had it"),
+                format!("there is no archive of {group}: add the archives of the nodes that had it"),
             )),
         };
         let mut lacking: Vec<(Millis, String)> = self.groups().into_iter().filter_map(why).collect();

@@ -272,7 +272,7 @@ impl Sled {
                 Err(_) => {
                     return Err(io::Error::new(
                         io::ErrorKind::InvalidData,
-                        "the sled file is damaged",
+                        "the sled file is corrupt",
                     ));
                 }
             }

@@ -157,7 +157,7 @@ impl Flusher {
                     if !again {
                         let place = self.segments.place();
                         tracing::error!(
-                            "the disk is full: the journal in {place} waits for space and acknowledges nothing until then: {e}"
+                            "the disk is full: the journal in {place} waits for space, and no writes are acknowledged until then: {e}"
                         );
                     }
                     self.full = Some((records, dones));

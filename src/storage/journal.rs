@@ -130,8 +130,8 @@ impl Journal {
         if next < watermark.next() {
             let acknowledged = watermark.next();
             return Err(damaged(format!(
-                "the journal ends before frame {next}, but frames before {acknowledged} were acknowledged: it was cut \
-                 off or replaced, or copied while its node ran. {KEEP_IT}"
+                "the journal ends before frame {next}, but frames before {acknowledged} were acknowledged: it was truncated or replaced, \
+                 or copied while its node was running. {KEEP_IT}"
             )));
         }
         let logs = replayed.into_iter().map(|(group, log)| {

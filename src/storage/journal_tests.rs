@@ -223,13 +223,13 @@ fn a_start_refuses_missing_or_damaged_acknowledged_frames() {
                 bytes[at] ^= 1;
             });
             let why = refused(dir.path());
-            let said = why.contains("missing or damaged") || why.contains("were acknowledged");
+            let said = why.contains("missing or corrupt") || why.contains("were acknowledged");
             assert!(said, "segment {segment}, frame {frame}, offset {offset}: {why}");
         }
     }
     let dir = fresh();
     change(&segments(dir.path())[1], |bytes| bytes.truncate(2 << 20));
-    assert!(refused(dir.path()).contains("cut off"));
+    assert!(refused(dir.path()).contains("truncated"));
     for segment in [0, 1, 2] {
         let dir = fresh();
         std::fs::remove_file(&segments(dir.path())[segment]).expect("removes");

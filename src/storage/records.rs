@@ -41,7 +41,7 @@ impl Store {
             return Ok(None);
         };
         let damaged = || {
-            let why = format!("the record {name:?} is damaged");
+            let why = format!("the record {name:?} is corrupt");
             io::Error::new(io::ErrorKind::InvalidData, why)
         };
         let length = usize::try_from(head.bytes).map_err(io::Error::other)?;

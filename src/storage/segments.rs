@@ -166,7 +166,7 @@ pub(super) fn path(name: u32) -> String {
 
 fn read(disk: &dyn Disk, name: u32) -> io::Result<Vec<u8>> {
     let bytes = disk.read(&path(name))?;
-    bytes.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{} is gone", path(name))))
+    bytes.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{} is missing", path(name))))
 }
 
 impl Segments {
@@ -194,7 +194,7 @@ impl Segments {
             if found.segment.first > next {
                 let (to, in_file) = (found.segment.first, path(found.segment.name));
                 return Err(damaged(format!(
-                    "journal frames {next} to {} are missing or damaged before {in_file}",
+                    "journal frames {next} to {} are missing or corrupt before {in_file}",
                     to - 1
                 )));
             }
@@ -402,7 +402,7 @@ fn scan(disk: &dyn Disk) -> io::Result<Scanned> {
         match found(name, &bytes) {
             Some(_) if size < usual => {
                 return Err(damaged(format!(
-                    "{}/{} has {size} bytes instead of {usual}: it was cut off",
+                    "{}/{} has {size} bytes instead of {usual}: it was truncated",
                     disk.place(),
                     path(name)
                 )));

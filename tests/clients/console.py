@@ -103,7 +103,7 @@ def a_client_that_takes_no_replies_is_named(page):
             return max(int(row["omem"]) for row in client.client_list()) > UNREAD_BYTES
 
         wait_until("replies pile up", asks_for_more, 60)
-        page.says("Clients of node 1 have not taken")
+        page.says("Clients of node 1 have not read")
     page.says("All nodes answer")
 
 

@@ -133,7 +133,7 @@ fn nodes_and_plan_list_the_same_for_people_and_tools_and_say_why_a_change_is_ref
         ("shards set 0", 2, "1..=1024"),
         ("shards move 0 shard-0", 1, "the two shards are the same"),
         ("shards move 0 9", 1, "shard-9 isn't in use"),
-        ("shards stop", 0, "no more slots"),
+        ("shards stop", 0, "no new slot migrations"),
     ] {
         let words: Vec<&str> = request.split(' ').chain(["--config", config]).collect();
         let ran = quorate(&words);
@@ -151,7 +151,7 @@ fn the_last_node_still_lists_the_others_and_refuses_changes() {
         nodes.kill(node);
         eventually("the list says who is away", SOON, || {
             let ran = quorate(&["nodes", "--addr", &last]);
-            let away = ran.out.matches("away for ").count();
+            let away = ran.out.matches("down for ").count();
             (ran.code == Some(1) && away == gone).then_some(())
         });
     }
@@ -273,14 +273,15 @@ fn nodes_with_host_names_find_each_other_and_log_who_they_are_and_whom_they_miss
     nodes.kill(3);
     eventually("the log names the lost node", SOON, || {
         let said = nodes.said(1);
-        said.contains("no link to node 3 at localhost:").then_some(())
+        said.contains("no connection to node 3 at localhost:")
+            .then_some(())
     });
     nodes.start_node(3);
     eventually("the log says that it is back", SOON, || {
-        nodes.said(1).contains("node 3 is linked").then_some(())
+        nodes.said(1).contains("node 3 is connected").then_some(())
     });
     let said = nodes.said(1);
-    for line in ["no link to node 3", "node 3 is linked"] {
+    for line in ["no connection to node 3", "node 3 is connected"] {
         assert_eq!(said.matches(line).count(), 1, "{line:?} in {said}");
     }
 }

@@ -294,7 +294,7 @@ fn full_disks_refuse_writes_but_end_no_node_and_lose_no_data() {
     check(&mut small, &keys);
     let said = small.nodes().said(1);
     assert!(
-        said.contains("writes are refused: the disk has ") && said.contains("writes are taken again"),
+        said.contains("writes are refused: the disk has ") && said.contains("writes are accepted again"),
         "{said}"
     );
 }

@@ -113,7 +113,7 @@ fn a_starting_node_tells_everyone_which_peers_it_waits_for() {
         assert_eq!((code, text.contains(&wait)), (503, true), "{route}: {text}");
     }
     let said = nodes.said(1);
-    assert_eq!(said.matches("clients are not served yet").count(), 1, "{said}");
+    assert_eq!(said.matches("not serving clients yet").count(), 1, "{said}");
     nodes.launch(2, None);
     nodes.launch(3, None);
     for node in NODES {
@@ -135,7 +135,7 @@ fn a_node_without_a_quorum_is_not_ready_and_names_no_leader() {
     nodes.kill(1);
     eventually("the other two nodes lead all groups", SOON, || {
         let (code, text) = admin(&nodes, 2, "/health/ready");
-        (code == 200 && text.contains("not linked: node 1") && !text.contains("no leader")).then_some(())
+        (code == 200 && text.contains("not connected: node 1") && !text.contains("no leader")).then_some(())
     });
     nodes.kill(3);
     let lost = crate::now();

@@ -75,7 +75,11 @@ fn a_cluster_that_init_sets_up_for_other_machines_needs_a_password_and_tls() {
         assert!(connect(node, "wrong").is_err());
         let mut client = connect(node, config.access.requirepass.reveal()).expect("it is the right one");
         let () = client.set("k", "v").expect("it is served");
-        assert!(!nodes.said(node).contains("whoever reaches this node's ports"));
+        assert!(
+            !nodes
+                .said(node)
+                .contains("anyone who can reach this node's ports")
+        );
     }
     let file = nodes.config_file().display().to_string();
     assert!(ran(&["status", "--config", &file]).contains("shard-0"));
@@ -99,7 +103,10 @@ fn failed_logins_are_logged_counted_and_slowed_down() {
     let counted = format!("acl_access_denied_auth:{}\r\n", GUESSES + 1);
     assert!(info.contains(&counted), "{info}");
     let log = nodes.said(1);
-    assert!(log.contains("a login as the user \"ann\" has failed"), "{log}");
+    assert!(
+        log.contains("authentication failed for the user \"ann\""),
+        "{log}"
+    );
     assert!(log.contains("127.0.0.1:") && !log.contains(SECRET), "{log}");
 }
 

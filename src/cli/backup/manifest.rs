@@ -79,10 +79,7 @@ impl Manifest {
         let text = fs::read(&path).map_err(|e| failed(&path, &e))?;
         let format = serde_json::from_slice::<serde_json::Value>(&text).map_err(|e| failed(&path, &e))?;
         if format["format"] != FORMAT {
-            let why = format!(
-                "format {} is not known here: use a later release",
-                format["format"]
-            );
+            let why = format!("unknown backup format {}: use a newer release", format["format"]);
             return Err(failed(&path, &why));
         }
         let manifest = serde_json::from_slice(&text).map_err(|e| failed(&path, &e))?;
@@ -173,7 +170,7 @@ impl FileFacts {
             told(count as u64);
         }
         if format!("{:x}", sum.finalize()) != self.sha256 {
-            return Err(failed("its checksum is wrong, so it is damaged".into()));
+            return Err(failed("checksum mismatch: the file is corrupt".into()));
         }
         Ok(file)
     }
@@ -236,7 +233,7 @@ mod tests {
         assert_eq!(mode & 0o77, 0, "others can read it");
         fs::write(folder.join(NAME), r#"{"format": 2}"#).expect("a file");
         let later = Manifest::find(dir.path()).expect_err("it is of a later release");
-        assert!(later.contains("later release"), "{later}");
+        assert!(later.contains("newer release"), "{later}");
     }
 
     #[test]

@@ -86,7 +86,7 @@ pub fn run(options: &BackupOptions) -> ExitCode {
         Shelf::open(to)
     } else if io::stdout().is_terminal() {
         Err(io::Error::other(
-            "standard output is a terminal, and the data isn't text",
+            "refusing to write binary data to a terminal; redirect standard output",
         ))
     } else {
         Shelf::temporary()
@@ -133,7 +133,7 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
         tokio::time::sleep(Duration::from_secs(1)).await;
         (unfinished, manifest) = fetch(options, nodes, shelf).await?;
     }
-    let unkept = |e: io::Error| format!("the backup can't be kept: {e}");
+    let unkept = |e: io::Error| format!("cannot save the backup: {e}");
     manifest.save(unfinished.path()).map_err(unkept)?;
     for refused in manifest.files.iter().flat_map(|file| &file.contents.refused) {
         out::error(format_args!("it can't be restored: {refused}"));

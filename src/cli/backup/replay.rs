@@ -50,7 +50,7 @@ pub struct ReplayOptions {
 }
 
 fn moment(text: &str) -> Result<Millis, String> {
-    date::parse(text).ok_or_else(|| "a time looks like 2026-02-28T12:34:56Z".into())
+    date::parse(text).ok_or_else(|| "expected a UTC time such as 2026-02-28T12:34:56Z".into())
 }
 
 /// Exit code 1 if the archives lack something, 2 if a directory can't be used, 3 if the backup is partial.
@@ -102,10 +102,10 @@ fn make(
         (Some(_), _) => replay.finish()?,
         (None, _) => replay
             .finish()
-            .map_err(|why| format!("{why}. --partial takes what there is"))?,
+            .map_err(|why| format!("{why}. Use --partial to accept an incomplete backup"))?,
     };
     bar.set_message("writing");
-    let failed = |e: std::io::Error| format!("the backup can't be kept: {e}");
+    let failed = |e: std::io::Error| format!("cannot save the backup: {e}");
     let unfinished = shelf.begin().map_err(failed)?;
     let time = options.until.unwrap_or(past.time.max(past.last));
     let mut files = Vec::new();

@@ -46,7 +46,7 @@ impl Syncer {
     pub fn finish(self) -> io::Result<()> {
         drop(self.wanted);
         let ended = self.thread.join();
-        ended.map_err(|_| io::Error::other("the thread that syncs the file has failed"))?
+        ended.map_err(|_| io::Error::other("the fsync thread failed"))?
     }
 }
 

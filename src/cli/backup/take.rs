@@ -174,10 +174,7 @@ async fn fetch(
     let done = &done;
     let fetching = by_node.into_iter().map(|(node, shards)| async move {
         // Any node can pass on the copies of a node that can't be reached from here.
-        let address = places
-            .get(&node)
-            .or(addresses.first())
-            .ok_or("no node can be used")?;
+        let address = places.get(&node).or(addresses.first()).ok_or("no usable node")?;
         // One check at a time, since it may need much memory.
         let (turn, mut checks) = (Arc::new(Mutex::new(())), Vec::new());
         for copied in shards {

@@ -40,7 +40,7 @@ pub fn run(from: &Path) -> ExitCode {
     if !wrong.is_empty() {
         return ExitCode::FAILURE;
     }
-    let text = format!("{}: {}, all are whole\n", folder.display(), manifest.summary());
+    let text = format!("{}: {}, all intact\n", folder.display(), manifest.summary());
     if out::print(&text) {
         ExitCode::SUCCESS
     } else {
@@ -55,10 +55,7 @@ fn check(facts: &FileFacts, folder: &Path, told: &dyn Fn(u64)) -> Result<Vec<Str
     let so_far = |position: u64| told(position - last.replace(position));
     let found = look_through(&file, true, &so_far).map_err(|e| format!("{}: {e}", facts.name))?;
     if (&found.keys, found.libraries) != (&facts.contents.keys, facts.contents.libraries) {
-        return Err(format!(
-            "{}: it has other keys than the manifest says",
-            facts.name
-        ));
+        return Err(format!("{}: its keys don't match the manifest", facts.name));
     }
     Ok(found.refused)
 }

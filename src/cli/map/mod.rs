@@ -76,7 +76,7 @@ fn list(options: &ListOptions, request: &[&str], show: Show) -> ExitCode {
 /// Sends a change, and prints `done` if it is accepted.
 fn change(options: &ListOptions, request: &[&str], done: &str) -> ExitCode {
     if options.watch {
-        out::error("--watch is for the list: leave it out here");
+        out::error("--watch applies only to the list, not to subcommands");
         return ExitCode::from(2);
     }
     let reply = match Cluster::new(&options.nodes) {

@@ -39,10 +39,10 @@ pub fn run(options: &NodesOptions) -> ExitCode {
     let (word, id, done) = match &options.what {
         None => return list(&options.list, &["QUORATE", "NODES"], show),
         Some(What::Remove { id }) => {
-            let done = format!("node {id} leaves; `quorate nodes` shows how many replicas it still has");
+            let done = format!("removing node {id}; `quorate nodes` shows how many replicas it still has");
             ("REMOVE", id, done)
         }
-        Some(What::Keep { id }) => ("KEEP", id, format!("node {id} stays")),
+        Some(What::Keep { id }) => ("KEEP", id, format!("node {id} stays in the cluster")),
     };
     change(&options.list, &["QUORATE", word, &id.to_string()], &done)
 }
@@ -55,8 +55,8 @@ fn show(rows: &Value) -> (String, u8) {
         "zone",
         "version",
         "replicas",
-        "leads",
-        "keys take",
+        "leaders",
+        "memory",
         "disk free",
         "state",
     ];
@@ -89,11 +89,11 @@ fn state(row: &Value) -> String {
     if row["leaves"] == true {
         let left = row["replicas"].as_u64().unwrap_or(0);
         let replicas = if left == 1 { "replica" } else { "replicas" };
-        all.push(format!("leaves: {left} {replicas} left"));
+        all.push(format!("leaving: {left} {replicas} left"));
     }
     match row["state"].as_str() {
         Some("up") => all.extend(ailments(row)),
-        Some("away") => all.push(format!("away for {}", span(&row["away_ms"]))),
+        Some("away") => all.push(format!("down for {}", span(&row["away_ms"]))),
         _ => all.push("no answer".into()),
     }
     if all.is_empty() {
@@ -124,10 +124,10 @@ mod tests {
         });
         let (text, code) = show(&json!([up, leaves, away]));
         let expected = "\
-node  clients   peers     zone  version  replicas  leads  keys take  disk free  state
-   1  db1:7001  db1:7101  a     0.1.0           7      3      3 MiB      5 GiB  up
-  12  db1:7001  db1:7101  a     0.1.0           4      3      3 MiB      5 GiB  leaves: 4 replicas left
-   3  db3:7001  db3:7101  -     -               7      -          -          -  away for 3 min
+node  clients   peers     zone  version  replicas  leaders  memory  disk free  state
+   1  db1:7001  db1:7101  a     0.1.0           7        3   3 MiB      5 GiB  up
+  12  db1:7001  db1:7101  a     0.1.0           4        3   3 MiB      5 GiB  leaving: 4 replicas left
+   3  db3:7001  db3:7101  -     -               7        -       -          -  down for 3 min
 ";
         assert_eq!((text.as_str(), code), (expected, FAILED));
         assert_eq!(show(&json!([up, leaves])).1, UNDER_WAY);
@@ -137,7 +137,7 @@ node  clients   peers     zone  version  replicas  leads  keys take  disk free  
     #[test]
     fn a_node_may_leave_and_have_problems() {
         let gone = json!({"state": "away", "away_ms": 9_000, "leaves": true, "replicas": 1});
-        assert_eq!(state(&gone), "leaves: 1 replica left, away for 9 s");
+        assert_eq!(state(&gone), "leaving: 1 replica left, down for 9 s");
         let refilling = json!({"state": "up", "refilling": true, "disk": {"refuses": true}});
         assert_eq!(state(&refilling), "REFILLING, DISK FULL");
         assert_eq!(state(&json!({"state": "silent"})), "no answer");

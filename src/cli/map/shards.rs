@@ -46,30 +46,30 @@ enum What {
 }
 
 pub fn run(options: &ShardsOptions) -> ExitCode {
-    let later = "`quorate shards` shows how far it is";
+    let later = "`quorate shards` shows the progress";
     match &options.what {
         None => list(&options.list, &["QUORATE", "SHARDS"], show),
         Some(What::Set { shards }) => {
             let number = shards.to_string();
             let request = ["QUORATE", "SHARDS", "SET", number.as_str()];
-            let done = format!("the keys are spread over {shards} shards; {later}");
+            let done = format!("rebalancing the keys over {shards} shards; {later}");
             change(&options.list, &request, &done)
         }
         Some(What::Move { from, to, slots }) => {
             let mut request = vec!["QUORATE", "SHARDS", "MOVE", from.as_str(), to.as_str()];
             request.extend(slots.as_deref());
-            let done = format!("slots move from shard {from} to shard {to}; {later}");
+            let done = format!("migrating slots from shard {from} to shard {to}; {later}");
             change(&options.list, &request, &done)
         }
         Some(What::Stop) => {
-            let done = "no more slots begin to move";
+            let done = "no new slot migrations will start";
             change(&options.list, &["QUORATE", "SHARDS", "STOP"], done)
         }
     }
 }
 
 fn show(rows: &Value) -> (String, u8) {
-    let header = ["shard", "leader", "slots", "keys", "keys take", "writes/s"];
+    let header = ["shard", "leader", "slots", "keys", "memory", "writes/s"];
     let mut shards = Table::new(&header, &[0, 1, 2, 3, 4, 5]);
     let header = ["from", "to", "slots", "for", "progress", "waits for"];
     let mut moves = Table::new(&header, &[0, 1, 2, 3]);
@@ -130,9 +130,9 @@ mod tests {
         });
         let (text, code) = show(&json!([first, new]));
         let expected = "\
-shard  leader  slots    keys  keys take  writes/s
-    0       1   4096  250000     80 MiB      1200
-    4       2      0       0        0 B         0
+shard  leader  slots    keys  memory  writes/s
+    0       1   4096  250000  80 MiB      1200
+    4       2      0       0     0 B         0
 
 from  to  slots  for  progress       waits for
    0   4    512  3 s  12 MiB copied  -

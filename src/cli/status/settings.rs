@@ -69,7 +69,7 @@ fn table(there: &[&Value]) -> String {
     }
     if overrides {
         table.line(
-            "CONFIG SET wins over the config file. `QUORATE SETTINGS RESET name` lets the file count again."
+            "CONFIG SET overrides the config file. `QUORATE SETTINGS RESET name` reverts to the file's value."
                 .into(),
         );
     }
@@ -129,7 +129,7 @@ mod tests {
         let words = said.split_whitespace().collect::<Vec<_>>().join(" ");
         for expected in [
             "maxmemory 9 CONFIG SET 7 timeout 3 on node 1, 3; 4 on node 2 config file",
-            "CONFIG SET wins",
+            "CONFIG SET overrides",
             "The last backup is 2 hours old.",
         ] {
             assert!(words.contains(expected), "{said}");

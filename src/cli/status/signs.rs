@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(
             found,
             [
-                "Writes are refused: the disks of nodes 1 and 2 are full, and 1 group has no majority with space",
+                "Writes are refused: the disks of nodes 1 and 2 are full, and 1 group has no quorum with free space",
                 "c:1 is starting and catching up: the node is reading its data",
             ]
         );
@@ -229,7 +229,7 @@ mod tests {
             found,
             [
                 "No answer from node 5: connection refused",
-                "The disk of node 1 is slow: a sync takes 300 ms or more",
+                "The disk of node 1 is slow: fsync takes 300 ms or more",
                 "The link from node 1 to node 2 is slow: a round trip takes 150 ms or more",
             ]
         );

@@ -52,11 +52,11 @@ pub async fn ask(nodes: &Nodes, answers: &Answers) -> String {
         of_each(&["QUORATE", "SLOWLOG", "20"])
     );
     [
-        part("Changes of replicas or slots (`quorate plan`)", &moves(&plan)),
         part(
-            "Transactions that wait (`quorate txn list`)",
-            &waiting(&unfinished),
+            "Replica moves and slot migrations (`quorate plan`)",
+            &moves(&plan),
         ),
+        part("Waiting transactions (`quorate txn list`)", &waiting(&unfinished)),
         part("Hot keys (`QUORATE HOTKEYS`)", &hottest(&hot)),
         part(
             "Slow commands of the last minute (`QUORATE SLOWLOG`)",

@@ -73,7 +73,7 @@ impl Lines {
             caller,
         };
         self.enter(client, call)?;
-        let ended = |_| Err(Error::Stopped("the program's runtime has ended".into()));
+        let ended = |_| Err(Error::Stopped("the async runtime has shut down".into()));
         answer.await.unwrap_or_else(ended)
     }
 
@@ -128,7 +128,7 @@ impl Call {
     fn if_wanted(self) -> Option<Call> {
         if Instant::now() >= self.deadline {
             self.answer(Err(Error::Retry(
-                "other calls on its keys took all the time".into(),
+                "timed out behind other calls on the same keys".into(),
             )));
             return None;
         }

@@ -35,7 +35,7 @@ impl Client {
                         return Err(Error::Invalid(e.to_string()));
                     }
                     Ok(Err(e)) => last = format!("{address}: {e}"),
-                    Err(_) => last = format!("{address}: no answer in time"),
+                    Err(_) => last = format!("{address}: timed out"),
                 }
                 self.leave(address);
             }

@@ -39,7 +39,7 @@ impl Node {
                 Err(Error::Unknown { id, why })
             }
             Err(RouteError::Unknown(why)) => Err(Error::Unavailable(format!(
-                "{why}. The change may still be made; it does no harm to repeat it"
+                "{why}. The change may still take effect; it is safe to retry"
             ))),
         }
     }

@@ -186,7 +186,7 @@ impl Node {
             self.forget_copies(&shards, id).await;
             if Instant::now() + pause >= until {
                 return Err(Error::Retry(format!(
-                    "the shards could not be copied at one moment: {why}"
+                    "cannot take a consistent snapshot of all shards: {why}"
                 )));
             }
             // Random, so that two nodes that copy at the same time don't collide again and again.
@@ -271,7 +271,9 @@ impl Node {
             match opened {
                 // A shard whose disk has no room for this step couldn't be closed either.
                 Ok(_) | Err(RouteError::NoRoom(_)) => {}
-                Err(why) => tracing::warn!("shard {shard} opens by itself in some seconds: {why}"),
+                Err(why) => tracing::warn!(
+                    "cannot reopen shard {shard}; it reopens automatically in a few seconds: {why}"
+                ),
             }
         }
     }
@@ -323,7 +325,9 @@ impl Node {
             match reply? {
                 PeerReply::Copy(CopyReply::Kept(facts)) => drop(kept.insert(shard, facts)),
                 PeerReply::Copy(CopyReply::NotNow) => {
-                    return Err(Missed::Later(format!("transactions of shard {shard} stay open")));
+                    return Err(Missed::Later(format!(
+                        "shard {shard} still has unfinished transactions"
+                    )));
                 }
                 other => return Err(Missed::For(unexpected(&other))),
             }
@@ -349,7 +353,7 @@ impl Node {
                 Some(PeerReply::Copy(CopyReply::Part { bytes, next })) => return Ok((bytes, next)),
                 Some(PeerReply::Copy(CopyReply::Failed(why))) => return Err(Error::Invalid(why)),
                 Some(PeerReply::Copy(CopyReply::Gone)) => {
-                    let why = format!("node {node} has started again, and lost its copy of shard {shard}");
+                    let why = format!("node {node} restarted and lost its copy of shard {shard}");
                     return Err(Error::Unavailable(why));
                 }
                 Some(other) => return Err(unexpected(&other)),

@@ -75,7 +75,7 @@ impl Node {
         match read {
             Some((replies, touched)) => match touched[..] {
                 [Condition::Whole { version }] => Ok((replies, version)),
-                _ => Err(Error::Stopped(format!("shard {shard} told no version"))),
+                _ => Err(Error::Stopped(format!("shard {shard} returned no version"))),
             },
             None => Err(Error::Stopped(format!("shard {shard} did not answer"))),
         }
@@ -99,7 +99,7 @@ impl Node {
         let mut keys = Vec::new();
         for (database, names) in (0..).zip(listed) {
             let Reply::Array(names) = names else {
-                return Err(Error::Stopped(format!("shard {shard} told no keys")));
+                return Err(Error::Stopped(format!("shard {shard} returned no keys")));
             };
             keys.extend(names.into_iter().filter_map(|name| match name {
                 Reply::Bulk(name) => Some(key_in(database, &name)),
@@ -130,7 +130,7 @@ async fn caught_up(group: &Group, version: u64, deadline: Instant) -> Result<()>
     };
     let late = |_| {
         Error::Unavailable(format!(
-            "the replica of {} here has not caught up in time",
+            "timed out waiting for the local replica of {} to catch up",
             group.id()
         ))
     };

@@ -82,7 +82,7 @@ pub fn answers(config: Arc<Config>, cluster_id: u128, router: Router) -> Admit {
             let answer = answer(&request, &config, cluster_id, &router).await;
             codec::encode(&answer).map_or_else(
                 |e| {
-                    tracing::error!("an answer to a newcomer cannot be encoded: {e}");
+                    tracing::error!("cannot encode the reply to a joining node: {e}");
                     Bytes::new()
                 },
                 Bytes::from,
@@ -137,7 +137,7 @@ fn objection(request: &Request, name: &str, cluster_id: u128) -> Option<NotAdmit
         return Some(NotAdmitted::Foreign);
     }
     if request.home.is_none() && request.member.nonce == 0 {
-        return Some(NotAdmitted::Unusable("it has no number".into()));
+        return Some(NotAdmitted::Unusable("the join request has no nonce".into()));
     }
     section_of(1, &request.member).err().map(NotAdmitted::Unusable)
 }
@@ -151,7 +151,7 @@ fn standing(map: &ClusterMap, node: NodeId) -> NotAdmitted {
     } else if member.is_some_and(|member| member.nonce != 0) {
         NotAdmitted::Taken(node)
     } else {
-        NotAdmitted::Later("the nodes have yet to link with it".into())
+        NotAdmitted::Later("the other nodes have not connected to it yet".into())
     }
 }
 

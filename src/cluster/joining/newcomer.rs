@@ -40,8 +40,8 @@ pub enum JoinError {
     )]
     Nobody(Vec<String>),
     #[error(
-        "{address} is a port for {whom}, not for other nodes. Name the address that is `peer` in that node's config file; its \
-         port is mostly 100 above the one for Redis clients"
+        "{address} is a port for {whom}, not a peer port. Use the `peer` address in that node's config file; it is usually the Redis port \
+         + 100"
     )]
     WrongPort { address: String, whom: &'static str },
     #[error(
@@ -49,8 +49,8 @@ pub enum JoinError {
     )]
     Version { address: String, why: String },
     #[error(
-        "{address} belongs to the cluster {name:?}, but `name` in this node's config file wants another one. Correct `name`, or \
-         join a node of that cluster"
+        "{address} belongs to the cluster {name:?}, which doesn't match `name` in this node's config file. Correct `name`, or join a node \
+         of that cluster"
     )]
     Name { address: String, name: String },
     #[error(
@@ -65,8 +65,7 @@ pub enum JoinError {
     )]
     Removed { node: NodeId, at: Option<Millis> },
     #[error(
-        "this node tells others to reach it at {address}, but node {node} runs there. Give it an address of its own: `peer`, or \
-         `announce_peer`"
+        "this node announces the address {address}, but node {node} runs there. Give it an address of its own: `peer`, or `announce_peer`"
     )]
     Address { address: String, node: NodeId },
     #[error(
@@ -163,7 +162,7 @@ async fn join_within(
         if joined != known
             && let Err(e) = joined.save(store, own)
         {
-            tracing::warn!("cannot keep the newest cluster map: {e}");
+            tracing::warn!("cannot persist the latest cluster map: {e}");
         }
         return Ok(joined);
     }

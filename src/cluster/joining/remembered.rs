@@ -44,7 +44,7 @@ pub fn remembered(store: &Store) -> Option<Joined> {
         }))
     };
     look().unwrap_or_else(|e| {
-        tracing::warn!("cannot read what the node knows of its cluster, so it has to ask again: {e}");
+        tracing::warn!("cannot read the saved cluster state, so the node will fetch it from its peers: {e}");
         None
     })
 }

@@ -212,7 +212,7 @@ impl Node {
         let (progress, waits_for) = match reply {
             Ok(PeerReply::Moving(progress)) => {
                 let absent = step.to.filter(|&node| !is_there(node));
-                (progress, absent.map(|node| format!("node {node}, which is away")))
+                (progress, absent.map(|node| format!("node {node}, which is down")))
             }
             _ => (String::new(), Some("a leader of the group".into())),
         };

@@ -162,10 +162,10 @@ impl Fullnesses {
         if is_full {
             tracing::warn!(
                 used_mib,
-                "memory is full: keys take all that maxmemory allows, so writes that need more are refused"
+                "memory is full: maxmemory is reached, so writes that need more memory are refused"
             );
         } else {
-            tracing::info!(used_mib, "writes that need memory are taken again");
+            tracing::info!(used_mib, "writes that need memory are accepted again");
         }
     }
 

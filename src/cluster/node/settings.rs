@@ -148,7 +148,7 @@ impl Node {
 
     async fn store(&self, change: SettingsChange) -> Result<()> {
         if !self.stores_settings() {
-            let why = "the cluster stores settings only once its upgrade is final: run `quorate upgrade --finalize`";
+            let why = "settings can be stored in the cluster only after the upgrade is finalized: run `quorate upgrade --finalize`";
             return Err(Error::Invalid(why.into()));
         }
         match self.change(Body::Settings(Box::new(change))).await? {
@@ -158,7 +158,7 @@ impl Node {
         match self.newest_settings().await {
             Ok(stored) => self.spread_settings(&PeerRequest::NewSettings(stored)).await,
             Err(error) => tracing::warn!(
-                "the settings are changed, and each node has to find that out by itself: {error}"
+                "the settings were changed, but the other nodes could not be notified and will pick up the change later: {error}"
             ),
         }
         Ok(())
@@ -180,7 +180,7 @@ impl Node {
         let (told, ()) = tokio::join!(told, self.node_state().settle(self.router()));
         let missed = told.iter().filter(|told| !**told).count();
         if missed > 0 {
-            tracing::warn!("{missed} node(s) have not heard of a change of settings");
+            tracing::warn!("{missed} node(s) have not acknowledged a settings change");
         }
     }
 
@@ -209,7 +209,7 @@ impl Node {
     /// Waits until the newest stored settings are in effect here, but no longer than [`START_TIMEOUT`].
     pub async fn settings_settled(&self) {
         if !matches!(timeout(START_TIMEOUT, self.newest_settings()).await, Ok(Ok(_))) {
-            tracing::warn!("it is not known yet whether this node has the newest settings");
+            tracing::warn!("this node has not yet confirmed that its settings are up to date");
         }
     }
 }

@@ -37,7 +37,7 @@ impl Node {
             }
         };
         if timeout(SETTLES, settled).await.is_err() {
-            tracing::warn!("it is not known yet whether this node has the newest users");
+            tracing::warn!("this node has not yet confirmed that its ACL users are up to date");
         }
     }
 
@@ -80,7 +80,7 @@ impl Node {
             Ok(users) => self.spread(users, silent_until).await,
             Err(error) => {
                 tracing::warn!(
-                    "the users are changed, and each node has to find that out by itself: {error}"
+                    "the ACL users were changed, but the other nodes could not be notified and will pick up the change later: {error}"
                 );
                 tokio::time::sleep_until(silent_until).await;
             }
@@ -98,7 +98,7 @@ impl Node {
         let silent = told.iter().filter(|told| !**told).count();
         if silent > 0 {
             tracing::warn!(
-                "{silent} node(s) have not heard of the newest users, and refuse their clients until they do"
+                "{silent} node(s) have not acknowledged the ACL change, and refuse their clients until they have it"
             );
         }
     }

@@ -47,7 +47,7 @@ pub async fn run(pubsub: PubSub, router: Router, settings: Settings, group: Grou
         let (notices, lost) = taken.unwrap_or_default();
         let mut messages = messages(&settings, notices);
         if lost > 0 {
-            tracing::warn!(group = %group.id(), lost, "keyspace events are lost: they come faster than they can be published");
+            tracing::warn!(group = %group.id(), lost, "dropping keyspace events: they arrive faster than they can be published");
             messages.push((MISSED_CHANNEL.into(), "overflow".into()));
             pubsub.note_dropped(&router);
         }
@@ -107,7 +107,7 @@ impl Missed {
             if lost > 0 {
                 tracing::warn!(
                     lost,
-                    "keyspace events of misses are lost: they come faster than they can be published"
+                    "dropping key-miss events: they arrive faster than they can be published"
                 );
             }
             let notice = |key| Notice {

@@ -6,7 +6,7 @@ use crate::base::{Error, RequestId};
 use crate::machine::Refusal;
 
 pub fn busy() -> Error {
-    Error::Retry("too many requests wait".into())
+    Error::Retry("too many requests are queued (backpressure)".into())
 }
 
 pub fn refused(refusal: Refusal, id: RequestId) -> Error {
@@ -14,7 +14,7 @@ pub fn refused(refusal: Refusal, id: RequestId) -> Error {
         Refusal::Deadline => {
             Error::Retry("a transaction held a key too long, or this request number was given up".into())
         }
-        Refusal::Full => Error::Retry("a shard has too much to do".into()),
+        Refusal::Full => Error::Retry("a shard is overloaded (backpressure)".into()),
         Refusal::Finished => Error::Unknown {
             id,
             why: "the request number was finished before".into(),

@@ -206,7 +206,7 @@ impl Router {
     /// Why a try got no answer in time.
     fn silence(&self, group: GroupId, target: NodeId) -> String {
         if target != self.inner.me {
-            return format!("node {target} did not answer in time");
+            return format!("request to node {target} timed out");
         }
         let replicas = self.inner.map.replicas(group);
         let there = replicas.iter().filter(|&&node| self.is_reachable(node)).count();
@@ -409,7 +409,7 @@ async fn decoded(answer: Bytes) -> Result<PeerReply, CodecError> {
 /// Why this node's replica of a group gave no answer in time, if the node reaches `there` of `all` replicas, its own among them.
 fn silence_here(group: GroupId, there: usize, all: usize) -> String {
     if 2 * there > all {
-        return format!("{group} did not answer in time");
+        return format!("request to {group} timed out");
     }
     format!("{group} has no quorum: {there} of its {all} nodes can be reached")
 }
@@ -422,6 +422,6 @@ mod tests {
     fn a_group_without_a_quorum_is_not_called_slow() {
         let told = |there| silence_here(GroupId::Shard(2), there, 3);
         assert_eq!(told(1), "shard-2 has no quorum: 1 of its 3 nodes can be reached");
-        assert_eq!(told(2), "shard-2 did not answer in time");
+        assert_eq!(told(2), "request to shard-2 timed out");
     }
 }

@@ -51,7 +51,7 @@ impl Following {
             if map.epoch > kept {
                 match keep_map(&self.store, &map) {
                     Ok(()) => kept = map.epoch,
-                    Err(e) => tracing::warn!("cannot keep the cluster map for the next start yet: {e}"),
+                    Err(e) => tracing::warn!("cannot persist the cluster map yet: {e}"),
                 }
             }
             if map.epoch > followed && self.follow(&map).await {
@@ -89,7 +89,7 @@ impl Following {
         if let Some(users) = self.replicas.node_state.users.newer_than(*kept) {
             match keep_users(&self.store, &users) {
                 Ok(()) => *kept = users.version(),
-                Err(e) => tracing::warn!("cannot keep the users for the next start yet: {e}"),
+                Err(e) => tracing::warn!("cannot persist the ACL users yet: {e}"),
             }
         }
     }
@@ -100,7 +100,7 @@ impl Following {
         if settings.version() > *kept {
             match keep_settings(&self.store, &settings) {
                 Ok(()) => *kept = settings.version(),
-                Err(e) => tracing::warn!("cannot keep the settings for the next start yet: {e}"),
+                Err(e) => tracing::warn!("cannot persist the settings yet: {e}"),
             }
         }
     }
@@ -145,7 +145,7 @@ impl Following {
         }
         match self.replicas.start(id, members).await {
             Ok(group) => {
-                tracing::info!(group = %id, "a replica begins here");
+                tracing::info!(group = %id, "starting a new replica on this node");
                 self.replicas.serve(group.clone());
                 self.let_vote(group);
                 true
@@ -173,12 +173,10 @@ impl Following {
         if !self.is_released(group).await {
             return false;
         }
-        tracing::info!(%group, "the replica here has moved away");
+        tracing::info!(%group, "the local replica has moved to another node");
         let removed = self.replicas.groups.remove(group).await;
         removed
-            .inspect_err(
-                |e| tracing::warn!(%group, "the replica that has moved away is not deleted yet: {e}"),
-            )
+            .inspect_err(|e| tracing::warn!(%group, "cannot delete the moved replica yet: {e}"))
             .is_ok()
     }
 

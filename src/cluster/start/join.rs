@@ -246,14 +246,14 @@ pub async fn refill(groups: Arc<Groups>, router: Router, store: Store, identity:
     while let Err(e) = identity.save(&store) {
         if !std::mem::replace(&mut reply, true) {
             tracing::error!(
-                "the node has been refilled, but cannot save that on its disk, so it grants no vote yet: {e}. It will try again"
+                "the node has been refilled, but cannot persist that, so it doesn't vote in elections yet: {e}. Retrying"
             );
         }
         tokio::time::sleep(SAVE_AGAIN).await;
     }
     groups.refilled();
     vote(&groups).await;
-    tracing::info!("refilled: the node votes again");
+    tracing::info!("refilled: the node votes in elections again");
 }
 
 #[cfg(test)]

@@ -119,7 +119,7 @@ async fn newest_map(
     let newest = newest.map_err(StartError::Raft)?;
     // If the node has no replicas, it is refilled at once. Without this map, the next start would found the config's groups again.
     if let Err(e) = keep_map(store, &newest) {
-        tracing::warn!("cannot keep the cluster map for the next start yet: {e}");
+        tracing::warn!("cannot persist the cluster map yet: {e}");
     }
     Ok(newest)
 }
@@ -159,7 +159,7 @@ fn founding_ring(config: &Config, id: NodeId) -> Ring {
 fn recall_settings(store: &Store, node_state: &NodeState) {
     match last_settings(store) {
         Ok(last) => drop(node_state.settings.learn(&Arc::new(last.unwrap_or_default()))),
-        Err(e) => tracing::warn!("cannot read the last known settings, so the node has to ask for them: {e}"),
+        Err(e) => tracing::warn!("cannot read the saved settings; fetching them from peers: {e}"),
     }
 }
 

@@ -46,7 +46,7 @@ pub(super) struct Repairing {
 impl Repairing {
     pub async fn run(self) {
         self.meet_the_others().await;
-        self.wait_for("the shards that are left to agree on their slots".into());
+        self.wait_for("the surviving shards to agree on their slots".into());
         let limit = Instant::now() + REPAIR_TIMEOUT;
         while self.node.known_map().epoch < self.pending.epoch {
             if self.is_gone(HOME) || Instant::now() > limit {

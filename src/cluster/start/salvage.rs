@@ -95,7 +95,7 @@ pub async fn salvage(store: &Store, lost: &BTreeSet<NodeId>) -> Result<Salvaged,
     };
     let me = identity.node_id;
     if identity.refilling {
-        return refuse(format!("node {me} was still getting its data from the others"));
+        return refuse(format!("node {me} was still being refilled from its peers"));
     }
     if lost.contains(&me) {
         return refuse(format!("node {me} is the one that you want to recover"));

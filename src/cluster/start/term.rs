@@ -30,13 +30,13 @@ pub async fn learn(group: Group, router: Router, links: Links) {
         if let Some(term) = ask(&group, &others, &router, &links).await {
             match group.learn_term(term).await {
                 Ok(()) => return,
-                Err(e) => tracing::warn!(group = %group.id(), "cannot store the group's term yet: {e}"),
+                Err(e) => tracing::warn!(group = %group.id(), "cannot persist the Raft term yet: {e}"),
             }
         }
         if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
             tracing::warn!(
                 group = %group.id(),
-                "the replica here is empty, and waits until the group has a majority without it, among the nodes {others:?}"
+                "the local replica is empty, and is waiting for a quorum among the other nodes {others:?}"
             );
         }
         tokio::time::sleep(AGAIN).await;

@@ -17,8 +17,8 @@ const SOON_S: i64 = 14 * DAY_S;
 /// So many waiting replies are reported: twice the largest value, which a client needs a moment to read.
 const UNREAD_MIB: u64 = 128;
 /// What to do about a certificate.
-const RENEW: &str = "Issue a new one where tls/authority.key is, by `quorate certificate node-ID --hosts HOST`, and replace the node's \
-                     files so that its user can read them. It needs no restart.";
+const RENEW: &str = "Run `quorate certificate node-ID --hosts HOST` where the CA key tls/authority.key is, and replace the node's files, \
+                     readable by its user. No restart is needed.";
 
 /// What is known of a cluster, as far as it may be wrong.
 #[derive(Debug, Clone, Default)]
@@ -134,8 +134,8 @@ pub fn problems(signs: &Signs) -> Vec<Problem> {
     let outages = outages(&signs.lost, signs.groups).into_iter();
     let unarchived = (!signs.unarchived.is_empty()).then(|| Problem {
         severity: Severity::Warning,
-        what: format!("No node archives {}, so the present moment can't be restored", listed(&signs.unarchived)),
-        look: "Set `dir` under [archive] for all nodes, and restart them one by one. If it is set, see their logs for errors of that disk.".into(),
+        what: format!("No node archives {}, so point-in-time restore is not possible", listed(&signs.unarchived)),
+        look: "Set `dir` under [archive] on all nodes, and do a rolling restart. If it is already set, check their logs for errors on that disk.".into(),
     });
     outages
         .chain(refusal(&signs.unwritable))
@@ -173,13 +173,13 @@ fn outages(lost: &[LostGroup], count: usize) -> Vec<Problem> {
         };
         let (what, look) = if has_majority {
             (
-                format!("No leader for {groups}, though enough nodes with replicas are there"),
-                "An election takes a second or two. If this lasts, see the nodes' links, clocks, disks and logs.",
+                format!("No leader for {groups}, although a quorum of replicas is reachable"),
+                "An election takes a second or two. If this persists, check the nodes' connections, clocks, disks and logs.",
             )
         } else {
             (
                 format!("No quorum for {groups}: {}", silent(absent)),
-                "Start these nodes, or repair the network between them. The groups' keys can't be used until a majority is back.",
+                "Start these nodes, or repair the network between them. The groups' keys are unavailable until a quorum is back.",
             )
         };
         Problem {
@@ -206,16 +206,18 @@ fn refusal(unwritable: &[FullGroup]) -> Option<Problem> {
     };
     Some(Problem {
         severity: Severity::Outage,
-        what: format!("Writes are refused: {disks}, and {groups} no majority with space"),
-        look: "Free space on these disks, or enlarge them. Writes then go on by themselves; reads work meanwhile.".into(),
+        what: format!("Writes are refused: {disks}, and {groups} no quorum with free space"),
+        look:
+            "Free space on these disks, or enlarge them. Writes then resume automatically; reads still work."
+                .into(),
     })
 }
 
 fn of_node(node: &str, fault: &Fault) -> Problem {
     let (what, look) = match fault {
         Fault::DiskFull => (
-            format!("The disk of {node} is full, and it takes no writes"),
-            "Free space on that disk, or enlarge it. The node goes on by itself.",
+            format!("The disk of {node} is full, and the node refuses writes"),
+            "Free space on that disk, or enlarge it. The node resumes automatically.",
         ),
         Fault::MemoryFull => (
             format!("The memory of {node} is full, and writes are refused"),
@@ -236,35 +238,35 @@ fn of_node(node: &str, fault: &Fault) -> Problem {
         Fault::Silent(why) if why.contains(EXPIRED) => (format!("No answer from {node}: {why}"), RENEW),
         Fault::Starting(why) => (
             format!("{node} is starting and catching up: {why}"),
-            "It serves clients by itself as soon as it can. If this lasts, see what it waits for, and its log.",
+            "It will serve clients as soon as it has caught up. If this persists, check what it is waiting for, and its log.",
         ),
         Fault::Silent(why) => (
             format!("No answer from {node}: {why}"),
-            "See whether its process runs, what its log says last, and whether the network reaches it.",
+            "Check that its process is running and reachable over the network, and read the end of its log.",
         ),
         Fault::ClockOff(by) => {
             let direction = if *by < 0 { "behind" } else { "ahead" };
             let seconds = by.unsigned_abs();
             (
                 format!("The clock of {node} is {seconds} s {direction}, so it leads no group"),
-                "Set that machine's clock, and let NTP keep it right.",
+                "Correct that machine's clock, and keep it synchronized with NTP.",
             )
         }
         Fault::SlowDisk(ms) => (
-            format!("The disk of {node} is slow: a sync takes {ms} ms or more"),
-            "`iostat -x 1` shows whether another program keeps it busy. Writes are slow if a majority's disks are.",
+            format!("The disk of {node} is slow: fsync takes {ms} ms or more"),
+            "`iostat -x 1` shows whether another program keeps it busy. Writes slow down when a majority of the disks are slow.",
         ),
         Fault::SlowLink(peer, ms) => (
             format!("The link from {node} to node {peer} is slow: a round trip takes {ms} ms or more"),
-            "If `ping` between the two machines is as slow, repair the network. Otherwise see whether their processors are busy.",
+            "If `ping` between the two machines is just as slow, fix the network. Otherwise check their CPU load.",
         ),
         Fault::UnreadReplies(mib) => (
-            format!("Clients of {node} have not taken {mib} MiB of replies"),
+            format!("Clients of {node} have not read {mib} MiB of replies"),
             "`omem` in that node's `CLIENT LIST` shows which. `CLIENT KILL ID` disconnects one.",
         ),
         Fault::Refilling => (
-            format!("The data of {node} was lost, and it gets everything from the others"),
-            "That needs a majority without this node: start any that is away, and stop no other one until this is over.",
+            format!("The data of {node} was lost, and it is being refilled from its peers"),
+            "This needs a quorum without this node: start any node that is down, and stop no others until it has finished.",
         ),
     };
     let severity = if *fault == Fault::MemoryFull {
@@ -373,7 +375,7 @@ mod tests {
             all,
             [
                 "No quorum for shard-2: nodes 1 and 3 don't answer",
-                "No leader for shard-1, though enough nodes with replicas are there"
+                "No leader for shard-1, although a quorum of replicas is reachable"
             ]
         );
     }
@@ -390,7 +392,7 @@ mod tests {
             all,
             [
                 "No quorum for shard-0: nodes 2 and 3 don't answer",
-                "The disk of node 1 is full, and it takes no writes",
+                "The disk of node 1 is full, and the node refuses writes",
                 "No answer from node 2: connection refused",
                 "The clock of node 3 is 5 s behind, so it leads no group",
             ]
@@ -412,7 +414,7 @@ mod tests {
         let found = problems(&signs);
         assert_eq!(
             found[0].what,
-            "Writes are refused: the disks of nodes 1 and 2 are full, and 2 groups have no majority with space"
+            "Writes are refused: the disks of nodes 1 and 2 are full, and 2 groups have no quorum with free space"
         );
         let severities: Vec<Severity> = found.iter().map(|problem| problem.severity).collect();
         assert_eq!(
@@ -456,7 +458,7 @@ mod tests {
         let fault = Fault::of_replies(200 << 20).expect("that is too much");
         assert_eq!(
             said(&[], &[("node 1", fault)]),
-            ["Clients of node 1 have not taken 200 MiB of replies"]
+            ["Clients of node 1 have not read 200 MiB of replies"]
         );
     }
 
@@ -468,10 +470,13 @@ mod tests {
         };
         let headline = |count| headline(&problems(&signs(count)));
         assert_eq!(headline(0), "All nodes answer, and all groups have leaders");
-        assert_eq!(headline(1), "The disk of node 1 is full, and it takes no writes");
+        assert_eq!(
+            headline(1),
+            "The disk of node 1 is full, and the node refuses writes"
+        );
         assert_eq!(
             headline(3),
-            "The disk of node 1 is full, and it takes no writes (and 2 more)"
+            "The disk of node 1 is full, and the node refuses writes (and 2 more)"
         );
     }
 }

@@ -42,13 +42,10 @@ impl fmt::Display for Readiness {
         }
         self.missing
             .iter()
-            .try_for_each(|missing| writeln!(f, "not linked: {missing}"))?;
+            .try_for_each(|missing| writeln!(f, "not connected: {missing}"))?;
         self.full_disks.iter().try_for_each(|(node, level)| {
             let free = level.free >> 20;
-            writeln!(
-                f,
-                "full disk: node {node} has {free} MiB free and takes no writes"
-            )
+            writeln!(f, "full disk: node {node} has {free} MiB free and refuses writes")
         })?;
         if self.full_memory {
             writeln!(

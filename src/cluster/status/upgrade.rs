@@ -80,7 +80,7 @@ impl Upgrade {
         } else {
             waits_for.extend(releases.iter().filter_map(|(node, release)| {
                 let follows = release.as_ref()?.follows.filter(|follows| *follows < rules)?;
-                Some(format!("node {node} has replicas that follow rules {follows}"))
+                Some(format!("node {node} has replicas on rules version {follows}"))
             }));
             if waits_for.is_empty() {
                 UpgradeState::Final
@@ -128,7 +128,7 @@ impl Node {
         let mut upgrade = self.upgrade().await?;
         if upgrade.state == UpgradeState::Waiting {
             let why = upgrade.waits_for.join(", ");
-            return Err(format!("the upgrade can't be made final: {why}"));
+            return Err(format!("cannot finalize the upgrade: {why}"));
         }
         if upgrade.state == UpgradeState::Ready {
             self.agree_on(upgrade.newest).await?;
@@ -149,7 +149,7 @@ impl Node {
             Ok(PeerReply::Response(Response::Done)) => Ok(()),
             Ok(PeerReply::Response(Response::MapRefused(why))) => Err(why.to_string()),
             Ok(other) => Err(unexpected(&other).to_string()),
-            Err(error) => Err(format!("{error}. Try again, which does no harm")),
+            Err(error) => Err(format!("{error}. It is safe to retry")),
         }
     }
 }
@@ -180,7 +180,7 @@ mod tests {
         let waits = vec!["node 1 doesn't answer".to_string()];
         assert_eq!(state(2, &[None, new]), (UpgradeState::Waiting, waits));
         assert_eq!(state(2, &[new, new]), (UpgradeState::Ready, vec![]));
-        let waits = vec!["node 1 has replicas that follow rules 2".to_string()];
+        let waits = vec!["node 1 has replicas on rules version 2".to_string()];
         assert_eq!(state(3, &[new, done]), (UpgradeState::Finishing, waits));
         assert_eq!(state(3, &[done, done]), (UpgradeState::Final, vec![]));
     }

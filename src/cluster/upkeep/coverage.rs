@@ -85,8 +85,8 @@ impl Coverage {
                 tracing::info!("all groups are archived again");
             } else if now != logged {
                 tracing::warn!(
-                    "no node archives {}, so the present moment can't be restored. Set `dir` under [archive] for all nodes, and see their \
-                     logs for errors of the archive's disk",
+                    "no node archives {}, so point-in-time restore is not possible. Set `dir` under [archive] on all nodes, and check \
+                     their logs for errors on the archive disk",
                     names(&now)
                 );
             }

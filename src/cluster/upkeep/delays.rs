@@ -27,7 +27,7 @@ pub enum Delay {
 impl fmt::Display for Delay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Delay::Sync => write!(f, "syncs of the disk"),
+            Delay::Sync => write!(f, "disk fsyncs"),
             Delay::RoundTrip(peer) => write!(f, "round trips to node {peer}"),
         }
     }

@@ -155,7 +155,7 @@ impl Digests {
             Verdict::Equal => watched.settled = index,
             Verdict::Others(nodes) => {
                 watched.settled = index;
-                tracing::error!(group = %id, index, "the replicas on nodes {nodes:?} differ from the majority's");
+                tracing::error!(group = %id, index, "the replicas on nodes {nodes:?} have diverged from the majority");
             }
             Verdict::Unclear(nodes) if first => {
                 tracing::error!(

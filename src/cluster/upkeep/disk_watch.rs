@@ -97,10 +97,10 @@ fn say(level: DiskLevel) {
     let (free, reserve) = (level.free / MIB, level.reserve.div_ceil(MIB));
     if level.refuses {
         tracing::warn!(
-            "writes are refused: the disk has {free} MiB free, of which {reserve} MiB are reserved for snapshots and the log. Reads go on; \
-             writes will when there is more space"
+            "writes are refused: the disk has {free} MiB free, of which {reserve} MiB are reserved for snapshots and the log. Reads still \
+             work; writes resume when space is freed"
         );
     } else {
-        tracing::info!("writes are taken again: the disk has {free} MiB free");
+        tracing::info!("writes are accepted again: the disk has {free} MiB free");
     }
 }

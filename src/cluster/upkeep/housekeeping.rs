@@ -233,7 +233,7 @@ impl Housekeeping {
             if let Some(&to) = replicas.iter().find(with_room)
                 && group.transfer_leader(to).await
             {
-                tracing::info!(group = %group.id(), to, "handing leadership over, since the disk here is full");
+                tracing::info!(group = %group.id(), to, "transferring leadership because this node's disk is full");
             }
             return;
         }
@@ -249,7 +249,7 @@ impl Housekeeping {
         }
         let may_go = to != self.me && replicas.contains(&to) && with_room(&&to);
         if may_go && group.transfer_leader(to).await {
-            tracing::info!(group = %group.id(), to, preferred = replicas[0], "handing leadership over");
+            tracing::info!(group = %group.id(), to, preferred = replicas[0], "transferring leadership");
         }
     }
 }

@@ -202,7 +202,7 @@ impl LeaderWatch {
                 None => {}
                 Some(ClockVerdict::Off(by)) => tracing::error!("{}", clock_is_off(by)),
                 Some(ClockVerdict::Right) => {
-                    tracing::info!("this node's clock is right again: the node may lead");
+                    tracing::info!("this node's clock is back in sync: it can lead groups again");
                 }
             }
         };
@@ -286,6 +286,6 @@ pub fn clock_is_off(by: i64) -> String {
     let way = if by > 0 { "ahead of" } else { "behind" };
     let seconds = by.unsigned_abs() / 1000;
     format!(
-        "this node's clock is {seconds} s {way} the other nodes' clocks: the node leads no group until the clock is right"
+        "clock skew: this node's clock is {seconds} s {way} the other nodes' clocks: the node leads no group until its clock is corrected"
     )
 }

@@ -74,12 +74,12 @@ impl Event {
         if !self.lost.is_empty() {
             let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
             let missing = if missing.is_empty() {
-                "all nodes are linked".into()
+                "all nodes are connected".into()
             } else {
                 missing.join("; ")
             };
             tracing::error!(
-                "no leader with a quorum for {}: their keys cannot be used here ({missing})",
+                "no leader with a quorum for {}: their keys are unavailable on this node ({missing})",
                 names(&self.lost)
             );
         }

@@ -101,18 +101,20 @@ impl Relieving {
             .ask_member(self.router.leader(shard), shard, &PeerRequest::SlotLoads, limit);
         let Some(PeerReply::SlotLoads(slots)) = asked.await else {
             tracing::info!(
-                "{shard} has far more {measure} than others, but its leader doesn't tell in which slots"
+                "cannot rebalance: {shard} has far more {measure} than others, but its leader did not report the load per slot"
             );
             return false;
         };
         let Some((to, slots)) = relief(loads, over, slots) else {
             tracing::info!(
-                "{shard} has far more {measure} than others, but its slots would overload another shard"
+                "cannot rebalance: {shard} has far more {measure} than others, but its slots would overload another shard"
             );
             return false;
         };
         let count = slots.len();
-        tracing::info!("{shard} has far more {measure} than others, so it gives {count} slots to shard-{to}");
+        tracing::info!(
+            "rebalancing: {shard} has far more {measure} than others, so it gives {count} slots to shard-{to}"
+        );
         let changes = vec![
             MapChange::Owners(self.first_owners.clone()),
             MapChange::GiveSlots { from, to, slots },

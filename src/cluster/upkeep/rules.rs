@@ -100,7 +100,7 @@ impl Raising {
         let group = group.clone();
         tokio::spawn(async move {
             match group.propose(Request::anonymous(Body::Rules(rules))).await {
-                Ok(_) => tracing::debug!(group = %group.id(), "entries follow rules {rules}"),
+                Ok(_) => tracing::debug!(group = %group.id(), "log entries now use rules version {rules}"),
                 Err(e) => tracing::debug!(group = %group.id(), "rules {rules} are not logged yet: {e}"),
             }
         });

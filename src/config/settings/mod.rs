@@ -75,8 +75,7 @@ pub(super) fn check_key(key: &str, value: &Value) -> Result<(), Wrong> {
 
 fn parse(key: &str, value: &Value) -> Result<(Setting, u64), String> {
     let setting = Setting::named(key.replace('_', "-").as_bytes());
-    let setting =
-        setting.ok_or("there is no such setting that CONFIG SET could change: see docs/settings.md")?;
+    let setting = setting.ok_or("not a setting that CONFIG SET can change: see docs/settings.md")?;
     let right = setting.name().replace('-', "_");
     if matches!(setting, Setting::MaxMemory | Setting::MaxMemoryPolicy) {
         return Err(format!("set `{right}` under [limits]"));

@@ -50,11 +50,11 @@ impl Attempts {
         }
         let user = match user {
             Some(user) => format!("the user {:?}", String::from_utf8_lossy(user)),
-            None => "a user who doesn't exist".into(),
+            None => "an unknown user".into(),
         };
         tracing::warn!(
             client,
-            "a login as {user} has failed. Failures from this address: {count}"
+            "authentication failed for {user}. Failures from this address: {count}"
         );
     }
 

@@ -15,8 +15,7 @@ use super::refusals::{Context, Refusal, Refusals, kept};
 use crate::base::Reply;
 use crate::cluster::KnownUsers;
 
-const UNSURE: &str =
-    "CLUSTERDOWN this node is cut off, and doesn't know whether its users are still right. Nothing was done";
+const UNSURE: &str = "CLUSTERDOWN this node is cut off from the cluster and cannot confirm that its ACL users are current. The command was not executed";
 
 /// Why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -32,9 +32,7 @@ pub struct Limits {
 pub enum Limited {
     #[error("ERR max number of clients reached for this user (limit:connections)")]
     Connections,
-    #[error(
-        "TRYAGAIN this user has sent as many requests in this second as it may (limit:requests). Nothing was done"
-    )]
+    #[error("TRYAGAIN rate limit exceeded for this user (limit:requests). The command was not executed")]
     Requests,
 }
 

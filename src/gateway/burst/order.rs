@@ -23,8 +23,7 @@ pub struct Order {
 /// The reply to a write that is refused because of an earlier failure.
 #[must_use]
 pub fn after_failure() -> Reply {
-    let why =
-        "this command was not executed, because one that was sent before it in the same pipeline has failed";
+    let why = "this command was not executed, because an earlier command in the same pipeline failed";
     Reply::err(Error::Retry(why.into()).to_string())
 }
 

@@ -40,9 +40,9 @@ own! {
     "script" -2 false "LOAD, EXISTS, FLUSH scripts by their SHA-1; KILL ends those that run on this node.";
     "function" -2 false "LOAD, DELETE, LIST, DUMP, RESTORE, FLUSH: libraries of functions, durable on all nodes. KILL, STATS: of those that run on this node.";
     "time" 1 false "Returns the server's time.";
-    "publish" 3 false "Sends a message to a channel, at whichever node it is listened to; replies how many hear it.";
+    "publish" 3 false "Publishes a message to a channel's subscribers on all nodes; returns how many received it.";
     "spublish" 3 false "Sends a message to a shard channel.";
-    "pubsub" -2 false "CHANNELS, NUMSUB, NUMPAT, SHARDCHANNELS, SHARDNUMSUB: what is listened to in the cluster.";
+    "pubsub" -2 false "CHANNELS, NUMSUB, NUMPAT, SHARDCHANNELS, SHARDNUMSUB: subscriptions in the whole cluster.";
     "subscribe" -2 true "Listens to channels.";
     "psubscribe" -2 true "Listens to channels whose names match patterns.";
     "ssubscribe" -2 true "Listens to shard channels.";
@@ -57,7 +57,7 @@ own! {
     "watch" -2 true "Monitors changes to keys to determine the execution of a transaction.";
     "unwatch" 1 false "Forgets about watched keys of a transaction.";
     "config" -2 false "GET, SET, REWRITE, RESETSTAT: settings, which the cluster stores for all nodes.";
-    "slowlog" -2 false "GET, LEN, RESET: commands of this node's clients that took long.";
+    "slowlog" -2 false "GET, LEN, RESET: slow commands of this node's clients.";
     "latency" -2 false "LATEST, HISTORY, RESET, GRAPH, DOCTOR, HISTOGRAM: how long this node's commands take.";
     "module" -2 false "LIST: none, for there are no modules.";
     "memory" -2 false "USAGE key; STATS, DOCTOR, PURGE, MALLOC-STATS of the process.";
@@ -71,8 +71,8 @@ own! {
     "bgsave" -1 false "Begins to write snapshots of this node's replicas.";
     "lastsave" 1 false "Returns when this node has last written a snapshot.";
     "bgrewriteaof" 1 false "Refused: there is no append-only file.";
-    "shutdown" -1 true "Stops this node in order.";
-    "wait" 3 false "Waits until so many other replicas have what the connection has written; replies how many have.";
+    "shutdown" -1 true "Shuts this node down gracefully.";
+    "wait" 3 false "Waits until the given number of other replicas have the connection's writes; returns how many do.";
     "waitaof" 4 false "As WAIT, for writes that are on disk, as all acknowledged ones are.";
     "lolwut" -1 false "Shows a drawing, and the version.";
     "acl" -2 false "SETUSER, DELUSER, GETUSER, LIST, USERS, WHOAMI, CAT, GENPASS, DRYRUN, LOG, LOAD, SAVE: users and what they may do, on all nodes.";

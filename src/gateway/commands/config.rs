@@ -106,18 +106,21 @@ const REASONS: &[(&[&str], &str)] = &[
         &["bind", "port", "dir", "unixsocket", "tls-port"],
         "the cluster's config file sets addresses and directories",
     ),
-    (&["maxclients"], "limits.connections in the config file sets it"),
+    (
+        &["maxclients"],
+        "set limits.connections in the config file instead",
+    ),
     (
         &["masterauth", "masteruser"],
         "nodes don't log in to each other as clients do",
     ),
     (
         &["protected-mode"],
-        "requirepass and ACL SETUSER decide who may do what, wherever clients are",
+        "use requirepass and ACL SETUSER, which apply to clients from any address",
     ),
     (
         &["loglevel", "logfile"],
-        "the option --log of the program, or QUORATE_LOG, sets what is logged",
+        "set the log level with --log or QUORATE_LOG instead",
     ),
     (
         &[
@@ -340,7 +343,7 @@ pub async fn stored(node: &Node, args: &[Bytes]) -> Reply {
             {
                 Ok(settings) => done(node.reset_settings(&settings).await),
                 Err(name) => Reply::err(format!(
-                    "ERR '{:.64}' is no setting that CONFIG SET changes",
+                    "ERR '{:.64}' is not a setting that CONFIG SET can change",
                     name.escape_debug().to_string()
                 )),
             }

@@ -63,7 +63,7 @@ pub fn named(name: &[u8]) -> Option<CopiedShard> {
 async fn copy(node: &Node) -> Result<ClusterCopy> {
     match node.copy_all().await {
         Err(error) if error.is_disk_full() => {
-            tracing::warn!("the keys of an export are not all of the same moment: {error}");
+            tracing::warn!("the export is not a point-in-time snapshot: {error}");
             node.copy_each().await
         }
         copied => copied,

@@ -45,7 +45,7 @@ pub fn routes(node: &Node) -> Reply {
 pub async fn remove(node: &Node, id: &[u8], leaves: bool) -> Reply {
     match text(id).parse::<NodeId>() {
         Ok(id) => done(node.change_map(MapChange::Leaves(id, leaves)).await),
-        Err(_) => Reply::err("ERR the id of a node is a number"),
+        Err(_) => Reply::err("ERR the node id must be a number"),
     }
 }
 

@@ -52,9 +52,7 @@ pub async fn script(node: &Node, args: &[Bytes]) -> Reply {
             Err(reply) => reply,
             Ok(()) => match node.load_script(body).await {
                 Some(name) => Reply::bulk(name),
-                None => {
-                    Reply::err("ERR too many bytes of scripts are known already: SCRIPT FLUSH forgets them")
-                }
+                None => Reply::err("ERR the script cache is full: run SCRIPT FLUSH"),
             },
         },
         (b"exists", [_, ..]) => {
@@ -75,7 +73,7 @@ pub async fn script(node: &Node, args: &[Bytes]) -> Reply {
             _ => Reply::ok(),
         },
         (b"debug", [word]) if word.eq_ignore_ascii_case(b"no") => Reply::ok(),
-        (b"debug", [_]) => Reply::err("ERR there is no debugger for scripts"),
+        (b"debug", [_]) => Reply::err("ERR SCRIPT DEBUG is not supported"),
         (b"load" | b"exists" | b"flush" | b"kill" | b"debug", _) => arity(&format!("script|{}", text(&sub))),
         _ => Reply::err(format!(
             "ERR unknown subcommand '{}'. Try SCRIPT HELP.",

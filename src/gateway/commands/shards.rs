@@ -22,12 +22,12 @@ pub async fn shards(node: &Node, args: &[Bytes]) -> Reply {
         }
         [sub, number] if sub.eq_ignore_ascii_case(b"set") => match text(number).parse::<u16>() {
             Ok(shards) => done(node.set_shards(shards).await),
-            Err(_) => Reply::err("ERR the number of shards is a number from 1 to 1024"),
+            Err(_) => Reply::err("ERR the number of shards must be 1 to 1024"),
         },
         [sub] if sub.eq_ignore_ascii_case(b"stop") => done(node.stop_slots().await),
         [sub, from, to, rest @ ..] if sub.eq_ignore_ascii_case(b"move") && rest.len() < 2 => {
             let (Some(from), Some(to)) = (shard(from), shard(to)) else {
-                return Reply::err("ERR a shard is a number, or its name as in shard-2");
+                return Reply::err("ERR expected a shard number, or a name such as shard-2");
             };
             if from == to {
                 return Reply::err("ERR the two shards are the same");
@@ -36,7 +36,7 @@ pub async fn shards(node: &Node, args: &[Bytes]) -> Reply {
                 .first()
                 .map_or(Some(Giving::Tenth), |slots| giving(&text(slots)))
             else {
-                return Reply::err("ERR slots are a number of them, or ranges as in 0-99,200-200");
+                return Reply::err("ERR expected a number of slots, or ranges such as 0-99,200-200");
             };
             match node.give_slots(from, to, which).await {
                 Ok(slots) => Reply::count(slots),

@@ -38,7 +38,7 @@ pub async fn txn(node: &Node, args: &[Bytes]) -> Reply {
         (b"wait", [ms]) => match limit(ms) {
             Some(limit) => word(node.wait_for(id, limit).await),
             None => Reply::err(format!(
-                "ERR TXN WAIT wants milliseconds from 0 to {TXN_WAIT_MS_MAX}"
+                "ERR the timeout of TXN WAIT must be 0 to {TXN_WAIT_MS_MAX} milliseconds"
             )),
         },
         _ => Reply::err(USAGE),

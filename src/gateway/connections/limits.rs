@@ -23,7 +23,7 @@ pub fn log_limits(node: &Node) {
     let backlog = backlog();
     if backlog < BACKLOG_MIN {
         tracing::warn!(
-            "clients that connect at the same time may wait for seconds: the accept queue holds only {backlog} (net.core.somaxconn)"
+            "bursts of new connections may stall for seconds: the listen backlog is only {backlog} (net.core.somaxconn)"
         );
     }
 }

@@ -120,7 +120,7 @@ impl<'a> Told<'a> {
 #[must_use]
 pub fn summary(parts: &[Part]) -> String {
     if parts.is_empty() {
-        return "no step took long: it waited at its gateway, or between nodes".into();
+        return "no slow step: the time was spent queued at the gateway or between nodes".into();
     }
     let named = parts.iter().take(NAMED_MAX).map(|part| {
         let (name, node, spent) = (&part.name, part.node, part.spent);

@@ -144,11 +144,11 @@ async fn guard(
         Err(Refused::Unsure) => unavailable("this node is cut off").into_response(),
         // A browser lets people log in only after a 401.
         Err(Refused::Denied(_) | Refused::Limited(_)) if is_named || !is_console => {
-            (StatusCode::FORBIDDEN, "the user has no right to this\n").into_response()
+            (StatusCode::FORBIDDEN, "permission denied for this user\n").into_response()
         }
         Err(_) => {
             let asks = [(header::WWW_AUTHENTICATE, "Basic realm=\"quorate\"")];
-            (StatusCode::UNAUTHORIZED, asks, "a user and password are needed\n").into_response()
+            (StatusCode::UNAUTHORIZED, asks, "authentication required\n").into_response()
         }
     }
 }

@@ -43,8 +43,8 @@ fn warning(config: &Config, section: &NodeSection, asks: bool) -> Option<String>
         return None;
     }
     let mut text = String::from(
-        "whoever reaches this node's ports can read and change all data. Let only machines that you trust reach them, or add lines to the \
-         config file of all nodes (docs/security.md and docs/tls.md explain them):",
+        "anyone who can reach this node's ports can read and change all data. Restrict them to trusted machines, or add these lines to the \
+         config file of all nodes (see docs/security.md and docs/tls.md):",
     );
     if lets_clients_in {
         text += PASSWORD;

@@ -119,7 +119,7 @@ impl Server {
             Err(_) => Err(server
                 .join()
                 .err()
-                .unwrap_or_else(|| ServerError::Fatal("ended at once".into()))),
+                .unwrap_or_else(|| ServerError::Fatal("stopped without a graceful shutdown".into()))),
         }
     }
 

@@ -61,12 +61,15 @@ pub async fn watch(node: Node) {
         let missing = node.missing();
         let (lost, mut back) = away.look(&missing, Instant::now());
         for missing in lost {
-            tracing::warn!("no link to {missing}");
+            tracing::warn!("no connection to {missing}");
         }
         // The others were removed from the cluster.
         back.retain(|(peer, _)| node.connected().contains(peer));
         for (peer, after) in back {
-            tracing::info!("node {peer} is linked, after {} s without it", after.as_secs());
+            tracing::info!(
+                "node {peer} is connected after {} s without a connection",
+                after.as_secs()
+            );
         }
     }
 }

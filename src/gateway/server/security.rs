@@ -103,7 +103,7 @@ impl Security {
         }
         if self.allow_unproven {
             tracing::warn!(
-                "nodes that prove nothing are let in. Once all nodes have their certificates and secrets, remove `allow_unproven`"
+                "unauthenticated peers are accepted. Once all nodes have their certificates and secrets, remove `allow_unproven`"
             );
         }
     }

@@ -145,8 +145,8 @@ impl Starting {
             None => "the node is reading its data".into(),
             Some(links) if links.missing().is_empty() => "the node is loading its data".into(),
             Some(links) => format!(
-                "the node is waiting for peers to form or join a cluster: {}. If all of them were removed from the cluster, let this \
-                 machine join as a new node (`quorate init node`)",
+                "the node is waiting for peers to bootstrap or join a cluster: {}. If all of them were removed from the cluster, join this \
+                 machine as a new node (`quorate init node`)",
                 list(&links.missing())
             ),
         }
@@ -163,14 +163,14 @@ impl Starting {
                 .is_ok()
             {
                 if !told.is_empty() {
-                    tracing::info!("clients are served");
+                    tracing::info!("serving clients");
                 }
                 break;
             }
             next = CHECK_INTERVAL;
             let now = self.waits_for();
             if now != told {
-                tracing::warn!("clients are not served yet: {now}");
+                tracing::warn!("not serving clients yet: {now}");
                 told = now;
                 next = LOG_INTERVAL;
             }
@@ -315,7 +315,7 @@ fn answer(request: &[bytes::Bytes], mode: &str, why: &str, out: &mut String) -> 
 fn list(missing: &[Missing]) -> String {
     let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
     if missing.is_empty() {
-        return "all nodes are linked".into();
+        return "all nodes are connected".into();
     }
     missing.join("; ")
 }

@@ -39,7 +39,7 @@ pub async fn leave(starting: &Starting, shared: &Shared, node: &Node) {
         if timeout(ANSWERS, answered).await.is_err() {
             let left = shared.connections.load(Ordering::Relaxed);
             tracing::warn!(
-                "{left} client(s) are disconnected, though their commands still run or they haven't taken all replies"
+                "closing {left} client connection(s) that still have running commands or unread replies"
             );
         }
         // The others may have given groups back meanwhile.
@@ -51,7 +51,10 @@ pub async fn leave(starting: &Starting, shared: &Shared, node: &Node) {
 async fn hand_over(node: &Node) {
     let left = node.hand_over_all(Instant::now() + HAND_OVER).await;
     if !left.is_empty() {
-        tracing::info!("no other node can lead {} group(s) now", left.len());
+        tracing::info!(
+            "cannot transfer leadership of {} group(s): no other node can take over now",
+            left.len()
+        );
     }
 }
 

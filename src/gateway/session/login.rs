@@ -176,7 +176,7 @@ impl Session {
         }
         let Some(requests) = multi.requests.take() else {
             return Err(Reply::err(
-                "EXECABORT Transaction discarded because the cluster has got its first users meanwhile. Send it again",
+                "EXECABORT Transaction discarded because ACL users were enabled while it was queued. Send it again",
             ));
         };
         for ((_, queued), request) in multi.queue.iter_mut().zip(&requests) {
@@ -204,7 +204,7 @@ impl Session {
         }
         let Some(request) = self.blocked.take() else {
             return Err(Reply::err(
-                "UNBLOCKED the cluster has got its first users meanwhile. Send the command again",
+                "UNBLOCKED ACL users were enabled while the command was blocked. Send the command again",
             ));
         };
         // It was counted when it came.

@@ -16,7 +16,7 @@ impl Session {
             .as_ref()
             .is_some_and(|listener| !listener.to.is_empty())
         {
-            return Reply::err("ERR a connection that listens to channels cannot MONITOR: UNSUBSCRIBE first");
+            return Reply::err("ERR MONITOR is not allowed on a subscribed connection: UNSUBSCRIBE first");
         }
         self.listener = Some(self.shared.monitors.begin(self.state.id));
         self.monitors = true;

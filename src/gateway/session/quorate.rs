@@ -60,7 +60,7 @@ impl Session {
             }
             // Otherwise `take_call` has run it.
             [sub, _, _, _, _, ..] if sub.eq_ignore_ascii_case(b"call") => Reply::err(
-                "ERR CALL can't be used in MULTI, after ONCE, or on a connection that listens to channels",
+                "ERR QUORATE CALL is not allowed inside MULTI, after QUORATE ONCE, or on a subscribed connection",
             ),
             _ => Reply::err("ERR unknown subcommand or wrong number of arguments for 'quorate'"),
         }

@@ -158,7 +158,7 @@ impl Session {
         }
         tracing::info!(
             client = id,
-            "SYNC: all data was sent. A Redis that replicates this node gets no later writes: end that by REPLICAOF NO ONE"
+            "SYNC: transfer complete. Later writes are not replicated, so run REPLICAOF NO ONE on a Redis that replicates this node"
         );
         self.accompany(stream).await
     }

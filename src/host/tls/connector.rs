@@ -62,7 +62,7 @@ fn of_system() -> Result<Arc<RootCertStore>, FileError> {
     let found = rustls_native_certs::load_native_certs();
     store.add_parsable_certificates(found.certs);
     if store.is_empty() {
-        let why = "this system trusts no authorities. Name the file of the one that has issued the nodes' certificates";
+        let why = "the system trust store has no CA certificates. Give the file of the CA that issued the nodes' certificates";
         return Err(FileError::new(Path::new("TLS"), why));
     }
     Ok(Arc::new(store))

@@ -108,7 +108,7 @@ impl NodeFiles {
         match (&self.authority, &contents.authority) {
             (Some(file), Some(text)) => authorities(file, text),
             _ => {
-                let why = "others are to show certificates, too, but no `authority` is set that may have issued them";
+                let why = "verifying client or peer certificates needs a CA, but `authority` is not set";
                 Err(FileError::new(&self.certificate, why))
             }
         }
@@ -144,7 +144,8 @@ impl NodeFiles {
         let wrong = |why: String| FileError::new(&self.certificate, why);
         let unusable = |e: Error| wrong(format!("can't be used: {e}"));
         let shared = ServerName::try_from(name.to_owned());
-        let shared = shared.map_err(|_| wrong(format!("`node_name` is {name:?}, which is no host name")))?;
+        let shared =
+            shared.map_err(|_| wrong(format!("`node_name` is {name:?}, which is not a valid host name")))?;
         let (first, others) = own
             .key
             .cert
@@ -168,7 +169,7 @@ impl NodeFiles {
         if let Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) = issued {
             let authority = self.authority.as_deref().unwrap_or(&self.certificate);
             return Err(wrong(format!(
-                "was not issued by an authority in {}",
+                "was not issued by a CA in {}",
                 authority.display()
             )));
         }
@@ -229,7 +230,7 @@ impl Renewable for Credentials {
         let current = self.now.read();
         let (from, until) = (&current.certificate.valid_from, &current.certificate.valid_until);
         let file = self.files.certificate.display();
-        let advice = "Replace it and its key; the node reads them again by itself";
+        let advice = "Replace it and its key; the node reloads them automatically";
         if now < from.at {
             return Some(format!(
                 "{file}: is valid only from {}. Is this machine's clock right?",

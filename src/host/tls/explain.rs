@@ -19,9 +19,7 @@ pub(super) fn explain(error: io::Error) -> io::Error {
 fn words(error: &Error) -> Option<String> {
     Some(match error {
         Error::InvalidCertificate(why) => match why {
-            CertificateError::UnknownIssuer => {
-                "its certificate is from an authority that isn't trusted here".into()
-            }
+            CertificateError::UnknownIssuer => "its certificate is from an untrusted CA".into(),
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => format!("its {EXPIRED}"),
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
                 "its certificate isn't valid yet: is this machine's clock right?".into()
@@ -32,15 +30,15 @@ fn words(error: &Error) -> Option<String> {
             _ => return None,
         },
         Error::AlertReceived(alert) => match alert {
-            AlertDescription::CertificateRequired => "it wants a certificate from this side".into(),
+            AlertDescription::CertificateRequired => "it requires a client certificate".into(),
             AlertDescription::CertificateExpired => format!("it says that this side's {EXPIRED}"),
-            AlertDescription::UnknownCA => "it doesn't trust the authority of this side's certificate".into(),
+            AlertDescription::UnknownCA => "it doesn't trust the CA of this side's certificate".into(),
             AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
                 "it doesn't accept this side's certificate".into()
             }
             _ => return None,
         },
-        Error::NoCertificatesPresented => "it has shown no certificate".into(),
+        Error::NoCertificatesPresented => "it presented no certificate".into(),
         Error::InvalidMessage(_) => "it doesn't speak TLS".into(),
         _ => return None,
     })

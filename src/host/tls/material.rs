@@ -50,7 +50,7 @@ pub(super) struct Own {
 /// Parses all certificates of a file.
 fn certificates(file: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let found: Result<Vec<_>, pem::Error> = CertificateDer::pem_slice_iter(text).collect();
-    let found = found.map_err(|e| FileError::new(file, format!("is damaged: {e}")))?;
+    let found = found.map_err(|e| FileError::new(file, format!("is corrupt: {e}")))?;
     if found.is_empty() {
         let why = "has no certificate. It must be a PEM file, with a line -----BEGIN CERTIFICATE-----";
         return Err(FileError::new(file, why));
@@ -67,7 +67,7 @@ impl Own {
         let chain = certificates(file, text)?;
         #[cfg(feature = "server")]
         let certificate =
-            Certificate::read(&chain[0]).ok_or_else(|| FileError::new(file, "has a damaged certificate"))?;
+            Certificate::read(&chain[0]).ok_or_else(|| FileError::new(file, "has a corrupt certificate"))?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|e| match e {
             pem::Error::NoItemsFound if contains(key, b"ENCRYPTED PRIVATE KEY") => {
                 let why = "is protected by a passphrase. Store it without: openssl pkey -in OLD -out NEW";
@@ -78,7 +78,7 @@ impl Own {
                     "has no private key. It must be a PEM file, with a line -----BEGIN PRIVATE KEY-----";
                 FileError::new(key_file, why)
             }
-            e => FileError::new(key_file, format!("is damaged: {e}")),
+            e => FileError::new(key_file, format!("is corrupt: {e}")),
         })?;
         let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|e| match e {
             Error::InconsistentKeys(_) => {
@@ -145,7 +145,7 @@ mod tests {
                 &two.key,
                 "k.pem: is not the key of the certificate in c.pem",
             ),
-            (&one.certificate[..100], &one.key, "c.pem: is damaged"),
+            (&one.certificate[..100], &one.key, "c.pem: is corrupt"),
         ] {
             let error = parse(certificate, key).expect_err(expected);
             assert!(error.starts_with(expected), "{expected:?}: {error}");

@@ -56,7 +56,7 @@ impl Links {
             address: address.to_owned(),
             why: troubles
                 .get(&node)
-                .map_or_else(|| "no link yet".into(), |trouble| trouble.why.clone()),
+                .map_or_else(|| "not connected yet".into(), |trouble| trouble.why.clone()),
         });
         shown.collect()
     }
@@ -73,14 +73,14 @@ impl Links {
         );
         // The link is tried again every second, and the same reason isn't logged again.
         if before.is_none_or(|before| before.why != why) {
-            tracing::warn!(peer = node, "no link: {why}");
+            tracing::warn!(peer = node, "not connected: {why}");
         }
     }
 
     fn note_unreachable(&self, node: NodeId, error: &io::Error) {
         let why = match error.kind() {
             io::ErrorKind::ConnectionRefused => "connection refused".into(),
-            io::ErrorKind::TimedOut => format!("no answer within {CONNECT_TIMEOUT:?}"),
+            io::ErrorKind::TimedOut => format!("connection timed out after {CONNECT_TIMEOUT:?}"),
             _ => error.to_string(),
         };
         self.inner
@@ -118,7 +118,7 @@ impl Links {
             match self.connect(peer, &mut place).await {
                 Ok(stream) => match self.run(stream, Some(peer)).await {
                     Ok(()) => delay = DIAL_MIN_MS,
-                    Err(e) => tracing::debug!(peer, %addr, "link refused: {e}"),
+                    Err(e) => tracing::debug!(peer, %addr, "handshake refused: {e}"),
                 },
                 Err(e) => tracing::debug!(peer, %addr, "cannot connect: {e}"),
             }

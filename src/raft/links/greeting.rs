@@ -77,9 +77,9 @@ async fn receive<T: DeserializeOwned>(stream: &mut Stream) -> io::Result<T> {
 pub(super) fn wants(first: usize) -> Option<&'static str> {
     let first = u32::try_from(first).unwrap_or_default().to_be_bytes();
     match first {
-        PROOF_MARK => Some("it wants proof of the cluster's secret: set `secret_file` under [peers]"),
+        PROOF_MARK => Some("it requires the cluster's secret: set `secret_file` under [peers]"),
         // An alert of TLS.
-        [21, 3, ..] => Some("it wants TLS: set the port \"peer\" under [tls]"),
+        [21, 3, ..] => Some("it requires TLS: add the port \"peer\" under [tls]"),
         _ => None,
     }
 }

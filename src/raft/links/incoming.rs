@@ -108,10 +108,12 @@ impl Incoming {
             .lock()
             .is_some_and(|until| Instant::now() < until)
         {
-            return Err(io::Error::other("receiving the last one has failed: pausing"));
+            return Err(io::Error::other(
+                "backing off after the last snapshot transfer failed",
+            ));
         }
         if self.reading.lock().contains(&group) {
-            return Err(io::Error::other("another one is being read"));
+            return Err(io::Error::other("another snapshot is being loaded"));
         }
         Ok(())
     }

@@ -270,7 +270,7 @@ impl Links {
         let mine = self.inner.greeting.lock().clone();
         let greeted = tokio::time::timeout(HELLO_TIMEOUT, greet(&mut stream, &mine))
             .await
-            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no hello in time"))?;
+            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "handshake timed out"))?;
         if newcomers::is_newcomer(&greeted) {
             return self.serve_newcomer(stream).await;
         }
@@ -315,7 +315,7 @@ impl Links {
         drop(queue);
         let ended = tokio::select! { biased; r = writer => r, r = reader => r };
         if let Err(e) = ended {
-            tracing::debug!(peer, "link broke: {e}");
+            tracing::debug!(peer, "peer connection lost: {e}");
         }
         // In this order: each call that is in the queue is then also in `pending`, so its caller learns that the link broke.
         frames.close();

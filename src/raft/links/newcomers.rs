@@ -133,7 +133,7 @@ pub async fn ask_as_newcomer(
 ) -> Result<Bytes, Unanswered> {
     let mut stream = connect(network, address).await?;
     let hello = tokio::time::timeout(HELLO_TIMEOUT, introduce(&mut stream)).await;
-    let no_hello = "it takes connections, but says nothing; is it the port for other nodes?";
+    let no_hello = "it accepts connections but doesn't respond; is this the peer port?";
     let version = hello.unwrap_or_else(|_| Err(Unanswered::Away(no_hello.into())))?;
     // A newer program knows this one's request as long as it forms links with it.
     if version < *versions().start() {
@@ -144,7 +144,7 @@ pub async fn ask_as_newcomer(
         read_message(&mut stream, ANSWER_BYTES_MAX).await
     };
     let answer = tokio::time::timeout(ANSWER_TIMEOUT, asking).await;
-    let answer = answer.map_err(|_| Unanswered::Away("no answer in time".into()))??;
+    let answer = answer.map_err(|_| Unanswered::Away("timed out".into()))??;
     if answer.is_empty() {
         return Err(Unanswered::Away("it is starting".into()));
     }
@@ -161,7 +161,7 @@ async fn connect(network: &dyn Network, address: &str) -> Result<Stream, Unanswe
         let why = match connected {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(e)) => Unanswered::from(e),
-            Err(_) => Unanswered::Away(format!("no answer within {CONNECT_TIMEOUT:?}")),
+            Err(_) => Unanswered::Away(format!("connection timed out after {CONNECT_TIMEOUT:?}")),
         };
         failed = failed.or(Some(why));
     }
@@ -188,7 +188,7 @@ async fn introduce(stream: &mut Stream) -> Result<u32, Unanswered> {
     let mut hello = vec![0; length];
     stream.read_exact(&mut hello).await?;
     let version = codec::decode_first::<u32>(&hello);
-    version.map_err(|e| Unanswered::Away(format!("its hello can't be read: {e}")))
+    version.map_err(|e| Unanswered::Away(format!("cannot decode its handshake: {e}")))
 }
 
 #[cfg(test)]

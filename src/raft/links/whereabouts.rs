@@ -50,7 +50,7 @@ impl Whereabouts {
         if found.is_ok() {
             self.looking = None;
         }
-        let late = || io::Error::other(format!("the look-up of {} takes long", self.address));
+        let late = || io::Error::other(format!("DNS lookup of {} timed out", self.address));
         match found.unwrap_or_else(|_| Err(late())) {
             Ok(found) => self.known = found,
             Err(e) if self.known.is_empty() => return Err(e),

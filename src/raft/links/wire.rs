@@ -134,10 +134,10 @@ pub enum LinkError {
     #[error("node {0} is not connected")]
     NotConnected(NodeId),
     /// The call was not sent, since the link's queue is full.
-    #[error("the link to node {0} is full")]
+    #[error("the send queue to node {0} is full (backpressure)")]
     Full(NodeId),
     /// The call may have arrived.
-    #[error("the link to node {0} broke")]
+    #[error("the connection to node {0} was lost")]
     Broken(NodeId),
     /// The call was not sent, since the peer's program doesn't know it.
     #[error("node {node} speaks wire version {version}, and this needs {since}: upgrade that node")]

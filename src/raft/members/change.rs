@@ -39,9 +39,12 @@ impl fmt::Display for Changing {
         match self {
             Changing::Adds { entries, bytes } => {
                 let mib = bytes.div_ceil(1 << 20);
-                write!(f, "the new replica lacks {entries} log entries, about {mib} MiB")
+                write!(
+                    f,
+                    "the new replica is {entries} log entries behind, about {mib} MiB"
+                )
             }
-            Changing::Joint => write!(f, "the replicas are agreeing on their new members"),
+            Changing::Joint => write!(f, "the membership change is being committed"),
             Changing::HandsOver { to } => write!(f, "node {to} is taking over as leader"),
             Changing::Done(voters) => write!(f, "done: the replicas are on nodes {voters:?}"),
         }
@@ -189,7 +192,7 @@ impl Group {
             Step::HandOver => return Ok(self.hand_over(&known.members.next_voters(), electable).await),
             Step::Done => return Ok(Changing::Done(known.members.next_voters())),
         };
-        tracing::info!(group = %self.inner.id, ?step, "changing the members");
+        tracing::info!(group = %self.inner.id, ?step, "changing the Raft membership");
         self.log_change(changes, known.id).await?;
         Ok(match step {
             Step::AddLearner(_) => self.progress(None),

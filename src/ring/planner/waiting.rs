@@ -124,13 +124,13 @@ impl fmt::Display for Waiting {
             }
             Waiting::NoMajority { group, away } => write!(
                 f,
-                "{group} can't change its replicas until a majority of them is back: {} away",
+                "{group} can't change its replicas until it has a quorum again: {} down",
                 nodes(away)
             ),
             Waiting::NoNode { group, why } => write!(
                 f,
-                "{group} needs another node for a replica, because {}, but no other node can take it: \
-                 start those that are away, free space on full ones, or add one",
+                "{group} needs another node for a replica, because {}, but no other node can take it: start those that are down, free \
+                 space on full ones, or add one",
                 reason(*why)
             ),
             Waiting::Queued {
@@ -156,7 +156,7 @@ impl fmt::Display for Waiting {
                 irreplaceable,
             } => {
                 let (away, has) = (seconds(*ms), count(*replicas));
-                write!(f, "node {node} has been away for {away}, with {has}")?;
+                write!(f, "node {node} has been down for {away}, with {has}")?;
                 match replaced_in {
                     _ if *irreplaceable => {
                         f.write_str(" that no other node can take: start it again, or add a node")
@@ -176,9 +176,9 @@ impl fmt::Display for Waiting {
 impl fmt::Display for HeldUp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            HeldUp::Away(node) => write!(f, "it waits for node {node}, which is away"),
+            HeldUp::Away(node) => write!(f, "it waits for node {node}, which is down"),
             HeldUp::Full(node) => write!(f, "it waits for node {node}, whose disk or memory is full"),
-            HeldUp::NoMajority => write!(f, "it waits until a majority of its replicas is back"),
+            HeldUp::NoMajority => write!(f, "it waits for a quorum of its replicas"),
         }
     }
 }
@@ -196,9 +196,9 @@ fn described(step: &Move) -> String {
 fn reason(why: Why) -> &'static str {
     match why {
         Why::TooFew => "it has too few",
-        Why::Leaves => "a node leaves",
+        Why::Leaves => "a node is leaving",
         Why::Lost => "a node is lost",
-        Why::Balance => "replicas are spread evenly",
+        Why::Balance => "replicas are being rebalanced",
     }
 }
 

@@ -175,7 +175,12 @@ impl StateFile {
     /// # Errors
     /// The file can't be read or is damaged, or `take` has failed.
     pub fn read(&self, mut take: impl FnMut(&[u8]) -> Result<(), String>) -> io::Result<()> {
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "it is damaged");
+        let damaged = || {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the file is corrupt (truncated, or a bad header or checksum)",
+            )
+        };
         let mut file = File::open(&self.path)?;
         let around = (STATE_MAGIC.len() + SUM_BYTES) as u64;
         let mut left = file.metadata()?.len().checked_sub(around).ok_or_else(damaged)?;

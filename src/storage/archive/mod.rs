@@ -118,7 +118,7 @@ impl Known {
     fn note_failure(&self, dir: &Path, error: &io::Error) {
         if !self.is_told.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                "the archive {} has a gap: {error}. The node goes on, and tries again. The next moments can't be restored from this archive",
+                "the archive {} has a gap: {error}. The node keeps running and will retry. Until then, this archive can't be used for point-in-time restore past the gap",
                 dir.display()
             );
         }
@@ -192,7 +192,7 @@ impl Archive {
         if is_too_much || self.queue.try_send(Item::Entry(entry)).is_err() {
             self.known.waiting.fetch_sub(bytes, Ordering::Relaxed);
             self.known.lose((group, index));
-            let slow = io::Error::new(io::ErrorKind::TimedOut, "it is too slow");
+            let slow = io::Error::new(io::ErrorKind::TimedOut, "the archive can't keep up with writes");
             self.known.note_failure(&self.folders[0], &slow);
         }
     }
@@ -263,7 +263,7 @@ impl Archive {
         kept.gap = kept.gap.filter(|gap| *gap > index);
         let is_whole = groups.values().all(|kept| kept.gap.is_none());
         if is_whole && self.known.is_told.swap(false, Ordering::Relaxed) {
-            tracing::info!("moments from now on can be restored from the archive again");
+            tracing::info!("the archive has recovered: point-in-time restore is possible from now on");
         }
         Ok(())
     }

@@ -98,7 +98,7 @@ fn without_a_quorum_blocking_commands_fail_and_no_change_hides_behind_clusterdow
     }
     let change = say(&mut client, "QUORATE KEEP 1");
     assert!(
-        matches!(&change, Reply::Error(why) if !why.contains("may still be made")),
+        matches!(&change, Reply::Error(why) if !why.contains("may still take effect")),
         "{change:?}"
     );
     let mut clients = [nodes.client(home), nodes.client(home)];

@@ -132,7 +132,7 @@ fn writes_behind_a_failed_command_are_refused_until_the_client_can_know() {
     }
     assert_error(&replies[0], "CLUSTERDOWN");
     for at in [1, 2, 5, 6] {
-        assert_error(&replies[at], "before it in the same pipeline has failed");
+        assert_error(&replies[at], "earlier command in the same pipeline failed");
     }
     assert_eq!(replies[7], Reply::Simple("PONG".into()));
     assert_eq!(say(&mut client, "PUBLISH news x"), Reply::Int(0));

@@ -68,7 +68,7 @@ fn a_stored_setting_wins_over_the_file_until_it_is_reset() {
     for told in [
         "maxmemory 70000000 CONFIG SET 50000000",
         "500 on node 4",
-        "CONFIG SET wins",
+        "CONFIG SET overrides",
     ] {
         assert!(words.contains(told), "{words}");
     }

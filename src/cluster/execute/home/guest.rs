@@ -188,7 +188,10 @@ impl Node {
             };
             if let (Known::UnknownYet, Some(id)) = (known, offer.txn) {
                 // The offer isn't left, so that clients can ask for the id.
-                let why = format!("node {} has run it, and did not tell the outcome", home.0);
+                let why = format!(
+                    "node {} executed the request but did not report the outcome",
+                    home.0
+                );
                 return Visited::Unknown(offer, Error::Unknown { id, why });
             }
             self.leave(home, offer.ticket);

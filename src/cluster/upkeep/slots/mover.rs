@@ -311,7 +311,7 @@ impl Mover {
                 Ok(Response::Conflict) => return Ok(false),
                 Ok(other) => self.wait(&format!("waits: unexpected answer {other:?}")).await?,
                 Err(GroupError::NotLeader(_) | GroupError::Stopped(_)) => return Err(Halt::Deposed),
-                Err(GroupError::Busy) => self.wait("waits: too much to do").await?,
+                Err(GroupError::Busy) => self.wait("waits: overloaded").await?,
                 Err(GroupError::NoRoom(why) | GroupError::Unknown(why)) => {
                     self.wait(&format!("waits: {why}")).await?;
                 }

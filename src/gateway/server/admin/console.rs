@@ -193,7 +193,7 @@ fn signs(node: &Node, rows: &[NodeRow]) -> Signs {
     };
     let silent = readiness.missing.into_iter().map(|missing| {
         let but = if others_reach(missing.node) {
-            ", though other nodes are linked with it"
+            ", though other nodes are connected to it"
         } else {
             ""
         };

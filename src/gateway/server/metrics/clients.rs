@@ -19,20 +19,20 @@ pub fn write(page: &mut Page, node: &Node, shared: &Shared) {
     let outcomes = node.outcomes();
     page.counters(
         "quorate_transactions_total",
-        "Attempts to commit over several shards, by how they ended",
+        "Cross-shard commit attempts, by outcome",
         outcomes
             .each()
             .map(|(name, count)| (labels(&[("outcome", name)]), count)),
     );
     page.histogram(
         "quorate_transaction_duration_seconds",
-        "Times of attempts to commit over several shards",
+        "Duration of cross-shard commit attempts",
         Unit::Nanoseconds,
         outcomes.times.look(),
     );
     page.counters(
         "quorate_sent_home_total",
-        "Scripts and transactions on contended keys that were sent to the node that runs them together",
+        "Scripts and transactions on contended keys that were forwarded to their owner node for batching",
         node.sent_home()
             .map(|(name, count)| (labels(&[("outcome", name)]), count)),
     );
@@ -47,17 +47,17 @@ fn write_connections(page: &mut Page, node: &Node, shared: &Shared) {
     );
     page.counter(
         "quorate_client_connections_refused_total",
-        "Client connections refused because there were too many",
+        "Client connections refused because of the connection limit",
         stats.refused.get(),
     );
     page.gauge(
         "quorate_client_connections_limit",
-        "The most client connections that the node accepts",
+        "Maximum number of client connections",
         clients_max(node),
     );
     page.gauge(
         "quorate_clients_blocked",
-        "Clients that wait in a blocking command",
+        "Clients blocked in a blocking command",
         counts.waiting,
     );
     page.counter(
@@ -73,7 +73,7 @@ fn write_connections(page: &mut Page, node: &Node, shared: &Shared) {
     let refusals = &shared.doors.refusals;
     page.counters(
         "quorate_access_denied_total",
-        "Failed logins (auth), and requests without the right to their command, key or channel",
+        "Failed logins (auth), and requests that ACLs denied for their command, key or channel",
         DENIALS.map(|reason| (labels(&[("reason", reason)]), refusals.count(reason))),
     );
 }
@@ -83,12 +83,12 @@ fn write_commands(page: &mut Page, shared: &Shared) {
     let of = |family: &Family| labels(&[("family", family.name)]);
     page.counter(
         "quorate_commands_received_total",
-        "Commands received from clients, also those that were refused",
+        "Commands received from clients, including refused ones",
         stats.commands.get(),
     );
     page.histograms(
         "quorate_command_duration_seconds",
-        "How long clients have waited for commands of Redis's protocol, by the group in its documentation",
+        "Latency of Redis commands, by command group",
         Unit::Nanoseconds,
         stats
             .families
@@ -105,7 +105,7 @@ fn write_commands(page: &mut Page, shared: &Shared) {
     );
     page.counters(
         "quorate_error_replies_total",
-        "Errors that clients got, by code",
+        "Error replies sent to clients, by error code",
         by_kind(stats.errors()),
     );
 }

@@ -10,7 +10,7 @@ pub fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus)
     let (counts, readiness) = (shared.counts(), node.readiness());
     page.gauge(
         "quorate_connections",
-        "Client connections now",
+        "Open client connections",
         counts.connections,
     );
     page.gauge(
@@ -30,7 +30,7 @@ pub fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus)
     );
     page.gauge(
         "quorate_peers_connected",
-        "Peers linked now",
+        "Connected peers",
         status.connected.len(),
     );
     page.gauge(
@@ -45,7 +45,7 @@ pub fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus)
     );
     page.gauge(
         "quorate_clock_off_milliseconds",
-        "As quorate_clock_off_seconds",
+        "Same as quorate_clock_off_seconds",
         readiness.clock_off.unwrap_or(0),
     );
     page.gauge(

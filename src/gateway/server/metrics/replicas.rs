@@ -14,7 +14,7 @@ pub fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
     });
     page.gauges(
         "quorate_peer_linked",
-        "1 if this node is linked with the other",
+        "1 if this node is connected to the peer",
         linked,
     );
     let round_trips = status.connected.iter().filter_map(|&peer| {
@@ -25,18 +25,18 @@ pub fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
     });
     page.gauges(
         "quorate_peer_round_trip_seconds",
-        "The shortest of the last five round trips to the other node",
+        "Minimum of the last five round-trip times to the peer",
         round_trips,
     );
     let moves = node.moves();
     page.gauge(
         "quorate_moves",
-        "Groups of the cluster that change their replicas or slots",
+        "Groups with a replica move or slot migration in progress",
         moves.count,
     );
     page.gauge(
         "quorate_move_age_seconds",
-        "How long the oldest of these changes has been under way",
+        "Age of the oldest replica move or slot migration in progress",
         moves.longest.as_secs_f64(),
     );
 }
@@ -61,7 +61,7 @@ fn write_replication(page: &mut Page, status: &NodeStatus, replicas: &[ReplicaFi
     });
     page.gauges(
         "quorate_apply_lag_entries",
-        "Committed log entries that the replica here hasn't executed yet",
+        "Committed log entries that the local replica has not applied yet",
         behind,
     );
     let lags = replicas.iter().flat_map(|replica| {
@@ -74,7 +74,7 @@ fn write_replication(page: &mut Page, status: &NodeStatus, replicas: &[ReplicaFi
     });
     page.gauges(
         "quorate_replica_lag_entries",
-        "Log entries that the replica on another node lacks, as the group's leader here knows",
+        "Replication lag of a follower in log entries, as seen by the leader on this node",
         lags,
     );
 }
@@ -92,17 +92,17 @@ fn each(replicas: &[ReplicaFigures], value: fn(&ShardFigures) -> u64) -> impl It
 fn write_shards(page: &mut Page, replicas: &[ReplicaFigures]) {
     page.gauges(
         "quorate_keys",
-        "Keys of the shard's replica here",
+        "Keys in the local replica of the shard",
         each(replicas, |shard| shard.keys as u64),
     );
     page.gauges(
         "quorate_lock_waiting_requests",
-        "Requests that wait for keys which transactions have locked",
+        "Requests waiting for keys locked by transactions",
         each(replicas, |shard| shard.waiting as u64),
     );
     page.gauges(
         "quorate_prepared_transactions",
-        "Transactions that have locked keys and wait for their decision",
+        "Prepared transactions that hold locks and are waiting for a decision",
         each(replicas, |shard| shard.prepared as u64),
     );
     for (name, help, value) in COUNTERS {
@@ -116,12 +116,12 @@ type Counter = (&'static str, &'static str, fn(&ShardFigures) -> u64);
 const COUNTERS: &[Counter] = &[
     (
         "quorate_key_hits_total",
-        "Existing keys that reads have looked up here",
+        "Key lookups by reads on this node that found the key (hits)",
         |shard| shard.tally.hits.get(),
     ),
     (
         "quorate_key_misses_total",
-        "Absent keys that reads have looked up here",
+        "Key lookups by reads on this node that found no key (misses)",
         |shard| shard.tally.misses.get(),
     ),
     (
@@ -131,17 +131,17 @@ const COUNTERS: &[Counter] = &[
     ),
     (
         "quorate_evicted_keys_total",
-        "Keys that the replica has removed to free memory",
+        "Keys that the replica has evicted to free memory",
         |shard| shard.tally.evicted.get(),
     ),
     (
         "quorate_lock_waits_total",
-        "Requests that had to wait for keys which transactions had locked",
+        "Requests that had to wait for keys locked by transactions",
         |shard| shard.tally.waits.get(),
     ),
     (
         "quorate_lock_refusals_total",
-        "Attempts of transactions that were refused for locked keys, and repeated",
+        "Transaction attempts that were retried after a lock conflict",
         |shard| shard.tally.refused.get(),
     ),
 ];

@@ -7,16 +7,20 @@ use crate::gateway::shared::Shared;
 
 pub fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus) {
     let build = labels(&[("version", status.version)]);
-    page.gauges("quorate_build_info", "The release that runs", [(build, 1)]);
+    page.gauges(
+        "quorate_build_info",
+        "Version of the running binary",
+        [(build, 1)],
+    );
     let (system, user) = process::cpu();
     page.counter(
         "process_cpu_seconds_total",
-        "Processor time of the process",
+        "CPU time of the process",
         system + user,
     );
     page.gauge(
         "process_resident_memory_bytes",
-        "Memory of the process",
+        "Resident memory of the process",
         process::memory().resident,
     );
     page.gauge(
@@ -26,7 +30,7 @@ pub fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus)
     );
     page.gauge(
         "quorate_clock_off_seconds",
-        "How far the clock is ahead of the other nodes' (behind, if negative), if that is too much to lead",
+        "Clock skew against the other nodes (negative if behind), if it is too large for this node to lead",
         node.clock_off().unwrap_or(0) as f64 / 1000.0,
     );
     let certificate = shared.certificate.get();
@@ -37,7 +41,7 @@ pub fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus)
     );
     page.gauge(
         "quorate_unarchived_groups",
-        "Groups that no node archives, as far as this one hears; 0 in a cluster without an archive",
+        "Groups that no node archives, as far as this node knows; 0 in a cluster without an archive",
         status.unarchived.len(),
     );
     page.gauges(
@@ -59,7 +63,7 @@ fn write_memory(page: &mut Page, (node, shared, status): (&Node, &Shared, &NodeS
     ];
     page.gauges(
         "quorate_memory_used_bytes",
-        "Memory by what holds it: keys and values, newest log entries, replies that wait for clients, room for large requests",
+        "Memory by use: keys and values, recent log entries, client output buffers, buffers for large requests",
         by.map(|(by, bytes)| (labels(&[("by", by)]), bytes)),
     );
     page.gauge(
@@ -93,47 +97,47 @@ fn write_log(page: &mut Page, log: LogFigures) {
         );
         page.counter(
             "quorate_archive_lost_entries_total",
-            "Log entries that the archive was too slow or too full for",
+            "Log entries that were not archived because the archive was too slow or full",
             archive.lost,
         );
         page.gauge(
             "quorate_archive_gaps",
-            "Groups that can't be restored to the present moment from this archive",
+            "Groups for which this archive has a gap that prevents point-in-time restore to the present",
             archive.gaps,
         );
     }
     page.gauge(
         "quorate_journal_size_bytes",
-        "Size of the journal's files in use, with the logs of all groups",
+        "Size of the journal (write-ahead log) segments in use, for all groups",
         log.journal_bytes,
     );
     page.histogram(
         "quorate_journal_write_duration_seconds",
-        "Times to write to the journal, without the sync",
+        "Duration of journal writes, excluding fsync",
         Unit::Nanoseconds,
         log.writes,
     );
     page.histogram(
         "quorate_journal_sync_duration_seconds",
-        "Times of fdatasync on the journal, for which each write waits",
+        "Duration of fdatasync on the journal, which every write waits for",
         Unit::Nanoseconds,
         log.syncs,
     );
     page.histogram(
         "quorate_log_entry_requests",
-        "Requests of each log entry that this node has proposed",
+        "Requests per log entry proposed by this node (group commit batch size)",
         Unit::Things,
         log.requests,
     );
     page.histogram(
         "quorate_commit_duration_seconds",
-        "Times from the proposal of a log entry to its execution, after a majority had it on disk",
+        "Commit latency: from proposing a log entry to applying it, once a quorum has it on disk",
         Unit::Nanoseconds,
         log.commits,
     );
     page.counter(
         "quorate_elections_total",
-        "How often the replicas here have learnt of a new leader or term",
+        "Leader or term changes seen by this node's replicas",
         log.elections,
     );
 }
