@@ -21,9 +21,9 @@ const AUTHORITY: &str = "authority";
 pub struct CertificateOptions {
     /// Name in the certificate, and of its files: NAME.pem and NAME.key.
     ///
-    /// Files that exist are replaced, which renews a certificate. Running nodes read theirs again by themselves.
+    /// Existing files are replaced, which renews a certificate. Running nodes reload theirs automatically.
     name: String,
-    /// For a node: the host names and IP addresses at which it is reached, separated by commas. Without any, it is for a client.
+    /// For a node certificate: its host names and IP addresses, separated by commas. Without any, issues a client certificate.
     #[arg(long, value_delimiter = ',', value_name = "HOST")]
     hosts: Vec<String>,
     /// Directory with authority.pem and authority.key, and for the new files.

@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 pub struct HealthOptions {
-    /// What to ask for.
+    /// Which check to run.
     #[arg(value_enum, default_value_t = Check::Ready)]
     check: Check,
     /// The config file with which the node runs.
@@ -32,13 +32,13 @@ pub struct HealthOptions {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Check {
-    /// The process answers.
+    /// Liveness: the process responds.
     Live,
-    /// The node has joined its cluster, and has found leaders once.
+    /// Startup: the node has joined its cluster, and has found leaders at least once.
     Started,
-    /// Clients can use at least half of the shards through the node.
+    /// Readiness: clients can use at least half of the shards through the node.
     Ready,
-    /// The next node may be started or stopped: this one is ready and has caught up, or can't be before others have started.
+    /// Rolling restart: it is safe to start or stop the next node. This one is ready and caught up, or can't be until others start.
     Next,
 }
 

@@ -28,7 +28,7 @@ const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct InitOptions {
     /// Machines for the nodes, one each: names or IP addresses. Without any, all nodes run on this machine.
     ///
-    /// The nodes look names up whenever they connect, so a machine can get another IP address.
+    /// Names are resolved on every connection, so a machine's IP address may change.
     ///
     /// The last argument is the directory for the file if it contains a slash or is an existing directory. Nodes on this machine then keep
     /// their data there, too.
@@ -43,13 +43,13 @@ pub struct InitOptions {
     /// For `quorate init node`: peer addresses of running nodes, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PEER_PORT")]
     join: Vec<String>,
-    /// Also make a private authority and certificates for the nodes, and let all ports take only TLS.
+    /// Also create a private CA and node certificates, and require TLS on all ports.
     ///
-    /// They are written to the directory `tls` beside the config file. `quorate certificate` issues more. For other machines than this one,
-    /// this is the default. For `quorate init node`: the cluster's ports take only TLS.
+    /// They are written to the directory `tls` beside the config file. `quorate certificate` issues more. This is the default when hosts
+    /// are given. For `quorate init node`: the cluster's ports require TLS.
     #[arg(long)]
     tls: bool,
-    /// Write no password, and let ports take connections without TLS. Only for networks in which you trust everybody.
+    /// Set no password and don't require TLS. Only for trusted networks.
     #[arg(long, conflicts_with = "tls")]
     plain: bool,
 }

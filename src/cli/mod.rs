@@ -54,7 +54,7 @@ pub struct Cli {
 struct LogOptions {
     /// Log level (error, warn, info, debug or trace), or a filter such as `quorate::raft=debug`.
     ///
-    /// Lines of the library openraft, several a second, are left out unless the filter names it.
+    /// Logs of the openraft library (several lines a second) are hidden unless the filter names it.
     #[arg(
         long,
         global = true,
@@ -87,72 +87,71 @@ enum Command {
     /// For a new node of a running cluster, on the machine that it will run on: `quorate init node --join HOST:PEER_PORT DIR`. The file is
     /// node.toml. Add --tls if the cluster uses it.
     Init(init::InitOptions),
-    /// Issue a certificate for a client or a node, with the authority that `quorate init --tls` has made.
+    /// Issue a client or node certificate, signed by the CA that `quorate init --tls` created.
     Certificate(certificate::CertificateOptions),
-    /// Run one node of the cluster that a config file describes, or let a new node join a running cluster.
+    /// Run one node of the cluster in a config file, or join a new node to a running cluster.
     ///
-    /// Prints a line once clients can connect. SIGINT (Ctrl-C) or SIGTERM stops the node: other nodes take over its groups, and running
-    /// commands are answered, which takes up to 25 seconds. A second signal ends it at once. Exit code: 0 if it was stopped, 1 if it
-    /// failed, 2 if the arguments or the config file are wrong.
+    /// Prints a line once clients can connect. SIGINT (Ctrl-C) or SIGTERM shuts down gracefully: the node transfers leadership and finishes
+    /// running commands, which takes up to 25 seconds. A second signal exits immediately. Exit code: 0 if it was stopped, 1 if it failed, 2
+    /// if the arguments or the config file are wrong.
     Server(ServerOptions),
-    /// Ask the node on this machine for its health, as containers and scripts need it.
+    /// Check the health of the local node, for container probes and scripts.
     ///
     /// Exit code: 0 if the node is healthy, else 1; 2 if the arguments or the config file are wrong.
     Health(health::HealthOptions),
-    /// After the loss of a majority of nodes: let this stopped node go on with those that are left.
+    /// Recover from permanent loss of quorum: reconfigure this stopped node to continue with the surviving nodes.
     ///
-    /// Says which groups may have lost acknowledged writes. Run it on each node that is left, with the same --lost, before you start any of
-    /// them. docs/runbook.md has all steps. Exit code: 0 if the node can be started, 1 if nothing was changed, 2 if the arguments
-    /// or the config file are wrong.
+    /// Reports which groups may have lost acknowledged writes. Run it on every surviving node, with the same --lost, before you start any
+    /// of them. docs/runbook.md has all steps. Exit code: 0 if the node can be started, 1 if nothing was changed, 2 if the arguments or the
+    /// config file are wrong.
     Recover(recover::RecoverOptions),
-    /// Show what is wrong, nodes with their throughput, Raft groups with their leaders, and keys per shard.
+    /// Show problems, nodes with their throughput, Raft groups with their leaders, and keys per shard.
     ///
     /// Exit code: 0 if all nodes answer and all groups have a leader, else 1; 2 if the arguments or the config file are wrong.
     Status(status::StatusOptions),
-    /// List the cluster's nodes, remove one, or keep it after all.
+    /// List the cluster's nodes, remove (decommission) one, or cancel a removal.
     ///
-    /// Exit code of the list: 0 if all nodes are up, 1 if one doesn't answer, 3 if all are up and one leaves. Of a change: 1 if it is
-    /// refused.
+    /// Exit code when listing: 0 if all nodes are up, 1 if one doesn't answer, 3 if all are up and one is being removed. For a change: 1 if
+    /// it is refused.
     Nodes(map::nodes::NodesOptions),
-    /// List the groups that change their replicas or slots and what they wait for, or call off a change.
+    /// List replica moves and slot migrations with what they are waiting for, or cancel one.
     ///
-    /// Exit code of the list: 0 if nothing is planned, 3 if something is, 1 if no node answers. Of `cancel`: 1 if it is refused.
+    /// Exit code when listing: 0 if nothing is planned, 3 if something is, 1 if no node answers. For `cancel`: 1 if it is refused.
     Plan(map::plan::PlanOptions),
-    /// List the shards with their sizes, change how many there are, or move a part of one to another.
+    /// List the shards with their sizes, change their number (reshard), or migrate slots between them.
     ///
-    /// Exit code of the list: 0 if all shards have a leader, 1 if one has none or no node answers, 3 if all have and slots move. Of a
-    /// change: 1 if it is refused.
+    /// Exit code when listing: 0 if all shards have a leader, 1 if one has none or no node answers, 3 if all have one and slots are
+    /// migrating. For a change: 1 if it is refused.
     Shards(map::shards::ShardsOptions),
-    /// Show which releases the nodes run, and make an upgrade final.
+    /// Show which releases the nodes run, or finalize a rolling upgrade.
     ///
-    /// Exit code: 0 if there is nothing to do, 3 if all nodes run the new release and --finalize is next, 4 if the upgrade waits for
-    /// something; 1 if no node can be used or --finalize was refused, 2 if the arguments or the config file are wrong.
+    /// Exit code: 0 if there is nothing to do, 3 if all nodes run the new release and --finalize is next, 4 if the upgrade is blocked; 1 if
+    /// no node is usable or --finalize was refused, 2 if the arguments or the config file are wrong.
     Upgrade(upgrade::UpgradeOptions),
     /// List unfinished transactions, look up the outcome of one, or force a decision.
     ///
     /// Exit code: 0 on success, 1 if a group or the node didn't answer or returned an error, 3 if the outcome is not known yet.
     #[command(after_help = "--node is an alias of --addr.")]
     Txn(txn::TxnOptions),
-    /// Write all data to an RDB file, which a Redis can load.
+    /// Export all data to an RDB file that Redis can load.
     ///
-    /// The cluster serves its clients meanwhile. The file replaces an older one only once it is whole and on disk. Exit code: 1 if the
-    /// export failed, 2 if the file can't be written or the arguments are wrong.
+    /// The cluster stays online. An existing file is replaced only once the new one is complete and on disk. Exit code: 1 if the export
+    /// failed, 2 if the file can't be written or the arguments are wrong.
     Export(export::ExportOptions),
-    /// Copy all that a Redis or Valkey has into the cluster, from a file or from the running server, and follow its changes.
+    /// Import all data from Redis or Valkey, from an RDB file or a running server, and optionally replicate its changes.
     ///
-    /// `quorate import dump.rdb`, or `quorate import redis://old:6379 --follow`. After an interruption, the same command goes on. Exit
-    /// code: 0 if everything is in the cluster, 3 if --skip has left something out, 1 if the import is not complete, 2 if the arguments
-    /// are wrong.
+    /// `quorate import dump.rdb`, or `quorate import redis://old:6379 --follow`. If interrupted, run the same command to resume. Exit code:
+    /// 0 if everything is in the cluster, 3 if --skip has left something out, 1 if the import is not complete, 2 if the arguments are
+    /// wrong.
     Import(import::ImportOptions),
-    /// Write all data and users into a new folder, as they are at one moment or were at an earlier one, or check such a backup.
+    /// Take a consistent backup of all data and users, build one for an earlier point in time, or verify one.
     ///
-    /// The cluster serves its clients meanwhile. `quorate backup /var/backups/quorate --keep 7` suits a nightly job: older backups are
-    /// deleted only when the new one is whole and on disk. Exit code: 1 if the backup failed, 2 if the directory can't be used or the
-    /// arguments are wrong.
+    /// The cluster stays online. `quorate backup /var/backups/quorate --keep 7` suits a nightly job: older backups are deleted only when
+    /// the new one is complete and on disk. Exit code: 1 if the backup failed, 2 if the directory can't be used or the arguments are wrong.
     Backup(backup::BackupOptions),
-    /// Fill a new cluster, of any number of nodes and shards, from a backup.
+    /// Restore a backup into a new cluster with any number of nodes and shards.
     ///
-    /// After an interruption, the same command goes on. Exit code: 1 if the restore is not complete, 2 if there is no backup or the
+    /// If interrupted, run the same command to resume. Exit code: 1 if the restore is not complete, 2 if there is no backup or the
     /// arguments are wrong, 3 if --skip has left something out.
     Restore(backup::restore::RestoreOptions),
     /// Measure throughput and latency of any server that speaks the Redis protocol.
@@ -177,7 +176,7 @@ struct DevOptions {
     /// Number of nodes, 1 to 99. With 3 or more, each shard has 3 replicas, else one. It can't change while the data directory has data.
     #[arg(long, default_value_t = 3)]
     nodes: u16,
-    /// Number of shards at the first start. Keep it while the data directory has data: `quorate shards set` changes how many there are.
+    /// Number of shards at bootstrap. Don't change it once there is data: use `quorate shards set` instead.
     #[arg(long, default_value_t = 4)]
     shards: u16,
     /// Delete the data of earlier runs first. Fails if a running node uses the data or the ports.
@@ -193,14 +192,14 @@ struct ServerOptions {
     /// Id of the node to run, as in the cluster's config file. A node with a file of its own gets an id from the cluster.
     #[arg(long, env = "QUORATE_NODE")]
     node: Option<u64>,
-    /// Rack or availability zone of the node, instead of the one in the config file.
+    /// Rack or availability zone of the node; overrides the config file.
     ///
-    /// For machines that learn it only when they start. The first replicas of a new cluster are placed by the config file.
+    /// For machines that learn their zone only at startup. At bootstrap, replicas are placed by the zones in the config file.
     #[arg(long, env = "QUORATE_ZONE")]
     zone: Option<String>,
-    /// For a node with a file of its own: peer addresses of running nodes through which it joins the cluster, separated by commas.
+    /// For a node with its own config file: peer addresses of running nodes (seeds) to join through, separated by commas.
     ///
-    /// Replaces `join` of the file. A node that has joined starts without it.
+    /// Overrides `join` in the file. Not needed once the node has joined.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PEER_PORT")]
     join: Vec<String>,
     /// This node's data directory, instead of `<data_dir>/node-<id>` with data_dir from the cluster's config file, or the one in its own.

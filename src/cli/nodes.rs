@@ -31,7 +31,7 @@ const DEFAULT: [&str; 3] = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"
 /// Which nodes to ask.
 #[derive(Debug, Clone, Default, Args)]
 pub struct NodeOptions {
-    /// Addresses (host:port) of nodes for clients, not for other nodes, separated by commas. Default: the nodes of `quorate dev`.
+    /// Client addresses (host:port) of nodes, not peer addresses, separated by commas. Default: the nodes of `quorate dev`.
     #[arg(
         long,
         alias = "node",
@@ -52,13 +52,13 @@ pub struct NodeOptions {
 /// Whether and how to connect by TLS.
 #[derive(Debug, Clone, Default, Args)]
 struct TlsOptions {
-    /// Connect by TLS. Addresses that begin with rediss:// mean the same, and so does a config file whose client port takes only TLS.
+    /// Connect with TLS. Implied by rediss:// addresses, and by a config file whose client port requires TLS.
     #[arg(long, global = true)]
     tls: bool,
-    /// The authority (PEM) that has issued the nodes' certificates. Default: the one in the config file, or those that this system trusts.
+    /// CA certificate (PEM) that issued the nodes' certificates. Default: the one in the config file, or the system trust store.
     #[arg(long, global = true, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// Certificate (PEM) to show to nodes that want one; with --key.
+    /// Client certificate (PEM), for nodes that require one; needs --key.
     #[arg(long, global = true, value_name = "FILE")]
     cert: Option<PathBuf>,
     /// Private key (PEM) of --cert.

@@ -31,9 +31,9 @@ pub struct RecoverOptions {
     /// The node's data directory, if it is started with --data-dir.
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Ids of all nodes that are lost for good, separated by commas. Without them, nothing is changed.
+    /// Ids of all permanently lost nodes, separated by commas. Without this option, nothing is changed.
     ///
-    /// What only they had is given up. They must never be started with their old data again.
+    /// Writes that only they had are lost. Never start them with their old data again.
     #[arg(long, value_delimiter = ',', value_name = "ID")]
     lost: Vec<u64>,
 }

@@ -46,7 +46,7 @@ pub struct StatusOptions {
     /// Print the status every second until Ctrl-C.
     #[arg(long)]
     watch: bool,
-    /// Show all groups and shards in a terminal, too, even if they don't fit on a screen.
+    /// Show all groups and shards, even if they don't fit in the terminal.
     #[arg(long)]
     all: bool,
 }

@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub struct UpgradeOptions {
     #[command(flatten)]
     nodes: NodeOptions,
-    /// Let the cluster use what the new release has. Afterwards no node can go back to the release before.
+    /// Finalize the upgrade, which enables the new release's features. Afterwards no node can be rolled back.
     ///
     /// Refused while a node runs another release or doesn't answer.
     #[arg(long)]

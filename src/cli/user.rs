@@ -14,7 +14,7 @@ const PASSWORD: &str = "QUORATE_PASSWORD";
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct UserOptions {
-    /// The user, if the cluster has passwords.
+    /// ACL user to authenticate as, if the cluster has passwords.
     ///
     /// The password is the first line of --password-file, or else the environment variable `QUORATE_PASSWORD`, or else you are asked for
     /// it. With a password and no --user, the user is `default`.

@@ -38,7 +38,7 @@ use super::out;
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct BackupOptions {
-    /// The directory for backups, which gets a new folder; or - for a tar archive on standard output.
+    /// Directory in which to create the backup, or - for a tar archive on standard output.
     #[arg(value_name = "DIR", required = true)]
     to: Option<PathBuf>,
     /// After a successful backup, delete older ones of this cluster in the directory, except for the newest N.
@@ -55,18 +55,18 @@ pub struct BackupOptions {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Check that a backup is whole, and that each value can be read.
+    /// Verify a backup's checksums, and that every value can be decoded.
     ///
     /// Exit code: 1 if something is wrong, 2 if there is no backup.
     Verify {
-        /// A backup, or a directory for backups, of which the newest is checked.
+        /// A backup, or a directory of backups, in which case the newest is verified.
         #[arg(value_name = "DIR")]
         from: PathBuf,
     },
-    /// Make a backup of an earlier moment, from the archives of the nodes.
+    /// Build a backup of an earlier point in time from the nodes' log archives (point-in-time recovery).
     ///
-    /// `quorate restore` then fills a cluster from it. Exit code: 1 if the archives lack something, 2 if the directory can't be used or the
-    /// arguments are wrong, 3 if --partial has let something pass.
+    /// Load it with `quorate restore`. Exit code: 1 if the archives are incomplete, 2 if the directory can't be used or the arguments are
+    /// wrong, 3 if --partial accepted an incomplete backup.
     Replay(replay::ReplayOptions),
 }
 

@@ -30,18 +30,17 @@ const PARTIAL: u8 = 3;
 
 #[derive(Debug, Args)]
 pub struct ReplayOptions {
-    /// The directory for backups, which gets a new folder.
+    /// Directory in which to create the backup.
     #[arg(value_name = "DIR")]
     to: PathBuf,
-    /// An archive, as under [archive] in the config file, or a folder in it, of a cluster or a node. Can be given several times.
+    /// An archive directory ([archive] in the config file), or a cluster's or node's folder in it. Can be repeated.
     #[arg(long, value_name = "DIR", required = true)]
     archive: Vec<PathBuf>,
-    /// The moment, in UTC: 2026-02-28T12:34:56Z, or with a fraction, 2026-02-28T12:34:56.789Z. What has happened up to then is in the
-    /// backup. Without it, all that the archives have.
+    /// The point in time to recover to, in UTC: 2026-02-28T12:34:56Z or 2026-02-28T12:34:56.789Z. Default: the end of the archives.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     until: Option<Millis>,
-    /// Without --until: make the backup although the archives of some groups end long before those of others, and name these groups.
-    /// Their later writes are missing then, also their parts of transactions.
+    /// Without --until: build the backup even if the archives of some groups end long before the others, and list those groups. Their later
+    /// writes are missing, including their parts of transactions.
     #[arg(long, conflicts_with = "until")]
     partial: bool,
     /// Leave out the users, and the hashes of their passwords.

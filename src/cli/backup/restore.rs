@@ -27,23 +27,23 @@ const CHECKS_AT_ONCE: usize = 4;
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 pub struct RestoreOptions {
-    /// A backup, or a directory for backups, of which the newest is restored.
+    /// A backup, or a directory of backups, in which case the newest is restored.
     #[arg(value_name = "DIR")]
     from: PathBuf,
-    /// Delete all that the cluster has: the keys of all databases and the functions first, then the settings and users that the backup
-    /// lacks.
+    /// Delete the cluster's existing data: first the keys of all databases and the functions, then the settings and users that are not in
+    /// the backup.
     #[arg(long)]
     replace: bool,
-    /// Keep what the cluster has, except for keys that the backup has as well.
+    /// Keep the cluster's existing data, but overwrite keys that are also in the backup.
     #[arg(long, conflicts_with = "replace")]
     merge: bool,
-    /// Leave out values that the cluster can't take, and list them.
+    /// Skip values that the cluster can't store, and list them.
     #[arg(long)]
     skip: bool,
-    /// Restore no users. Otherwise those in the backup replace users of the same name, also `default`, once all keys are there.
+    /// Don't restore ACL users. By default, they replace users of the same name, including `default`, after all keys are restored.
     #[arg(long)]
     no_users: bool,
-    /// Restore no settings. Otherwise those that CONFIG SET had changed are set before the keys are written.
+    /// Don't restore settings. By default, those changed with CONFIG SET are applied before the keys are written.
     #[arg(long)]
     no_settings: bool,
     #[command(flatten)]

@@ -21,14 +21,14 @@ pub struct NodesOptions {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Move a node's replicas to other nodes, then remove it from the cluster for good.
+    /// Move a node's replicas to other nodes, then remove it from the cluster permanently.
     ///
-    /// The command doesn't wait for that. The node's id is never used again.
+    /// Returns without waiting for the moves. The node's id is never reused.
     Remove {
         /// Id of the node.
         id: u64,
     },
-    /// Call off the removal of a node.
+    /// Cancel the removal of a node.
     Keep {
         /// Id of the node.
         id: u64,

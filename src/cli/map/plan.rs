@@ -20,9 +20,9 @@ pub struct PlanOptions {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Call off a change that is under way. The group keeps its replicas.
+    /// Cancel a replica move that is in progress. The group keeps its replicas.
     ///
-    /// If its reason lasts, the cluster plans another one. A node that leaves is such a reason; `quorate nodes keep` ends it.
+    /// If the cause remains, the cluster plans another move. If the cause is a node's removal, cancel that with `quorate nodes keep`.
     Cancel {
         /// Name of the group, as in the list: shard-2, coordinator-0.
         group: String,

@@ -21,10 +21,10 @@ pub struct ShardsOptions {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Spread the keys over so many shards, while clients use them.
+    /// Reshard online: rebalance the keys over this number of shards.
     ///
-    /// Creates the shards that are missing. Those that are too many give their keys to the others. The number that the cluster has already
-    /// evens the shards out. The command doesn't wait for the end.
+    /// Creates missing shards, or drains surplus ones into the others. With the current number, it only rebalances. Returns without waiting
+    /// for the migration.
     Set {
         /// From 1 to 1024.
         #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
@@ -32,16 +32,16 @@ enum What {
     },
     /// Move slots, with their keys, from one shard to another.
     ///
-    /// A shard that has too much to do gives a part of it away. The slots stay there until `set` evens the shards out.
+    /// Use it to offload a hot shard. The slots stay at the destination until `set` rebalances.
     Move {
-        /// Number of the shard that gives.
+        /// Source shard.
         from: String,
-        /// Number of the shard that gets.
+        /// Destination shard.
         to: String,
-        /// How many, or ranges as in 0-99,200-200. Default: one of ten.
+        /// Number of slots, or ranges such as 0-99,200-200. Default: a tenth of the source's slots.
         slots: Option<String>,
     },
-    /// Let the slots that are on their way arrive, and move no others.
+    /// Finish the slot migrations in progress, and start no new ones.
     Stop,
 }
 
