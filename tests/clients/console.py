@@ -70,7 +70,7 @@ def names_of_keys_stay_text(page):
     wait_until("the slow command is shown", lambda: MARKUP in page.browser.text("#slow tbody"), 30)
     made = page.browser.run("return [document.images.length, document.querySelectorAll('b').length, typeof window.owned]")
     assert made == [0, 0, "undefined"], made
-    wait_until("the throughput is shown", lambda: "99 % within" in page.browser.text("#traffic"), 30)
+    wait_until("the throughput is shown", lambda: "p50" in page.browser.text("#traffic"), 30)
 
 
 def the_page_fits_a_phone_and_the_dark(page):
@@ -110,7 +110,7 @@ def a_client_that_takes_no_replies_is_named(page):
 def a_killed_node_is_named(page):
     page.nodes.kill(3)
     page.says("No answer from node 3")
-    wait_until("its row says so", lambda: "away" in page.browser.text("#nodes tbody tr:nth-child(3)"), 30)
+    wait_until("its row says so", lambda: "down" in page.browser.text("#nodes tbody tr:nth-child(3)"), 30)
     page.save("one-node-away")
 
 

@@ -105,7 +105,7 @@ function impactOf(groups) {
   if (lost.length === 0) return groups.length > 0 ? "All groups have leaders." : "";
   const share = lost.reduce((sum, group) => sum + (group.share ?? 0), 0);
   if (share === 0) return "";
-  return share > 99.9 ? "No keys can be used." : `${share.toFixed(1)} % of the keys can't be used.`;
+  return share > 99.9 ? "All keys are unavailable." : `${share.toFixed(1)} % of the keys are unavailable.`;
 }
 
 function showState(data) {
@@ -128,14 +128,14 @@ function showState(data) {
   // A node that is cut off answers so to people who haven't logged in.
   const isCutOff = data.groups === null;
   byId("elsewhere").hidden = !isCutOff;
-  const less = "The node is cut off, and shows only what its health checks tell everybody. To see more, open /status and log in there.";
+  const less = "This node is cut off from the cluster, and shows only its public health checks. To see more, open /status and log in there.";
   setText(byId("elsewhere"), isCutOff ? less : "");
   const impact = worst === "good" ? "" : impactOf(data.groups ?? []);
   byId("impact").hidden = impact === "";
   setText(byId("impact"), impact);
   document.title = `${worst === "good" ? "" : `${headline} – `}${data.cluster} – Quorate`;
   setText(byId("place"), `Quorate ${data.version}, cluster ${data.cluster}, seen by node ${data.node}`);
-  setText(byId("fresh"), `At ${clock(data.at)}`);
+  setText(byId("fresh"), `Updated ${clock(data.at)}`);
 }
 
 function consoleOf(node) {
@@ -145,15 +145,15 @@ function consoleOf(node) {
 }
 
 function stateOf(data, node) {
-  if (node.state === "away") return { text: `away for ${span(node.away_ms)}`, look: "bad" };
-  if (node.state === "silent") return { text: "doesn't answer here, but others", look: "bad" };
+  if (node.state === "away") return { text: `down for ${span(node.away_ms)}`, look: "bad" };
+  if (node.state === "silent") return { text: "unreachable from this node", look: "bad" };
   const faults = [];
   if (node.disk?.refuses) faults.push("disk full");
   if (node.memory?.full && !data.evicts) faults.push("memory full");
-  if (node.refilling) faults.push("gets its data from others");
+  if (node.refilling) faults.push("refilling from peers");
   if (node.clock_off_s !== null && node.clock_off_s !== undefined) faults.push(`clock off by ${node.clock_off_s} s`);
   if (node.certificate_expires_s !== null && node.certificate_expires_s <= 0) faults.push("certificate expired");
-  if (node.leaves) faults.push("leaves");
+  if (node.leaves) faults.push("leaving");
   return faults.length > 0 ? { text: faults.join(", "), look: "warn" } : { text: "up", look: "good" };
 }
 
@@ -185,7 +185,7 @@ function line(points, data, width, most, value, look) {
 function showTraffic(data) {
   byId("traffic").hidden = data.hour === null;
   if (data.hour === null) return;
-  const others = (data.nodes ?? []).length > 1 ? " The other nodes have their own on their consoles." : "";
+  const others = (data.nodes ?? []).length > 1 ? " For other nodes, see their consoles." : "";
   setText(byId("traffic-of"), `Commands that clients sent to node ${data.node}.${others}`);
   const points = data.hour.filter((point) => data.at - point.at <= HOUR_MS && point.at <= data.at);
   const last = data.hour[data.hour.length - 1];
@@ -196,18 +196,18 @@ function showTraffic(data) {
   const highest = (value) => Math.max(0, ...points.map((point) => value(point) ?? 0));
   const rate = highest((point) => point.commands);
   setText(byId("rate-now"), last ? count(last.commands) : "–");
-  setText(byId("rate-errors"), last?.errors > 0 ? `${count(last.errors)} errors a second` : "");
-  setText(byId("rate-most"), `most in the hour ${count(rate)}, clients now ${count(last?.clients)}`);
+  setText(byId("rate-errors"), last?.errors > 0 ? `${count(last.errors)} errors/s` : "");
+  setText(byId("rate-most"), `1 h peak ${count(rate)}, connected clients ${count(last?.clients)}`);
   byId("rate").replaceChildren(line(points, data, width, rate, (point) => point.commands, ""));
   const slow = highest((point) => point.p99_us);
   // Logarithmic, because one command that took 10 s would make all others a flat line.
   const height = (us) => Math.log2(Math.max(us ?? 0, 64) / 64);
   const isUsed = last && last.p99_us !== null;
   setClass(byId("latency-half"), isUsed ? "half" : "");
-  setText(byId("latency-half"), isUsed ? `half within ${micros(last.p50_us)}` : "");
+  setText(byId("latency-half"), isUsed ? `p50 ${micros(last.p50_us)}` : "");
   setClass(byId("latency-most-of"), isUsed ? "most-of" : "");
-  setText(byId("latency-most-of"), isUsed ? `99 % within ${micros(last.p99_us)}` : "no commands now");
-  setText(byId("latency-most"), `most in the hour ${micros(slow)}; each doubling is drawn equally high`);
+  setText(byId("latency-most-of"), isUsed ? `p99 ${micros(last.p99_us)}` : "no commands now");
+  setText(byId("latency-most"), `1 h peak p99 ${micros(slow)}; log scale`);
   byId("latency").replaceChildren(
     line(points, data, width, height(slow), (point) => height(point.p99_us), "most"),
     line(points, data, width, height(slow), (point) => height(point.p50_us), ""),
@@ -287,11 +287,11 @@ function show(data) {
   // The headline names these groups already.
   const lost = new Set((data.groups ?? []).filter((group) => group.leader === null).map((group) => group.group));
   const open = data.transactions && data.transactions.filter((row) => !(row.error && lost.has(row.group)));
-  const none = lost.size > 0 ? "None is known, but groups without a leader can't tell." : "None.";
+  const none = lost.size > 0 ? "None known; groups without a leader can't report theirs." : "None.";
   fill("transactions", open && open.slice(0, ROWS_MAX).map(transactionRow), none);
   fill("plan", data.plan && data.plan.slice(0, ROWS_MAX).map(planRow), "None.");
   const hot = data.hot && data.hot.map((key) => [code(key.key), number(`${key.share} %`), number(`${key.writes} %`)]);
-  fill("hot", hot, `No key stands out among the commands sent to node ${data.node}.`);
+  fill("hot", hot, `No hot keys among the commands sent to node ${data.node}.`);
   const longer = "None longer than slowlog-log-slower-than.";
   fill("slow", data.slow && data.slow.map(slowRow), longer);
 }
@@ -308,7 +308,7 @@ function fail(headline, why) {
   byId("impact").hidden = true;
   const elsewhere = byId("elsewhere");
   elsewhere.hidden = false;
-  const old = knownAt === null ? "" : ` What is below was true at ${clock(knownAt)}.`;
+  const old = knownAt === null ? "" : ` The data below is from ${clock(knownAt)}.`;
   const others = (known?.nodes ?? []).filter((node) => node.id !== known.node && consoleOf(node) !== null);
   const text = `${why}${old}${others.length > 0 ? " Other consoles: " : ""}`;
   // The links may have the focus.
@@ -318,7 +318,7 @@ function fail(headline, why) {
     const link = document.createElement("a");
     link.href = consoleOf(node);
     link.textContent = `node ${node.id}`;
-    elsewhere.append(at > 0 ? ", " : "", link, node.state === "away" ? " (was away)" : "");
+    elsewhere.append(at > 0 ? ", " : "", link, node.state === "away" ? " (was down)" : "");
   });
 }
 
@@ -331,7 +331,7 @@ async function ask() {
       knownAt = Date.now();
     }
   } catch {
-    fail("This node doesn't answer", "See whether its process runs, and what its log says last.");
+    fail("This node doesn't answer", "Check that its process is running, and read the end of its log.");
     return;
   }
   if (answer.ok) {
