@@ -9,7 +9,7 @@ groups:
           severity: page
         annotations:
           summary: "{{ $labels.instance }} doesn't answer"
-          description: "The node is down, still starts, can't be reached from Prometheus, or its certificate has expired. The others serve as long as each group has a majority."
+          description: "The node is down, is still starting, can't be reached from Prometheus, or its certificate has expired. The others serve as long as each group has a quorum."
           runbook: docs/runbook.md#a-node-is-gone
 
       - alert: QuorateNoQuorum
@@ -19,7 +19,7 @@ groups:
           severity: page
         annotations:
           summary: "{{ $value }} groups have no leader"
-          description: "No node finds a leader with a majority for them, so their keys can't be read or written."
+          description: "No node finds a leader with a quorum for them, so their keys can't be read or written."
           runbook: docs/runbook.md#a-majority-is-gone
 
       - alert: QuorateNotReady
@@ -38,8 +38,8 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $labels.instance }} has no link to node {{ $labels.peer }}"
-          description: "That node is down, or the network between the two is cut. One more failure may cost groups their majority."
+          summary: "{{ $labels.instance }} is not connected to node {{ $labels.peer }}"
+          description: "That node is down, or the network between the two is cut. One more failure may cost groups their quorum."
           runbook: docs/runbook.md#a-node-is-gone
 
       - alert: QuorateRequestsFail
@@ -51,7 +51,7 @@ groups:
           severity: page
         annotations:
           summary: "{{ $value | humanize }} requests a second fail because of the cluster"
-          description: "More than one of 100 commands gets an error that isn't the client's fault."
+          description: "More than 1% of commands get an error that isn't the client's fault."
           runbook: docs/runbook.md#requests-that-fail
 
       - alert: QuorateSlowDisk
@@ -61,7 +61,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "The disk of {{ $labels.instance }} needs {{ $value | humanizeDuration }} for a sync"
+          summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: "Each write waits for the disks of a majority. One slow disk of three does little harm, two slow down all writes."
           runbook: docs/operating.md#slow-writes
 
@@ -72,8 +72,8 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Writes that {{ $labels.instance }} leads take {{ $value | humanizeDuration }}"
-          description: "A majority's disks or the network are slow, or the node's processors are busy."
+          summary: "p99 commit latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "A majority's disks or the network are slow, or the node's CPUs are busy."
           runbook: docs/operating.md#slow-writes
 
       - alert: QuorateSlowLink
@@ -103,7 +103,7 @@ groups:
           severity: page
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
-          description: "It takes no more data. If that is so on a majority of a group's nodes, clients get MISCONF errors for their writes."
+          description: "The node refuses writes. If that happens on a majority of a group's nodes, clients get MISCONF errors for their writes."
           runbook: docs/disk.md#which-node-is-full
 
       - alert: QuorateDiskNearlyFull
@@ -113,7 +113,7 @@ groups:
           severity: ticket
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free"
-          description: "Writes are refused when less than quorate_disk_reserve_bytes are free, and that is no longer far."
+          description: "Writes are refused when less than quorate_disk_reserve_bytes are free, and the disk is close to that."
           runbook: docs/operating.md#disk-space
 
       - alert: QuorateMemoryRefusesWrites
@@ -125,7 +125,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "{{ $labels.instance }} refuses writes for want of memory"
+          summary: "{{ $labels.instance }} is out of memory and refuses writes"
           description: "Keys have reached maxmemory on a node, or its machine is nearly out of memory, and the policy evicts nothing."
           runbook: docs/operating.md#memory
 
@@ -135,8 +135,8 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $labels.instance }} takes {{ $value | humanize1024 }}B, nine tenths of its machine's memory"
-          description: "The node soon refuses writes or evicts keys, or the system ends it."
+          summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B, over 90% of its machine's memory"
+          description: "The node will soon refuse writes or evict keys, or be OOM-killed."
           runbook: docs/operating.md#memory
 
       - alert: QuorateReplicaBehind
@@ -145,8 +145,8 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Node {{ $labels.replica }} lacks {{ $value }} log entries of {{ $labels.group }}"
-          description: "It is away, its disk or its link is slow, or it is being filled. Until it has caught up, the group survives one failure less."
+          summary: "Node {{ $labels.replica }} is {{ $value }} log entries behind in {{ $labels.group }}"
+          description: "It is down, its disk or network is slow, or it is being refilled. Until it has caught up, the group survives one failure fewer."
           runbook: docs/operating.md#replace-a-lost-node
 
       - alert: QuorateManyElections
@@ -154,8 +154,8 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "The groups of {{ $labels.instance }} keep changing their leaders"
-          description: "Each change stops writes for up to a second. Links break, or nodes are too busy to answer in time."
+          summary: "Frequent leader elections in the groups of {{ $labels.instance }}"
+          description: "Each election stalls writes for up to a second. Connections are dropping, or nodes are so busy that heartbeats time out."
           runbook: docs/operating.md#slow-writes
 
       - alert: QuorateClockOff
@@ -192,7 +192,7 @@ groups:
           severity: ticket
         annotations:
           summary: "No node archives {{ $value }} groups"
-          description: "The cluster can't be restored to any moment of this time. `quorate status` names the groups."
+          description: "Point-in-time recovery is not possible for this period. `quorate status` names the groups."
           runbook: docs/backup.md#restoring-to-any-moment
 
       - alert: QuorateBackupOld
@@ -209,8 +209,8 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "A group has been changing its replicas or slots for {{ $value | humanizeDuration }}"
-          description: "`quorate plan` tells what it waits for. The group serves meanwhile."
+          summary: "A replica move or slot migration has been running for {{ $value | humanizeDuration }}"
+          description: "`quorate plan` shows what it is waiting for. The group stays available."
           runbook: docs/operating.md#lists-of-nodes-and-plans-for-scripts
 
       - alert: QuorateClientsRefused
@@ -220,7 +220,7 @@ groups:
           severity: ticket
         annotations:
           summary: "{{ $labels.instance }} refuses connections"
-          description: "It has as many clients as it may have."
+          description: "It has reached its connection limit."
           runbook: docs/connections.md#open-files
 
       - alert: QuorateLoginsFail
@@ -230,5 +230,5 @@ groups:
           severity: ticket
         annotations:
           summary: "{{ $value | humanize }} logins a second fail at {{ $labels.instance }}"
-          description: "A client has an old password, or somebody guesses passwords."
+          description: "A client has an old password, or someone is guessing passwords."
           runbook: docs/security.md#failed-logins
