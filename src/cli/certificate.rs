@@ -21,9 +21,9 @@ const AUTHORITY: &str = "authority";
 pub struct CertificateOptions {
     /// Name in the certificate, and of its files: NAME.pem and NAME.key.
     ///
-    /// Files that exist are replaced, which renews a certificate. Running nodes read theirs again by themselves.
+    /// Existing files are replaced, which renews a certificate. Running nodes reload theirs automatically.
     name: String,
-    /// For a node: the host names and IP addresses at which it is reached, separated by commas. Without any, it is for a client.
+    /// For a node certificate: its host names and IP addresses, separated by commas. Without any, issues a client certificate.
     #[arg(long, value_delimiter = ',', value_name = "HOST")]
     hosts: Vec<String>,
     /// Directory with authority.pem and authority.key, and for the new files.
@@ -62,13 +62,13 @@ fn issue(options: &CertificateOptions) -> Result<(), String> {
         let text = fs::read_to_string(&file);
         text.map_err(|e| {
             format!(
-                "{}: {e}. --dir names the directory that `quorate init --tls` has made",
+                "{}: {e}. --dir must be the directory that `quorate init --tls` created",
                 file.display()
             )
         })
     };
     let authority = Authority::from_pem(&read("pem")?, &read("key")?)
-        .map_err(|why| format!("the authority in {} can't be used: {why}", dir.display()))?;
+        .map_err(|why| format!("the CA in {} can't be used: {why}", dir.display()))?;
     let now = system_clock()();
     let issued = if hosts.is_empty() {
         authority.for_client(name, now)?

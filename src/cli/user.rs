@@ -14,7 +14,7 @@ const PASSWORD: &str = "QUORATE_PASSWORD";
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct UserOptions {
-    /// The user, if the cluster has passwords.
+    /// ACL user to authenticate as, if the cluster has passwords.
     ///
     /// The password is the first line of --password-file, or else the environment variable `QUORATE_PASSWORD`, or else you are asked for
     /// it. With a password and no --user, the user is `default`.
@@ -57,7 +57,7 @@ pub fn credentials(
     } else if given.is_some() {
         let told = ask(user);
         told.map_err(|e| {
-            format!("cannot ask for the password ({e}): set {variable}, or name a file with it")
+            format!("cannot prompt for the password ({e}): set {variable}, or pass a password file")
         })?
     } else {
         return Ok(None);
