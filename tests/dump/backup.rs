@@ -163,6 +163,21 @@ fn backups_right_after_each_other_are_all_kept() {
 }
 
 #[test]
+fn tar_unpacks_a_backup_from_standard_output() {
+    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    let cluster = Cluster::start(1, 2).expect("a cluster");
+    let sent = quorate(&["backup"], Path::new("-"), Some(cluster.addrs()[0]));
+    assert!(sent.status.success(), "{}", String::from_utf8_lossy(&sent.stderr));
+    std::fs::write(folder.path().join("backup.tar"), sent.stdout).expect("room");
+    let tar = Command::new("tar")
+        .args(["-xf", "backup.tar"])
+        .current_dir(folder.path())
+        .status();
+    assert!(tar.expect("tar is installed").success());
+    succeed(&["backup", "verify"], folder.path(), None);
+}
+
+#[test]
 fn a_restore_says_why_the_cluster_has_fewer_keys_than_the_backup() {
     let folder = tempfile::TempDir::new().expect("a temporary folder");
     let cluster = Cluster::start(1, 1).expect("a cluster");

@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use quorate::base::date::Date;
+use quorate::base::date;
 use quorate::import::{BackupFile, Contents};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -89,15 +89,8 @@ impl Manifest {
     /// The name of the backup's folder. Later ones have higher names.
     #[must_use]
     pub fn name(&self) -> String {
-        let Date {
-            year,
-            month,
-            day,
-            hour,
-            minute,
-            second,
-        } = Date::of(self.time);
-        format!("{year}-{month:02}-{day:02}T{hour:02}-{minute:02}-{second:02}Z")
+        let text = date::text(self.time).replace(':', "-");
+        format!("{}Z", text.split_once('.').map_or(&*text, |(seconds, _)| seconds))
     }
 
     /// A version that no key of the cluster can have had until `now`. The cluster has gone on after the backup, and its clients know the

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use super::remembered::{Joined, known_nonce, member_of, nonce, remembered};
 use super::{Answer, Request, UNKNOWN};
 use crate::rpc::payloads::NotAdmitted;
-use quorate_base::date::Date;
 use quorate_base::{Millis, NodeId, codec};
 use quorate_config::{Config, NodeFile, NodeSection};
 use quorate_host::Network;
@@ -104,15 +103,7 @@ impl JoinError {
 
 /// A time as text: `2026-02-28 09:05 UTC`.
 fn date(at: Millis) -> String {
-    let Date {
-        year,
-        month,
-        day,
-        hour,
-        minute,
-        ..
-    } = Date::of(at);
-    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02} UTC")
+    format!("{:.16} UTC", quorate_base::date::text(at).replace('T', " "))
 }
 
 /// Makes this node a member of a cluster, or finds that it is one. `own` is its config file, `seeds` are peer addresses of nodes to ask.
