@@ -20,7 +20,7 @@ const PASSWORD: &str = "QUORATE_FROM_PASSWORD";
 /// Time for one transaction, which includes elections of new leaders.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Exit code if the import is complete without some keys.
-const LEFT_OUT: u8 = 3;
+pub const LEFT_OUT: u8 = 3;
 
 /// Options of `quorate import`.
 #[derive(Debug, Args)]

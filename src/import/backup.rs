@@ -115,8 +115,11 @@ pub async fn from_backup(
         fits?;
         let keys = sum(files.iter().map(|file| &file.contents.keys));
         let databases: Vec<u16> = keys.keys().copied().collect();
+        if job.how.existing == Existing::Replace {
+            empty(&databases, job).await?;
+        }
         let new = Mark {
-            from: replace_or_go_on(name, &databases, job).await?,
+            from: format!("the backup {name}"),
             held: 0,
             releasing: false,
             lacks: false,
@@ -136,19 +139,8 @@ pub async fn from_backup(
     job.unless_stopped(Box::pin(restore)).await
 }
 
-/// Empties the cluster if the restore replaces what it has, unless the same restore has done that and was interrupted. Returns what the
-/// mark calls this restore.
-async fn replace_or_go_on(name: &str, databases: &[u16], job: &Job<'_>) -> Result<String, Failed> {
-    let replacing = format!("the backup {name}, in place of all data");
-    if Mark::read(&job.target)
-        .await?
-        .is_some_and(|mark| mark.from == replacing)
-    {
-        return Ok(replacing);
-    }
-    if job.how.existing != Existing::Replace {
-        return Ok(format!("the backup {name}"));
-    }
+/// Deletes all keys and functions, and with them the mark of an interrupted restore: clients may have written since.
+async fn empty(databases: &[u16], job: &Job<'_>) -> Result<(), Failed> {
     // Nothing is deleted if the backup doesn't fit.
     for &database in databases {
         begin::size(job, database).await?;
@@ -156,7 +148,7 @@ async fn replace_or_go_on(name: &str, databases: &[u16], job: &Job<'_>) -> Resul
     let client = job.target.client(0).await?;
     client.command(&["FLUSHALL"], true).await?;
     client.command(&["FUNCTION", "FLUSH"], false).await?;
-    Ok(replacing)
+    Ok(())
 }
 
 fn sum<'a>(all: impl Iterator<Item = &'a BTreeMap<u16, u64>>) -> BTreeMap<u16, u64> {

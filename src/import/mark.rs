@@ -82,6 +82,13 @@ impl Mark {
         serde_json::to_string(self).unwrap_or_default()
     }
 
+    /// Whether a value, as `DUMP` gives it, is a mark.
+    pub fn is_in(payload: &[u8]) -> bool {
+        let value = crate::machine::rdb::load(payload).ok();
+        let text = value.as_ref().and_then(|value| value.as_str());
+        text.is_some_and(|text| serde_json::from_slice::<Mark>(text).is_ok())
+    }
+
     /// The mark in the cluster, if an import isn't complete.
     pub async fn read(target: &Target) -> Result<Option<Mark>> {
         let found: Option<Bytes> = target.client(0).await?.get(NAME).await?;

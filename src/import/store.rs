@@ -90,6 +90,10 @@ impl<'a> Writes<'a> {
             return Ok(());
         };
         if mark::is_it(entry.database, &entry.key) {
+            // A copy of a cluster in which an import was under way has that import's mark, which is nobody's data.
+            if Mark::is_in(payload) {
+                return Ok(());
+            }
             return self
                 .job
                 .leave_out(format!("{}: the import uses this name", shown(0, &entry.key)));

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::SKEW_MS;
 use super::line::{Event, Line};
 use crate::base::{AttemptId, GroupId, Millis, date};
-use crate::machine::{Batch, Body, Origin, Released, Request, Response, Shard, SlotStep};
+use crate::machine::{
+    Batch, Body, Holdings, Origin, Released, Request, Response, Shard, SlotRepair, SlotSet, SlotStep,
+};
+use crate::ring::recovery::newest_holders;
 
 /// What the groups depend on.
 #[derive(Debug, Default)]
@@ -13,6 +16,8 @@ struct Known {
     committed: BTreeSet<AttemptId>,
     /// When attempts were committed lately, by group.
     commits: BTreeMap<GroupId, BTreeMap<AttemptId, Millis>>,
+    /// The participants of attempts that a coordinator has staged or decided.
+    participants: BTreeMap<AttemptId, Vec<GroupId>>,
     /// The participants of attempts that are committed once all have prepared.
     staged: BTreeMap<AttemptId, Vec<GroupId>>,
     /// The last move that has brought slots to each shard.
@@ -32,7 +37,15 @@ impl Known {
                         known.committed.insert(attempt);
                         commits.insert(attempt, at);
                     }
+                    Event::Decided(attempt, participants) => {
+                        known.committed.insert(attempt);
+                        commits.insert(attempt, at);
+                        known.participants.insert(attempt, participants);
+                    }
                     Event::Staged(staged) => {
+                        known
+                            .participants
+                            .insert(staged.attempt, staged.participants.clone());
                         known.staged.insert(staged.attempt, staged.participants);
                     }
                 }
@@ -84,47 +97,68 @@ impl Known {
         self.committed
     }
 
-    /// Checks that each participant of a transaction that was just committed has its part. It may lack the end of its log.
-    fn check(&self, lines: &BTreeMap<GroupId, Line>) -> Result<(), String> {
-        for (attempt, at) in self.commits.values().flatten() {
-            for group in self.staged.get(attempt).into_iter().flatten() {
-                let Some(line) = lines.get(group) else {
-                    return Err(format!("there is no archive of {group}"));
-                };
-                let end = line.machine.time();
-                // If the shard has gone on for longer, or if it was replayed only from a later state on, it has had its part, and may have
-                // forgotten it.
-                let is_later = line.begun.is_none_or(|begun| begun + SKEW_MS / 2 < *at);
-                let may_lack = line.is_at_end() && end <= at + SKEW_MS / 2 && is_later;
-                let has_ended = || {
-                    let commits = self.commits.get(group);
-                    commits.is_some_and(|commits| commits.contains_key(attempt))
-                };
-                let has_part = || {
-                    let shard = line.machine.as_shard();
-                    shard.is_none_or(|shard| shard.takes_part_in(*attempt))
-                };
-                if may_lack && !has_ended() && !has_part() {
-                    return Err(ends_early(*group, end));
-                }
-            }
-        }
-        Ok(())
+    /// Finds a shard that may lack its part of a transaction that was just committed, because its archives end.
+    fn cut_off(&self, lines: &BTreeMap<GroupId, Line>) -> Option<GroupId> {
+        let shards: Vec<GroupId> = lines
+            .keys()
+            .copied()
+            .filter(|group| matches!(group, GroupId::Shard(_)))
+            .collect();
+        let lacks = |group: &&GroupId, attempt: &AttemptId, at: Millis| {
+            let Some(line) = lines.get(*group) else {
+                return true;
+            };
+            // If the shard has gone on for longer, or if it was replayed only from a later state on, it has had its part, and may have
+            // forgotten it.
+            let may_lack = line.is_at_end()
+                && line.reach() <= at + SKEW_MS / 2
+                && line.begun.is_none_or(|begun| begun <= at);
+            let has_ended = self
+                .commits
+                .get(*group)
+                .is_some_and(|commits| commits.contains_key(attempt));
+            may_lack
+                && !has_ended
+                && !line
+                    .machine
+                    .as_shard()
+                    .is_none_or(|shard| shard.takes_part_in(*attempt))
+        };
+        self.commits.values().flatten().find_map(|(attempt, at)| {
+            // Without the coordinator's record, any shard may be a participant.
+            let participants = self.participants.get(attempt).unwrap_or(&shards);
+            participants
+                .iter()
+                .find(|group| lacks(group, attempt, *at))
+                .copied()
+        })
     }
 }
 
-fn ends_early(group: GroupId, at: Millis) -> String {
-    let at = date::text(at);
+fn ends_early(group: GroupId, lines: &BTreeMap<GroupId, Line>) -> String {
+    let Some(line) = lines.get(&group) else {
+        return format!("there is no archive of {group}");
+    };
+    let at = date::text(line.reach());
     format!(
-        "the archives of {group} end at {at}, before those of others: choose that time, or an earlier one"
+        "the archives of {group} end at {at}, in the middle of a transaction or a move of slots: choose that time, or an earlier one"
     )
 }
 
-/// Brings all groups to one moment, and returns the attempts that are committed there.
+/// All groups at one moment.
+pub(super) struct Level {
+    /// The attempts that are committed there.
+    pub commits: BTreeSet<AttemptId>,
+    /// Why transactions or moves of slots may be cut in two, in words.
+    pub cuts: Vec<String>,
+}
+
+/// Brings all groups to one moment, as far as their logs go.
 ///
 /// # Errors
-/// The log of a group ends too early.
-pub(super) fn level(lines: &mut BTreeMap<GroupId, Line>) -> Result<BTreeSet<AttemptId>, String> {
+/// This program can't apply an entry.
+pub(super) fn level(lines: &mut BTreeMap<GroupId, Line>) -> Result<Level, String> {
+    let mut short = BTreeSet::new();
     let known = loop {
         let known = Known::of(lines);
         let mut is_level = true;
@@ -133,9 +167,10 @@ pub(super) fn level(lines: &mut BTreeMap<GroupId, Line>) -> Result<BTreeSet<Atte
                 continue;
             };
             for _ in 0..known.lacks(*number, line, shard) {
-                is_level = false;
-                if !line.go_on()? {
-                    return Err(ends_early(*group, line.machine.time()));
+                if line.go_on()? {
+                    is_level = false;
+                } else {
+                    short.insert(*group);
                 }
             }
         }
@@ -143,43 +178,79 @@ pub(super) fn level(lines: &mut BTreeMap<GroupId, Line>) -> Result<BTreeSet<Atte
             break known;
         }
     };
-    known.check(lines)?;
-    adopt(lines, &known.released)?;
-    Ok(known.decide(lines))
+    short.extend(known.cut_off(lines));
+    short.extend(adopt(lines, &known.released));
+    let commits = known.decide(lines);
+    short.extend(drop_older_copies(lines));
+    let cuts = short.into_iter().map(|group| ends_early(group, lines));
+    Ok(Level {
+        commits,
+        cuts: cuts.collect(),
+    })
 }
 
-/// Lets each shard have the slots that others have released for it.
-fn adopt(lines: &mut BTreeMap<GroupId, Line>, all: &BTreeMap<u16, Vec<Released>>) -> Result<(), String> {
+/// Leaves each slot on one shard. Returns the shards that still had slots which others have got from them.
+fn drop_older_copies(lines: &mut BTreeMap<GroupId, Line>) -> Vec<GroupId> {
+    let held = lines
+        .iter()
+        .filter_map(|(group, line)| match (group, line.machine.as_shard()) {
+            (GroupId::Shard(number), Some(shard)) => Some((*number, shard.holdings()())),
+            _ => None,
+        });
+    let held: BTreeMap<u16, Holdings> = held.collect();
+    let owners = newest_holders(&held, &[], |has| &has.served);
+    let mut stale = Vec::new();
+    for (shard, has) in held {
+        let is_stale = |slot: &u16| owners.get(slot).is_some_and(|owner| *owner != shard);
+        let gone: SlotSet = has.served.into_keys().filter(is_stale).collect();
+        let group = GroupId::Shard(shard);
+        if let Some(line) = lines.get_mut(&group).filter(|_| !gone.is_empty()) {
+            let repair = SlotRepair {
+                id: u64::MAX,
+                keeps: SlotSet::all().subtract(&gone),
+                ..SlotRepair::default()
+            };
+            take_step(line, SlotStep::Repair(repair));
+            stale.push(group);
+        }
+    }
+    stale
+}
+
+/// Lets each shard have the slots that others have released for it. Returns those that haven't got them.
+fn adopt(lines: &mut BTreeMap<GroupId, Line>, all: &BTreeMap<u16, Vec<Released>>) -> Vec<GroupId> {
+    let mut lacking = Vec::new();
     for (to, released) in all
         .iter()
         .flat_map(|(to, all)| all.iter().map(move |one| (to, one)))
     {
-        let group = GroupId::Shard(*to);
-        let Some(line) = lines.get_mut(&group) else {
-            return Err(format!("there is no archive of {group}"));
+        let (
+            group,
+            Released {
+                id, time, version, ..
+            },
+        ) = (GroupId::Shard(*to), released);
+        let step = SlotStep::Adopt {
+            id: *id,
+            time: *time,
+            version: *version,
         };
-        let Released {
-            id, time, version, ..
-        } = *released;
-        if line
-            .machine
-            .as_shard()
-            .is_some_and(|shard| shard.slots().adopted >= id)
-        {
-            continue;
-        }
-        let step = SlotStep::Adopt { id, time, version };
-        let batch = Batch {
-            origin: Origin { node: 0, nonce: 0 },
-            time: line.machine.time(),
-            seed: 0,
-            requests: vec![Request::anonymous(Body::Slots(Box::new(step)))],
-        };
-        let answers = line.machine.apply(line.next, batch);
-        line.next += 1;
-        if !matches!(&answers[..], [.., (_, Response::Done)]) {
-            return Err(format!("{group} has not got the slots of move {id}"));
+        if !lines.get_mut(&group).is_some_and(|line| take_step(line, step)) {
+            lacking.push(group);
         }
     }
-    Ok(())
+    lacking
+}
+
+/// Applies a step that the log doesn't have. Returns whether it is done, now or already.
+fn take_step(line: &mut Line, step: SlotStep) -> bool {
+    let batch = Batch {
+        origin: Origin { node: 0, nonce: 0 },
+        time: line.machine.time(),
+        seed: 0,
+        requests: vec![Request::anonymous(Body::Slots(Box::new(step)))],
+    };
+    let answers = line.machine.apply(line.next, batch);
+    line.next += 1;
+    matches!(&answers[..], [.., (_, Response::Done)])
 }

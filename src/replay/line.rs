@@ -12,7 +12,26 @@ use crate::machine::{Batch, Body, Decision, Machine, Origin, Request, Response, 
 #[derive(Debug, Clone)]
 pub(super) enum Event {
     Committed(AttemptId),
+    /// A coordinator has recorded its commit, with these participants.
+    Decided(AttemptId, Vec<GroupId>),
     Staged(Staged),
+}
+
+impl Event {
+    fn of(decision: &Decision) -> Option<Event> {
+        let Decision::Commit {
+            attempt,
+            participants,
+            ..
+        } = decision
+        else {
+            return None;
+        };
+        Some(Event::Decided(
+            *attempt,
+            participants.iter().map(|(group, _)| *group).collect(),
+        ))
+    }
 }
 
 #[derive(Debug)]
@@ -126,7 +145,7 @@ impl Line {
         let responses = self.machine.apply_heard(index, batch, is_coordinator);
         if is_coordinator {
             events.extend(responses.into_iter().filter_map(|(_, response)| match response {
-                Response::Decision(Decision::Commit { attempt, .. }) => Some(Event::Committed(attempt)),
+                Response::Decision(decision) => Event::of(&decision),
                 Response::Staged(staged) => Some(Event::Staged(staged)),
                 _ => None,
             }));
@@ -160,10 +179,7 @@ impl Line {
             let staged = coordinator.staged().values().chain(ahead);
             events.extend(staged.cloned().map(Event::Staged));
             let decided = coordinator.unretired().values();
-            events.extend(decided.filter_map(|decision| match decision {
-                Decision::Commit { attempt, .. } => Some(Event::Committed(*attempt)),
-                Decision::Abort => None,
-            }));
+            events.extend(decided.filter_map(Event::of));
         }
         let remembered = events.into_iter().map(|event| (0, event));
         remembered.chain(self.recent.iter().cloned()).collect()

@@ -24,8 +24,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use reading::{archives, cluster_of, from_archives};
+pub use reading::{Goal, archives, cluster_of, from_archives};
 
+use self::level::Level;
 use self::line::Line;
 use crate::base::limits::CLOCK_OFF_MS;
 use crate::base::{GroupId, Millis, NodeId};
@@ -108,7 +109,7 @@ impl Replay {
         }
     }
 
-    /// Takes the time of the last entry that a node has archived with release d4924c4, which recorded no ends of logs. Groups that stayed
+    /// Takes the time of the last entry that a node has archived with release 0.1.0, which recorded no ends of logs. Groups that stayed
     /// on that node count as idle until then. To be called after the entries.
     pub fn note_released_archive(&mut self, node: NodeId, time: Millis) {
         let Some(map) = self.home().and_then(Coordinator::map) else {
@@ -159,25 +160,40 @@ impl Replay {
         lacking.into_iter().map(|(_, why)| why).collect()
     }
 
+    /// The last moment up to which all groups have all their entries.
+    fn whole_moment(&self) -> Millis {
+        self.reaches().fold(self.until, Millis::min)
+    }
+
     /// Ends the replay.
     ///
     /// # Errors
     /// Entries are missing, or may be.
     pub fn finish(self) -> Result<Past, String> {
-        match self.lacking().into_iter().next() {
-            Some(why) => Err(why),
-            None => self.finish_partly(),
+        if let Some(why) = self.lacking().into_iter().next() {
+            return Err(why);
         }
+        let past = self.finish_partly()?;
+        past.lacking.first().cloned().map_or(Ok(past), Err)
     }
 
-    /// Ends the replay, even if the archives of some groups don't reach the moment.
+    /// Ends the replay, even if the archives of some groups don't reach the moment: see [`Past::lacking`].
     ///
     /// # Errors
-    /// A transaction or a move of slots is known to be cut in two.
+    /// This program can't apply an entry.
     pub fn finish_partly(mut self) -> Result<Past, String> {
-        let lacking = self.lacking();
-        let time = self.reaches().fold(self.until, Millis::min);
-        let commits = level::level(&mut self.lines)?;
+        let (mut lacking, time) = (self.lacking(), self.whole_moment());
+        // Nobody can tell which transactions such a state has, of which others may lack their parts.
+        let early = self
+            .lines
+            .iter()
+            .find(|(_, line)| line.begun.is_some_and(|begun| begun > time.saturating_add(1)));
+        let early = early
+            .map(|(group, _)| format!("the state of {group} is newer than the archives of other groups"));
+        let Level { commits, cuts } = level::level(&mut self.lines)?;
+        if lacking.is_empty() {
+            lacking.extend(early.into_iter().chain(cuts));
+        }
         let home = self
             .home()
             .map(|home| (Arc::clone(home.users()), Arc::clone(home.settings())));

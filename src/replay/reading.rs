@@ -5,8 +5,8 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use super::Replay;
 use super::line::time_of;
+use super::{Past, Replay};
 use crate::base::{GroupId, Millis, NodeId};
 use crate::machine::{Machine, Thaw};
 use crate::storage::archive::{ArchiveFiles, LogFile, StateFile, files_in};
@@ -104,11 +104,37 @@ struct Folder {
     files: ArchiveFiles,
 }
 
-/// Replays these folders of nodes up to a moment ([`Replay::new`]). `told` hears how many bytes were read.
+/// How far a replay goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Goal {
+    Moment(Millis),
+    /// All that the archives have. If they end in the middle of a transaction, the last moment that all groups reach.
+    Latest,
+    /// All that they have, whatever they lack.
+    Partial,
+}
+
+/// Restores what the cluster had from these folders of nodes. `told` hears how many bytes were read.
 ///
 /// # Errors
-/// Files can't be read.
-pub fn from_archives(folders: &[PathBuf], until: Millis, told: &dyn Fn(u64)) -> Result<Replay, String> {
+/// Files can't be read, or something is missing.
+pub fn from_archives(folders: &[PathBuf], goal: Goal, told: &dyn Fn(u64)) -> Result<Past, String> {
+    if let Goal::Moment(until) = goal {
+        return replay(folders, until, told)?.finish();
+    }
+    let all = replay(folders, Millis::MAX, told)?;
+    if goal == Goal::Partial {
+        return all.finish_partly();
+    }
+    let whole = all.lacking().is_empty().then(|| all.whole_moment());
+    let past = match (all.finish(), whole) {
+        (Err(_), Some(whole)) => replay(folders, whole, told)?.finish(),
+        (past, _) => past,
+    };
+    past.map_err(|why| format!("{why}. --partial takes what there is"))
+}
+
+fn replay(folders: &[PathBuf], until: Millis, told: &dyn Fn(u64)) -> Result<Replay, String> {
     let mut all = Vec::new();
     for folder in folders {
         let files = files_in(folder).map_err(|e| format!("{}: {e}", folder.display()))?;

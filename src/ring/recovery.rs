@@ -5,11 +5,12 @@
 //!
 //! | the slot's keys are | it goes to |
 //! |---|---|
+//! | anywhere, if the shard that the map names has lost no entry and not released the slot | that shard, which may have deleted the keys |
 //! | served by some shards | the one with the highest version, since versions rise across moves |
 //! | only in the copy of an unfinished move | the shard with that copy, even if it is incomplete |
 //! | nowhere | the shard that the map names |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::{Mutant, mutant};
 use quorate_machine::{Holdings, SlotRepair, SlotSet};
@@ -21,14 +22,32 @@ pub struct Repair {
     pub owners: Vec<u16>,
     /// A step for each shard that has told its holdings.
     pub shards: BTreeMap<u16, SlotRepair>,
-    /// Slots that were moving, and whose keys no shard has in full. They may lack keys of any age.
+    /// Slots that were moving, and whose keys no shard has in full, or only one that had given them away. They may lack keys of any
+    /// age, or have outdated ones.
     pub damaged: SlotSet,
 }
 
-/// Plans a repair with this id. `owners` and `given` are those of the newest map. A shard that is missing in `held` keeps the slots of which
-/// no other one has keys.
+/// What a repair begins with.
+#[derive(Debug, Clone, Copy)]
+pub struct Found<'a> {
+    /// The shard of each slot by the newest map, and how many moves have taken slots from each.
+    pub owners: &'a [u16],
+    pub given: &'a BTreeMap<u16, u64>,
+    /// A shard that is missing here keeps the slots of which no other one has keys.
+    pub held: &'a BTreeMap<u16, Holdings>,
+    /// The shards of which a majority is left, so that they have lost no entry.
+    pub whole: &'a BTreeSet<u16>,
+}
+
+/// Plans a repair with this id.
 #[must_use]
-pub fn repair(id: u64, owners: &[u16], given: &BTreeMap<u16, u64>, held: &BTreeMap<u16, Holdings>) -> Repair {
+pub fn repair(id: u64, found: Found<'_>) -> Repair {
+    let Found {
+        owners,
+        given,
+        held,
+        whole,
+    } = found;
     let versions = held
         .values()
         .flat_map(|has| has.served.values().chain(has.arrived.values()));
@@ -44,10 +63,14 @@ pub fn repair(id: u64, owners: &[u16], given: &BTreeMap<u16, u64>, held: &BTreeM
         shards: held.keys().map(|shard| (*shard, step(shard))).collect(),
         damaged: SlotSet::default(),
     };
-    let served = newest(held, owners, |has| &has.served);
-    let arrived = newest(held, owners, |has| &has.arrived);
+    let served = newest_holders(held, owners, |has| &has.served);
+    let arrived = newest_holders(held, owners, |has| &has.arrived);
     for (slot, &mapped) in (0..).zip(owners) {
-        let serves = served.get(&slot).copied();
+        let is_sure = whole.contains(&mapped)
+            && held
+                .get(&mapped)
+                .is_some_and(|has| !has.state.gone.contains(slot));
+        let serves = is_sure.then_some(mapped).or(served.get(&slot).copied());
         let has_copy = arrived.get(&slot).copied().filter(|_| serves.is_none());
         let owner = serves.or(has_copy).unwrap_or(mapped);
         repair.owners.push(owner);
@@ -59,7 +82,11 @@ pub fn repair(id: u64, owners: &[u16], given: &BTreeMap<u16, u64>, held: &BTreeM
             };
             slots.insert(slot);
         }
-        if serves.is_none() && is_damaged(slot, owner, has_copy.is_some(), held) {
+        let goes_back = owner != mapped
+            && held
+                .get(&mapped)
+                .is_some_and(|has| !has.state.gone.contains(slot));
+        if goes_back || serves.is_none() && is_damaged(slot, owner, has_copy.is_some(), held) {
             repair.damaged.insert(slot);
         }
     }
@@ -67,7 +94,8 @@ pub fn repair(id: u64, owners: &[u16], given: &BTreeMap<u16, u64>, held: &BTreeM
 }
 
 /// For each slot with keys, the shard that has the newest of them. Of equal ones, that of the map.
-fn newest(
+#[must_use]
+pub fn newest_holders(
     held: &BTreeMap<u16, Holdings>,
     owners: &[u16],
     versions: impl Fn(&Holdings) -> &BTreeMap<u16, u64>,

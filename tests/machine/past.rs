@@ -287,6 +287,63 @@ fn an_archive_that_ends_proves_nothing_without_the_leaders_word() {
     assert_eq!((partial.time, partial.lacking.len()), (BEGIN + 19_999, 1));
 }
 
+/// Nodes that die at once leave logs that end anywhere.
+#[test]
+fn logs_that_end_at_different_entries_never_give_half_a_transaction() {
+    let mut world = world_with_transfers(CLOCKS[0]);
+    let (all, end) = (world.log.clone(), world.now);
+    let time = |payload: &Bytes| {
+        codec::decode::<quorate::machine::Batch>(payload)
+            .expect("an entry")
+            .time
+    };
+    let mut restored = 0;
+    for cuts in (0..8_u64.pow(4)).step_by(7) {
+        let cut = |group: &GroupId| {
+            let place = world
+                .groups
+                .keys()
+                .position(|other| other == group)
+                .expect("a group");
+            end - 3 * (cuts >> (3 * place) & 7)
+        };
+        let log = all
+            .iter()
+            .filter(|(group, _, payload)| time(payload) <= cut(group));
+        let log = log.cloned().collect();
+        world.log = log;
+        let Ok(past) = world.past(Millis::MAX) else {
+            continue;
+        };
+        restored += 1;
+        let shards = found(&past);
+        for n in 0..TRANSFERS {
+            let times = shards
+                .iter()
+                .filter(|shard| shard.contains_key(&format!("done:{n}")));
+            assert_ne!(times.count(), 1, "cuts {cuts:o}, transfer {n}");
+        }
+    }
+    assert!(restored > 0);
+}
+
+#[test]
+fn slots_whose_old_shard_ends_before_their_move_are_not_restored_twice() {
+    let mut world = World::new(CLOCKS[0]);
+    world.ask(shard(0), run("SET a 1;SET b 1"));
+    let before = world.groups[&shard(0)].0.index;
+    move_slot(&mut world);
+    world.ask(shard(1), run("SET a 2"));
+    world
+        .log
+        .retain(|(group, index, _)| *group != shard(0) || *index <= before);
+    let refused = world.past(Millis::MAX).expect_err("two shards have the key");
+    assert!(refused.contains("the archives of shard-0 end at"), "{refused}");
+    let partial = world.replay(Millis::MAX).and_then(Replay::finish_partly);
+    let shards = found(&partial.expect("all entries are known"));
+    assert_eq!((shards[0].get("a"), shards[1]["a"].as_str()), (None, "2"));
+}
+
 /// Moves the slot of the key `a` from the first shard to the second one, one step a millisecond.
 fn move_slot(world: &mut World) {
     let (from, to, id) = (shard(0), shard(1), 1);

@@ -7,7 +7,7 @@ use quorate::base::slot::{SLOTS, slot_of};
 use quorate::machine::{
     Arrival, Body, Holdings, Machine, Refusal, Request, Response, SlotSet, SlotStep, SlotsCopy,
 };
-use quorate::ring::recovery::{Repair, repair};
+use quorate::ring::recovery::{Found, Repair, repair};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -152,12 +152,18 @@ impl World {
         self.map = self.maps[rng.random_range(0..self.maps.len())].clone();
     }
 
-    fn plan(&self, id: u64) -> (Repair, BTreeMap<u16, Holdings>) {
+    fn plan(&self, id: u64, whole: &BTreeSet<u16>) -> (Repair, BTreeMap<u16, Holdings>) {
         let held = (0..)
             .zip(&self.shards)
             .map(|(shard, talk)| (shard, talk.state().holdings()()));
         let held = held.collect();
-        (repair(id, &self.map.owners, &self.map.given, &held), held)
+        let found = Found {
+            owners: &self.map.owners,
+            given: &self.map.given,
+            held: &held,
+            whole,
+        };
+        (repair(id, found), held)
     }
 
     /// The newest value of a key that any shard serves.
@@ -182,11 +188,11 @@ fn check(seed: u64) -> [bool; 3] {
     world.lose_ends_of_logs(&mut rng);
     let before: Vec<Option<u64>> = (0..KEYS).map(|n| world.newest(n)).collect();
     // The first leader dies after some of its steps, and its last one arrives after all those of the second.
-    let (first, held) = world.plan(REPAIR);
+    let (first, held) = world.plan(REPAIR, &BTreeSet::new());
     for (&shard, step) in first.shards.iter().take(rng.random_range(0..=SHARDS.into())) {
         world.step(shard, SlotStep::Repair(step.clone()));
     }
-    let (second, _) = world.plan(REPAIR + 1);
+    let (second, _) = world.plan(REPAIR + 1, &BTreeSet::new());
     for (&shard, step) in second.shards.iter().chain(first.shards.iter().last()) {
         world.step(shard, SlotStep::Repair(step.clone()));
     }
@@ -247,6 +253,22 @@ fn each_slot_is_served_by_one_shard_with_the_newest_keys_that_are_left() {
     {
         assert!(seen.iter().any(|cases| cases[at]), "no seed had {case}");
     }
+}
+
+#[test]
+fn keys_that_a_whole_shard_has_deleted_do_not_come_back() {
+    let mut world = World::new();
+    let (from, to) = (world.owner(0), (world.owner(0) + 1) % SHARDS);
+    world.move_keys(1, from, to);
+    assert_eq!(world.ask(to, run("DEL k0")), int(1));
+    let talk = &mut world.shards[usize::from(from)];
+    (talk.machine, talk.index) = world.past[usize::from(from)][0].clone();
+    let owner = |whole: &[u16]| {
+        let (plan, _) = world.plan(REPAIR, &whole.iter().copied().collect());
+        (plan.owners[usize::from(slot(0))], plan.damaged.contains(slot(0)))
+    };
+    assert_eq!(owner(&[to]), (to, false));
+    assert_eq!(owner(&[]), (from, true), "the shard may never have got the key");
 }
 
 #[cfg(any(feature = "mutants", debug_assertions))]

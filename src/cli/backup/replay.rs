@@ -14,7 +14,7 @@ use quorate::import::look_through;
 use quorate::machine::rdb::file::FileWriter;
 use quorate::machine::users::Users;
 use quorate::machine::{PartStart, ShardCopy};
-use quorate::replay::{Past, archives, cluster_of, from_archives};
+use quorate::replay::{Goal, Past, archives, cluster_of, from_archives};
 use sha2::{Digest, Sha256};
 
 use super::bar;
@@ -93,16 +93,12 @@ fn make(
 ) -> Result<(String, ExitCode), String> {
     let cluster = cluster_of(folders)?;
     bar.set_message("replaying");
-    let replay = from_archives(folders, options.until.unwrap_or(Millis::MAX), &|read| {
-        bar.inc(read)
-    })?;
-    let past = match (options.until, options.partial) {
-        (_, true) => replay.finish_partly()?,
-        (Some(_), _) => replay.finish()?,
-        (None, _) => replay
-            .finish()
-            .map_err(|why| format!("{why}. Use --partial to accept an incomplete backup"))?,
+    let goal = match (options.until, options.partial) {
+        (Some(until), _) => Goal::Moment(until),
+        (None, false) => Goal::Latest,
+        (None, true) => Goal::Partial,
     };
+    let past = from_archives(folders, goal, &|read| bar.inc(read))?;
     bar.set_message("writing");
     let failed = |e: std::io::Error| format!("cannot save the backup: {e}");
     let unfinished = shelf.begin().map_err(failed)?;

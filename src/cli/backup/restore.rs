@@ -1,5 +1,6 @@
 //! `quorate restore`: fills a cluster from a backup.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
@@ -8,13 +9,15 @@ use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use clap::Args;
+use futures::future::OptionFuture;
 use quorate::client::Options;
 use quorate::host::system_clock;
 use quorate::import::{self, Check, Existing, Follow, How};
 
+use super::bar;
 use super::manifest::{FileFacts, Manifest};
-use super::{bar, server_state};
-use crate::cli::import::carry_out;
+use super::server_state::{Memory, Settings, memories, restore_users};
+use crate::cli::import::{LEFT_OUT, carry_out};
 use crate::cli::nodes::{NodeOptions, Nodes};
 use crate::cli::out;
 
@@ -43,7 +46,7 @@ pub struct RestoreOptions {
     /// Don't restore ACL users. By default, they replace users of the same name, including `default`, after all keys are restored.
     #[arg(long)]
     no_users: bool,
-    /// Don't restore settings. By default, those changed with CONFIG SET are applied before the keys are written.
+    /// Don't restore the settings that CONFIG SET had stored.
     #[arg(long)]
     no_settings: bool,
     #[command(flatten)]
@@ -107,26 +110,63 @@ async fn restore(
         folder: PathBuf::new(),
     };
     let (name, files) = (name(manifest), manifest.files_in(folder));
-    let settings = async || match manifest.settings.as_ref().filter(|_| !options.no_settings) {
-        Some(settings) => server_state::restore_settings(&client, settings, options.replace).await,
-        None => Ok(()),
+    let values = manifest.settings.as_ref().filter(|_| !options.no_settings);
+    let settings = values.map(|values| Settings {
+        client: &client,
+        values,
+    });
+    let prepare = async || {
+        OptionFuture::from(settings.as_ref().map(Settings::prepare))
+            .await
+            .unwrap_or(Ok(()))
     };
-    let evicted = server_state::evictions(nodes, &addresses).await;
+    let before = memories(nodes, &addresses).await;
     let code = carry_out((&options.nodes, nodes), how, async |job: &import::Job<'_>| {
-        import::from_backup(&name, &files, job, settings).await
+        import::from_backup(&name, &files, job, prepare).await
     });
     let code = Box::pin(code).await;
-    let mut now = server_state::evictions(nodes, &addresses).await.into_iter();
-    if now.any(|(address, count)| evicted.get(&address).is_some_and(|before| *before < count)) {
-        return Err("the cluster has evicted keys during the restore, so it is not complete. Give it more memory or nodes, or raise its \
-                    maxmemory and add --no-settings. Then restore again"
-            .into());
+    let after = memories(nodes, &addresses).await;
+    let mut code = check_memory(code, &before, &after)?;
+    if let Some(settings) = settings {
+        if !settings
+            .restore(after.values().map(|memory| memory.used).max().unwrap_or(0))
+            .await?
+        {
+            code = ExitCode::from(LEFT_OUT);
+        }
+        if options.replace {
+            settings.remove_others().await?;
+        }
     }
-    let code = code?;
     if let Some(users) = manifest.users.as_ref().filter(|_| !options.no_users) {
-        server_state::restore_users(&client, users, options.replace).await?;
+        restore_users(&client, users, options.replace).await?;
     }
     Ok(code)
+}
+
+/// Fails if the cluster had too little memory for the keys. `code` is how their restore has ended.
+fn check_memory(
+    code: Result<ExitCode, String>,
+    before: &BTreeMap<String, Memory>,
+    after: &BTreeMap<String, Memory>,
+) -> Result<ExitCode, String> {
+    const ADVICE: &str =
+        "Raise its maxmemory by CONFIG SET, or give it more memory or nodes. Then restore again";
+    let has_evicted = |(address, now): (&String, &Memory)| {
+        before.get(address).is_some_and(|then| then.evicted < now.evicted)
+    };
+    if after.iter().any(has_evicted) {
+        return Err(format!(
+            "the cluster has evicted keys during the restore, so it is not complete. {ADVICE}"
+        ));
+    }
+    code.map_err(|why| {
+        if why.contains("OOM ") {
+            format!("{why} {ADVICE}")
+        } else {
+            why
+        }
+    })
 }
 
 /// What tells this backup from others.

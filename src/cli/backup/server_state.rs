@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::join_all;
 use quorate::client::Client;
 use redis_protocol::resp2::types::BytesFrame;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::manifest;
@@ -13,6 +14,7 @@ use crate::cli::out;
 use crate::cli::reply::value;
 
 const DEFAULT_USER: &str = "default";
+const MAXMEMORY: &str = "maxmemory";
 
 async fn ask(client: &Client, request: &[&str]) -> Result<Value, String> {
     client
@@ -22,53 +24,95 @@ async fn ask(client: &Client, request: &[&str]) -> Result<Value, String> {
         .map_err(|e| e.to_string())
 }
 
-/// How many keys each node that answers has evicted, by its address.
-pub async fn evictions(nodes: &Nodes, addresses: &[String]) -> BTreeMap<String, u64> {
+/// The memory of a node.
+#[derive(Debug, Clone, Copy, Deserialize)]
+pub struct Memory {
+    /// Bytes of keys and values.
+    pub used: u64,
+    /// Keys that it has evicted since it started.
+    pub evicted: u64,
+}
+
+/// The memory of each node that answers, by its address.
+pub async fn memories(nodes: &Nodes, addresses: &[String]) -> BTreeMap<String, Memory> {
     let asked = addresses.iter().map(|address| async move {
         let BytesFrame::BulkString(status) = nodes.ask(address, "QUORATE STATUS").await.ok()? else {
             return None;
         };
-        let status: Value = serde_json::from_slice(&status).ok()?;
-        Some((address.clone(), status["memory"]["evicted"].as_u64()?))
+        let mut status: Value = serde_json::from_slice(&status).ok()?;
+        Some((
+            address.clone(),
+            serde_json::from_value(status["memory"].take()).ok()?,
+        ))
     });
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Sets the settings of a backup. With `replaces`, other stored ones are removed.
-pub async fn restore_settings(
-    client: &Client,
-    settings: &BTreeMap<String, String>,
-    replaces: bool,
-) -> Result<(), String> {
-    let restore = async {
-        if !settings.is_empty() {
-            let pairs = settings.iter().flat_map(|(name, value)| [name.as_str(), value]);
-            ask(
-                client,
-                &["CONFIG", "SET"].into_iter().chain(pairs).collect::<Vec<_>>(),
-            )
-            .await?;
-        }
-        if !replaces {
-            return Ok(());
-        }
-        let stored = match ask(client, &["QUORATE", "SETTINGS"]).await {
-            // An older release stores none.
-            Err(why) if why.contains("unknown subcommand") => return Ok(()),
-            stored => stored?,
-        };
-        let names = stored.as_object().into_iter().flat_map(|stored| stored.keys());
-        let others: Vec<&str> = names
-            .filter(|name| !settings.contains_key(*name))
-            .map(String::as_str)
-            .collect();
-        if !others.is_empty() {
-            ask(client, &[&["QUORATE", "SETTINGS", "RESET"], &others[..]].concat()).await?;
+/// The settings of a backup.
+pub struct Settings<'a> {
+    pub client: &'a Client,
+    pub values: &'a BTreeMap<String, String>,
+}
+
+impl Settings<'_> {
+    /// If the backup has a memory limit, lifts the cluster's until the keys are written: a cluster that was full is a little above it.
+    pub async fn prepare(&self) -> Result<(), String> {
+        if self.values.contains_key(MAXMEMORY) {
+            ask(self.client, &["CONFIG", "SET", MAXMEMORY, "0"])
+                .await
+                .map_err(unrestored)?;
         }
         Ok(())
-    };
-    let restored: Result<(), String> = restore.await;
-    restored.map_err(|why| format!("the settings can't be restored: {why}. --no-settings leaves them out"))
+    }
+
+    /// Sets them, once the keys take `used` bytes on the fullest node. Returns false if that is far above their memory limit, which is
+    /// left out then.
+    pub async fn restore(&self, used: u64) -> Result<bool, String> {
+        let limit = self
+            .values
+            .get(MAXMEMORY)
+            .and_then(|limit| limit.parse::<u64>().ok());
+        let exceeded = limit.filter(|limit| *limit > 0 && used > limit.saturating_add(limit / 10));
+        let values = self
+            .values
+            .iter()
+            .filter(|(name, _)| exceeded.is_none() || *name != MAXMEMORY);
+        let pairs: Vec<&str> = values.flat_map(|(name, value)| [name.as_str(), value]).collect();
+        if !pairs.is_empty() {
+            ask(self.client, &[&["CONFIG", "SET"], &pairs[..]].concat())
+                .await
+                .map_err(unrestored)?;
+        }
+        if let Some(limit) = exceeded {
+            out::error(format_args!(
+                "not restored: maxmemory {limit}, because the keys take {used} bytes on a node. The cluster has no limit now: add nodes, \
+                 or choose one with CONFIG SET maxmemory"
+            ));
+        }
+        Ok(exceeded.is_none())
+    }
+
+    /// Removes the stored settings that the backup lacks, except for the memory limit, which the keys may need.
+    pub async fn remove_others(&self) -> Result<(), String> {
+        let stored = match ask(self.client, &["QUORATE", "SETTINGS"]).await {
+            // An older release stores none.
+            Err(why) if why.contains("unknown subcommand") => return Ok(()),
+            stored => stored.map_err(unrestored)?,
+        };
+        let names = stored.as_object().into_iter().flat_map(|stored| stored.keys());
+        let others = names.filter(|name| !self.values.contains_key(*name) && *name != MAXMEMORY);
+        let others: Vec<&str> = others.map(String::as_str).collect();
+        if !others.is_empty() {
+            let reset = [&["QUORATE", "SETTINGS", "RESET"], &others[..]].concat();
+            ask(self.client, &reset).await.map_err(unrestored)?;
+        }
+        Ok(())
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is for `map_err`")]
+fn unrestored(why: String) -> String {
+    format!("the settings can't be restored: {why}. --no-settings leaves them out")
 }
 
 /// The requests that restore users from lines of `ACL LIST`, and delete those of `present` that have no line. The user `me` comes last: it

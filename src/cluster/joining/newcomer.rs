@@ -148,7 +148,11 @@ async fn join_within(
         },
     };
     if let Some(known) = remembered(store) {
-        let joined = return_to(network, &known, &request, seeds).await?;
+        let mut joined = return_to(network, &known, &request, seeds).await?;
+        // After `quorate recover`, the first coordinator may have lost maps that this node has seen.
+        if joined.map.epoch < known.map.epoch {
+            joined.map.clone_from(&known.map);
+        }
         // A full disk must not keep it from starting.
         if joined != known
             && let Err(e) = joined.save(store, own)

@@ -125,6 +125,12 @@ impl Node {
     /// # Errors
     /// As [`Node::rewrite_settings`].
     pub async fn reset_settings(&self, settings: &[Setting]) -> Result<()> {
+        // A node drops a value that it has only in memory when one is stored.
+        let mut unstored = self.settings().unstored();
+        unstored.retain(|(setting, _)| settings.contains(setting));
+        if !unstored.is_empty() {
+            self.store_values(&unstored).await?;
+        }
         let values = settings.iter().map(|setting| (setting.name().into(), None));
         self.store(SettingsChange::Values(values.collect())).await
     }

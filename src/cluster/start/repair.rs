@@ -21,10 +21,10 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use crate::upkeep::rules::HOME;
 use quorate_base::{GroupId, NodeId};
-use quorate_machine::map::MapChange;
+use quorate_machine::map::{ClusterMap, MapChange};
 use quorate_machine::{Body, Holdings, Request, Response, Rules, SlotStep};
 use quorate_raft::Group;
-use quorate_ring::recovery::{Repair, repair};
+use quorate_ring::recovery::{Found, Repair, repair};
 use quorate_storage::Store;
 
 const AGAIN: Duration = Duration::from_millis(100);
@@ -84,6 +84,18 @@ impl Repairing {
         replicas.iter().all(|node| self.pending.lost.contains(node))
     }
 
+    /// Whether a majority of a shard's replicas is left, also of those that it is about to have.
+    fn is_whole(&self, shard: u16) -> bool {
+        let (map, group) = (self.node.known_map(), GroupId::Shard(shard));
+        let lost = map
+            .replicas(group)
+            .into_iter()
+            .filter(|node| self.pending.lost.contains(node));
+        map.groups
+            .get(&group)
+            .is_some_and(|voters| 2 * lost.count() < voters.len())
+    }
+
     /// Learns the newest map, users and settings that any node knows. Waits until all that aren't lost have answered.
     async fn meet_the_others(&self) {
         let (state, router) = (self.node.node_state(), self.router());
@@ -134,27 +146,31 @@ impl Repairing {
         if map.epoch >= self.pending.epoch {
             return Some(());
         }
-        let shards = map.groups.keys().filter_map(|group| match group {
-            GroupId::Shard(shard) if !map.fresh.contains(group) && !self.is_gone(*group) => Some(*shard),
-            _ => None,
-        });
-        let held =
-            join_all(shards.map(|shard| async move { Some((shard, self.holdings(shard).await?)) })).await;
-        let held: BTreeMap<u16, Holdings> = held.into_iter().flatten().collect();
+        let held = self.all_holdings(map).await;
         let (first, id) = (self.node.first_ring().owners(), self.pending.id(term));
         let mapped = if map.slots.owners.is_empty() {
             first
         } else {
             &map.slots.owners
         };
+        let found = Found {
+            owners: mapped,
+            given: &map.slots.given,
+            held: &held,
+            whole: &held
+                .keys()
+                .copied()
+                .filter(|shard| self.is_whole(*shard))
+                .collect(),
+        };
         let Repair {
             owners,
             shards,
             damaged,
-        } = repair(id, mapped, &map.slots.given, &held);
+        } = repair(id, found);
         if !damaged.is_empty() {
             tracing::error!(
-                "these slots were moving when the nodes were lost, and may lack keys of any age; CLUSTER KEYSLOT tells a key's slot: {damaged}"
+                "these slots were moving when the nodes were lost, and may lack keys of any age or have outdated ones; CLUSTER KEYSLOT tells a key's slot: {damaged}"
             );
         }
         for (shard, step) in shards {
@@ -174,6 +190,15 @@ impl Repairing {
         self.router().look_for_map(Instant::now() + ANSWER).await;
         tracing::info!("the cluster map and the shards agree on all slots");
         Some(())
+    }
+
+    async fn all_holdings(&self, map: &ClusterMap) -> BTreeMap<u16, Holdings> {
+        let shards = map.groups.keys().filter_map(|group| match group {
+            GroupId::Shard(shard) if !map.fresh.contains(group) && !self.is_gone(*group) => Some(*shard),
+            _ => None,
+        });
+        let held = shards.map(|shard| async move { Some((shard, self.holdings(shard).await?)) });
+        join_all(held).await.into_iter().flatten().collect()
     }
 
     /// What a shard has once its transactions have ended. `None`: it gets no leader.

@@ -100,7 +100,10 @@ pub async fn salvage(store: &Store, lost: &BTreeSet<NodeId>) -> Result<Salvaged,
     if lost.contains(&me) {
         return refuse(format!("node {me} is the one that you want to recover"));
     }
-    if let Some(node) = lost.iter().find(|node| !map.nodes.contains_key(*node)) {
+    if let Some(node) = lost
+        .iter()
+        .find(|node| !map.nodes.contains_key(*node) && !map.removed.contains(*node))
+    {
         return refuse(format!("there is no node {node}"));
     }
     let journal = Journal::open(store.clone())?;

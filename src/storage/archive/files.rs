@@ -9,7 +9,7 @@
 //! A `.log` has entries that were applied from its time on, by the node's clock. The `.ends` beside it tells where the logs of idle groups
 //! ended, once a second ([`LogEnds`]). The time of a `.state` is when it was written.
 //!
-//! Release d4924c4 wrote no `.ends`, and named a `.state` by the group's replicated time, which is earlier.
+//! Release 0.1.0 wrote no `.ends`, and named a `.state` by the group's replicated time, which is earlier.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -109,6 +109,13 @@ impl Known {
         self.leave_gap(group, index);
     }
 
+    /// Notes that the archive may lack anything that was written so far.
+    fn lose_all(&self) {
+        for kept in self.groups.lock().values_mut() {
+            kept.gap = kept.gap.max(kept.last);
+        }
+    }
+
     fn leave_gap(&self, group: u32, upto: u64) {
         let mut groups = self.groups.lock();
         let kept = groups.entry(group).or_default();
@@ -263,7 +270,9 @@ impl Archive {
         kept.gap = kept.gap.filter(|gap| *gap > index);
         let is_whole = groups.values().all(|kept| kept.gap.is_none());
         if is_whole && self.known.is_told.swap(false, Ordering::Relaxed) {
-            tracing::info!("the archive has recovered: point-in-time restore is possible from now on");
+            tracing::info!(
+                "the archive works again: moments from 20 seconds after now can be restored from it"
+            );
         }
         Ok(())
     }

@@ -265,3 +265,16 @@ fn ends_are_read_back_and_groups_with_gaps_do_not_count_as_archived() {
         read == all
     });
 }
+
+#[test]
+fn files_that_a_mount_hides_leave_a_gap() {
+    let place = Place::new();
+    let archive = place.start("archive");
+    note(&archive, 1..3);
+    wait_until("both are written", || archive.figures().written > 300);
+    fs::rename(place.dir.path().join("archive"), place.dir.path().join("hidden")).expect("a folder");
+    writer::create_folders(&archive.folders).expect("folders");
+    place.now.fetch_add(2000, Ordering::Relaxed);
+    archive.note_ends(LogEnds::default());
+    wait_until("the gap is noticed", || archive.figures().gaps == 1);
+}

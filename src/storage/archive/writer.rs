@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -45,6 +45,7 @@ pub(super) struct Writer {
 /// The `.log` that is being written, and its `.ends`.
 pub(super) struct Open {
     out: BufWriter<File>,
+    path: PathBuf,
     ends: BufWriter<File>,
     /// The indexes in the last record of `ends`.
     last_ends: Vec<(u32, u64)>,
@@ -53,6 +54,19 @@ pub(super) struct Open {
     synced: Millis,
     /// The last entries of groups that may not be on disk.
     unsynced: Vec<(u32, u64)>,
+}
+
+impl Open {
+    /// Checks that the file is still where a replay looks for it. A disk may have been mounted over it.
+    fn check_place(&self) -> io::Result<()> {
+        let (open, named) = (self.out.get_ref().metadata()?, fs::metadata(&self.path));
+        if named.is_ok_and(|named| (named.dev(), named.ino()) == (open.dev(), open.ino())) {
+            return Ok(());
+        }
+        Err(io::Error::other(
+            "its files were deleted, moved or hidden by a mount",
+        ))
+    }
 }
 
 impl Writer {
@@ -147,6 +161,7 @@ impl Writer {
         open.synced = now;
         let sync = |out: &mut BufWriter<File>| out.flush().and_then(|()| out.get_ref().sync_data());
         let synced = sync(&mut open.out).and_then(|()| sync(&mut open.ends));
+        let synced = synced.and_then(|()| open.check_place().inspect_err(|_| self.known.lose_all()));
         match synced.and_then(|()| check_space(&self.folders[2])) {
             Ok(()) => {
                 open.unsynced.clear();
@@ -211,6 +226,7 @@ fn begin(folder: &Path, now: Millis) -> io::Result<Open> {
     File::open(folder)?.sync_all()?;
     Ok(Open {
         out,
+        path: log.path,
         ends,
         last_ends: Vec::new(),
         begin: now,

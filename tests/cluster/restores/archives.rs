@@ -139,7 +139,7 @@ fn a_group_that_nobody_archives_is_reported_and_fails_the_replay() {
         assert_eq!(replay(&archive, idle).as_ref(), Ok(&old));
     };
     assert_only_the_idle_moment();
-    // What is left is an archive as release d4924c4 wrote them.
+    // What is left is an archive as release 0.1.0 wrote them.
     for file in files(&archive[0], "ends") {
         fs::remove_file(file).expect("it is ours");
     }

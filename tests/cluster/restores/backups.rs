@@ -82,8 +82,28 @@ fn a_restore_fails_if_the_cluster_evicts_its_keys() {
         ran.code == Some(1) && ran.err.contains("has evicted keys"),
         "{ran:?}"
     );
-    succeeds(nodes.command(&["restore", &folder, "--replace"]));
+
+    // `--replace` doesn't go on with that restore, since clients may have written meanwhile.
+    ok(client, "CONFIG SET maxmemory-policy noeviction maxmemory 0");
+    ok(client, "SET later 1");
+    succeeds(nodes.command(&["restore", &folder, "--replace", "--no-settings"]));
     assert_eq!(say(client, "DBSIZE"), Reply::Int(1500));
+    // Backups of a cluster that is above its memory limit, the first one with the mark of an import.
+    ok(
+        client,
+        r#"SET quorate:import {"from":"x","held":0,"releasing":false,"place":{"Files":[]}}"#,
+    );
+    for (limit, code, then) in [("15000000", 0, "15000000"), ("1000000", 3, "0")] {
+        ok(client, &format!("CONFIG SET maxmemory {limit}"));
+        succeeds(nodes.command(&["backup", &folder]));
+        let ran = nodes.command(&["restore", &folder, "--replace"]);
+        assert_eq!(
+            (ran.code, setting(client, "maxmemory").as_str()),
+            (Some(code), then),
+            "{ran:?}"
+        );
+        assert_eq!(say(client, "DBSIZE"), Reply::Int(1500));
+    }
 }
 
 #[test]

@@ -63,7 +63,8 @@ fn all_slots_are_served_although_the_shards_have_lost_different_parts_of_their_m
     let shards: Vec<String> = (0..6).map(|shard| format!("shard-{shard}")).collect();
     // Only node `early` keeps the shard `behind`, and it misses both moves. Node `late` has the rest.
     let lacks = |node| Some((node, shards.iter().find(|shard| !has(node, shard))?));
-    let (late, behind) = (1..=4).find_map(lacks).expect("a node lacks a shard");
+    // It is the node that has joined, which asks the others for the map when it starts.
+    let (late, behind) = lacks(4).expect("a node lacks a shard");
     let early = late % 4 + 1;
     let current: Vec<&String> = shards.iter().filter(|shard| has(late, shard)).collect();
     assert_eq!(say(&mut nodes.client(1), "WAIT 2 20000"), Reply::Int(2));
@@ -79,6 +80,13 @@ fn all_slots_are_served_although_the_shards_have_lost_different_parts_of_their_m
     for node in [early, late] {
         recover(&nodes, node, &lost);
         nodes.launch(node, None);
+        let is_waiting = || {
+            nodes
+                .said(early)
+                .contains("after `quorate recover`")
+                .then_some(())
+        };
+        eventually("the first one waits for the other", SOON, is_waiting);
     }
     for node in [early, late] {
         nodes.wait_ready(node);
