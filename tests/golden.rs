@@ -28,7 +28,7 @@ use script::{Reading, Script, Step, load, parse_script};
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 /// Fewer replies than this mean that scripts are missing.
 const LEAST_REPLIES: usize = 2000;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const MOST_PAGES: usize = 100_000;
 
 /// Only one test runs at a time, since the scripts delete all keys.
@@ -46,9 +46,9 @@ struct Connection {
 
 impl Connection {
     fn open(addr: SocketAddr, (protocol, database): (Protocol, &str)) -> io::Result<Connection> {
-        let stream = TcpStream::connect_timeout(&addr, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        let stream = TcpStream::connect_timeout(&addr, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         stream.set_nodelay(true)?;
         let mut connection = Connection {
             reader: BufReader::new(stream),
@@ -130,7 +130,7 @@ impl Connection {
         reason = "these servers expire keys by a real clock"
     )]
     fn until(&mut self, args: &[Vec<u8>], wanted: &str) -> io::Result<String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let reply = render(&self.call(args)?);
             if reply == wanted || Instant::now() > deadline {

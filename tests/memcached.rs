@@ -440,7 +440,7 @@ fn writes_send_keyspace_events_and_wait_during_client_pause() {
     assert!(stream.read(&mut [0]).is_err(), "the write is delayed");
     assert_eq!(client.call("get k\r\n"), "END\r\n");
     assert_eq!(redis(started.cluster.addrs()[0], "CLIENT UNPAUSE"), "+OK\r\n");
-    stream.set_read_timeout(Some(PATIENCE)).expect("it can be set");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("it can be set");
     let mut said = [0; 8];
     stream.read_exact(&mut said).expect("it goes on");
     assert_eq!(&said, b"STORED\r\n");
@@ -559,7 +559,7 @@ fn acknowledged_writes_survive_killed_nodes_and_a_full_restart() {
             started.cluster.kill_node(node);
             counts.try_iter().for_each(drop);
             for _ in 0..COUNTS {
-                counts.recv_timeout(PATIENCE).expect("increments continue");
+                counts.recv_timeout(TIMEOUT).expect("increments continue");
             }
             started.cluster.start_node(node).expect("it starts again");
             started.cluster.wait_ready().expect("it catches up");
@@ -591,7 +591,7 @@ fn acknowledged_writes_survive_killed_nodes_and_a_full_restart() {
 
 /// How many increments must succeed while a node is down, and how long each may take.
 const COUNTS: usize = 100;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Increments a key until `stop` is set. Returns how many increments were acknowledged, and how many have an unknown outcome.
 fn count(address: SocketAddr, key: &str, stop: &AtomicBool, done: &SyncSender<()>) -> (u64, u64) {

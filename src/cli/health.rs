@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::out;
 
 /// Time for the node's answer.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 pub struct HealthOptions {
@@ -72,7 +72,7 @@ pub fn run(options: &HealthOptions) -> ExitCode {
         Ok(runtime) => runtime,
         Err(code) => return code,
     };
-    let asking = async { tokio::time::timeout(PATIENCE, door.ask(options.check.route())).await };
+    let asking = async { tokio::time::timeout(TIMEOUT, door.ask(options.check.route())).await };
     let answer = runtime
         .block_on(asking)
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));

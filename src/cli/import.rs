@@ -18,7 +18,7 @@ use super::{out, user};
 /// The environment variable with the old server's password.
 const PASSWORD: &str = "QUORATE_FROM_PASSWORD";
 /// Time for one transaction, which includes elections of new leaders.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit code if the import is complete without some keys.
 pub const LEFT_OUT: u8 = 3;
 
@@ -170,11 +170,11 @@ async fn target(options: &NodeOptions, nodes: &Nodes) -> Result<Target, String> 
     let mut addresses = options.reach(nodes).await?;
     let mut clients = Vec::new();
     for _ in 0..addresses.len() {
-        let patient = Options {
-            timeout: PATIENCE,
+        let client_options = Options {
+            timeout: TIMEOUT,
             ..Options::default()
         };
-        clients.push(nodes.client(&addresses, patient).await?);
+        clients.push(nodes.client(&addresses, client_options).await?);
         addresses.rotate_left(1);
     }
     Ok(Target::new(clients))

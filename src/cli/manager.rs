@@ -43,7 +43,7 @@ impl Manager {
     }
 
     /// Tells regularly that the nodes make progress, as long as all of them do. Never returns.
-    pub async fn keep_telling(&self, servers: &[Server]) {
+    pub async fn keep_notifying(&self, servers: &[Server]) {
         let Some(limit) = self.watchdog else {
             return std::future::pending().await;
         };

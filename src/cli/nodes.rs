@@ -24,7 +24,7 @@ use super::out;
 use super::user::UserOptions;
 
 /// Time limit for a node's answer. A user learns within two seconds that there is none.
-const PATIENCE: Duration = Duration::from_millis(1800);
+const TIMEOUT: Duration = Duration::from_millis(1800);
 /// The first nodes of `quorate dev` and `quorate init`.
 const DEFAULT: [&str; 3] = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
 
@@ -294,7 +294,7 @@ impl Nodes {
             Ok(None)
         };
         let text = format!("{}{request}\r\n", login.unwrap_or_default());
-        match self.converse(address, &text, PATIENCE, decode).await? {
+        match self.converse(address, &text, TIMEOUT, decode).await? {
             BytesFrame::Error(text) => match text.strip_prefix("LOADING ") {
                 Some(why) => Err(format!("loading: {why}")),
                 None if text.contains("max number of clients") => Err(text.to_string()),
@@ -315,7 +315,7 @@ impl Nodes {
         &self,
         address: &str,
         request: &[&str],
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Frame, String> {
         let hello = match &self.credentials {
             Some(user) => encoded(&["HELLO", "3", "AUTH", user.user(), user.password()]),
@@ -332,7 +332,7 @@ impl Nodes {
             }
             Ok(None)
         };
-        self.converse(address, &request, patience, decode).await
+        self.converse(address, &request, timeout, decode).await
     }
 
     /// Sends text to a node, and reads until `decode` finds the reply.
@@ -340,7 +340,7 @@ impl Nodes {
         &self,
         address: &str,
         text: &str,
-        patience: Duration,
+        timeout: Duration,
         decode: impl FnMut(&mut BytesMut) -> Result<Option<T>, RedisProtocolError>,
     ) -> Result<T, String> {
         let mut connected = false;
@@ -350,7 +350,7 @@ impl Nodes {
             stream.write_all(text.as_bytes()).await?;
             read(&mut stream, decode).await
         };
-        let answer = tokio::time::timeout(patience, asking).await;
+        let answer = tokio::time::timeout(timeout, asking).await;
         match answer {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(e)) if e.kind() == io::ErrorKind::ConnectionRefused => Err("connection refused".into()),

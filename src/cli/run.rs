@@ -211,7 +211,7 @@ async fn wait(config: &Config, servers: &[Server], manager: &Manager) {
             "ready: {clients} serve Redis clients ({shards} shards); Ctrl-C stops\n"
         ));
         manager.tell("READY=1");
-        manager.keep_telling(servers).await;
+        manager.keep_notifying(servers).await;
     };
     let ended = async {
         while !servers.iter().any(Server::has_ended) {

@@ -14,7 +14,7 @@ use super::reply::{cell, value};
 use super::table::Table;
 
 /// Time limit for the node's answer, in addition to the time that `txn wait` is given.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Exit code if the outcome is not known yet.
 const UNKNOWN_YET: u8 = 3;
 
@@ -109,7 +109,7 @@ async fn ask(options: &TxnOptions, nodes: &Nodes) -> Result<Value, String> {
     };
     let words: Vec<String> = std::iter::once("TXN".to_string()).chain(words).collect();
     let client = Options {
-        timeout: PATIENCE + Duration::from_millis(wait.min(TXN_WAIT_MS_MAX)),
+        timeout: TIMEOUT + Duration::from_millis(wait.min(TXN_WAIT_MS_MAX)),
         ..Options::default()
     };
     let addresses = options.nodes.reach(nodes).await?;

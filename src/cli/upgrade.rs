@@ -12,7 +12,7 @@ use super::out;
 use super::table::Table;
 
 /// Time limit for the node's answer.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options of `quorate upgrade`.
 #[derive(Debug, Args)]
@@ -63,7 +63,7 @@ async fn ask(options: &UpgradeOptions, nodes: &Nodes) -> Result<Value, String> {
         words.push("FINALIZE");
     }
     let client = Options {
-        timeout: PATIENCE,
+        timeout: TIMEOUT,
         ..Options::default()
     };
     let addresses = options.nodes.reach(nodes).await?;

@@ -85,7 +85,7 @@ pub(super) struct Cache {
 }
 
 /// Where a reply can be kept.
-pub(super) struct Place {
+pub(super) struct CacheSlot {
     key: Bytes,
     id: u64,
 }
@@ -156,13 +156,13 @@ impl Cache {
     }
 
     /// The copy of the reply, or else the place for it.
-    pub fn find(&self, key: &[u8], request: &Request) -> Result<Value, Place> {
+    pub fn find(&self, key: &[u8], request: &Request) -> Result<Value, CacheSlot> {
         let now = Instant::now();
         let mut places = self.places.lock();
         places.make_room(self.bytes_max, now);
         if let Some((key, copies)) = places.by_key.get_key_value(key) {
             let copy = copies.replies.get(request.encoded()).cloned();
-            return copy.ok_or_else(|| Place {
+            return copy.ok_or_else(|| CacheSlot {
                 key: key.clone(),
                 id: copies.id,
             });
@@ -179,11 +179,11 @@ impl Cache {
         places.bytes += bytes;
         places.by_key.insert(key.clone(), copies);
         places.by_age.push_back((key.clone(), id));
-        Err(Place { key, id })
+        Err(CacheSlot { key, id })
     }
 
     /// Keeps a reply, if nothing has removed its place meanwhile.
-    pub fn keep(&self, place: &Place, request: &Request, reply: &Value) {
+    pub fn keep(&self, place: &CacheSlot, request: &Request, reply: &Value) {
         let (reply, size) = copied(reply);
         // A value this large would displace too many others.
         if size > self.bytes_max / 8 {

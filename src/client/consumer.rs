@@ -9,7 +9,7 @@ use futures_core::Stream;
 use tokio::time::sleep;
 
 use super::each::each;
-use super::pops::{Patient, WAIT};
+use super::pops::{BlockingConnection, WAIT};
 use super::{Client, FromReply, PAUSE, Request, Value};
 use crate::base::Result;
 
@@ -46,7 +46,7 @@ pub enum Delivered {
 #[must_use = "it gets entries when `next` is called"]
 pub struct Consumer {
     client: Client,
-    patient: Patient,
+    blocking: BlockingConnection,
     key: Vec<u8>,
     /// Names of the group and the consumer.
     names: (String, String),
@@ -102,7 +102,7 @@ impl Consumer {
                 return Ok(next);
             }
             let request = self.request();
-            if let Some(reply) = self.patient.ask(&request).await? {
+            if let Some(reply) = self.blocking.ask(&request).await? {
                 self.take(reply)?;
             } else {
                 self.is_behind = true;
@@ -167,7 +167,7 @@ impl Client {
     ) -> Consumer {
         Consumer {
             client: self.clone(),
-            patient: Patient::new(self.clone()),
+            blocking: BlockingConnection::new(self.clone()),
             key: stream.as_ref().to_vec(),
             names: (group.into(), name.into()),
             at_once: AT_ONCE,

@@ -24,7 +24,7 @@ use crate::base::Error;
 use crate::base::slot::SLOTS;
 
 /// Time for a node to tell who leads.
-const TELLING: Duration = Duration::from_secs(2);
+const ROUTES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two tries to connect to a leader, in milliseconds.
 const TRY_EVERY: u64 = 1_000;
 /// How often the client asks who leads, in milliseconds; and how often after a failure, for how long.
@@ -61,7 +61,7 @@ impl Lane {
     }
 }
 
-struct Place {
+struct KnownNode {
     /// `host:port`.
     address: Arc<str>,
     /// By [`Lane`].
@@ -70,9 +70,9 @@ struct Place {
     next_try: [AtomicU64; LANES],
 }
 
-impl Place {
-    fn new(address: &str) -> Place {
-        Place {
+impl KnownNode {
+    fn new(address: &str) -> KnownNode {
+        KnownNode {
             address: address.into(),
             links: Default::default(),
             next_try: Default::default(),
@@ -85,7 +85,7 @@ impl Place {
 }
 
 struct Table {
-    places: Vec<Place>,
+    places: Vec<KnownNode>,
     /// Index of the home, by [`Lane`].
     home: [usize; LANES],
     /// For each slot the index of its leader, or [`NOWHERE`]. Empty until a node has told.
@@ -130,7 +130,7 @@ impl Nodes {
             reach,
             begun: Instant::now(),
             table: RwLock::new(Table {
-                places: addresses.iter().map(|address| Place::new(address)).collect(),
+                places: addresses.iter().map(|address| KnownNode::new(address)).collect(),
                 home: [0; LANES],
                 leaders: Vec::new(),
             }),
@@ -244,7 +244,7 @@ impl Nodes {
     }
 
     /// Connects to a leader in the background, unless that was tried a moment ago.
-    fn connect_later(self: &Arc<Self>, place: &Place, lane: Lane, millis: u64) {
+    fn connect_later(self: &Arc<Self>, place: &KnownNode, lane: Lane, millis: u64) {
         let next = &place.next_try[lane as usize];
         if !is_turn(next, millis, TRY_EVERY) {
             return;
@@ -366,7 +366,9 @@ impl Nodes {
         tokio::spawn(async move {
             let now = Instant::now();
             let request = Request::read("QUORATE").arg("ROUTES");
-            let asked = nodes.send((Lane::Reads, None), now, (TELLING, 0), |out| request.encode(out));
+            let asked = nodes.send((Lane::Reads, None), now, (ROUTES_TIMEOUT, 0), |out| {
+                request.encode(out)
+            });
             let Some(Ok(answer)) = asked else {
                 // Without a link for reads, only writers need the routes.
                 return nodes.look_by_itself(&request).await;
@@ -381,8 +383,9 @@ impl Nodes {
     async fn look_by_itself(self: &Arc<Self>, request: &Request) {
         let now = Instant::now();
         if Box::pin(self.find_home(Lane::Reads, now)).await.is_ok()
-            && let Some(Ok(answer)) =
-                self.send((Lane::Reads, None), now, (TELLING, 0), |out| request.encode(out))
+            && let Some(Ok(answer)) = self.send((Lane::Reads, None), now, (ROUTES_TIMEOUT, 0), |out| {
+                request.encode(out)
+            })
             && let Ok(routes) = answer.await
         {
             self.adopt(routes);
@@ -407,7 +410,7 @@ impl Nodes {
             }
             let at = known.unwrap_or(table.places.len());
             if known.is_none() {
-                table.places.push(Place::new(&address));
+                table.places.push(KnownNode::new(&address));
             }
             places.insert(id, at as u16);
         }

@@ -20,7 +20,7 @@ pub(super) const WAIT: Duration = Duration::from_secs(10);
 const ANSWER: Duration = Duration::from_secs(5);
 
 /// A connection for one request at a time. It goes on if the future that waits for the reply is dropped, and the next call gets that reply.
-pub(super) struct Patient {
+pub(super) struct BlockingConnection {
     client: Client,
     connection: Option<Connection>,
     /// The part of the request that is still to be sent.
@@ -29,9 +29,9 @@ pub(super) struct Patient {
     due: Option<Instant>,
 }
 
-impl Patient {
-    pub fn new(client: Client) -> Patient {
-        Patient {
+impl BlockingConnection {
+    pub fn new(client: Client) -> BlockingConnection {
+        BlockingConnection {
             client,
             connection: None,
             unsent: Bytes::new(),
@@ -126,7 +126,7 @@ pub enum Popped {
 /// Takes elements of lists, from [`Client::pops`]. An element that is taken at the moment in which this is dropped is lost.
 #[must_use = "it takes elements when `next` is called"]
 pub struct Pops {
-    patient: Patient,
+    blocking: BlockingConnection,
     request: Request,
 }
 
@@ -137,7 +137,7 @@ impl Pops {
     /// As all methods of [`Client`]. Call it again to go on.
     pub async fn next(&mut self) -> Result<Popped> {
         loop {
-            let Some(reply) = self.patient.ask(&self.request).await? else {
+            let Some(reply) = self.blocking.ask(&self.request).await? else {
                 return Ok(Popped::Missed);
             };
             // Nil if there was none for so long.
@@ -179,7 +179,7 @@ impl Client {
     /// ```
     pub fn pops(&self, keys: impl ToArgs) -> Pops {
         Pops {
-            patient: Patient::new(self.clone()),
+            blocking: BlockingConnection::new(self.clone()),
             request: Request::waiting_write("BLPOP").key(keys).arg(WAIT.as_secs()),
         }
     }

@@ -11,7 +11,7 @@ use crate::host::{Network, Tcp};
 
 /// An address such as `rediss://ann:secret@db1:7001`.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Place {
+pub(crate) struct ParsedAddress {
     /// `host:port`.
     pub host: String,
     pub is_by_tls: bool,
@@ -37,7 +37,7 @@ fn credentials(text: &str) -> Option<Credentials> {
     Some(Credentials::new(decoded(user)?, decoded(password)?))
 }
 
-pub(crate) fn parse(address: &str) -> Result<Place> {
+pub(crate) fn parse(address: &str) -> Result<ParsedAddress> {
     let (scheme, rest) = address.split_once("://").unwrap_or(("redis", address));
     let (user, host) = match rest.rsplit_once('@') {
         Some((user, host)) => (Some(user), host),
@@ -60,7 +60,7 @@ pub(crate) fn parse(address: &str) -> Result<Place> {
         }
         None => None,
     };
-    Ok(Place {
+    Ok(ParsedAddress {
         host: host.into(),
         is_by_tls: scheme == "rediss",
         credentials,
@@ -112,8 +112,8 @@ impl Client {
 mod tests {
     use super::*;
 
-    fn place(host: &str, is_by_tls: bool, user: Option<(&str, &str)>) -> Place {
-        Place {
+    fn place(host: &str, is_by_tls: bool, user: Option<(&str, &str)>) -> ParsedAddress {
+        ParsedAddress {
             host: host.into(),
             is_by_tls,
             credentials: user.map(|(name, password)| Credentials::new(name, password)),

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::habits::Habit;
+use super::profiles::ScriptProfile;
 use super::rpc::sent::Sent;
 use super::scripts::Running;
 use quorate_base::{Reply, Result};
@@ -62,7 +62,7 @@ pub struct Job {
     /// For random numbers. It stays the same when the transaction runs again, so keys with random names do, too.
     pub seed: u64,
     /// What to expect of the commands.
-    pub habit: Habit,
+    pub profile: ScriptProfile,
     pub deadline: Instant,
 }
 
@@ -105,7 +105,7 @@ struct Traffic {
 impl Traffic {
     /// Whether a transaction may begin beside the batches under way.
     fn is_free_for(&self, job: &Job) -> bool {
-        self.busy.is_empty() || !job.habit.finds_keys && !job.keys.iter().any(|key| self.busy.contains(key))
+        self.busy.is_empty() || !job.profile.finds_keys && !job.keys.iter().any(|key| self.busy.contains(key))
     }
 
     /// Takes the transactions that may begin. None overtakes one that waits for several keys, which might never be free together.
@@ -118,7 +118,7 @@ impl Traffic {
                 free.push(next);
                 continue;
             }
-            let is_last = next.job.habit.finds_keys || next.job.keys.len() > 1 || passed.len() >= JOBS_MAX;
+            let is_last = next.job.profile.finds_keys || next.job.keys.len() > 1 || passed.len() >= JOBS_MAX;
             passed.push(next);
             if is_last {
                 break;
@@ -273,9 +273,9 @@ mod tests {
             keys: keys.split(' ').map(Bytes::from).collect(),
             running: None,
             seed: 0,
-            habit: Habit {
+            profile: ScriptProfile {
                 finds_keys: keys.contains('?'),
-                ..Habit::default()
+                ..ScriptProfile::default()
             },
             deadline: Instant::now(),
         };

@@ -67,12 +67,12 @@ impl Copies {
             CopyRequest::Keep {
                 id,
                 closed,
-                patience_ms,
+                timeout_ms,
             } => {
                 let Some(group) = router.group(shard) else {
                     return router.not_here(shard);
                 };
-                let limit = Instant::now() + Duration::from_millis(patience_ms);
+                let limit = Instant::now() + Duration::from_millis(timeout_ms);
                 match take(&group, closed.then_some(id), limit).await {
                     Ok(Some(copy)) => {
                         let facts = CopyFacts {

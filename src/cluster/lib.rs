@@ -20,7 +20,7 @@
 //! | `blocking` | wait queues of blocked clients |
 //! | `tracking` | invalidations for clients with caches |
 //! | `scripts` | cached and running scripts |
-//! | `habits` | how scripts have behaved in their last runs |
+//! | `profiles` | how scripts have behaved in their last runs |
 //! | `batches` | transactions that wait to run at this gateway |
 //! | `recent` | values that its last transactions have written |
 //! | `time` | the time that clients and scripts see |
@@ -46,11 +46,11 @@ mod copies;
 mod execute;
 #[cfg(fuzzing)]
 pub mod fuzzing;
-mod habits;
 mod joining;
 mod map;
 mod memory;
 mod node;
+mod profiles;
 mod pubsub;
 mod recent;
 mod rpc;

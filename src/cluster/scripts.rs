@@ -26,7 +26,7 @@ use quorate_machine::commands::Eval;
 use quorate_script::sha1_hex;
 
 /// Time for other nodes to answer about a script.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to look whether calls of functions have ended.
 const LOOK: Duration = Duration::from_millis(1);
 
@@ -302,7 +302,7 @@ impl Scripts {
 }
 
 async fn ask_others(request: ScriptRequest, router: &Router) -> Vec<Option<PeerReply>> {
-    let limit = Instant::now() + PATIENCE;
+    let limit = Instant::now() + TIMEOUT;
     let request = PeerRequest::Script(request);
     // Any group will do, because the request isn't about one.
     let asked = |node: NodeId| router.ask_member(node, GroupId::Coordinator(0), &request, limit);

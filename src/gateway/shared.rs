@@ -158,7 +158,7 @@ impl Shared {
 
     /// Whether each request has to be checked before it runs, because of `CLIENT PAUSE` or `MONITOR`. Costs two atomic loads.
     #[must_use]
-    pub fn is_looked_after(&self) -> bool {
+    pub fn is_paused_or_monitored(&self) -> bool {
         self.pause.is_on() || self.monitors.is_on()
     }
 

@@ -12,7 +12,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 
 use super::job::{Existing, Failed, Job, Unit, shown};
-use super::mark::{self, Mark, Place};
+use super::mark::{self, Mark, Progress};
 use super::pieces::{Pieces, SMALL_BYTES};
 use super::rdb::{Dump, Item, Key};
 use super::store::{At, Writes, write_file};
@@ -123,7 +123,7 @@ pub async fn from_backup(
             held: 0,
             releasing: false,
             lacks: false,
-            place: Place::Files(vec![(0, 0); files.len()]),
+            place: Progress::Files(vec![(0, 0); files.len()]),
         };
         let begun = begin::at(job, &databases, new).await?;
         prepare().await.map_err(Failed::told)?;
@@ -160,7 +160,7 @@ fn sum<'a>(all: impl Iterator<Item = &'a BTreeMap<u16, u64>>) -> BTreeMap<u16, u
 }
 
 async fn write(files: &[BackupFile], job: &Job<'_>, mark: Mark) -> Result<(), Failed> {
-    let Place::Files(begun) = &mark.place else {
+    let Progress::Files(begun) = &mark.place else {
         return Err(Failed::told("this restore was begun in another way"));
     };
     job.show
@@ -172,7 +172,7 @@ async fn write(files: &[BackupFile], job: &Job<'_>, mark: Mark) -> Result<(), Fa
         let places = places.borrow().clone();
         job.show.done(places.iter().map(|(position, _)| position).sum());
         let mark = Mark {
-            place: Place::Files(places),
+            place: Progress::Files(places),
             lacks: job.lacks(),
             ..mark.clone()
         };

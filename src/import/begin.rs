@@ -1,7 +1,7 @@
 //! Makes room in the cluster for an import, or finds out where an interrupted one goes on; and ends it.
 
 use super::job::{Existing, Failed, Job};
-use super::mark::{self, Mark, Place};
+use super::mark::{self, Mark, Progress};
 use super::target::no_such_database;
 
 /// Returns how far the import is. `new` is the mark of one that hasn't begun.
@@ -64,7 +64,7 @@ async fn make_room(job: &Job<'_>, databases: &[u16]) -> Result<(), Failed> {
 /// Gives up an interrupted import. With `--replace`, empties the databases that it has written to, since the next one may not have them.
 pub async fn discard(job: &Job<'_>) -> Result<(), Failed> {
     if job.how.existing == Existing::Replace
-        && let Some(Place::Masters(masters)) = Mark::read(&job.target).await?.map(|mark| mark.place)
+        && let Some(Progress::Masters(masters)) = Mark::read(&job.target).await?.map(|mark| mark.place)
     {
         // The mark is in database 0, and goes last.
         let databases: Vec<u16> = masters.databases.into_iter().rev().collect();

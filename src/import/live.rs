@@ -14,7 +14,7 @@ use super::census::{self, Census};
 use super::compare::{self, Counts};
 use super::follow::{Follower, HELD_MS};
 use super::job::{Existing, Failed, Follow, Job};
-use super::mark::{Mark, Masters, Place};
+use super::mark::{Mark, Masters, Progress};
 use super::replica::{self, News};
 use super::source::{Master, Server, Source};
 use super::spool::Spool;
@@ -199,7 +199,7 @@ async fn begin(source: &Source, censuses: &[Census], further: bool, job: &Job<'_
         return Err(Failed::Again(OTHER_DATA));
     }
     let databases: Vec<u16> = keys_of(censuses).into_keys().collect();
-    let first = Place::Dump {
+    let first = Progress::Dump {
         position: 0,
         database: 0,
     };
@@ -211,7 +211,7 @@ async fn begin(source: &Source, censuses: &[Census], further: bool, job: &Job<'_
     let follows = job.how.follow != Follow::No;
     let new = Mark {
         held: if follows { job.now() + HELD_MS } else { 0 },
-        ..Mark::new(from, Place::Masters(masters))
+        ..Mark::new(from, Progress::Masters(masters))
     };
     let mark = begin::at(job, &databases, new).await?;
     if mark.releasing {
@@ -230,9 +230,9 @@ async fn begin(source: &Source, censuses: &[Census], further: bool, job: &Job<'_
 }
 
 /// The place of one master in that of a mark.
-fn place_of(place: &mut Place, master: usize) -> Option<&mut Place> {
+fn place_of(place: &mut Progress, master: usize) -> Option<&mut Progress> {
     match place {
-        Place::Masters(masters) => masters.each.get_mut(master),
+        Progress::Masters(masters) => masters.each.get_mut(master),
         _ => None,
     }
 }
@@ -260,8 +260,8 @@ async fn write(
             place_of(place, number)
         })
         .await?;
-        if let Some(place @ Place::Dump { .. }) = place_of(&mut mark.place, number) {
-            *place = Place::Changes {
+        if let Some(place @ Progress::Dump { .. }) = place_of(&mut mark.place, number) {
+            *place = Progress::Changes {
                 offset: spool.begin(),
                 database: census.facts.selected,
             };

@@ -22,11 +22,11 @@ pub struct Mark {
     /// Whether something was left out. The run that completes the import must say so, too.
     #[serde(default)]
     pub lacks: bool,
-    pub place: Place,
+    pub place: Progress,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Place {
+pub enum Progress {
     /// All before this position of the dump is in the cluster.
     Dump {
         position: u64,
@@ -53,7 +53,7 @@ pub enum Place {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Masters {
     /// `Dump` or `Changes`, for each master.
-    pub each: Vec<Place>,
+    pub each: Vec<Progress>,
     /// The databases that the import has written to.
     pub databases: BTreeSet<u16>,
     /// Whether a change has set when fields of a hash expire. It may have come after the field had expired here.
@@ -67,7 +67,7 @@ pub fn is_it(database: u16, name: &[u8]) -> bool {
 
 impl Mark {
     /// The mark of an import that hasn't begun.
-    pub fn new(from: String, place: Place) -> Mark {
+    pub fn new(from: String, place: Progress) -> Mark {
         Mark {
             from,
             held: 0,

@@ -36,7 +36,7 @@ use std::path::Path;
 pub use backup::{BackupFile, Contents, from_backup, look_through};
 pub use job::{Check, Existing, Failed, Follow, How, Job, LeftOut, Show, Unit};
 pub use live::from_server;
-use mark::{Mark, Place};
+use mark::{Mark, Progress};
 pub use source::Server;
 use source::Slots;
 pub use target::Target;
@@ -57,7 +57,7 @@ pub async fn from_file(file: &Path, job: &Job<'_>) -> Result<(), Failed> {
         let census = census::take(file, &Slots::all(), job).await?;
         refuse_part(file, census.facts, job)?;
         let databases: Vec<u16> = census.keys.keys().copied().collect();
-        let first = Place::Dump {
+        let first = Progress::Dump {
             position: 0,
             database: 0,
         };

@@ -6,7 +6,7 @@ use redis_protocol::resp2::types::BytesFrame as Reply;
 use super::begin;
 use super::compare::{self, Counts};
 use super::job::{Failed, Job, Unit, shown};
-use super::mark::{Mark, Place};
+use super::mark::{Mark, Progress};
 use super::source::{Old, Source, Walk};
 use super::store::{self, Writes};
 use super::target::command;
@@ -23,7 +23,7 @@ pub async fn run(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
     let sizes = source.sizes().await?;
     let mut walk = Walk::new(source).await?;
     let databases = walk.databases();
-    let first = Place::Scan {
+    let first = Progress::Scan {
         master: 0,
         database: 0,
         cursor: "0".into(),

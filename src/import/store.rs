@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::census::{self, Census};
 use super::job::{Failed, Job, Unit, shown};
 use super::keys::{Run, write_all, write_large};
-use super::mark::{self, Mark, Place};
+use super::mark::{self, Mark, Progress};
 use super::pieces::{self, SMALL_BYTES};
 use super::rdb::{Entry, Item, Key};
 use super::target::{command, refusal};
@@ -214,16 +214,16 @@ pub async fn dump(
     census: &Census,
     job: &Job<'_>,
     mark: &mut Mark,
-    place: impl Fn(&mut Place) -> Option<&mut Place>,
+    place: impl Fn(&mut Progress) -> Option<&mut Progress>,
 ) -> Result<(), Failed> {
-    let Some(&mut Place::Dump { position, database }) = place(&mut mark.place) else {
+    let Some(&mut Progress::Dump { position, database }) = place(&mut mark.place) else {
         return Ok(());
     };
     job.show.step("writing", census.bytes, Unit::Bytes);
     let writes = Writes::new(job, mark.held);
     let reached = async |(position, database)| {
         if let Some(place) = place(&mut mark.place) {
-            *place = Place::Dump { position, database };
+            *place = Progress::Dump { position, database };
         }
         mark.lacks = job.lacks();
         job.show.done(position);

@@ -157,7 +157,7 @@ impl Coordinator {
     fn change_map(&mut self, change: MapChange) -> Response {
         let changed = match (&mut self.map, change) {
             (Some(map), change) => map.change(change),
-            (none, MapChange::Found(map)) => {
+            (none, MapChange::Bootstrap(map)) => {
                 *none = Some(map);
                 Ok(())
             }

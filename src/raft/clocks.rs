@@ -35,7 +35,7 @@ const JUMP_MS: i64 = 1000;
 /// How long the own clock is used without another check. Each request asks for the time several times.
 const BELIEVED_MS: u64 = 50;
 /// Longest wait for the peers' answers.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A value for [`Inner::believed`] that makes the next call check the clock: no time is within [`BELIEVED_MS`] after it.
 const NEVER: u64 = u64::MAX;
@@ -140,7 +140,7 @@ impl Clocks {
         u64::try_from(bounded + steady).unwrap_or(0)
     }
 
-    /// If the own clock has jumped or was never compared, waits until the peers have been asked, but no longer than [`PATIENCE`].
+    /// If the own clock has jumped or was never compared, waits until the peers have been asked, but no longer than [`TIMEOUT`].
     pub async fn sure(&self) {
         if !self.has_jumped() {
             return;
@@ -148,7 +148,7 @@ impl Clocks {
         let mut asked = self.inner.asked.subscribe();
         self.inner.wanted.notify_one();
         // If no peer answers in time, `now` uses the older answers.
-        let _ = timeout(PATIENCE, asked.changed()).await;
+        let _ = timeout(TIMEOUT, asked.changed()).await;
     }
 
     fn has_jumped(&self) -> bool {

@@ -126,11 +126,11 @@ pub struct Confirmer {
 }
 
 impl Confirmer {
-    /// `patience`: how long peers may take to answer.
+    /// `time_limit`: how long peers may take to answer.
     #[must_use]
-    pub fn start(links: Links, patience: Duration) -> Confirmer {
+    pub fn start(links: Links, time_limit: Duration) -> Confirmer {
         let (claims, queue) = mpsc::channel(GROUP_QUEUE_MAX);
-        tokio::spawn(run(links, patience, queue));
+        tokio::spawn(run(links, time_limit, queue));
         Confirmer { claims }
     }
 
@@ -150,7 +150,7 @@ impl Confirmer {
 
 /// Runs one round after another. Questions that arrive during a round are part of the next one. If peers are silent, their round
 /// continues beside later ones, so it delays no other groups. Ends when all [`Confirmer`]s are dropped.
-async fn run(links: Links, patience: Duration, mut queue: mpsc::Receiver<Claim>) {
+async fn run(links: Links, time_limit: Duration, mut queue: mpsc::Receiver<Claim>) {
     // A group's reader asks one question at a time, so there are at most as many rounds as groups.
     let mut slow = FuturesUnordered::new();
     let quickest = Quickest::default();
@@ -170,7 +170,7 @@ async fn run(links: Links, patience: Duration, mut queue: mpsc::Receiver<Claim>)
         while let Ok(more) = queue.try_recv() {
             claims.push(more);
         }
-        let mut round = Box::pin(round(links.clone(), patience, claims, quickest.clone()));
+        let mut round = Box::pin(round(links.clone(), time_limit, claims, quickest.clone()));
         if timeout(ROUND, &mut round).await.is_err() {
             slow.push(round);
         }
@@ -178,7 +178,7 @@ async fn run(links: Links, patience: Duration, mut queue: mpsc::Receiver<Claim>)
 }
 
 /// Asks the peer that has answered first lately, if that may be enough. Asks all if it isn't, or if that peer takes long.
-async fn round(links: Links, patience: Duration, mut claims: Vec<Claim>, quickest: Quickest) {
+async fn round(links: Links, time_limit: Duration, mut claims: Vec<Claim>, quickest: Quickest) {
     let me = links.inner.options.node;
     let mut unasked: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     for (at, claim) in claims.iter_mut().enumerate() {
@@ -197,7 +197,7 @@ async fn round(links: Links, patience: Duration, mut claims: Vec<Claim>, quickes
         .filter(is_enough)
         .and_then(|peer| unasked.remove_entry(&peer))
     {
-        answers.extend(ask(&links, patience, &claims, first));
+        answers.extend(ask(&links, time_limit, &claims, first));
         if let Ok(Some(Some(told))) = timeout(ALONE, answers.next()).await
             && hear(&mut claims, told)
         {
@@ -207,7 +207,7 @@ async fn round(links: Links, patience: Duration, mut claims: Vec<Claim>, quickes
     answers.extend(
         unasked
             .into_iter()
-            .filter_map(|peer| ask(&links, patience, &claims, peer)),
+            .filter_map(|peer| ask(&links, time_limit, &claims, peer)),
     );
     while let Some(told) = answers.next().await {
         let Some(told) = told else { continue };
@@ -224,7 +224,7 @@ type Told = (NodeId, Vec<usize>, Vec<bool>);
 /// Sends a peer the votes of the claims at these places. `None` if it isn't linked.
 fn ask(
     links: &Links,
-    patience: Duration,
+    time_limit: Duration,
     claims: &[Claim],
     (peer, which): (NodeId, Vec<usize>),
 ) -> Option<impl Future<Output = Option<Told>> + use<>> {
@@ -233,7 +233,7 @@ fn ask(
         .map(|&at| (claims[at].group, claims[at].vote.clone()));
     let answer = links.call(peer, Call::Confirm(votes.collect())).ok()?;
     Some(async move {
-        match timeout(patience, answer).await {
+        match timeout(time_limit, answer).await {
             Ok(Ok(Return::Confirm(held))) if held.len() == which.len() => Some((peer, which, held)),
             _ => None,
         }

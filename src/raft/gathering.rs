@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 /// The longest wait. tokio's timers round it up to its next millisecond.
-const PATIENCE_MAX: Duration = Duration::from_millis(1);
+const TIMEOUT_MAX: Duration = Duration::from_millis(1);
 /// An entry with this many requests isn't delayed: waiting for more would leave disk and processors idle, which costs more than another
 /// entry. With 64 clients, a limit of 4 costs 17 % of SETs; 8, 16, 48 and 64 make no clear difference.
 const ENOUGH: usize = 24;
@@ -103,11 +103,11 @@ impl Gathering {
                 state.skip -= 1;
                 return;
             }
-            let until = Instant::now() + took.min(PATIENCE_MAX);
+            let until = Instant::now() + took.min(TIMEOUT_MAX);
             // Created under the lock: `end` wakes only those that exist when it is called.
             (self.over.notified(), *state.until.get_or_insert(until))
         };
-        if timeout(PATIENCE_MAX, over).await.is_err() {
+        if timeout(TIMEOUT_MAX, over).await.is_err() {
             let mut state = self.state.lock();
             if state.until == Some(mine) {
                 self.end(&mut state);
@@ -221,10 +221,10 @@ mod tests {
             for _ in 0..1 << (in_vain - 1) {
                 gathering.gather(0, TOOK).await;
             }
-            assert_eq!(begin.elapsed(), 2 * PATIENCE_MAX * (in_vain - 1), "skipped");
+            assert_eq!(begin.elapsed(), 2 * TIMEOUT_MAX * (in_vain - 1), "skipped");
             // No request comes. tokio's timer rounds the wait up.
             gathering.gather(0, TOOK).await;
-            assert_eq!(begin.elapsed(), 2 * PATIENCE_MAX * in_vain);
+            assert_eq!(begin.elapsed(), 2 * TIMEOUT_MAX * in_vain);
         }
     }
 

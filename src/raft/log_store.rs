@@ -22,7 +22,7 @@ use quorate_host::{blocking, elsewhere, is_shortage};
 use quorate_storage::{GroupLog, Journal, Record};
 
 /// How long reads are retried after errors of the disk.
-const DISK_PATIENCE: Duration = Duration::from_secs(5);
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pauses between retries, doubled each time.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -60,8 +60,8 @@ impl PurgedReads {
 }
 
 /// Retries a read that fails, since openraft stops the replica at the first error. A lack of file descriptors, memory or threads is
-/// retried without limit, other errors of the disk for [`DISK_PATIENCE`], and damaged data not at all.
-async fn patiently<T, F>(mut read: impl FnMut() -> F) -> io::Result<T>
+/// retried without limit, other errors of the disk for [`DISK_TIMEOUT`], and damaged data not at all.
+async fn with_retries<T, F>(mut read: impl FnMut() -> F) -> io::Result<T>
 where
     F: Future<Output = io::Result<T>>,
 {
@@ -72,7 +72,7 @@ where
             Ok(read) => return Ok(read),
             Err(error) => error,
         };
-        let is_final = error.kind() == io::ErrorKind::InvalidData || begun.elapsed() > DISK_PATIENCE;
+        let is_final = error.kind() == io::ErrorKind::InvalidData || begun.elapsed() > DISK_TIMEOUT;
         if is_final && !is_shortage(&error) {
             return Err(error);
         }
@@ -161,7 +161,7 @@ impl LogStore {
                 Err(stretch) => stretch,
             };
             let (journal, group, stretch) = (self.journal.clone(), self.group, Arc::new(stretch));
-            let read = patiently(|| {
+            let read = with_retries(|| {
                 let (journal, stretch) = (journal.clone(), Arc::clone(&stretch));
                 async move {
                     if journal.may_block() {
@@ -380,7 +380,7 @@ mod tests {
     /// Runs a read that fails `failures` times and then succeeds. Returns whether it succeeded, and the number of attempts.
     async fn read_after(failures: u32, error: impl Fn() -> io::Error) -> (bool, u32) {
         let mut tries = 0;
-        let read = patiently(|| {
+        let read = with_retries(|| {
             tries += 1;
             std::future::ready(if tries > failures { Ok(()) } else { Err(error()) })
         });

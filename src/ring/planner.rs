@@ -47,7 +47,7 @@ const SENDS_MAX: usize = 2;
 const STEPS_MAX: usize = 500;
 /// A move is called off when its new node has been away for so long, even if nodes are never replaced or much later. A restart is shorter.
 /// Also when the node is full so long after the move began: another one may have space.
-const PATIENCE_MS: Millis = 300_000;
+const TIMEOUT_MS: Millis = 300_000;
 
 /// What the planner knows besides the map.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -78,10 +78,10 @@ impl Seen {
     fn is_in_vain(&self, map: &ClusterMap, step: &Move) -> bool {
         step.to.is_some_and(|to| {
             let stays = map.nodes.get(&to).is_some_and(|member| !member.leaves);
-            let is_late = self.now.saturating_sub(step.since) >= PATIENCE_MS;
+            let is_late = self.now.saturating_sub(step.since) >= TIMEOUT_MS;
             !stays
                 || self.is_lost(to)
-                || self.away_ms(to).is_some_and(|away| away >= PATIENCE_MS)
+                || self.away_ms(to).is_some_and(|away| away >= TIMEOUT_MS)
                 || is_late && self.full.contains(&to)
         })
     }

@@ -298,7 +298,7 @@ pub fn text_of(error: &Error) -> String {
 
 /// Identifies the running script or function in error replies.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'a> {
+pub struct ScriptName<'a> {
     /// The SHA-1 of a script, or the name of a function.
     pub name: &'a str,
     /// `user_script` or `user_function`.
@@ -308,9 +308,9 @@ pub struct Place<'a> {
 }
 
 /// The error reply of a script that has raised an error on line `at`.
-pub fn failure(raised: &str, place: Place<'_>, at: Option<usize>) -> Reply {
+pub fn failure(raised: &str, place: ScriptName<'_>, at: Option<usize>) -> Reply {
     let at = at.map_or_else(|| "?".to_owned(), |line: usize| line.to_string());
-    let Place { name, source, .. } = place;
+    let ScriptName { name, source, .. } = place;
     let text = format!("{raised} script: {name}, on @{source}:{at}.");
     Reply::Error(line(text.as_bytes()))
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState};
 
 use super::calls::Calls;
-use super::convert::{Place, array, failure, from_reply, raise, raised, text_of, thrown, to_reply};
+use super::convert::{ScriptName, array, failure, from_reply, raise, raised, text_of, thrown, to_reply};
 use super::globals::{Rights, Tables};
 use super::memory::{self, Room, converting};
 use super::random::{self, Random};
@@ -401,7 +401,7 @@ pub fn run_script(eval: &Eval, view: &mut Overlay<'_>, around: &RunContext<'_>) 
     let engine = Engine::for_run(around.budget.is_brief())?;
     let function = engine.cached(&eval.sha, 0, &body, SCRIPT).map_err(uncompiled)?;
     let calls = RefCell::new(Calls::new(view, around, (read_only, eval)));
-    let place = Place {
+    let place = ScriptName {
         name: &eval.sha,
         source: SCRIPT,
         only_line: !body.contains(&b'\n'),
@@ -416,7 +416,7 @@ impl Engine {
         &self,
         calls: RefCell<Calls<'_, '_>>,
         around: &RunContext<'_>,
-        place: Place<'_>,
+        place: ScriptName<'_>,
         run: impl FnOnce(Bound) -> mlua::Result<Ended>,
     ) -> Ran {
         self.line.set(None);

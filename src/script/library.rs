@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mlua::{MultiValue, Table, Value};
 
 use super::calls::Calls;
-use super::convert::{Place, argument, raise, text_of};
+use super::convert::{ScriptName, argument, raise, text_of};
 use super::engine::{Bound, Ended, Engine, only_reads};
 use super::{Budget, Ran, RunContext, shebang};
 use quorate_base::Reply;
@@ -79,7 +79,7 @@ pub fn call(name: &[u8], eval: &Eval, view: &mut Overlay<'_>, around: &RunContex
     let chunk = engine.cached(&cache_key, version, &library.code, SOURCE);
     let chunk = chunk.map_err(|why| Reply::err(format!("ERR Error compiling function: {why}")))?;
     let calls = RefCell::new(Calls::new(view, around, (read_only, eval)));
-    let place = Place {
+    let place = ScriptName {
         name: &function.name,
         source: SOURCE,
         only_line: false,

@@ -28,7 +28,7 @@ use super::journal::{Done, Mirror, Op, Synced, Tell};
 use super::mirror::Placed;
 use super::needs::Needs;
 use super::segments::{HEADER_BYTES, Segments};
-use super::slot::Place;
+use super::slot::JournalOffset;
 use super::watermark::Watermark;
 use super::{Record, frame};
 use quorate_base::limits::{JOURNAL_FRAME_BYTES, JOURNAL_QUEUE_MAX, JOURNAL_SLACK_BYTES};
@@ -37,7 +37,7 @@ use quorate_base::limits::{JOURNAL_FRAME_BYTES, JOURNAL_QUEUE_MAX, JOURNAL_SLACK
 /// for the next frame.
 const PLACED_USUAL: usize = 256;
 /// Longest wait for that lock.
-const PATIENCE: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_millis(1);
 /// Pause between attempts to write a frame to a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(50);
 
@@ -209,12 +209,12 @@ impl Flusher {
     fn mark_durable(&mut self) {
         // `Journal::append` holds this lock while it waits for space in our queue, so waiting for it without
         // a limit could deadlock. If it is taken, the next frame tries again.
-        let patience = if self.placed.len() > PLACED_USUAL {
-            PATIENCE
+        let timeout = if self.placed.len() > PLACED_USUAL {
+            TIMEOUT
         } else {
             Duration::ZERO
         };
-        let Some(mut mirror) = self.mirror.try_lock_for(patience) else {
+        let Some(mut mirror) = self.mirror.try_lock_for(timeout) else {
             return;
         };
         let most = self.segments.disk().entries_bytes();
@@ -362,7 +362,7 @@ impl Unwritten {
 
 /// The places on disk of a record's entries. The record ends at offset `end` of the frame, which begins at
 /// `frame`.
-fn placed(record: &Record, end: usize, frame: Place) -> Vec<Placed> {
+fn placed(record: &Record, end: usize, frame: JournalOffset) -> Vec<Placed> {
     let (Record::Append {
         group,
         first,

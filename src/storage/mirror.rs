@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::Record;
-use super::slot::{Place, Slot, Stored};
+use super::slot::{JournalOffset, Slot, Stored};
 use quorate_base::{Mutant, mutant};
 
 /// One group's log, including records that are not durable yet.
@@ -203,7 +203,7 @@ pub(super) struct Placed {
     pub group: u32,
     pub index: u64,
     pub bytes: Bytes,
-    pub place: Place,
+    pub place: JournalOffset,
 }
 
 /// The logs of all groups.
@@ -318,7 +318,7 @@ mod tests {
             group: 1,
             index,
             bytes: bytes.clone(),
-            place: Place { segment, at: 28 },
+            place: JournalOffset { segment, at: 28 },
         }
     }
 

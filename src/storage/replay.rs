@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::slot::{Place, Slot};
+use super::slot::{JournalOffset, Slot};
 use super::{GroupLog, Record};
 
 /// A log during the replay. It can have gaps until the end, because copies of old entries come later in the
@@ -17,7 +17,7 @@ pub(super) struct Replayed {
 
 impl Replayed {
     /// Applies a record, whose entries are at `places`.
-    pub fn take(&mut self, record: Record, places: impl Iterator<Item = Place>) {
+    pub fn take(&mut self, record: Record, places: impl Iterator<Item = JournalOffset>) {
         let slots = |first: u64, entries: Vec<Bytes>, places| {
             let slot = |(bytes, place)| Slot::InMemory {
                 bytes,
@@ -85,7 +85,7 @@ mod tests {
     /// The segment of the first copy may be reused at any time after the start.
     #[test]
     fn the_newest_copy_of_an_entry_is_used() {
-        let place = |segment| std::iter::once(Place { segment, at: 28 });
+        let place = |segment| std::iter::once(JournalOffset { segment, at: 28 });
         let entries = || vec![Bytes::from_static(b"entry")];
         let append = |first| Record::Append {
             group: 1,

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::Instant;
 
 use super::disk::{Disk, DiskFile, is_full};
-use super::slot::Place;
+use super::slot::JournalOffset;
 use super::spares::Spares;
 use quorate_base::measures::{Buckets, Longest};
 use quorate_base::{Mutant, mutant};
@@ -106,7 +106,7 @@ pub(super) struct FoundFrame<'a> {
     pub number: u64,
     pub payload: &'a [u8],
     /// Where the payload begins.
-    pub place: Place,
+    pub place: JournalOffset,
 }
 
 /// Result of writing a frame.
@@ -114,7 +114,7 @@ pub(super) struct Written {
     /// True if the frame started a new segment.
     pub began: bool,
     /// Where the frame, header included, begins.
-    pub place: Place,
+    pub place: JournalOffset,
 }
 
 struct Header {
@@ -206,7 +206,7 @@ impl Segments {
                     segment: found.segment.first,
                     number: header.number,
                     payload,
-                    place: Place {
+                    place: JournalOffset {
                         segment: found.segment.name,
                         at,
                     },
@@ -271,7 +271,7 @@ impl Segments {
         let segment = self.live.back().map_or(0, |head| head.name);
         Ok(Written {
             began: !fits,
-            place: Place { segment, at },
+            place: JournalOffset { segment, at },
         })
     }
 

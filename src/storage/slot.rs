@@ -9,16 +9,16 @@ use super::segments::path;
 
 /// Where an entry's bytes begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct JournalOffset {
     /// The segment's name.
     pub segment: u32,
     pub at: u64,
 }
 
-impl Place {
+impl JournalOffset {
     /// The place `bytes` further on in the same segment.
-    pub fn plus(self, bytes: usize) -> Place {
-        Place {
+    pub fn plus(self, bytes: usize) -> JournalOffset {
+        JournalOffset {
             at: self.at + bytes as u64,
             ..self
         }
@@ -28,7 +28,7 @@ impl Place {
 /// An entry that is only on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stored {
-    pub place: Place,
+    pub place: JournalOffset,
     pub bytes: u32,
     /// CRC-32 of the entry. Detects that the segment was reused since the place was looked up.
     pub crc: u32,
@@ -36,7 +36,7 @@ pub(super) struct Stored {
 
 impl Stored {
     pub fn damaged(self, disk: &dyn Disk) -> io::Error {
-        let Place { segment, at } = self.place;
+        let JournalOffset { segment, at } = self.place;
         let (place, file, bytes) = (disk.place(), path(segment), self.bytes);
         let text = format!(
             "{place}/{file} does not hold the log entry of {bytes} bytes that was written at {at}: it was changed"
@@ -50,7 +50,7 @@ pub(super) enum Slot {
     InMemory {
         bytes: Bytes,
         /// `None` until the entry is durable.
-        place: Option<Place>,
+        place: Option<JournalOffset>,
     },
     OnDisk(Stored),
 }

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::admission::{Admission, Lane};
+use super::committing::{Committing, remembered};
 use super::moved::Moved;
 use super::now::Now;
 use super::resolving::Resolving;
-use super::telling::{Telling, remembered};
 use quorate_base::limits::REPLIES_BYTES_MAX;
 use quorate_base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
 use quorate_machine::{
@@ -155,7 +155,7 @@ pub struct Coordinator {
     pub(super) resolving: Resolving,
     /// Committed transactions that some participant has not acknowledged, or that are not recorded in the
     /// log.
-    pub(super) telling: BTreeMap<TxnId, Telling>,
+    pub(super) committing: BTreeMap<TxnId, Committing>,
     /// Transactions that gateways will begin again, because keys have moved.
     pub(super) moved: BTreeMap<TxnId, Moved>,
     /// Steady time of the next batch of commit records.
@@ -174,7 +174,7 @@ impl Coordinator {
             active: BTreeMap::new(),
             admission: Admission::default(),
             resolving: Resolving::default(),
-            telling: BTreeMap::new(),
+            committing: BTreeMap::new(),
             moved: BTreeMap::new(),
             recording: 0,
             attempts: 0,
@@ -281,8 +281,8 @@ impl Coordinator {
             return self.end_refused(attempt, shard, No::Failed(Failed { at: 0, reply }), now);
         };
         let (deadline, below) = (active.txn.deadline, active.txn.below);
-        let telling = Telling::unrecorded(attempt, participants.clone(), deadline, below);
-        let mut effects = self.tell(attempt.txn, telling, now);
+        let committing = Committing::unrecorded(attempt, participants.clone(), deadline, below);
+        let mut effects = self.tell(attempt.txn, committing, now);
         effects.extend(self.leave(attempt.txn, Answer::Committed(participants), now));
         effects
     }
@@ -358,7 +358,7 @@ impl Coordinator {
             // Queued: it was begun again after its keys had moved.
             Some(active) if matches!(active.phase, Phase::Waiting { .. } | Phase::Queued) => Query::Abort,
             Some(_) => Query::Pending,
-            None if self.telling.contains_key(&attempt.txn) => Query::Pending,
+            None if self.committing.contains_key(&attempt.txn) => Query::Pending,
             None if self
                 .moved
                 .get(&attempt.txn)

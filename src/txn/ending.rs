@@ -1,8 +1,8 @@
 //! Ends transactions: answers the client, logs the decision, and informs the participants.
 
+use super::committing::Committing;
 use super::coordinator::{Answer, Coordinator, Effect, Phase};
 use super::now::Now;
-use super::telling::Telling;
 use quorate_base::{AttemptId, GroupId, TxnId};
 use quorate_machine::{Decide, Decision, Finish, No, Staged};
 
@@ -112,12 +112,12 @@ impl Coordinator {
                 deadline,
             } => {
                 // Before `leave` starts the next transactions, so that they find the locks released.
-                if self.telling.contains_key(&txn) {
+                if self.committing.contains_key(&txn) {
                     effects.extend(self.note_record(txn));
                 } else {
                     let shards = participants.iter().map(|(shard, _)| *shard);
-                    let telling = Telling::recorded(*attempt, shards, *deadline);
-                    effects.extend(self.tell(txn, telling, now));
+                    let committing = Committing::recorded(*attempt, shards, *deadline);
+                    effects.extend(self.tell(txn, committing, now));
                 }
                 effects.extend(self.leave(txn, Answer::Committed(participants.clone()), now));
             }

@@ -2,7 +2,7 @@
 //! `step(event) → effects`.
 //!
 //! ```text
-//!  begin ─▶ Queued ─admitted─▶ Preparing ─staged, all voted yes─▶ answer, Telling ─acknowledged and recorded─▶ removed
+//!  begin ─▶ Queued ─admitted─▶ Preparing ─staged, all voted yes─▶ answer, Committing ─acknowledged and recorded─▶ removed
 //!                                  ├─ no: key locked ─▶ abort the attempt ─▶ Waiting ─▶ Preparing (next attempt)
 //!                                  ├─ no: key has moved ─▶ abort the attempt, answer; the gateway begins it again (`moved.rs`)
 //!                                  ├─ no: other reason, or deadline ─▶ abort the attempt, answer
@@ -16,6 +16,7 @@
 //! results as events.
 
 mod admission;
+mod committing;
 mod coordinator;
 mod ending;
 mod execution;
@@ -28,7 +29,6 @@ mod resolving;
 mod scratch;
 mod stamped;
 mod starting;
-mod telling;
 
 pub use coordinator::{Answer, Coordinator, Effect, Part, Query, Txn};
 pub use execution::{Execution, Outcome};

@@ -1,7 +1,7 @@
 //! Rows of `TXN LIST` for a coordinator: the transactions that its leader runs, and those in its log.
 
+use super::committing::Committing;
 use super::coordinator::{Active, Coordinator, Phase};
-use super::telling::Telling;
 use quorate_base::{AttemptId, GroupId, Millis, TxnId};
 use quorate_machine::{Decision, Listing, Row, Staged, State, Wait};
 
@@ -11,7 +11,7 @@ enum Found<'a> {
     /// Staged in the log. This leader may or may not have asked the participants yet.
     Staged(&'a Staged),
     /// Committed. According to the log, not all participants have acknowledged it.
-    Telling(TxnId, &'a Decision),
+    Committing(TxnId, &'a Decision),
     /// Finished.
     Decided(TxnId, &'a Decision),
 }
@@ -29,7 +29,7 @@ impl Coordinator {
         let staged = staged.filter(|(txn, _)| !self.active.contains_key(txn));
         found.extend(staged.map(|(_, staged)| (0, Found::Staged(staged))));
         let commits = log.unretired().iter().filter(|(txn, _)| wanted(txn));
-        found.extend(commits.map(|(&txn, decision)| (0, Found::Telling(txn, decision))));
+        found.extend(commits.map(|(&txn, decision)| (0, Found::Committing(txn, decision))));
         if let Some(txn) = only
             && !log.unretired().contains_key(&txn)
             && let Some(decision) = log.decision(txn)
@@ -38,11 +38,11 @@ impl Coordinator {
         }
         let row = |found| match found {
             Found::Active(txn, active) => self.active_row(txn, active),
-            Found::Staged(staged) => match self.telling.get(&staged.attempt.txn) {
-                Some(telling) => self.telling_row(staged, telling),
+            Found::Staged(staged) => match self.committing.get(&staged.attempt.txn) {
+                Some(committing) => self.committing_row(staged, committing),
                 None => self.staged_row(staged),
             },
-            Found::Telling(txn, decision) => self.decided_row(txn, decision, true),
+            Found::Committing(txn, decision) => self.decided_row(txn, decision, true),
             Found::Decided(txn, decision) => self.decided_row(txn, decision, false),
         };
         Listing::oldest(found, |found| Row {
@@ -111,19 +111,19 @@ impl Coordinator {
     }
 
     /// A committed transaction that is still staged in the log.
-    fn telling_row(&self, staged: &Staged, telling: &Telling) -> Row {
+    fn committing_row(&self, staged: &Staged, committing: &Committing) -> Row {
         Row {
             attempt: Some(staged.attempt),
             deadline: Some(staged.deadline),
             participants: staged.participants.clone(),
-            ..Row::new(staged.attempt.txn, State::Telling).waiting_for(self.untold(Some(telling)))
+            ..Row::new(staged.attempt.txn, State::Committing).waiting_for(self.untold(Some(committing)))
         }
     }
 
     /// The participants that have not acknowledged a commit. If there are none, the log: the record is
     /// missing, or this leader hasn't taken the commit over yet.
-    fn untold(&self, telling: Option<&Telling>) -> Vec<Wait> {
-        let left = telling.into_iter().flat_map(|telling| &telling.left);
+    fn untold(&self, committing: Option<&Committing>) -> Vec<Wait> {
+        let left = committing.into_iter().flat_map(|committing| &committing.left);
         let left: Vec<Wait> = left.copied().map(Wait::Acknowledgement).collect();
         if left.is_empty() {
             return vec![Wait::Log(self.group)];
@@ -131,7 +131,7 @@ impl Coordinator {
         left
     }
 
-    fn decided_row(&self, txn: TxnId, decision: &Decision, telling: bool) -> Row {
+    fn decided_row(&self, txn: TxnId, decision: &Decision, committing: bool) -> Row {
         let Decision::Commit {
             attempt,
             participants,
@@ -141,12 +141,16 @@ impl Coordinator {
             return Row::new(txn, State::Aborted);
         };
         let all: Vec<GroupId> = participants.iter().map(|(shard, _)| *shard).collect();
-        let waits = if telling {
-            self.untold(self.telling.get(&txn))
+        let waits = if committing {
+            self.untold(self.committing.get(&txn))
         } else {
             Vec::new()
         };
-        let state = if telling { State::Telling } else { State::Committed };
+        let state = if committing {
+            State::Committing
+        } else {
+            State::Committed
+        };
         Row {
             attempt: Some(*attempt),
             deadline: Some(*deadline),
@@ -293,13 +297,13 @@ mod tests {
             let wait = |&shard| Wait::Acknowledgement(GroupId::Shard(shard));
             shards.iter().map(wait).collect()
         };
-        assert_eq!(world.shown(1), (State::Telling, untold(&[0, 1])));
+        assert_eq!(world.shown(1), (State::Committing, untold(&[0, 1])));
         world.coordinator.acknowledged(attempt(1, 1), GroupId::Shard(0));
-        assert_eq!(world.shown(1), (State::Telling, untold(&[1])));
+        assert_eq!(world.shown(1), (State::Committing, untold(&[1])));
         world.coordinator.acknowledged(attempt(1, 1), GroupId::Shard(1));
         assert_eq!(
             world.shown(1),
-            (State::Telling, vec![log.clone()]),
+            (State::Committing, vec![log.clone()]),
             "acknowledged, but not recorded"
         );
         let [Effect::Decide { decide, .. }] = &world.coordinator.tick(1000)[..] else {

@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 
+use super::committing::remembered;
 use super::coordinator::Effect;
-use super::telling::remembered;
 use quorate_base::{AttemptId, GroupId, Reply, TxnId};
 use quorate_machine::{Decide, Decision, Staged, Vote};
 

@@ -10,7 +10,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
         "cluster",
         &[
             "settings", "rpc", "copies", "joining", "memory", "pubsub", "blocking", "tracking", "scripts",
-            "habits", "batches", "recent", "time", "commit", "visits", "upkeep", "node", "map", "execute",
+            "profiles", "batches", "recent", "time", "commit", "visits", "upkeep", "node", "map", "execute",
             "status", "start", "fuzzing",
         ],
     ),

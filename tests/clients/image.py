@@ -36,7 +36,8 @@ def main():
     with tempfile.TemporaryDirectory() as folder:
         copy_context(pathlib.Path(folder))
         command = ["cargo", "metadata", "--no-deps", "--offline", "--format-version", "1"]
-        [package] = json.loads(subprocess.run(command, cwd=folder, check=True, stdout=subprocess.PIPE).stdout)["packages"]
+        packages = json.loads(subprocess.run(command, cwd=folder, check=True, stdout=subprocess.PIPE).stdout)["packages"]
+        [package] = [package for package in packages if package["name"] == "quorate"]
         there = {(target["kind"][0], target["name"]) for target in package["targets"] if pathlib.Path(target["src_path"]).exists()}
     assert declared <= there, f"the image's build lacks {sorted(declared - there)}"
     print(f"the image's build has all {len(declared)} targets")

@@ -11,7 +11,7 @@ use crate::nodes::{NODES, Nodes, free_port};
 use crate::wire::{Client, Reply};
 
 /// How long after a death the others may need to elect leaders and to show them.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const KEYS: usize = 300;
 
 fn start() -> Nodes {
@@ -97,7 +97,7 @@ fn leaders(nodes: &Nodes, node: u64) -> Option<Vec<u16>> {
 /// Waits until these nodes show the leaders as masters, and returns the masters' ports.
 fn settled(nodes: &Nodes, among: &[u64]) -> BTreeSet<u16> {
     let ports: BTreeSet<u16> = among.iter().map(|&node| port_of(nodes, node).port()).collect();
-    eventually("all leaders are shown as masters", PATIENCE, || {
+    eventually("all leaders are shown as masters", TIMEOUT, || {
         let leaders = leaders(nodes, among[0])?;
         let agree = among.iter().all(|&node| masters(nodes, node) == leaders);
         let shown: BTreeSet<u16> = leaders.into_iter().collect();
@@ -114,7 +114,7 @@ fn slots_show_the_leaders_before_and_after_a_nodes_death() {
         let left: Vec<u64> = NODES.into_iter().filter(|&node| node != dies).collect();
         nodes.kill(dies);
         let dead = port_of(&nodes, dies).port();
-        eventually("no slot is shown at the dead node", PATIENCE, || {
+        eventually("no slot is shown at the dead node", TIMEOUT, || {
             let shows_it = |&node: &u64| masters(&nodes, node).contains(&dead);
             (!left.iter().any(shows_it)).then_some(())
         });
@@ -152,7 +152,7 @@ fn every_node_serves_all_keys() {
         assert!(info.contains("\r\nredis_mode:cluster\r\n") && info.contains("\r\ncluster_enabled:1\r\n"));
         assert!(matches!(call(&["SELECT", "1"]), Reply::Error(_)));
     }
-    eventually("the masters' answers make up the whole", PATIENCE, || {
+    eventually("the masters' answers make up the whole", TIMEOUT, || {
         let ports = settled(&nodes, &NODES);
         let is_master = |node: &u64| ports.contains(&port_of(&nodes, *node).port());
         let masters: Vec<u64> = NODES.into_iter().filter(is_master).collect();

@@ -12,7 +12,7 @@ use quorate::testing::Cluster;
 use crate::nodes::{Launch, Nodes};
 use crate::wire::{Client, Reply, encode, words};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// More than the buffers of any socket hold.
 const PIPELINE_BYTES: usize = 40_000_000;
 
@@ -35,8 +35,8 @@ fn error(client: &mut Client, request: &[&str]) -> String {
 /// Writes `request` until its replies add up to [`PIPELINE_BYTES`], and only then reads them.
 fn write_before_reading(address: SocketAddr, request: &[u8], reply: &[u8]) {
     let mut stream = TcpStream::connect(address).expect("the node is up");
-    stream.set_write_timeout(Some(PATIENCE)).expect("it can be set");
-    stream.set_read_timeout(Some(PATIENCE)).expect("it can be set");
+    stream.set_write_timeout(Some(TIMEOUT)).expect("it can be set");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("it can be set");
     let count = PIPELINE_BYTES / reply.len();
     stream
         .write_all(&request.repeat(count))
@@ -118,7 +118,7 @@ fn a_node_with_few_file_descriptors_refuses_clients_and_keeps_working() {
         ok(&mut writer, &["SET", &format!("key-{}", n % 4), &value]);
     }
     let mut admin = TcpStream::connect(nodes.config.nodes[0].admin).expect("the admin port listens");
-    admin.set_read_timeout(Some(PATIENCE)).expect("it can be set");
+    admin.set_read_timeout(Some(TIMEOUT)).expect("it can be set");
     admin
         .write_all(b"GET /health HTTP/1.0\r\n\r\n")
         .expect("the node is up");
@@ -131,7 +131,7 @@ fn a_node_with_few_file_descriptors_refuses_clients_and_keeps_working() {
 
 /// Waits until `count` connections to a port have the kernel's keepalive timer. While data is in flight, they have another timer.
 fn expect_kept_alive(port: u16, count: usize) {
-    crate::eventually(&format!("{count} connections are probed"), PATIENCE, || {
+    crate::eventually(&format!("{count} connections are probed"), TIMEOUT, || {
         (kept_alive(port) == count).then_some(())
     });
 }
@@ -316,7 +316,7 @@ fn client_info_has_every_field_of_redis_with_true_values() {
     slow.send(&echo.repeat(PIPELINE_BYTES / 10_000))
         .expect("the node reads");
     let mut listed = BTreeMap::new();
-    crate::eventually("replies pile up for the slow client", PATIENCE, || {
+    crate::eventually("replies pile up for the slow client", TIMEOUT, || {
         let list = call(&mut client, &["CLIENT", "LIST"]).text().expect("a text");
         listed = list
             .lines()

@@ -82,9 +82,9 @@ impl Listener {
         Listener { client }
     }
 
-    /// The next message's channel and text, or `None` if there is none within `patience`.
-    fn next(&mut self, patience: Duration) -> Option<(String, String)> {
-        self.client.wait_for(patience).expect("a time-out can be set");
+    /// The next message's channel and text, or `None` if there is none within `timeout`.
+    fn next(&mut self, timeout: Duration) -> Option<(String, String)> {
+        self.client.wait_for(timeout).expect("a time-out can be set");
         match self.client.receive() {
             Ok(Reply::Array(parts)) => Some((parts[2].text()?, parts[3].text()?)),
             Ok(other) => panic!("not a message: {other:?}"),

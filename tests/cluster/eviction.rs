@@ -17,7 +17,7 @@ const SLACK: u64 = 1 << 20;
 const VALUE: usize = 1 << 10;
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// Until replicas agree, or a leader is there again.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn start(policy: &str) -> Nodes {
     let limits = format!("maxmemory = {LIMIT}\nmaxmemory_policy = \"{policy}\"");
@@ -52,7 +52,7 @@ fn fill(client: &mut Client, name: &str, keys: std::ops::Range<usize>) -> Vec<Re
 
 /// Digests and key counts of all replicas are the same.
 fn assert_equal(nodes: &Nodes) {
-    eventually("replicas that are equal", PATIENCE, || {
+    eventually("replicas that are equal", TIMEOUT, || {
         let digests: Vec<Option<Reply>> = NODES
             .map(|node| nodes.client(node).call(&["QUORATE", "DIGEST"]).ok())
             .to_vec();
@@ -67,7 +67,7 @@ fn the_least_recently_used_go_wherever_they_were_read() {
     fill(&mut clients[0], "hot", 0..300);
     fill(&mut clients[0], "cold", 0..2000);
     // Times of use are told apart by the second.
-    eventually("keys that were not asked for for some seconds", PATIENCE, || {
+    eventually("keys that were not asked for for some seconds", TIMEOUT, || {
         let idle = clients[0].call(&["OBJECT", "IDLETIME", "cold1999"]).ok()?;
         idle.number().filter(|idle| *idle >= 2)
     });
@@ -230,7 +230,7 @@ fn only_keys_that_expire_go_and_when_there_are_none_it_is_refused() {
         .find(|node| *node != leader)
         .expect("three nodes");
     let mut client = nodes.client(other);
-    eventually("leaders", PATIENCE, || {
+    eventually("leaders", TIMEOUT, || {
         let set = client
             .call(&["MSET", "a", "1", "b", "1", "c", "1", "d", "1", "e", "1"])
             .ok()?;
@@ -265,7 +265,7 @@ fn operators_are_told_of_refused_writes_when_no_key_expires_and_the_policy_evict
             .expect("an answer")
             .is_ok()
     );
-    eventually("the node says that it refuses writes", PATIENCE, || {
+    eventually("the node says that it refuses writes", TIMEOUT, || {
         (memory(&nodes, 1)["refuses"] == true).then_some(())
     });
     for (route, part) in [

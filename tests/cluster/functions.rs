@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::bank::{Counts, count, keep_busy, under_kills};
 use crate::eventually;
 use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Fate, PATIENCE, Reply, encode};
+use crate::wire::{Client, Fate, Reply, TIMEOUT, encode};
 
 const ACCOUNTS: usize = 8;
 const OPENING: i64 = 100;
@@ -139,7 +139,7 @@ fn function_calls_over_shards_are_atomic_while_nodes_are_killed() {
     );
     for node in NODES {
         let mut client = nodes.client(node);
-        let seen = eventually("the total can be read", PATIENCE, || match total(&mut client) {
+        let seen = eventually("the total can be read", TIMEOUT, || match total(&mut client) {
             Ok(Reply::Array(seen)) => Some(seen),
             _ => None,
         });
@@ -328,7 +328,7 @@ end)";
         ("inside", &["FCALL", "inside", "0"]),
     ] {
         client.send(&encode(request)).expect("the node is up");
-        let stats = eventually("a function runs", PATIENCE, || {
+        let stats = eventually("a function runs", TIMEOUT, || {
             let stats = shown(&other.call(&["FUNCTION", "STATS"]).ok()?);
             stats.contains("duration_ms").then_some(stats)
         });

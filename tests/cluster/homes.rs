@@ -12,7 +12,7 @@ use crate::failpoints::start_with_failing_leader;
 use crate::nodes::{NODES, Nodes};
 use crate::wire::{Client, Reply, encode};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Counts up in all its keys. It is so long that a gateway sends only its name at first.
 const COUNT: &str = "local n
     for _, key in ipairs(KEYS) do
@@ -22,7 +22,7 @@ const COUNT: &str = "local n
     return n";
 
 fn call(client: &mut Client, request: &[&str]) -> Reply {
-    client.wait_for(PATIENCE).expect("a time-out can be set");
+    client.wait_for(TIMEOUT).expect("a time-out can be set");
     client.call(request).expect("the node is up")
 }
 
@@ -51,7 +51,7 @@ fn counting(clients: Vec<Client>, keys: &[&str], meanwhile: impl FnOnce()) -> BT
     let request = [&["EVAL", COUNT, &count], keys].concat();
     let count = |mut client: Client| {
         let mut numbers = Vec::new();
-        client.wait_for(PATIENCE).expect("a time-out can be set");
+        client.wait_for(TIMEOUT).expect("a time-out can be set");
         // A client ends with its own node.
         while !stop.load(Ordering::Relaxed)
             && let Ok(reply) = client.call(&request)
@@ -90,7 +90,7 @@ fn clients_of(nodes: &Nodes, gateways: &[u64]) -> Vec<Client> {
 fn wait_for_home(nodes: &Nodes, gateways: &[u64]) {
     for &node in gateways {
         let before = sent_home(nodes, node, "committed");
-        eventually("a home commits scripts", PATIENCE, || {
+        eventually("a home commits scripts", TIMEOUT, || {
             (sent_home(nodes, node, "committed") > before).then_some(())
         });
     }
@@ -109,7 +109,7 @@ fn home_dies_at(point: &str, shards: usize) -> u64 {
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
     let gateways: Vec<u64> = NODES.into_iter().filter(|&node| node != home).collect();
     let numbers = counting(clients_of(&nodes, &gateways), &keys, || {
-        assert!(!nodes.wait_end(home, PATIENCE).success());
+        assert!(!nodes.wait_end(home, TIMEOUT).success());
         wait_for_home(&nodes, &gateways);
     });
     let total = i64::try_from(numbers.len()).expect("few");
@@ -150,7 +150,7 @@ fn a_gateway_that_dies_with_an_offer_holds_up_nobody_and_its_scripts_are_not_com
     let key = nodes.key_per_shard("a").remove(0);
     let others: Vec<u64> = NODES.into_iter().filter(|&node| node != dies).collect();
     let numbers = counting(clients_of(&nodes, &NODES), &[&key], || {
-        assert!(!nodes.wait_end(dies, PATIENCE).success());
+        assert!(!nodes.wait_end(dies, TIMEOUT).success());
         wait_for_home(&nodes, &others);
     });
     let count = call(&mut nodes.client(others[0]), &["GET", &key]).number();
@@ -164,7 +164,7 @@ fn a_gateway_that_dies_with_an_offer_holds_up_nobody_and_its_scripts_are_not_com
 
 /// Calls a script until the home has had a part in its run, by this outcome. Returns that reply. No other client may use the node.
 fn through_home(nodes: &Nodes, (node, client): (u64, &mut Client), request: &[&str], outcome: &str) -> Reply {
-    eventually("the script is sent to its home", PATIENCE, || {
+    eventually("the script is sent to its home", TIMEOUT, || {
         let before = sent_home(nodes, node, outcome);
         let reply = call(client, request);
         (sent_home(nodes, node, outcome) > before).then_some(reply)
@@ -222,7 +222,7 @@ fn a_script_at_the_home_publishes_once_and_an_endless_one_is_killed_at_its_gatew
         let endless = ["EVAL", "redis.call('del', KEYS[1]) while true do end", "1", "n"];
         client.send(&encode(&endless)).expect("the node is up");
         wait_for_home(&nodes, &[1, 2]);
-        eventually("the script is found", PATIENCE, || {
+        eventually("the script is found", TIMEOUT, || {
             call(&mut nodes.client(3), &["SCRIPT", "KILL"])
                 .is_ok()
                 .then_some(())

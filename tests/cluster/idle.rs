@@ -9,7 +9,7 @@ use crate::eventually;
 use crate::nodes::{NODES, Nodes};
 use crate::wire::{Client, Reply};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn call(client: &mut Client, request: &[&str]) -> Reply {
     client.call(request).expect("an answer")
@@ -22,7 +22,7 @@ fn idle(client: &mut Client, key: &str) -> u64 {
 }
 
 fn wait_idle(client: &mut Client, key: &str, seconds: u64) {
-    eventually(&format!("{key} is idle for {seconds} s"), PATIENCE, || {
+    eventually(&format!("{key} is idle for {seconds} s"), TIMEOUT, || {
         (idle(client, key) >= seconds).then_some(())
     });
 }
@@ -72,7 +72,7 @@ fn idle_times_are_those_of_the_last_use_at_any_node() {
     let restarted = Instant::now();
     nodes.start_all();
     let mut clients = NODES.map(|node| nodes.client(node));
-    eventually("leaders", PATIENCE, || {
+    eventually("leaders", TIMEOUT, || {
         call(&mut clients[0], &["OBJECT", "IDLETIME", &keys[0]]).number()
     });
     for client in &mut clients {

@@ -12,7 +12,7 @@ use crate::wire::{Client, Reply};
 
 const KEYS: usize = 30_000;
 /// Longer than a gateway tries to execute such a command.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the processor time of idle nodes is measured.
 const IDLE: Duration = Duration::from_secs(2);
 
@@ -57,7 +57,7 @@ fn a_nodes_own_thread_leaves_the_work_with_many_keys_to_others() {
             .replace("threads = 2\n", "threads = 1\n")
             .replace("threads = 3\n", "threads = 1\n")
     });
-    let mut client = Client::open_for(nodes.address(1), PATIENCE).expect("it connects");
+    let mut client = Client::open_for(nodes.address(1), TIMEOUT).expect("it connects");
     let keys: Vec<String> = (0..KEYS).map(|n| format!("key:{n}")).collect();
     let command = |name: &'static str, times: usize| {
         let repeat = |key| std::iter::repeat_n(key, times);

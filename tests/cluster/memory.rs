@@ -14,7 +14,7 @@ use crate::wire::{Client, Reply};
 const MB: u64 = 1 << 20;
 const MACHINE: u64 = 8192 * MB;
 const CONTAINER: u64 = 512 * MB;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const OOM: &str = "OOM command not allowed when the machine or container of a node is nearly out of memory. Delete keys, give it more \
                    memory, or set 'maxmemory-policy' to evict keys.";
 
@@ -84,7 +84,7 @@ fn without_maxmemory_writes_are_refused_before_a_nodes_memory_is_full_and_taken_
     left(root.path(), CONTAINER / 5);
     let oom = Reply::Error(OOM.into());
     for client in &mut clients {
-        eventually("every shard refuses to grow", PATIENCE, || {
+        eventually("every shard refuses to grow", TIMEOUT, || {
             let mut refused = keys
                 .iter()
                 .map(|key| call(client, &["APPEND", key, "more"]) == oom);
@@ -110,7 +110,7 @@ fn without_maxmemory_writes_are_refused_before_a_nodes_memory_is_full_and_taken_
     assert_eq!(maxmemory, Reply::Array(words.into()));
     left(root.path(), CONTAINER / 2);
     for key in &keys {
-        eventually("writes are taken again", PATIENCE, || {
+        eventually("writes are taken again", TIMEOUT, || {
             call(client, &["SET", key, &value.repeat(3)])
                 .is_ok()
                 .then_some(())
@@ -132,7 +132,7 @@ fn what_was_deleted_may_be_written_again_although_no_more_memory_is_left_than_be
         left(root.path(), free);
         let mut next = 400..;
         let mut fill = |client: &mut Client| {
-            eventually("writes are refused", PATIENCE, || {
+            eventually("writes are refused", TIMEOUT, || {
                 let n = next.next().expect("a number");
                 (!set(client, n).is_ok()).then_some(())
             });
@@ -167,9 +167,7 @@ fn with_a_policy_that_evicts_keys_make_room_when_a_nodes_memory_is_nearly_full()
     let (evicted, used) = fill("old");
     assert_eq!(evicted, 0);
     left(root.path(), CONTAINER / 5);
-    eventually("keys are evicted", PATIENCE, || {
-        (fill("some").0 > 0).then_some(())
-    });
+    eventually("keys are evicted", TIMEOUT, || (fill("some").0 > 0).then_some(()));
     let (evicted, before) = fill("new");
     let (more, after) = fill("newer");
     assert!(
@@ -224,7 +222,7 @@ fn a_node_that_holds_more_than_the_limit_starts_and_lets_keys_be_read_and_delete
     fs::write(nodes.config_file(), text).expect("the config can be written");
     nodes.start_all();
     let mut client = nodes.client(2);
-    eventually("leaders", PATIENCE, || {
+    eventually("leaders", TIMEOUT, || {
         matches!(call(&mut client, &["GET", "k0"]), Reply::Bulk(_)).then_some(())
     });
     let refused = call(&mut client, &["SET", "k0", &value]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::eventually;
 use crate::nodes::Nodes;
-use crate::wire::{Client, PATIENCE, Reply, encode};
+use crate::wire::{Client, Reply, TIMEOUT, encode};
 
 fn call(client: &mut Client, request: &[&str]) -> Reply {
     client.call(request).expect("the node is up")
@@ -74,7 +74,7 @@ fn paused_writes_of_disconnected_clients_are_not_executed() {
     let is_there = |me: &mut Client, id: &str| text(me, &["CLIENT", "LIST", "ID", id]).contains(id);
     assert_eq!(call(&mut me, &["CLIENT", "KILL", "ID", &id]).number(), Some(1));
     drop(gone);
-    eventually("both clients are gone", PATIENCE, || {
+    eventually("both clients are gone", TIMEOUT, || {
         (!is_there(&mut me, &id) && !is_there(&mut me, &other)).then_some(())
     });
     ok(&mut me, &["CLIENT", "UNPAUSE"]);
@@ -97,7 +97,7 @@ fn client_pause_is_answered_after_all_running_writes_have_ended() {
     nodes.signal(2, "STOP");
     nodes.signal(3, "STOP");
     writer.send(&encode(&["SET", "k", "2"])).expect("sent");
-    eventually("the write has begun", PATIENCE, || {
+    eventually("the write has begun", TIMEOUT, || {
         text(&mut me, &["CLIENT", "LIST", "ID", &id])
             .contains("cmd=set")
             .then_some(())
@@ -112,7 +112,7 @@ fn client_pause_is_answered_after_all_running_writes_have_ended() {
             asks.receive().is_err(),
             "PAUSE is answered before the write has ended"
         );
-        asks.wait_for(PATIENCE).expect("a time-out can be set");
+        asks.wait_for(TIMEOUT).expect("a time-out can be set");
     }
     nodes.signal(2, "CONT");
     nodes.signal(3, "CONT");
@@ -123,7 +123,7 @@ fn client_pause_is_answered_after_all_running_writes_have_ended() {
     // PAUSE doesn't wait for a client in WAIT either.
     let mut waits = nodes.client(1);
     waits.send(&encode(&["WAIT", "9", "0"])).expect("sent");
-    eventually("the client is in WAIT", PATIENCE, || {
+    eventually("the client is in WAIT", TIMEOUT, || {
         text(&mut me, &["CLIENT", "LIST"])
             .contains("cmd=wait")
             .then_some(())

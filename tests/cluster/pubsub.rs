@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::eventually;
 use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, PATIENCE, Reply, encode, words};
+use crate::wire::{Client, Reply, TIMEOUT, encode, words};
 
 fn bulk(text: &str) -> Reply {
     Reply::Bulk(text.as_bytes().to_vec())
@@ -92,12 +92,12 @@ fn every_subscriber_at_every_node_gets_all_messages_in_order() {
     assert_eq!(call(&mut direct[0], &["GET", "x"]), Reply::Nil);
     assert_eq!(call(&mut publisher, &["PUBLISH", "news", "later"]), Reply::Int(5));
     drop(by_pattern);
-    eventually("the pattern's subscribers are gone", PATIENCE, || {
+    eventually("the pattern's subscribers are gone", TIMEOUT, || {
         (call(&mut publisher, &["PUBSUB", "NUMPAT"]) == Reply::Int(0)).then_some(())
     });
     nodes.kill(1);
     assert_eq!(next(&mut direct[1]), array(&["message", "news", "later"]));
-    eventually("the remaining subscribers get messages", PATIENCE, || {
+    eventually("the remaining subscribers get messages", TIMEOUT, || {
         (call(&mut publisher, &["PUBLISH", "news", "without node 1"]) == Reply::Int(2)).then_some(())
     });
 }
@@ -193,7 +193,7 @@ fn a_slow_subscriber_is_disconnected_and_delays_nobody() {
     );
     assert!(sent - heard <= 2, "only {heard} of {sent} messages were counted");
     // The client reads nothing, but its connection is closed all the same.
-    eventually("its connection is closed", PATIENCE, || {
+    eventually("its connection is closed", TIMEOUT, || {
         let list = call(&mut nodes.client(1), &["CLIENT", "LIST", "TYPE", "pubsub"]);
         (list.text().map(|list| list.lines().count()) == Some(0)).then_some(())
     });

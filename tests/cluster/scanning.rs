@@ -21,7 +21,7 @@ const PASS: u64 = 500;
 const COUNT: usize = 40;
 /// Cursors must be lower, so that clients can keep them in a double.
 const CURSORS_END: u64 = 1 << 53;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A kind of scan: the words before the cursor, and how many words of the reply belong to one element.
 #[derive(Clone, Copy)]
@@ -121,7 +121,7 @@ impl Scan {
         let mut request = self.kind.words.to_vec();
         let count = COUNT.to_string();
         request.extend([self.cursor.as_str(), "MATCH", "stay:*", "COUNT", &count]);
-        let (next, found) = eventually("a step of the scan is answered", PATIENCE, || {
+        let (next, found) = eventually("a step of the scan is answered", TIMEOUT, || {
             self.steps += 1;
             let address = nodes.address(alive[self.steps % alive.len()]);
             let Ok(Reply::Array(parts)) = Client::open(address).and_then(|mut client| client.call(&request))

@@ -9,7 +9,7 @@ use crate::bank::{Counts, count, keep_busy, under_kills};
 use crate::eventually;
 use crate::nodes::{NODES, Nodes};
 use crate::wait::now;
-use crate::wire::{Client, Fate, PATIENCE, Reply, encode};
+use crate::wire::{Client, Fate, Reply, TIMEOUT, encode};
 
 const WORKERS: usize = 4;
 const ACCOUNTS: usize = 8;
@@ -120,7 +120,7 @@ fn scripts_over_shards_are_atomic_while_nodes_are_killed() {
     );
     for node in NODES {
         let mut client = nodes.client(node);
-        let seen = eventually("the total can be read", PATIENCE, || match total(&mut client) {
+        let seen = eventually("the total can be read", TIMEOUT, || match total(&mut client) {
             Ok(Reply::Array(seen)) => Some(seen),
             _ => None,
         });
@@ -162,7 +162,7 @@ fn scripts_have_limits_and_can_be_killed_without_a_trace() {
         client
             .send(&encode(&["EVAL", script, "1", "k"]))
             .expect("the node is up");
-        let killed = eventually("a script runs", PATIENCE, || {
+        let killed = eventually("a script runs", TIMEOUT, || {
             // The node serves other clients meanwhile.
             other.call(&["SCRIPT", "KILL"]).ok().filter(Reply::is_ok)
         });
@@ -419,7 +419,7 @@ fn replicas_store_the_large_values_that_the_script_has_seen() {
         assert_eq!(call(&mut client, &["STRLEN", "string"]).number(), Some(5000));
     }
     // Digests are comparable once all replicas have applied the same entries.
-    eventually("the replicas are equal", PATIENCE, || {
+    eventually("the replicas are equal", TIMEOUT, || {
         let digests = NODES.map(|node| call(&mut nodes.client(node), &["QUORATE", "DIGEST"]));
         digests.windows(2).all(|two| two[0] == two[1]).then_some(())
     });

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::eventually;
 use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, PATIENCE, Reply, encode, words};
+use crate::wire::{Client, Reply, TIMEOUT, encode, words};
 
 fn call(client: &mut Client, request: &[&str]) -> Reply {
     client.call(request).expect("the node is up")
@@ -134,7 +134,7 @@ fn info_counts_commands_errors_and_keys() {
     }
     ok(me, &["SET", "short", "v", "PX", "20"]);
     ok(me, &["SET", "long", "v", "EX", "1000"]);
-    eventually("the short key is gone", PATIENCE, || {
+    eventually("the short key is gone", TIMEOUT, || {
         (call(me, &["DBSIZE"]) == Reply::Int(5)).then_some(())
     });
     let keyspace = info(me, "keyspace");
@@ -248,7 +248,7 @@ fn commands_that_ran_together_share_one_slowlog_entry() {
     // SAVE, or a write right after it, takes longer than the threshold of 1 ms.
     let mut other = nodes.client(1);
     ok(&mut other, &["SAVE"]);
-    eventually("a command takes longer than 1 ms", PATIENCE, || {
+    eventually("a command takes longer than 1 ms", TIMEOUT, || {
         call(&mut other, &["SAVE"]);
         call(&mut other, &["SET", "k", "v"]);
         let history = call(&mut me, &["LATENCY", "HISTORY", "command"]);
@@ -295,7 +295,7 @@ fn monitor_shows_every_request_to_its_node() {
     );
     // Closing the connection ends the monitoring.
     drop(watcher);
-    eventually("the monitor is gone", PATIENCE, || {
+    eventually("the monitor is gone", TIMEOUT, || {
         let listed = call(&mut here, &["CLIENT", "LIST"]).text()?;
         (!listed.contains(" flags=O ")).then_some(())
     });
@@ -350,7 +350,7 @@ fn wait_returns_how_many_other_replicas_have_the_write() {
     ok(&mut me, &["SET", "k", "v"]);
     assert_eq!(call(&mut me, &["WAIT", "2", "20000"]), Reply::Int(2));
     nodes.kill(3);
-    eventually("a write without node 3", PATIENCE, || {
+    eventually("a write without node 3", TIMEOUT, || {
         call(&mut me, &["SET", "k", "w"]).is_ok().then_some(())
     });
     assert_eq!(call(&mut me, &["WAIT", "2", "300"]), Reply::Int(1));
@@ -367,7 +367,7 @@ fn save_writes_snapshots_and_shutdown_ends_the_node() {
     }
     assert!(number(&mut me, "persistence", "rdb_changes_since_last_save") > 0);
     let before = int(&call(&mut me, &["LASTSAVE"]));
-    eventually("the clock goes on", PATIENCE, || {
+    eventually("the clock goes on", TIMEOUT, || {
         let Reply::Array(time) = call(&mut me, &["TIME"]) else {
             return None;
         };
@@ -434,7 +434,7 @@ fn debug_digest_depends_only_on_keys_and_values() {
     };
     assert_eq!(keys(&mut other).as_deref(), Some("keys=4"));
     ok(&mut me, &["DEBUG", "SET-ACTIVE-EXPIRE", "1"]);
-    eventually("it is gone", PATIENCE, || {
+    eventually("it is gone", TIMEOUT, || {
         (keys(&mut other).as_deref() == Some("keys=3")).then_some(())
     });
 }

@@ -346,13 +346,13 @@ fn an_unused_id_is_not_called_aborted_while_a_group_is_down() {
 /// Here the participants would wait 20 s before they ask what became of the first attempt; RESOLVE finishes it at once.
 #[test]
 fn txn_resolve_finishes_a_prepared_transaction_at_once() {
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
     let mut nodes = Nodes::prepare(|text| {
         let text = one_coordinator(text).replace("# request_ms = 10000", "request_ms = 20000");
         let text = text.replace("# txn_ms = 5000", "txn_ms = 20000");
         text.replace("# recovery_ms = 1000", "recovery_ms = 20000")
     });
-    assert_eq!(Duration::from_millis(nodes.config.timeouts.recovery_ms), PATIENCE);
+    assert_eq!(Duration::from_millis(nodes.config.timeouts.recovery_ms), TIMEOUT);
     let leader = start_with_failing_leader(&mut nodes, COORDINATOR, "txn-unstaged");
     let gateway = leader % 3 + 1;
     let keys = nodes.key_per_shard("held");
@@ -385,7 +385,7 @@ fn txn_resolve_finishes_a_prepared_transaction_at_once() {
         let fate = Fate::of(asking.join().expect("the client lives"));
         assert!(matches!(fate, Fate::Done(_)), "{fate:?}");
         assert!(
-            start.elapsed() < PATIENCE,
+            start.elapsed() < TIMEOUT,
             "nothing was resolved: {:?}",
             start.elapsed()
         );

@@ -11,7 +11,7 @@ use quorate::testing::Cluster;
 use crate::health::admin;
 use crate::nodes::{NODES, Nodes};
 use crate::wait::eventually;
-use crate::wire::{Client, PATIENCE, Reply};
+use crate::wire::{Client, Reply, TIMEOUT};
 
 pub fn call(client: &mut Client, request: &str) -> Reply {
     let words: Vec<&str> = request.split(' ').collect();
@@ -90,7 +90,7 @@ fn requests_that_wait_run_by_the_newest_rights() {
     blocks
         .send(b"*3\r\n$5\r\nBLPOP\r\n$4\r\nlist\r\n$1\r\n0\r\n")
         .expect("sent");
-    eventually("the client blocks", PATIENCE, || {
+    eventually("the client blocks", TIMEOUT, || {
         let info = call(&mut nodes.client(2), "INFO clients").text()?;
         info.contains("blocked_clients:1").then_some(())
     });
@@ -170,7 +170,7 @@ fn console_of_a_node_that_is_cut_off(nodes: &mut Nodes) {
     }
     nodes.kill(2);
     nodes.kill(3);
-    let told = eventually("the console says what is wrong", 3 * PATIENCE, || {
+    let told = eventually("the console says what is wrong", 3 * TIMEOUT, || {
         let (code, told) = admin(nodes, 1, "/console/data");
         (code == 200 && told.contains("No quorum for")).then_some(told)
     });
@@ -195,13 +195,13 @@ fn a_node_that_is_cut_off_stops_serving_by_old_rights() {
     assert_eq!(call(&mut eve, "PING"), Reply::Simple("PONG".into()));
     cluster.cut_off(3, true);
     // The first tries may fail if node 3 led the first coordinator.
-    eventually("the others change the user", 3 * PATIENCE, || {
+    eventually("the others change the user", 3 * TIMEOUT, || {
         call(&mut admin, "ACL SETUSER eve -ping").is_ok().then_some(())
     });
     refused(&call(&mut eve, "PING"), "CLUSTERDOWN");
     refused(&call(&mut open(3), "PING"), "CLUSTERDOWN");
     cluster.cut_off(3, false);
-    eventually("node 3 hears of the change", PATIENCE, || {
+    eventually("node 3 hears of the change", TIMEOUT, || {
         let reply = call(&mut eve, "PING");
         matches!(reply, Reply::Error(why) if why.starts_with("NOPERM")).then_some(())
     });

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// How long a client waits for a reply. Longer than a gateway's `request_ms`, so that its final error arrives.
-pub const PATIENCE: Duration = Duration::from_secs(25);
+pub const TIMEOUT: Duration = Duration::from_secs(25);
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
@@ -90,14 +90,14 @@ pub struct Client {
 
 impl Client {
     pub fn open(address: SocketAddr) -> io::Result<Client> {
-        Client::open_for(address, PATIENCE)
+        Client::open_for(address, TIMEOUT)
     }
 
-    /// Opens a connection that waits up to `patience` for each reply.
-    pub fn open_for(address: SocketAddr, patience: Duration) -> io::Result<Client> {
-        let stream = TcpStream::connect_timeout(&address, patience)?;
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))?;
+    /// Opens a connection that waits up to `timeout` for each reply.
+    pub fn open_for(address: SocketAddr, timeout: Duration) -> io::Result<Client> {
+        let stream = TcpStream::connect_timeout(&address, timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         stream.set_nodelay(true)?;
         Ok(Client {
             reader: BufReader::new(stream),
@@ -106,8 +106,8 @@ impl Client {
 
     /// Changes how long the client waits for each reply.
     #[allow(dead_code, reason = "tests/nemesis.rs connects faster than it waits")]
-    pub fn wait_for(&mut self, patience: Duration) -> io::Result<()> {
-        self.reader.get_ref().set_read_timeout(Some(patience))
+    pub fn wait_for(&mut self, timeout: Duration) -> io::Result<()> {
+        self.reader.get_ref().set_read_timeout(Some(timeout))
     }
 
     pub fn call(&mut self, request: &[&str]) -> io::Result<Reply> {

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::resp::{Reply, read_reply};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const CLOCK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/differential/clock.c");
 
 pub struct Server {
@@ -69,7 +69,7 @@ impl Server {
             .expect("redis-server starts");
         let begin = Instant::now();
         while let Err(e) = TcpStream::connect(addr) {
-            assert!(begin.elapsed() < PATIENCE, "redis-server does not listen: {e}");
+            assert!(begin.elapsed() < TIMEOUT, "redis-server does not listen: {e}");
             std::thread::yield_now();
         }
         Some(Server {
@@ -111,7 +111,7 @@ impl Connection {
         let stream = TcpStream::connect(addr).expect("the server listens");
         stream.set_nodelay(true).expect("an option of the socket");
         stream
-            .set_read_timeout(Some(PATIENCE))
+            .set_read_timeout(Some(TIMEOUT))
             .expect("an option of the socket");
         let mut connection = Connection {
             stream: BufReader::new(stream),

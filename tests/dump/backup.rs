@@ -18,7 +18,7 @@ const ACCOUNTS: u64 = 24;
 const OPENING: i64 = 1000;
 /// Transfers before the backup begins, and after it.
 const TRANSFERS: u64 = 20;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const LIBRARY: &str = "#!lua name=l\nredis.register_function('answer', function() return 42 end)";
 
 pub fn quorate(args: &[&str], folder: &Path, node: Option<SocketAddr>) -> Output {
@@ -79,7 +79,7 @@ fn transfer(node: SocketAddr, first: u64, made: &AtomicU64, ends: &AtomicBool) {
 fn wait_for_more(made: &AtomicU64) -> bool {
     let (begun, limit) = (Instant::now(), made.load(Ordering::SeqCst) + TRANSFERS);
     while made.load(Ordering::SeqCst) < limit {
-        if begun.elapsed() > PATIENCE {
+        if begun.elapsed() > TIMEOUT {
             return false;
         }
         thread::yield_now();

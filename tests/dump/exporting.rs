@@ -17,7 +17,7 @@ use crate::values::{KINDS, assert_same, make, whole};
 
 const DATABASES: [&str; 3] = ["0", "3", "15"];
 const LIBRARY: &str = "#!lua name=l\nredis.register_function('answer', function() return 42 end)";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// In the year 2100.
 const EXPIRES: &str = "4102444800123";
 
@@ -77,7 +77,7 @@ fn assert_equal(quorate: &mut Connection, redis: &mut Connection) {
 fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_so() {
-        assert!(begun.elapsed() < PATIENCE, "{what}");
+        assert!(begun.elapsed() < TIMEOUT, "{what}");
         std::thread::yield_now();
     }
 }

@@ -12,7 +12,7 @@ use crate::backup::{ask, quorate, succeed};
 use crate::redis::Connection;
 
 const KEYS: usize = 50;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
 fn a_cluster_is_restored_to_the_moment_before_a_flushall() {
@@ -53,7 +53,7 @@ fn a_cluster_is_restored_to_the_moment_before_a_flushall() {
             break;
         }
         let said = String::from_utf8_lossy(&ran.stderr);
-        assert!(begun.elapsed() < PATIENCE, "{said}");
+        assert!(begun.elapsed() < TIMEOUT, "{said}");
         thread::sleep(Duration::from_millis(100));
     }
     succeed(&["restore"], &backups, Some(node));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::wire::bytes;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The commands, in the order of their numbers.
 const NAMES: &str = "get set add replace delete increment decrement quit flush getq noop version getk getkq append prepend stat \
                      setq addq replaceq deleteq incrementq decrementq quitq flushq appendq prependq verbosity touch gat gatq \
@@ -80,9 +80,9 @@ impl Frames {
         let address = self.addresses[self.next % self.addresses.len()];
         self.stream.get_or_insert_with(|| {
             self.next += 1;
-            let stream = TcpStream::connect_timeout(&address, PATIENCE).expect("the node listens");
-            stream.set_read_timeout(Some(PATIENCE)).expect("a time-out");
-            stream.set_write_timeout(Some(PATIENCE)).expect("a time-out");
+            let stream = TcpStream::connect_timeout(&address, TIMEOUT).expect("the node listens");
+            stream.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
+            stream.set_write_timeout(Some(TIMEOUT)).expect("a time-out");
             stream.set_nodelay(true).expect("it is connected");
             stream
         })

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The reply to `mn`, which is sent after each request to mark the end of its replies.
 const END: &[u8] = b"MN\r\n";
 
@@ -15,9 +15,9 @@ pub struct Client {
 
 impl Client {
     pub fn open(address: SocketAddr) -> io::Result<Client> {
-        let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(Client { stream })
     }
@@ -79,8 +79,8 @@ impl Client {
 
 /// Sends an inline command to a Redis port, and returns the whole reply.
 pub fn redis(address: SocketAddr, command: &str) -> String {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE).expect("the node listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a time-out");
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).expect("the node listens");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
     let mut seen = String::new();
     stream
         .write_all(format!("{command}\r\nQUIT\r\n").as_bytes())

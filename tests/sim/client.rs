@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::TcpStream;
 
 /// Longer than any time limit of the nodes, so a node that has not replied by then is gone.
-const PATIENCE: Duration = Duration::from_secs(6);
+const TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The outcome of sending commands.
 #[derive(Debug, Clone)]
@@ -61,13 +61,13 @@ impl Client {
     /// Sends all commands at once and waits for all replies.
     pub async fn send(&mut self, commands: &[Frame]) -> Sent {
         if self.stream.is_none() {
-            let connecting = tokio::time::timeout(PATIENCE, TcpStream::connect(self.node));
+            let connecting = tokio::time::timeout(TIMEOUT, TcpStream::connect(self.node));
             match connecting.await {
                 Ok(Ok(stream)) => self.stream = Some(stream),
                 _ => return Sent::Never,
             }
         }
-        match tokio::time::timeout(PATIENCE, self.exchange(commands)).await {
+        match tokio::time::timeout(TIMEOUT, self.exchange(commands)).await {
             Ok(Ok(replies)) => Sent::Replied(replies),
             _ => {
                 self.hang_up();

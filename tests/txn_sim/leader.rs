@@ -550,11 +550,11 @@ impl World {
         let now = self.clock();
         let log = &self.shards[shard];
         let group = log.group;
-        let patience = self.profile.patience;
+        let time_limit = self.profile.time_limit;
         let overdue: Vec<Prepared> = log
             .shard()
             .prepared()
-            .filter(|p| now.saturating_sub(p.since) > patience)
+            .filter(|p| now.saturating_sub(p.since) > time_limit)
             .collect();
         for prepared in overdue {
             self.send(Message::Query {

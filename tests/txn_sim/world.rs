@@ -52,7 +52,7 @@ pub struct Profile {
     /// Whether the groups begin under older rules, and follow the newest one by one.
     pub upgrades: bool,
     /// How long a participant stays prepared before it asks for the decision, in milliseconds.
-    pub patience: Millis,
+    pub time_limit: Millis,
     /// How long an operation may take, in milliseconds. In some runs practically unlimited, to find waits that only a deadline ends.
     pub timeout: Millis,
 }
@@ -143,7 +143,7 @@ impl Profile {
             moves_slots: seed % 8 == 3,
             locks: seed % 8 == 1 || seed % 16 == 11,
             upgrades: seed % 8 == 6 || seed % 32 == 19,
-            patience: 20 + rng.below(100),
+            time_limit: 20 + rng.below(100),
             timeout: if is_endless {
                 ENDLESS_MS
             } else {

@@ -13,4 +13,4 @@ configMapGenerator:
 images:
   - name: quorate
     newName: registry.example.com/quorate
-    newTag: 0.1.0
+    newTag: 0.2.0

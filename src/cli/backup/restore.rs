@@ -22,7 +22,7 @@ use crate::cli::nodes::{NodeOptions, Nodes};
 use crate::cli::out;
 
 /// Time for a command, which includes elections of new leaders.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Files whose checksums are computed at the same time.
 const CHECKS_AT_ONCE: usize = 4;
 
@@ -85,12 +85,12 @@ async fn restore(
     folder: &Path,
     manifest: &Manifest,
 ) -> Result<ExitCode, String> {
-    let patient = Options {
-        timeout: PATIENCE,
+    let client_options = Options {
+        timeout: TIMEOUT,
         ..Options::default()
     };
     let addresses = options.nodes.reach(nodes).await?;
-    let client = nodes.client(&addresses, patient).await?;
+    let client = nodes.client(&addresses, client_options).await?;
     check(folder, manifest)?;
     // Tokens of locks must be higher than any that clients have seen.
     let version = manifest.version_at(system_clock()()).to_string();

@@ -25,7 +25,7 @@ use crate::cli::export::receive;
 use crate::cli::nodes::{NodeOptions, Nodes};
 
 /// Time for the cluster to find a moment at which no transaction is open.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What `QUORATE BACKUP BEGIN` replies.
 #[derive(Debug, Deserialize)]
@@ -62,11 +62,11 @@ pub async fn take(
     bar: &ProgressBar,
 ) -> Result<Manifest, String> {
     let addresses = options.reach(nodes).await?;
-    let patient = Options {
-        timeout: PATIENCE,
+    let client_options = Options {
+        timeout: TIMEOUT,
         ..Options::default()
     };
-    let client = nodes.client(&addresses, patient).await?;
+    let client = nodes.client(&addresses, client_options).await?;
     let users = if with_users {
         Some(users(&client).await?)
     } else {
@@ -145,7 +145,7 @@ async fn users(client: &Client) -> Result<Vec<String>, String> {
 async fn places(nodes: &Nodes, addresses: &[String]) -> BTreeMap<u64, String> {
     let asked = addresses.iter().map(|address| async move {
         let status = nodes
-            .ask_for_maps(address, &["QUORATE", "STATUS"], PATIENCE)
+            .ask_for_maps(address, &["QUORATE", "STATUS"], TIMEOUT)
             .await
             .ok()?;
         let Frame::BlobString { data, .. } = status else {

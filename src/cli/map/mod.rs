@@ -18,7 +18,7 @@ use crate::cli::out;
 use crate::cli::reply::value;
 
 /// Time for a node's answer. To a change, it may take the cluster's `request_ms`, which is 10 s by default.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause before a list is printed again.
 const EVERY: Duration = Duration::from_secs(1);
 /// Moves a terminal's cursor to the first line, and clears the screen.
@@ -126,7 +126,7 @@ impl<'a> Cluster<'a> {
         self.runtime.block_on(async {
             let mut failed = Vec::new();
             for address in self.options.reach(&self.nodes).await? {
-                match self.nodes.ask_for_maps(&address, request, PATIENCE).await {
+                match self.nodes.ask_for_maps(&address, request, TIMEOUT).await {
                     Ok(Frame::SimpleError { data, .. }) => {
                         let why = data.to_string();
                         return Err(why.strip_prefix("ERR ").unwrap_or(&why).into());

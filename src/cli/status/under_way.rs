@@ -13,7 +13,7 @@ use crate::cli::nodes::Nodes;
 use crate::cli::reply::{cell, value};
 
 /// Longer than a node waits for others that don't answer.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 /// Most rows of each part, and most characters of a text in them, so that all fits on a screen.
 const ROWS_MAX: usize = 3;
 const TEXT_MAX: usize = 80;
@@ -68,7 +68,7 @@ pub async fn ask(nodes: &Nodes, answers: &Answers) -> String {
 
 /// The list that a node replies. Empty after any error.
 async fn rows(nodes: &Nodes, address: &str, request: &[&str]) -> Vec<Value> {
-    match nodes.ask_for_maps(address, request, PATIENCE).await.map(value) {
+    match nodes.ask_for_maps(address, request, TIMEOUT).await.map(value) {
         Ok(Value::Array(rows)) => rows,
         _ => Vec::new(),
     }

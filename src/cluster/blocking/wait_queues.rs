@@ -19,7 +19,7 @@ use quorate_machine::commands::Need;
 
 /// Position in a queue: the time at which the client began to wait. Clients with the same time are in the order
 /// of their joins.
-type Place = (Instant, u64);
+type QueuePosition = (Instant, u64);
 
 type QueueKey = (Bytes, Need);
 
@@ -34,7 +34,7 @@ pub struct WaitQueues<A> {
 #[derive(Debug)]
 enum Waiter<A> {
     Waits {
-        place: Place,
+        place: QueuePosition,
         queues: Vec<QueueKey>,
         call: A,
     },
@@ -47,7 +47,7 @@ enum Waiter<A> {
 
 #[derive(Debug, Default)]
 struct Queue {
-    waiting: BTreeMap<Place, WaiterId>,
+    waiting: BTreeMap<QueuePosition, WaiterId>,
     /// Clients that were called to this key and have not left yet.
     called: usize,
 }
@@ -107,7 +107,7 @@ impl<A> WaitQueues<A> {
         }
     }
 
-    fn take_out(&mut self, place: Place, queues: &[QueueKey]) {
+    fn take_out(&mut self, place: QueuePosition, queues: &[QueueKey]) {
         for key in queues {
             if let Some(queue) = self.queues.get_mut(key) {
                 queue.waiting.remove(&place);

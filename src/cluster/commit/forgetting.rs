@@ -22,7 +22,7 @@ const EVERY: Duration = Duration::from_millis(100);
 /// Maximum number of attempts in a request. The others follow in the next round.
 const ASK_MAX: usize = 8192;
 /// Time for a coordinator to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until the runtime ends.
 pub async fn run(groups: Arc<Groups>, router: Router) {
@@ -60,7 +60,7 @@ fn by_coordinator(shard: &Shard) -> BTreeMap<GroupId, Vec<AttemptId>> {
 
 async fn forget(router: &Router, group: Group, coordinator: GroupId, attempts: Vec<AttemptId>) {
     let request = PeerRequest::Read(Read::Staged(attempts.clone()));
-    let reply = router.ask(coordinator, &request, Instant::now() + PATIENCE).await;
+    let reply = router.ask(coordinator, &request, Instant::now() + TIMEOUT).await;
     // Without an answer the votes are kept, and the next round asks again.
     let Ok(PeerReply::Seen(Seen::Staged(staged))) = reply else {
         return;

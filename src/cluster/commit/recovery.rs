@@ -26,15 +26,15 @@ pub struct Recovery {
     pub groups: Arc<Groups>,
     pub router: Router,
     /// How long a prepared transaction may be without a decision before the coordinator is asked.
-    pub patience_ms: Millis,
+    pub timeout_ms: Millis,
 }
 
 impl Recovery {
     /// Runs until the runtime ends.
     pub async fn run(self) {
-        let mut tick = tokio::time::interval(Duration::from_millis((self.patience_ms / 4).max(20)));
+        let mut tick = tokio::time::interval(Duration::from_millis((self.timeout_ms / 4).max(20)));
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let patience = Duration::from_millis(self.patience_ms);
+        let timeout = Duration::from_millis(self.timeout_ms);
         let mut seen: BTreeMap<(GroupId, AttemptId), Instant> = BTreeMap::new();
         loop {
             tick.tick().await;
@@ -51,12 +51,12 @@ impl Recovery {
                         let key = (group.id(), prepared.attempt);
                         let since = before.get(&key).copied().unwrap_or(now);
                         seen.insert(key, since);
-                        now - since > patience
+                        now - since > timeout
                     };
                     let overdue: Vec<Prepared> = prepared.filter(|p| is_overdue(p)).collect();
                     overdue.into_iter().take(ASK_MAX).collect()
                 });
-                let finish = |prepared| finish(&self.router, &group, prepared, patience);
+                let finish = |prepared| finish(&self.router, &group, prepared, timeout);
                 let finished = overdue.into_iter().map(finish);
                 futures::future::join_all(finished).await;
             }
@@ -87,7 +87,7 @@ pub fn recover<'a>(router: &'a Router, group: &'a Group, txn: TxnId) -> BoxFutur
     })
 }
 
-async fn finish(router: &Router, group: &Group, prepared: Prepared, patience: Duration) {
+async fn finish(router: &Router, group: &Group, prepared: Prepared, timeout: Duration) {
     let Prepared {
         attempt,
         coordinator,
@@ -95,7 +95,7 @@ async fn finish(router: &Router, group: &Group, prepared: Prepared, patience: Du
         ..
     } = prepared;
     let ask = PeerRequest::Query { attempt, deadline };
-    let reply = router.ask(coordinator, &ask, Instant::now() + patience).await;
+    let reply = router.ask(coordinator, &ask, Instant::now() + timeout).await;
     // The transaction is still running, or the coordinator can't be reached. The next round asks again.
     let Ok(PeerReply::Decision(Some(decision))) = reply else {
         return;

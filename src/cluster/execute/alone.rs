@@ -298,7 +298,7 @@ impl Task {
             commands: job.request.commands.clone(),
             strict: job.request.strict,
             seed: job.seed,
-            habit: job.habit,
+            profile: job.profile,
             stop: running.map_or_else(Arc::<AtomicBool>::default, |running| Arc::clone(&running.stop)),
         }
     }

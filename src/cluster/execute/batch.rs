@@ -39,7 +39,7 @@ use quorate_machine::{Command, Condition, Notice};
 use quorate_txn::{Optimistic, Used};
 
 /// A lane doesn't wait longer for a batch before it begins the next one, for example because a shard has lost its leader.
-const PATIENCE: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_millis(100);
 /// Time for the shards to answer reads. After that, transactions wait only for those that they need, and the time doubles.
 pub(super) const READ: Duration = Duration::from_millis(200);
 /// Time for keys to move to another shard. After that, each transaction waits alone for those that it needs.
@@ -82,7 +82,7 @@ pub(super) async fn patiently<T: Send + 'static>(
     batch: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
     let mut batch = Box::pin(sent::remembering(batch));
-    let ended = timeout(PATIENCE, &mut batch).await.ok();
+    let ended = timeout(TIMEOUT, &mut batch).await.ok();
     if ended.is_none() {
         tokio::spawn(batch);
     }
@@ -94,7 +94,7 @@ impl Node {
         let has_script = evals(&request).next().is_some();
         Job {
             running: has_script.then(|| self.scripts().begin(evals(&request))),
-            habit: self.node_state().habits.of(&request.commands),
+            profile: self.node_state().profiles.of(&request.commands),
             request,
             keys,
             seed: random_u64(),

@@ -34,7 +34,7 @@ const DRAIN_MAX: Duration = Duration::from_millis(400);
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How long attempts go on.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 /// Each of the three steps of an attempt may take this many times as long as transactions may.
 const STEP: u32 = 4;
 // A shard remembers only the last attempt whose slots it has opened by itself. So an attempt must end before that can happen to a later
@@ -162,7 +162,7 @@ impl Node {
     }
 
     async fn copy_patiently(&self) -> Result<ClusterCopy> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         let (mut drain, mut pause) = (DRAIN, PAUSE);
         loop {
             let (shards, id) = (self.all_shards().await?, random_u64());
@@ -309,7 +309,7 @@ impl Node {
         let ask = PeerRequest::Copy(CopyRequest::Keep {
             id,
             closed,
-            patience_ms: patience.as_millis() as u64,
+            timeout_ms: patience.as_millis() as u64,
         });
         let deadline = Instant::now()
             + if closed {

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use super::values::{SMALL_BYTES, Values};
 use super::whole::Whole;
-use crate::habits::{Habit, Habits};
 use crate::node::Node;
+use crate::profiles::{ScriptProfile, ScriptProfiles};
 use crate::pubsub::events::Messages;
 use crate::rpc::sent::{self, Sent};
 use crate::scripts::run_within;
@@ -50,7 +50,7 @@ pub(super) struct Task {
     pub seed: u64,
     /// Set if its scripts are killed.
     pub stop: Arc<AtomicBool>,
-    pub habit: Habit,
+    pub profile: ScriptProfile,
 }
 
 /// What became of a transaction.
@@ -89,7 +89,7 @@ pub(super) struct Run {
     shared: bool,
     databases: u16,
     rules: Rules,
-    habits: Arc<Habits>,
+    profiles: Arc<ScriptProfiles>,
 }
 
 /// Where a run is.
@@ -139,7 +139,7 @@ impl Node {
             shared,
             databases: self.databases(),
             rules: self.agreed_rules(),
-            habits: Arc::clone(&self.node_state().habits),
+            profiles: Arc::clone(&self.node_state().profiles),
         }
     }
 }
@@ -160,8 +160,8 @@ impl Run {
 
     /// `None` if the run needs a thread.
     fn in_place(&self, values: &Values) -> Option<Results> {
-        let habits = self.tasks.iter().map(|task| task.habit);
-        let expected = habits.fold(Habit::default(), Habit::and);
+        let profiles = self.tasks.iter().map(|task| task.profile);
+        let expected = profiles.fold(ScriptProfile::default(), ScriptProfile::and);
         // The library of a function may take long to compile.
         let is_small = |command: &Command| {
             command.weight() <= SMALL_BYTES
@@ -274,13 +274,13 @@ impl Run {
                 spent += most - around.budget.left();
             }
             let found = values.take_found();
-            let habit = Habit {
+            let profile = ScriptProfile {
                 takes: began.elapsed(),
                 is_heavy: values.take_heavy() || matches!(ran, Done::Left(_)),
                 finds_keys: !found.is_empty(),
             };
-            self.habits.note(&task.commands, habit);
-            if place != Place::Thread && habit.is_heavy {
+            self.profiles.note(&task.commands, profile);
+            if place != Place::Thread && profile.is_heavy {
                 return None;
             }
             done.push((ran, found));

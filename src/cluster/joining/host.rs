@@ -20,7 +20,7 @@ use quorate_machine::map::{ClusterMap, Member};
 use quorate_raft::{Admit, Links};
 
 /// How long to look for the leader. The newcomer waits for longer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Most nodes that [`Callers`] takes note of.
 const CALLERS_MAX: usize = 100;
@@ -111,7 +111,7 @@ async fn answer(request: &[u8], config: &Config, cluster_id: u128, router: &Rout
         },
     };
     let ask = PeerRequest::Admit(Box::new(applicant));
-    let limit = Instant::now() + PATIENCE;
+    let limit = Instant::now() + TIMEOUT;
     match router.ask(GroupId::Coordinator(0), &ask, limit).await {
         Ok(PeerReply::Admission(Admission::Admitted(node, map))) => Answer::Admitted(Box::new(Joined {
             node,

@@ -16,12 +16,12 @@ use quorate_raft::{Unanswered, ask_as_newcomer};
 use quorate_storage::{Identity, IdentityError, Store};
 
 /// How long a new node looks for one that answers. The cluster may be starting, too.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(500);
 /// The pause of a node that has joined later. Nodes that have lost their data know of it only by its calls (`host::Callers`).
 pub const CALL_EVERY: Duration = Duration::from_millis(100);
 /// How long a node that comes back waits for an answer before it starts without one.
-const RETURN_PATIENCE: Duration = Duration::from_secs(2);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node with an empty data directory waits for links before it asks whether there will be any.
 const UNLINKED: Duration = Duration::from_secs(3);
 
@@ -119,7 +119,7 @@ pub async fn join(
     own: &NodeFile,
     seeds: &[String],
 ) -> Result<Joined, JoinError> {
-    join_within(store, network, own, seeds, PATIENCE).await
+    join_within(store, network, own, seeds, TIMEOUT).await
 }
 
 async fn join_within(
@@ -127,7 +127,7 @@ async fn join_within(
     network: &dyn Network,
     own: &NodeFile,
     seeds: &[String],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Joined, JoinError> {
     let identity = Identity::find(store)?;
     if identity.is_none() && store.has_journal()? {
@@ -164,7 +164,7 @@ async fn join_within(
     if seeds.is_empty() {
         return Err(JoinError::NoSeed);
     }
-    let joined = ask_until(network, seeds, &request, Instant::now() + patience).await?;
+    let joined = ask_until(network, seeds, &request, Instant::now() + timeout).await?;
     joined.save(store, own)?;
     Ok(joined)
 }
@@ -218,7 +218,7 @@ async fn return_to(
             by_others => by_others,
         }
     };
-    match tokio::time::timeout(RETURN_PATIENCE, asking).await {
+    match tokio::time::timeout(RETURN_TIMEOUT, asking).await {
         Ok(Ok(joined)) => Ok(joined),
         Ok(Err(error)) if error.keeps_out() => Err(error),
         _ => Ok(known.clone()),

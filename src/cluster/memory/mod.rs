@@ -48,14 +48,14 @@ use quorate_raft::{Admission, Group, Groups, Used};
 const REFILL_AFTER: Duration = Duration::from_millis(20);
 const POOR_REFILL_AFTER: Duration = Duration::from_millis(250);
 /// Longest wait for other replicas' answers about candidates.
-const PATIENCE: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_millis(50);
 /// With a policy that evicts, writes are refused only above the limit plus this fraction of it, because one shard may have
 /// no candidates while others have some.
 const SLACK: u64 = 64;
 /// With this much free memory, the size of an entry isn't computed.
 const PLENTY: u64 = 8 * ENTRY_BYTES_MAX as u64;
 /// The same for `OBJECT IDLETIME` and `OBJECT FREQ`.
-const CLIENTS_PATIENCE: Duration = Duration::from_secs(1);
+const CLIENTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The replicated error names `maxmemory` for any lack of memory. The gateway replaces it by this.
 const MACHINE_IS_FULL: &str = "OOM command not allowed when the machine or container of a node is nearly out of memory. Delete keys, \
@@ -308,11 +308,7 @@ impl Memory {
         let mut found = found.unwrap_or_default();
         if policy.is_lru() || policy.is_lfu() {
             let keys = found.iter().map(|candidate| candidate.key.clone()).collect();
-            for accesses in self
-                .ask_others(id, keys, router, me, PATIENCE)
-                .await
-                .into_values()
-            {
+            for accesses in self.ask_others(id, keys, router, me, TIMEOUT).await.into_values() {
                 for (candidate, access) in found.iter_mut().zip(accesses) {
                     candidate.worth = candidate.worth.max(worth(policy, access));
                 }
@@ -335,10 +331,10 @@ impl Memory {
         keys: Vec<Bytes>,
         router: &Router,
         me: NodeId,
-        patience: Duration,
+        timeout: Duration,
     ) -> BTreeMap<NodeId, Vec<(u32, u8)>> {
         let request = &PeerRequest::Memory(MemoryRequest::Accesses(keys));
-        let limit = Instant::now() + patience;
+        let limit = Instant::now() + timeout;
         let others = self.inner.map.replicas(group).into_iter();
         let asked = others
             .filter(|node| *node != me)
@@ -356,7 +352,7 @@ impl Memory {
     pub async fn access_of(&self, group: GroupId, key: &Bytes, router: &Router, me: NodeId) -> (u32, u8) {
         let keys = vec![key.clone()];
         let mut reply = self
-            .ask_others(group, keys.clone(), router, me, CLIENTS_PATIENCE)
+            .ask_others(group, keys.clone(), router, me, CLIENTS_TIMEOUT)
             .await;
         if let Some(local) = router.group(group)
             && let PeerReply::Accesses(mine) = self.answer(Some(&local), MemoryRequest::Accesses(keys))

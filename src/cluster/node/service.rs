@@ -160,10 +160,10 @@ impl NodeState {
                 let reserved = group.reserve(keys, Duration::from_millis(ms)).await;
                 reply_of(reserved.map(|()| PeerReply::Reserved))
             }),
-            PeerRequest::Replicas { least, patience_ms } => {
-                let patience = Duration::from_millis(patience_ms);
+            PeerRequest::Replicas { least, timeout_ms } => {
+                let timeout = Duration::from_millis(timeout_ms);
                 Box::pin(
-                    async move { reply_of(group.replicated(least, patience).await.map(PeerReply::Replicas)) },
+                    async move { reply_of(group.replicated(least, timeout).await.map(PeerReply::Replicas)) },
                 )
             }
             PeerRequest::Recover(txn) => {

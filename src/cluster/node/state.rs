@@ -13,8 +13,8 @@ use crate::blocking::contention::Contention;
 use crate::commit::drivers::Drivers;
 use crate::commit::outcomes::Outcomes;
 use crate::copies::Copies;
-use crate::habits::Habits;
 use crate::memory::Memory;
+use crate::profiles::ScriptProfiles;
 use crate::pubsub::events::{self, Missed};
 use crate::pubsub::{PubSub, gaps};
 use crate::recent::Recent;
@@ -56,7 +56,7 @@ pub struct NodeState {
     pub settled: Arc<Mutex<BTreeMap<u16, (u64, u64)>>>,
     pub time: Arc<HybridClock>,
     /// How scripts have behaved in their last runs.
-    pub habits: Arc<Habits>,
+    pub profiles: Arc<ScriptProfiles>,
     /// Transactions that gateways have sent here, because this node is the home of their keys.
     pub visits: Arc<Visits>,
     /// The latest replicated time that a group without a replica here has told, and when.
@@ -119,7 +119,7 @@ impl NodeState {
             recent: Arc::default(),
             settled: Arc::default(),
             time: Arc::default(),
-            habits: Arc::default(),
+            profiles: Arc::default(),
             visits: Arc::default(),
             far_time: Arc::default(),
             scripts: Scripts::default(),

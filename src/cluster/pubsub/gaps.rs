@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
-use super::{PATIENCE, PubSub, State};
+use super::{PubSub, State, TIMEOUT};
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::payloads::{Kind, PubSubRequest};
 use crate::rpc::router::Router;
@@ -99,7 +99,7 @@ impl PubSub {
         let channels = (!undelivered.is_all).then(|| undelivered.channels.into_iter().collect());
         let request = PeerRequest::PubSub(PubSubRequest::Undelivered(channels));
         // Any group will do, because the request isn't about one.
-        let reply = router.ask_member(node, GroupId::Coordinator(0), &request, Instant::now() + PATIENCE);
+        let reply = router.ask_member(node, GroupId::Coordinator(0), &request, Instant::now() + TIMEOUT);
         if reply.await.is_none() {
             self.note_undelivered(node, &request);
         }

@@ -26,7 +26,7 @@ use quorate_base::{GroupId, MISSED_CHANNEL, NodeId};
 use quorate_machine::glob::matches;
 
 /// Time for other nodes to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A message for one subscriber.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -313,7 +313,7 @@ impl PubSub {
     /// Sends a request to this node and all linked ones. Each node gets the requests in the order of the calls.
     async fn ask_all(&self, request: PubSubRequest, router: &Router) -> Vec<PubSubReply> {
         let here = self.answer(request.clone());
-        let limit = Instant::now() + PATIENCE;
+        let limit = Instant::now() + TIMEOUT;
         let request = PeerRequest::PubSub(request);
         // Any group will do, because the request isn't about one.
         let asked = |node: NodeId| router.ask_member(node, GroupId::Coordinator(0), &request, limit);

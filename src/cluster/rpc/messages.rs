@@ -88,10 +88,10 @@ pub enum PeerRequest {
     /// Shard: the number of its keys.
     Size,
     /// How many other members have all that is committed now. Answered when there are at least `least`, or
-    /// after `patience_ms`.
+    /// after `timeout_ms`.
     Replicas {
         least: usize,
-        patience_ms: u64,
+        timeout_ms: u64,
     },
     /// Shard: hold back plain writes of these keys, or of all for `None`. See [`Group::reserve`](quorate_raft::Group::reserve).
     Reserve {

@@ -134,7 +134,7 @@ pub struct ShardLoad {
 pub enum CopyRequest {
     /// Shard's leader: keep a copy. With `closed`, of the moment at which all slots are closed under this id; else of any moment from now
     /// on. Waits for transactions that are under way.
-    Keep { id: u64, closed: bool, patience_ms: u64 },
+    Keep { id: u64, closed: bool, timeout_ms: u64 },
     /// Some keys of a copy that this node keeps.
     Part { id: u64, from: PartStart },
     /// The copies with this id are still needed.

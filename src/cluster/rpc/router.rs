@@ -149,9 +149,9 @@ impl Router {
         if self.reads_here(group, target, ask) {
             target = self.inner.me;
         }
-        let patience = TRY + ask.time();
+        let timeout = TRY + ask.time();
         loop {
-            let limit = deadline.min(Instant::now() + patience);
+            let limit = deadline.min(Instant::now() + timeout);
             let (failure, sent) =
                 match tokio::time::timeout_at(limit, self.try_node(target, group, ask)).await {
                     Ok(Ok(reply)) => {

@@ -146,15 +146,15 @@ pub async fn watch_for_foreign(links: Links, nodes: usize, fatal: watch::Sender<
 pub const SETTLES: Duration = Duration::from_secs(1);
 
 /// Initializes the groups of a new cluster. A group's preferred leader does so at once, other nodes after
-/// `patience`, in case it is late.
-pub async fn form(groups: Arc<Groups>, preferred: impl Fn(&Group) -> bool, patience: Duration) {
+/// `timeout`, in case it is late.
+pub async fn form(groups: Arc<Groups>, preferred: impl Fn(&Group) -> bool, timeout: Duration) {
     let start = Instant::now();
     loop {
         let mut left = false;
         for group in groups.all() {
             if matches!(group.is_initialized().await, Ok(false)) {
                 left = true;
-                if preferred(&group) || start.elapsed() > patience {
+                if preferred(&group) || start.elapsed() > timeout {
                     group.initialize().await;
                 }
             }

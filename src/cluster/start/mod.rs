@@ -34,7 +34,7 @@ use crate::node::{Inner, Node};
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::router::Router;
 use crate::upkeep::disk_watch::DiskWatch;
-use crate::upkeep::{archiving, founding};
+use crate::upkeep::{archiving, bootstrap};
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_config::{ArchiveSection, Config};
 use quorate_host::{Listener, Network, random_u64};
@@ -98,7 +98,7 @@ fn first_map(store: &Store, config: &Config, id: NodeId) -> Result<ClusterMap, S
     }
     Ok(last.unwrap_or_else(|| ClusterMap {
         epoch: 0,
-        ..founding::first_map(config, Rules::FIRST)
+        ..bootstrap::first_map(config, Rules::FIRST)
     }))
 }
 
@@ -251,7 +251,7 @@ impl Node {
     /// Starts the replicas that the cluster map has on this node.
     async fn start_groups(&self, journal: &Journal, snapshots: &Snapshots) -> Result<Replicas, StartError> {
         let inner = &self.inner;
-        let patience = Duration::from_millis(inner.config.timeouts.election_max_ms);
+        let time_limit = Duration::from_millis(inner.config.timeouts.election_max_ms);
         let replicas = Replicas {
             node: inner.id,
             boot: inner.boot,
@@ -263,7 +263,7 @@ impl Node {
             clock: Arc::clone(&inner.clock),
             journal: journal.clone(),
             snapshots: snapshots.clone(),
-            confirmer: Confirmer::start(inner.links.clone(), patience),
+            confirmer: Confirmer::start(inner.links.clone(), time_limit),
             gathering: Arc::default(),
             archive: self.start_archive()?,
         };

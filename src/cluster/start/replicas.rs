@@ -89,8 +89,8 @@ impl Replicas {
     pub fn form(&self) -> impl Future<Output = ()> + Send + use<> {
         let (me, map) = (self.node, self.router.map().clone());
         let preferred = move |group: &Group| map.replicas(group.id()).first() == Some(&me);
-        let patience = Duration::from_millis(self.config.timeouts.election_max_ms * 5);
-        join::form(Arc::clone(&self.groups), preferred, patience)
+        let timeout = Duration::from_millis(self.config.timeouts.election_max_ms * 5);
+        join::form(Arc::clone(&self.groups), preferred, timeout)
     }
 
     /// Starts the tasks that serve a replica.

@@ -17,8 +17,8 @@ use crate::commit::recovery::Recovery;
 use crate::joining::host;
 use crate::joining::remembered::last_users;
 use crate::node::Node;
+use crate::upkeep::bootstrap;
 use crate::upkeep::digests::Digests;
-use crate::upkeep::founding;
 use crate::upkeep::housekeeping::Housekeeping;
 use crate::upkeep::moving::Moving;
 use crate::upkeep::planning::Planning;
@@ -159,11 +159,11 @@ impl Node {
         let recovery = Recovery {
             groups: Arc::clone(groups),
             router: router.clone(),
-            patience_ms: inner.config.timeouts.recovery_ms,
+            timeout_ms: inner.config.timeouts.recovery_ms,
         };
         tokio::spawn(recovery.run());
         tokio::spawn(forgetting::run(Arc::clone(groups), router.clone()));
-        tokio::spawn(founding::run(Arc::clone(&inner.config), router.clone()));
+        tokio::spawn(bootstrap::run(Arc::clone(&inner.config), router.clone()));
         let memory = inner.node_state.memory.clone();
         tokio::spawn(memory.run(Arc::clone(groups), router.clone(), inner.id));
         tokio::spawn(self.clone().receive_visits());

@@ -17,7 +17,7 @@ use quorate_machine::Tally;
 use quorate_raft::Group;
 
 /// Time for a group to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of the snapshots of this node's replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Node {
 
     /// The size of each database in all shards together. `None` if a leader did not answer.
     pub async fn sizes(&self) -> Option<BTreeMap<u16, Size>> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let shards = (0..self.ring().shards()).map(GroupId::Shard);
         let asked = shards.map(|shard| self.router().ask(shard, &PeerRequest::Size, deadline));
         let mut all: BTreeMap<u16, Size> = BTreeMap::new();
@@ -68,18 +68,18 @@ impl Node {
         groups.iter().filter_map(tally).collect()
     }
 
-    /// Waits until `least` other members of each shard have all writes that are committed now, or `patience`
+    /// Waits until `least` other members of each shard have all writes that are committed now, or `timeout`
     /// has passed. Returns the number of such members at the shard that has fewest.
-    pub async fn replicated(&self, shards: &BTreeSet<u16>, least: usize, patience: Duration) -> usize {
-        let until = Instant::now() + patience;
+    pub async fn replicated(&self, shards: &BTreeSet<u16>, least: usize, timeout: Duration) -> usize {
+        let until = Instant::now() + timeout;
         let asked = shards.iter().map(|&shard| async move {
             loop {
                 let left = until.saturating_duration_since(Instant::now());
                 // Asked in steps, because the leader may change.
                 let step = left.min(Duration::from_millis(WAIT_STEP_MS));
-                let patience_ms = u64::try_from(step.as_millis()).unwrap_or(WAIT_STEP_MS);
-                let request = PeerRequest::Replicas { least, patience_ms };
-                let deadline = Instant::now() + step + PATIENCE;
+                let timeout_ms = u64::try_from(step.as_millis()).unwrap_or(WAIT_STEP_MS);
+                let request = PeerRequest::Replicas { least, timeout_ms };
+                let deadline = Instant::now() + step + TIMEOUT;
                 let reply = self.router().ask(GroupId::Shard(shard), &request, deadline).await;
                 match reply {
                     Ok(PeerReply::Replicas(have)) if have >= least || Instant::now() >= until => return have,

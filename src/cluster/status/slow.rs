@@ -12,7 +12,7 @@ use quorate_base::{GroupId, NodeId, TxnId};
 use quorate_raft::SlowStep;
 
 /// Time for the nodes to answer. What one of them knows is missing if it doesn't.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Commands whose steps a gateway asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub struct SlowRequests {
 impl Node {
     /// The steps that took long, each with the node that has told of it.
     pub async fn slow_steps(&self, requests: SlowRequests) -> Vec<(NodeId, SlowStep)> {
-        let limit = Instant::now() + PATIENCE;
+        let limit = Instant::now() + TIMEOUT;
         let ask = PeerRequest::SlowSteps {
             txns: requests.txns,
             reads: requests.reads,

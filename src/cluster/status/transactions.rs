@@ -13,7 +13,7 @@ use quorate_base::{GroupId, Millis, TxnId};
 use quorate_machine::{Listing, Row, State, Wait};
 
 /// Time for a group to answer. Short, so that a group without a leader doesn't hold up the list.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The answers of all groups' leaders.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ impl Node {
     /// outcome.
     pub async fn overview(&self, only: Option<TxnId>) -> Overview {
         let request = PeerRequest::Inspect(only);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let asked = self.all_groups().into_iter().map(|group| {
             let reply = self.router().ask(group, &request, deadline);
             async move { (group, reply.await) }

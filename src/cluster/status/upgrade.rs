@@ -21,7 +21,7 @@ use quorate_machine::map::MapChange;
 use quorate_machine::{Body, Read, Request, Response, Rules, Seen};
 
 /// Time for the map, and for the nodes.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait until all groups follow new rules. Groups without a quorum follow when they have one again.
 const FOLLOWED_IN: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(50);
@@ -107,7 +107,7 @@ impl Node {
     /// # Errors
     /// The cluster map can't be read. The text says why.
     pub async fn upgrade(&self) -> Result<Upgrade, String> {
-        let limit = Instant::now() + PATIENCE;
+        let limit = Instant::now() + TIMEOUT;
         let read = PeerRequest::Read(Read::Map(0));
         let map = match self.router().ask(HOME, &read, limit).await {
             Ok(PeerReply::Seen(Seen::Map(Some(map)))) => map,
@@ -115,7 +115,7 @@ impl Node {
             Err(error) => return Err(format!("the cluster map can't be read: {error}")),
         };
         let nodes: Vec<NodeId> = map.nodes.keys().copied().collect();
-        let releases = releases(&nodes, self.router(), PATIENCE).await;
+        let releases = releases(&nodes, self.router(), TIMEOUT).await;
         Ok(Upgrade::of(map.version.into(), releases))
     }
 

@@ -22,7 +22,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_machine::TrackerId;
 
 /// Time for an answer, in addition to the time for which the source may wait.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two confirmations that no write is missing.
 const CONFIRM_EVERY: Duration = Duration::from_millis(500);
 /// Pause before the next node is asked.
@@ -42,7 +42,7 @@ pub struct Feed {
 
 /// Sends a request to a source, which may wait for `wait` before it answers. `None` if no answer comes in time.
 pub async fn ask(router: &Router, node: NodeId, request: TrackRequest, wait: Duration) -> Option<TrackReply> {
-    let limit = Instant::now() + wait + PATIENCE;
+    let limit = Instant::now() + wait + TIMEOUT;
     // Requests about tracking ignore the group.
     let request = PeerRequest::Track(request);
     match router

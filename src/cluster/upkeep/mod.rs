@@ -1,12 +1,12 @@
 //! A node's work in the background: expiry, snapshots, leaders, disk space, and comparisons of replicas.
 
 pub mod archiving;
+pub mod bootstrap;
 pub mod coverage;
 pub mod delays;
 pub mod digests;
 pub mod disk_watch;
 mod filling;
-pub mod founding;
 pub mod housekeeping;
 pub mod leader_watch;
 mod leaders;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! So until an operator makes an upgrade final, logs and snapshots have nothing that the release before can't read.
-//! [`founding`](super::founding) tells with which rules a cluster begins.
+//! [`bootstrap`](super::bootstrap) tells with which rules a cluster begins.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -107,13 +107,13 @@ impl Raising {
     }
 }
 
-/// Asks nodes which programs they run. `None`: no answer within `patience`.
+/// Asks nodes which programs they run. `None`: no answer within `timeout`.
 pub async fn releases(
     nodes: &[NodeId],
     router: &Router,
-    patience: Duration,
+    timeout: Duration,
 ) -> BTreeMap<NodeId, Option<Release>> {
-    let limit = Instant::now() + patience;
+    let limit = Instant::now() + timeout;
     let asked = nodes.iter().map(|&node| async move {
         // Any group will do, because the request is for the node.
         let reply = router.ask_member(node, HOME, &PeerRequest::Release, limit);

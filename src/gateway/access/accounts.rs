@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
-use super::limits::Place;
+use super::limits::ConnectionPermit;
 use super::selector::Selector;
 use super::user::User;
 use quorate_machine::users::Users;
@@ -116,7 +116,7 @@ pub struct Login {
     /// Whether it has to authenticate before anything else.
     pub is_stranger: bool,
     /// Set at the first request, if the user has limits.
-    pub(super) place: Option<Arc<Place>>,
+    pub(super) place: Option<Arc<ConnectionPermit>>,
 }
 
 impl Default for Login {

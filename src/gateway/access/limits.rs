@@ -97,7 +97,7 @@ impl Usage {
 
 /// A connection's place among those of its user, until it is dropped.
 #[derive(Debug)]
-pub struct Place(Arc<Usage>);
+pub struct ConnectionPermit(Arc<Usage>);
 
 /// The users with limits who are connected to this node.
 #[derive(Debug, Default)]
@@ -124,7 +124,7 @@ impl Usages {
         if fits { Ok(()) } else { Err(Limited::Requests) }
     }
 
-    fn enter(&self, account: &Account) -> Result<Arc<Place>, Limited> {
+    fn enter(&self, account: &Account) -> Result<Arc<ConnectionPermit>, Limited> {
         let mut all = self.by_user.lock();
         // Those who have just gone stay, or they could begin their second anew.
         all.retain(|_, usage| Arc::strong_count(usage) > 1 || !usage.is_idle());
@@ -135,7 +135,7 @@ impl Usages {
         if most > 0 && connections >= most {
             return Err(Limited::Connections);
         }
-        Ok(Arc::new(Place(Arc::clone(usage))))
+        Ok(Arc::new(ConnectionPermit(Arc::clone(usage))))
     }
 }
 

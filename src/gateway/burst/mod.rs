@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 pub use self::order::{Order, Rest, after_failure, is_failure};
 pub use self::run::run;
 use crate::connections::tracking_options::ToRemember;
-use crate::observe::stats::Place;
+use crate::observe::stats::StatsSlot;
 use quorate_base::{Reply, RequestId, Result};
 use quorate_cluster::{Node, Outcome};
 use quorate_machine::{Command, Touches};
@@ -48,7 +48,7 @@ pub enum Item {
 pub struct Burst {
     pub items: Vec<Item>,
     /// Where each command is counted, or `None` if it was refused.
-    pub places: SmallVec<[Option<Place>; 16]>,
+    pub places: SmallVec<[Option<StatsSlot>; 16]>,
     /// The first request that has to run, for the slow log.
     pub first: Vec<Bytes>,
     /// What the client may cache of the replies.
@@ -68,7 +68,7 @@ impl Burst {
         }
     }
 
-    pub fn push(&mut self, item: Item, place: Option<Place>, request: Vec<Bytes>) {
+    pub fn push(&mut self, item: Item, place: Option<StatsSlot>, request: Vec<Bytes>) {
         if self.items.is_empty() {
             self.items.reserve_exact(self.expected);
             self.runs = false;

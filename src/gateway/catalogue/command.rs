@@ -358,13 +358,13 @@ fn called(args: &[Bytes]) -> Option<Entry> {
     }
 }
 
-pub type Place = (usize, Vec<&'static str>);
+pub type KeyPosition = (usize, Vec<&'static str>);
 
 /// The positions of a command's keys, with the flags of each.
 ///
 /// # Errors
 /// The arguments are invalid.
-pub fn places(fact: &Fact, args: &[Bytes]) -> Result<Vec<Place>, Nowhere> {
+pub fn places(fact: &Fact, args: &[Bytes]) -> Result<Vec<KeyPosition>, Nowhere> {
     let word = |at: usize, word: &str| {
         args.get(at)
             .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use self::masters::{Masters, Place, host_of};
+use self::masters::{Endpoint, Masters, host_of};
 use crate::catalogue::help;
 use crate::shared::Shared;
 use quorate_base::{NodeId, Reply};
@@ -58,7 +58,7 @@ struct View {
 
 #[derive(Debug)]
 struct Shown {
-    place: Place,
+    place: Endpoint,
     run_id: String,
     /// For how long the node has been down. `None`: it is up.
     down: Option<Duration>,
@@ -74,7 +74,7 @@ impl View {
         let (master, _) = masters.for_host(&host_of(client))?;
         let shown = |(&id, member): (&NodeId, &Member)| {
             let down = (!up.contains(&id)).then(|| shared.alive.unchanged_for(id, now));
-            let (place, run_id) = (Place::of(member), run_id(node, id));
+            let (place, run_id) = (Endpoint::of(member), run_id(node, id));
             (id, Shown { place, run_id, down })
         };
         Some(View {
@@ -95,7 +95,7 @@ impl View {
             }
             (b"get-master-addr-by-name" | b"get-primary-addr-by-name", None) => Reply::NilArray,
             (b"get-master-addr-by-name" | b"get-primary-addr-by-name", Some(_)) => {
-                let Place { host, port } = self.nodes[&self.master].place.clone();
+                let Endpoint { host, port } = self.nodes[&self.master].place.clone();
                 Reply::Array(vec![Reply::bulk(host), Reply::bulk(port)])
             }
             (_, None) => unknown_master(),
@@ -204,7 +204,7 @@ mod tests {
     /// Node 1 of three. Node 2 is the master, and node 3 down.
     fn view() -> View {
         let node = |id: NodeId| {
-            let place = Place {
+            let place = Endpoint {
                 host: format!("db{id}"),
                 port: "7001".into(),
             };

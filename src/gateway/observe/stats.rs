@@ -29,31 +29,31 @@ const NANOS_MAX: u64 = 1_000_000_000;
 
 /// The index of a command's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place(u16);
+pub struct StatsSlot(u16);
 
-impl Place {
+impl StatsSlot {
     #[must_use]
-    pub fn of(spec: &'static Spec) -> Place {
-        Place(commands::place(spec) as u16)
+    pub fn of(spec: &'static Spec) -> StatsSlot {
+        StatsSlot(commands::place(spec) as u16)
     }
 
     /// The place of a command that the gateway answers itself. Subcommands have their own places.
     #[must_use]
-    pub fn of_own(name: &'static str, args: &[Bytes]) -> Place {
+    pub fn of_own(name: &'static str, args: &[Bytes]) -> StatsSlot {
         if let Some(at) = table::subcommand(name, args.first()) {
-            return Place((COMMANDS.len() + GATEWAY_COMMANDS.len() + at) as u16);
+            return StatsSlot((COMMANDS.len() + GATEWAY_COMMANDS.len() + at) as u16);
         }
         let at = GATEWAY_COMMANDS
             .iter()
             .position(|own| own.name == name)
             .unwrap_or(0);
-        Place((COMMANDS.len() + at) as u16)
+        StatsSlot((COMMANDS.len() + at) as u16)
     }
 
     /// The place of a command without its subcommand.
     #[must_use]
-    pub fn named(name: &'static str) -> Place {
-        commands::find(name.as_bytes()).map_or_else(|| Place::of_own(name, &[]), Place::of)
+    pub fn named(name: &'static str) -> StatsSlot {
+        commands::find(name.as_bytes()).map_or_else(|| StatsSlot::of_own(name, &[]), StatsSlot::of)
     }
 
     fn all() -> impl Iterator<Item = (usize, String)> {
@@ -65,7 +65,7 @@ impl Place {
         names.chain(subs).enumerate()
     }
 
-    /// The group of each command in Redis's documentation, in the order of [`Place::all`].
+    /// The group of each command in Redis's documentation, in the order of [`StatsSlot::all`].
     fn groups() -> impl Iterator<Item = &'static str> {
         let own = GATEWAY_COMMANDS.iter().map(|own| own.name);
         let own = own.chain(SUBCOMMANDS.iter().map(|sub| sub.of));
@@ -166,15 +166,15 @@ impl Stats {
     #[must_use]
     pub fn new() -> Stats {
         Stats {
-            by_command: Place::all().map(|_| Calls::default()).collect(),
-            families: Families::new(Place::groups()),
+            by_command: StatsSlot::all().map(|_| Calls::default()).collect(),
+            families: Families::new(StatsSlot::groups()),
             ..Stats::default()
         }
     }
 
     /// Counts commands that ran together, with their replies. `took` is the time for all of them. It is recorded as the latency of each
     /// command if `spread` is set, since the client waited that long, and divided among them as their execution time.
-    pub fn ran(&self, places: &[Option<Place>], replies: &[Reply], took: Duration, spread: bool) {
+    pub fn ran(&self, places: &[Option<StatsSlot>], replies: &[Reply], took: Duration, spread: bool) {
         let share = took.as_micros() as u64 / (places.len().max(1) as u64);
         let (mut at, count) = (0, places.len().min(replies.len()));
         while at < count {
@@ -196,7 +196,7 @@ impl Stats {
     }
 
     /// Counts a command that was refused before it could run.
-    pub fn rejected(&self, place: Place) {
+    pub fn rejected(&self, place: StatsSlot) {
         if let Some(of) = self.by_command.get(usize::from(place.0)) {
             of.rejected.fetch_add(1, Ordering::Relaxed);
         }
@@ -228,7 +228,7 @@ impl Stats {
     #[must_use]
     pub fn commands(&self) -> Vec<Shown> {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let all = Place::all().zip(&self.by_command);
+        let all = StatsSlot::all().zip(&self.by_command);
         let shown = all.map(|((_, name), of)| Shown {
             name,
             calls: load(&of.count),
@@ -241,7 +241,7 @@ impl Stats {
 
     /// Applies `look` to the latencies, in nanoseconds, of each command that has any.
     pub fn spreads<T>(&self, look: impl Fn(&Histogram<u32>) -> T) -> Vec<(String, T)> {
-        let all = Place::all().zip(&self.by_command);
+        let all = StatsSlot::all().zip(&self.by_command);
         let known = all.filter_map(|((_, name), of)| {
             let spread = of.spread.get()?.lock();
             (!spread.is_empty()).then(|| (name, look(&spread)))
@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn the_time_of_a_burst_is_divided_among_its_commands_and_failures_are_counted() {
         let stats = Stats::new();
-        let places = ["get", "get", "set", "get"].map(|name| Some(Place::named(name)));
+        let places = ["get", "get", "set", "get"].map(|name| Some(StatsSlot::named(name)));
         let replies = [Reply::Nil, Reply::err("ERR no"), Reply::ok(), Reply::Nil];
         stats.ran(&places, &replies, Duration::from_micros(400), true);
         let shown = stats.commands();
@@ -330,12 +330,18 @@ mod tests {
     #[test]
     fn every_command_and_subcommand_has_separate_counters() {
         for (at, spec) in COMMANDS.iter().enumerate() {
-            assert_eq!(usize::from(Place::of(spec).0), at);
+            assert_eq!(usize::from(StatsSlot::of(spec).0), at);
         }
-        assert_eq!(Place::groups().count(), Place::all().count());
+        assert_eq!(StatsSlot::groups().count(), StatsSlot::all().count());
         let sub = [Bytes::from_static(b"GET")];
-        assert_ne!(Place::of_own("config", &sub), Place::of_own("config", &[]));
-        assert_ne!(Place::of_own("config", &sub), Place::of_own("slowlog", &sub));
+        assert_ne!(
+            StatsSlot::of_own("config", &sub),
+            StatsSlot::of_own("config", &[])
+        );
+        assert_ne!(
+            StatsSlot::of_own("config", &sub),
+            StatsSlot::of_own("slowlog", &sub)
+        );
     }
 
     #[test]

@@ -6,14 +6,14 @@ use tokio::time::Instant;
 use super::requests::Session;
 use crate::burst::{self, Item};
 use crate::connections::tracking_options::ToRemember;
-use crate::observe::stats::Place;
+use crate::observe::stats::StatsSlot;
 use quorate_base::{Mutant, Reply, mutant};
 use quorate_machine::commands::{Need, Spec, Waits};
 use quorate_machine::{Command, Condition};
 
 /// A blocking command, and the keys that it waits for.
 pub struct Blocking {
-    pub place: Place,
+    pub place: StatsSlot,
     pub command: Command,
     pub waits: Waits,
     /// Redis's name of the command. It tells whether the command reads, for `CLIENT TRACKING`.
@@ -25,7 +25,7 @@ pub struct Blocking {
 impl Blocking {
     pub fn of(spec: &'static Spec, command: &Command) -> Option<Blocking> {
         Some(Blocking {
-            place: Place::of(spec),
+            place: StatsSlot::of(spec),
             waits: command.waits()?,
             command: command.clone(),
             name: spec.name,

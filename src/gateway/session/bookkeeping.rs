@@ -16,7 +16,7 @@ use crate::catalogue::table::{self, PUBLISHES};
 use crate::commands::{cluster, functions};
 use crate::observe::latency;
 use crate::observe::slowlog::Slow;
-use crate::observe::stats::Place;
+use crate::observe::stats::StatsSlot;
 use quorate_base::Reply;
 use quorate_cluster::{sent, traces};
 use quorate_machine::Command;
@@ -81,7 +81,7 @@ impl Session {
     }
 
     /// Counts commands that ran together.
-    pub(super) fn count(&self, places: &[Option<Place>], replies: &[Reply], took: Duration) {
+    pub(super) fn count(&self, places: &[Option<StatsSlot>], replies: &[Reply], took: Duration) {
         let spread = self.node.settings().latency_tracking();
         self.shared.stats.ran(places, replies, took, spread);
     }

@@ -14,7 +14,7 @@ use crate::catalogue::facts;
 use crate::catalogue::table::{self, GatewayCommand};
 use crate::commands::{object, scripts};
 use crate::connections::tracking_options::ToRemember;
-use crate::observe::stats::Place;
+use crate::observe::stats::StatsSlot;
 use quorate_base::Reply;
 use quorate_machine::commands::{self, Spec, with_keys};
 
@@ -61,16 +61,21 @@ impl Session {
             if request.is_empty() {
                 continue;
             }
-            let (kind, is_looked_after) = (self.kind_of(&request), self.shared.is_looked_after());
-            if (is_looked_after || matches!(kind, Kind::Access(_) | Kind::Other)) && !burst.items.is_empty() {
+            let (kind, is_paused_or_monitored) =
+                (self.kind_of(&request), self.shared.is_paused_or_monitored());
+            if (is_paused_or_monitored || matches!(kind, Kind::Access(_) | Kind::Other))
+                && !burst.items.is_empty()
+            {
                 self.flush(Instant::now(), &mut burst).await;
             }
-            stop = is_looked_after.then(|| self.is_held_up(&request)).flatten();
+            stop = is_paused_or_monitored
+                .then(|| self.is_held_up(&request))
+                .flatten();
             if stop.is_some() || self.unfinished.is_some() {
                 requests.push_front(request);
                 break;
             }
-            if is_looked_after {
+            if is_paused_or_monitored {
                 self.show_to_monitors(&request);
             }
             count += 1;
@@ -130,7 +135,7 @@ impl Session {
     fn admits(
         &mut self,
         arity: Result<(), Reply>,
-        place: Place,
+        place: StatsSlot,
         request: &[Bytes],
         burst: &mut Burst,
     ) -> bool {
@@ -145,7 +150,7 @@ impl Session {
 
     /// Adds the reply to `SELECT` to the burst. The commands before it needn't run first, since their keys name their database.
     fn take_select(&mut self, own: &'static GatewayCommand, request: Vec<Bytes>, burst: &mut Burst) {
-        let (place, args) = (Place::of_own(own.name, &request[1..]), &request[1..]);
+        let (place, args) = (StatsSlot::of_own(own.name, &request[1..]), &request[1..]);
         if self.admits(table::check(own, args), place, &request, burst) {
             let reply = self.select(&args[0]);
             burst.push(Item::Ready(reply), Some(place), request);
@@ -162,7 +167,7 @@ impl Session {
         request: Vec<Bytes>,
         burst: &mut Burst,
     ) -> Option<Stop> {
-        let (place, args) = (Place::of(spec), &request[1..]);
+        let (place, args) = (StatsSlot::of(spec), &request[1..]);
         if !self.admits(commands::check_arity(spec, args), place, &request, burst) {
             return None;
         }

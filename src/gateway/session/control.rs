@@ -150,7 +150,7 @@ impl Session {
             Some(0) => WAIT_MS_MAX,
             Some(timeout) => timeout.cast_unsigned().min(WAIT_MS_MAX),
         };
-        let patience = Duration::from_millis(if at_once { 0 } else { timeout });
+        let time_limit = Duration::from_millis(if at_once { 0 } else { timeout });
         let least = usize::try_from(wanted).unwrap_or(0);
         let ring = self.node.ring();
         // A shard in `wrote` may have given keys away before it could write them.
@@ -163,7 +163,7 @@ impl Session {
             tokio::select! {
                 biased;
                 () = self.client.killed() => Reply::Int(0),
-                have = self.node.replicated(&shards, least, patience) => Reply::count(have),
+                have = self.node.replicated(&shards, least, time_limit) => Reply::count(have),
             }
         };
         self.aside(counting).await

@@ -21,7 +21,7 @@ use crate::burst;
 use crate::catalogue::table::PUBLISHES;
 use crate::commands::functions;
 use crate::connections::tracking_options::{On, ToRemember};
-use crate::observe::stats::Place;
+use crate::observe::stats::StatsSlot;
 use quorate_base::{Error, Mutant, Reply, RequestId, mutant};
 use quorate_cluster::{Execution, Outcome, run_for_client};
 use quorate_machine::{Command, Condition};
@@ -80,7 +80,7 @@ impl Session {
             return self.explain_conflict(answer, checks).await;
         }
         let begun = Instant::now();
-        let wish = Execution {
+        let execution = Execution {
             commands: data(&multi.queue),
             conditions,
             id,
@@ -91,9 +91,9 @@ impl Session {
         };
         let remember = remember(self.tracking.as_ref(), &multi.queue);
         let asker = self.asker(&remember).await;
-        burst::note_writes(&self.node, &wish.commands, &mut self.wrote);
-        self.shared.hot_keys.look_at(&wish.commands);
-        let mut replies = match run_for_client(asker, Box::pin(self.node.execute(wish))).await {
+        burst::note_writes(&self.node, &execution.commands, &mut self.wrote);
+        self.shared.hot_keys.look_at(&execution.commands);
+        let mut replies = match run_for_client(asker, Box::pin(self.node.execute(execution))).await {
             Ok(Outcome::Replies(replies)) => replies.into_iter(),
             Ok(Outcome::Conflict) => return self.explain_conflict(Reply::NilArray, checks).await,
             Ok(Outcome::Failed(_, reply)) => return reply,
@@ -102,7 +102,7 @@ impl Session {
         let places: Vec<_> = multi
             .queue
             .iter()
-            .map(|(name, _)| Some(Place::named(name)))
+            .map(|(name, _)| Some(StatsSlot::named(name)))
             .collect();
         let mut all = Vec::with_capacity(multi.queue.len());
         for (name, queued) in multi.queue {
@@ -133,7 +133,7 @@ impl Session {
         }
     }
 
-    fn count_queued(&self, places: &[Option<Place>], replies: &[Reply], begun: Instant) {
+    fn count_queued(&self, places: &[Option<StatsSlot>], replies: &[Reply], begun: Instant) {
         let took = begun.elapsed();
         self.count(places, replies, took);
         self.shared.history.took(took, replies.len());
@@ -201,7 +201,7 @@ impl Session {
             }
             all.push(reply);
         }
-        let wish = Execution {
+        let execution = Execution {
             commands: data(&queue),
             conditions,
             id,
@@ -213,9 +213,9 @@ impl Session {
         let remember = remember(self.tracking.as_ref(), &queue);
         let asker = self.asker(&remember).await;
         let begun = Instant::now();
-        burst::note_writes(&self.node, &wish.commands, &mut self.wrote);
-        self.shared.hot_keys.look_at(&wish.commands);
-        let mut replies = match run_for_client(asker, Box::pin(self.node.execute(wish))).await {
+        burst::note_writes(&self.node, &execution.commands, &mut self.wrote);
+        self.shared.hot_keys.look_at(&execution.commands);
+        let mut replies = match run_for_client(asker, Box::pin(self.node.execute(execution))).await {
             Ok(Outcome::Replies(replies)) => replies.into_iter(),
             Ok(Outcome::Conflict) => return Reply::NilArray,
             Ok(Outcome::Failed(place, reply)) => {
@@ -238,7 +238,10 @@ impl Session {
                 (None, _) => replies.next().unwrap_or(Reply::Nil),
             });
         }
-        let places: Vec<_> = queue.iter().map(|(name, _)| Some(Place::named(name))).collect();
+        let places: Vec<_> = queue
+            .iter()
+            .map(|(name, _)| Some(StatsSlot::named(name)))
+            .collect();
         self.count_queued(&places, &answers, begun);
         Reply::Array(answers)
     }

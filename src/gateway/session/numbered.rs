@@ -8,7 +8,7 @@ use crate::burst::{self, Burst, Item};
 use crate::catalogue::facts;
 use crate::commands::scripts;
 use crate::connections::tracking_options::ToRemember;
-use crate::observe::stats::Place;
+use crate::observe::stats::StatsSlot;
 use quorate_base::{Reply, RequestId, gateway_of};
 use quorate_cluster::{Execution, run_for_client};
 use quorate_machine::{Command, commands};
@@ -74,7 +74,7 @@ impl Session {
             burst.push(Item::Ready(Reply::err(why)), None, request);
             return None;
         };
-        let (place, args) = (Place::of(spec), &request[1..]);
+        let (place, args) = (StatsSlot::of(spec), &request[1..]);
         let name = facts::full_name(spec.name, args);
         let allowed = number.and_then(|number| {
             commands::check_arity(spec, args)?;
@@ -107,12 +107,12 @@ impl Session {
         remember.add(self.tracking.as_ref(), name, &command);
         let asker = self.asker(&remember).await;
         burst::note_writes(&self.node, std::slice::from_ref(&command), &mut self.wrote);
-        let wish = Execution {
+        let execution = Execution {
             commands: vec![command],
             id: self.next_number.take(),
             ..Execution::default()
         };
-        match run_for_client(asker, Box::pin(self.node.execute(wish))).await {
+        match run_for_client(asker, Box::pin(self.node.execute(execution))).await {
             Err(error) => self.order.reply_to(&error, None),
             outcome => burst::only(outcome),
         }

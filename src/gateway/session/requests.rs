@@ -18,7 +18,7 @@ use crate::commands::{acl, cluster, functions, pubsub, scripts, txn};
 use crate::connections::clients::{self, Client};
 use crate::connections::output::Output;
 use crate::connections::tracking_options::On;
-use crate::observe::stats::Place;
+use crate::observe::stats::StatsSlot;
 use crate::shared::Shared;
 use quorate_base::{Reply, RequestId};
 use quorate_cluster::{Listener, Node};
@@ -120,8 +120,8 @@ impl Session {
             self.order.note(&reply);
         }
         let place = match (data, own) {
-            (Some(spec), _) => Some(Place::of(spec)),
-            (None, own) => own.map(|own| Place::of_own(own.name, args)),
+            (Some(spec), _) => Some(StatsSlot::of(spec)),
+            (None, own) => own.map(|own| StatsSlot::of_own(own.name, args)),
         };
         if std::mem::take(&mut self.refused) {
             if let Some(place) = place {

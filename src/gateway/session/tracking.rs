@@ -53,14 +53,14 @@ impl Session {
             }
             on.prefixes.extend(options.prefixes);
         }
-        let wish = TrackingOptions {
+        let options = TrackingOptions {
             redirect: options.redirect,
             prefixes: (mode == Mode::Broadcast).then(|| on.prefixes.clone()),
             not_own: on.no_loop,
         };
         if let Err(why) = self
             .node
-            .track(self.state.id, Arc::clone(&self.client.inbox), wish)
+            .track(self.state.id, Arc::clone(&self.client.inbox), options)
             .await
         {
             return Reply::err(why);

@@ -14,7 +14,7 @@ use crate::base::Error;
 use crate::client::Transaction;
 use crate::import::begin;
 use crate::import::job::{Existing, Failed, shown};
-use crate::import::mark::{self, Mark, Masters, Place};
+use crate::import::mark::{self, Mark, Masters, Progress};
 use crate::import::replica::LOST;
 use crate::import::source::SLOTS_MOVE;
 use crate::import::target::{command, refusal};
@@ -58,7 +58,7 @@ impl Follower<'_> {
         }
         // What changes nothing, such as PING, doesn't move the mark. The next import would read from there.
         for (feed, place) in self.feeds.iter().zip(&self.masters.each) {
-            if let Place::Changes { offset, .. } = place {
+            if let Progress::Changes { offset, .. } = place {
                 feed.spool.forget(*offset)?;
             }
         }
@@ -92,14 +92,14 @@ impl Follower<'_> {
         let room = self.make_room(&databases).await?;
         let commands = self.commands(room.iter().chain(changes()));
         if !commands.is_empty() {
-            let place = |&(offset, database)| Place::Changes { offset, database };
+            let place = |&(offset, database)| Progress::Changes { offset, database };
             let masters = Masters {
                 each: applied.iter().map(place).collect(),
                 databases: &self.masters.databases | &databases,
                 prolongs_fields: self.masters.prolongs_fields || changes().any(prolongs_fields),
             };
             let mark = Mark {
-                place: Place::Masters(masters.clone()),
+                place: Progress::Masters(masters.clone()),
                 lacks: self.job.lacks(),
                 ..self.mark.clone()
             };

@@ -4,7 +4,7 @@ use tokio::sync::watch;
 
 use super::changes::{Changes, Unit};
 use crate::import::job::Failed;
-use crate::import::mark::Place;
+use crate::import::mark::Progress;
 use crate::import::replica::News;
 use crate::import::source::Position;
 use crate::import::spool::Spool;
@@ -21,8 +21,8 @@ pub struct Feed<'a> {
 }
 
 impl<'a> Feed<'a> {
-    pub fn new(spool: &'a Spool, news: watch::Receiver<News>, place: &Place) -> Result<Feed<'a>, Failed> {
-        let &Place::Changes { offset, database } = place else {
+    pub fn new(spool: &'a Spool, news: watch::Receiver<News>, place: &Progress) -> Result<Feed<'a>, Failed> {
+        let &Progress::Changes { offset, database } = place else {
             return Err(Failed::told("the dump is not in the cluster yet"));
         };
         Ok(Feed {

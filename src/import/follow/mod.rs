@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::job::{Failed, Follow, Job};
-use super::mark::{Mark, Masters, Place};
+use super::mark::{Mark, Masters, Progress};
 use super::replica::{LOST, News};
 use super::source::Source;
 use super::spool::Spool;
@@ -29,7 +29,7 @@ use switch::Changed;
 /// How often to look how far the import is behind, and pause before something is tried again.
 const TICK: Duration = Duration::from_secs(1);
 /// How long to wait for a master whose changes are needed. A failover takes 15 to 30 s with Redis's defaults.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub struct Follower<'a> {
     job: &'a Job<'a>,
@@ -52,7 +52,7 @@ impl<'a> Follower<'a> {
         spools: impl Iterator<Item = (&'a Spool, watch::Receiver<News>)>,
         mark: Mark,
     ) -> Result<Follower<'a>, Failed> {
-        let Place::Masters(masters) = mark.place.clone() else {
+        let Progress::Masters(masters) = mark.place.clone() else {
             return Err(Failed::told("this import was begun in another way"));
         };
         let feeds = spools.zip(&masters.each);
@@ -100,7 +100,7 @@ impl<'a> Follower<'a> {
                 };
                 if self.feeds[number].applied != before {
                     since = Instant::now();
-                } else if since.elapsed() >= PATIENCE {
+                } else if since.elapsed() >= TIMEOUT {
                     return Err(self.unsure(&why).await);
                 }
                 self.job.show.state(&why);

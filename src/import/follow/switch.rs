@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::changes::Change;
 use super::hold::Release;
-use super::{Follower, PATIENCE, TICK};
+use super::{Follower, TICK, TIMEOUT};
 use crate::import::compare::{Choice, Counts, SAMPLE, Sample};
 use crate::import::job::{Check, Failed, Follow, Unit};
 use crate::import::mark::Mark;
@@ -114,7 +114,7 @@ impl Follower<'_> {
             if let Some(counts) = Box::pin(self.compare_last()).await? {
                 break counts;
             }
-            if job.how.follow == Follow::UntilCaughtUp && (begun.elapsed() >= PATIENCE || job.is_asked(1)) {
+            if job.how.follow == Follow::UntilCaughtUp && (begun.elapsed() >= TIMEOUT || job.is_asked(1)) {
                 return Err(Failed::Again(STILL_WRITTEN));
             }
             if !std::mem::replace(&mut has_told, true) {
@@ -173,7 +173,7 @@ impl Follower<'_> {
     async fn confirm(&mut self) -> Result<(), Failed> {
         let begun = Instant::now();
         while let Err(why) = self.look_again().await? {
-            if begun.elapsed() >= PATIENCE {
+            if begun.elapsed() >= TIMEOUT {
                 return Err(self.unsure(&why).await);
             }
             self.job.show.state(&why);

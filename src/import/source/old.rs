@@ -21,7 +21,7 @@ use crate::import::target::command;
 /// Redis's port, if an address has none.
 const PORT: u16 = 6379;
 /// Time for a connection, and for replies.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// After this time without a byte a connection counts as broken, as for Redis's replicas. A server sends a PING every 10 s.
 pub const SILENCE: Duration = Duration::from_secs(60);
 
@@ -147,7 +147,7 @@ impl Server {
             }
             Ok(link)
         };
-        let connected = tokio::time::timeout(PATIENCE, connecting).await;
+        let connected = tokio::time::timeout(TIMEOUT, connecting).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         connected.map_err(|e| self.blamed(&e))
     }
@@ -240,7 +240,7 @@ impl Old {
             Some(link) if link.address == self.server.address() => link,
             _ => self.server.connect().await?,
         };
-        let asked = tokio::time::timeout(PATIENCE, link.ask(requests)).await;
+        let asked = tokio::time::timeout(TIMEOUT, link.ask(requests)).await;
         let replies = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let replies = replies.map_err(|e| self.server.blamed(&e))?;
         self.link = Some(link);

@@ -7,7 +7,7 @@ use redis_protocol::resp2::types::BytesFrame as Reply;
 
 use super::Source;
 use crate::import::job::Failed;
-use crate::import::mark::Place;
+use crate::import::mark::Progress;
 use crate::import::target::command;
 
 const PAGE: &str = "1000";
@@ -44,8 +44,8 @@ impl Walk {
     }
 
     /// Where the next page begins. `None` at the end.
-    pub fn place(&self) -> Option<Place> {
-        self.left.front().map(|&(master, database)| Place::Scan {
+    pub fn place(&self) -> Option<Progress> {
+        self.left.front().map(|&(master, database)| Progress::Scan {
             master,
             database,
             cursor: self.cursor.clone(),
@@ -53,8 +53,8 @@ impl Walk {
     }
 
     /// Goes to the place of an earlier walk over the same processes.
-    pub fn go_to(&mut self, place: &Place) {
-        if let Place::Scan {
+    pub fn go_to(&mut self, place: &Progress) {
+        if let Progress::Scan {
             master,
             database,
             cursor,

@@ -13,7 +13,7 @@ use quorate_base::{GroupId, NodeId};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MapChange {
     /// The first map of a cluster. Has no effect if there is one.
-    Found(Box<ClusterMap>),
+    Bootstrap(Box<ClusterMap>),
     /// A node joins, or is reached at other addresses.
     Node(NodeId, Member),
     /// A node has to leave, or may stay after all.
@@ -129,7 +129,7 @@ impl ClusterMap {
 
     fn try_change(&mut self, change: MapChange) -> Result<(), MapRefusal> {
         match change {
-            MapChange::Found(_) => {}
+            MapChange::Bootstrap(_) => {}
             MapChange::Node(id, _) if self.removed.contains(&id) => return Err(MapRefusal::WasRemoved(id)),
             MapChange::Node(id, member) => self.set_node(id, member)?,
             MapChange::Leaves(id, leaves) => {

@@ -14,7 +14,7 @@ use quorate_base::{Ascending, AttemptId, Millis, RequestId, SessionId};
 
 /// An attempt's id without its session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct AttemptInSession {
     seq: u64,
     term: u64,
     number: u32,
@@ -24,14 +24,14 @@ struct Place {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Finished {
     /// For each attempt, whether it was committed. No queue is empty.
-    by_session: BTreeMap<SessionId, Ascending<Place, bool>>,
+    by_session: BTreeMap<SessionId, Ascending<AttemptInSession, bool>>,
     /// Attempts by deadline. The lists are sorted, and none is empty.
     until: BTreeMap<Millis, Vec<AttemptId>>,
 }
 
-impl Place {
-    fn of(attempt: AttemptId) -> Place {
-        Place {
+impl AttemptInSession {
+    fn of(attempt: AttemptId) -> AttemptInSession {
+        AttemptInSession {
             seq: attempt.txn.seq,
             term: attempt.term,
             number: attempt.number,
@@ -55,7 +55,7 @@ impl Finished {
     #[must_use]
     pub fn get(&self, attempt: AttemptId) -> Option<bool> {
         let queue = self.by_session.get(&attempt.txn.session)?;
-        queue.get(Place::of(attempt)).copied()
+        queue.get(AttemptInSession::of(attempt)).copied()
     }
 
     /// Remembers the attempt's end until after `deadline`.
@@ -69,7 +69,7 @@ impl Finished {
 
     fn note(&mut self, attempt: AttemptId, committed: bool) {
         let queue = self.by_session.entry(attempt.txn.session).or_default();
-        queue.insert(Place::of(attempt), committed);
+        queue.insert(AttemptInSession::of(attempt), committed);
     }
 
     /// Forgets and returns the attempts with a deadline before `time`.
@@ -89,7 +89,7 @@ impl Finished {
         let Some(queue) = self.by_session.get_mut(&session) else {
             return;
         };
-        queue.remove(Place::of(attempt));
+        queue.remove(AttemptInSession::of(attempt));
         if queue.is_empty() {
             self.by_session.remove(&session);
         }

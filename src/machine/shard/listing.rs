@@ -43,7 +43,7 @@ pub enum State {
     /// Coordinator: the outcome is being logged.
     Deciding,
     /// Committed, but some participant has not acknowledged it.
-    Telling,
+    Committing,
     /// Participant: it has voted yes, and waits for the decision.
     Prepared,
     /// Shard: it waits for a lock.
@@ -139,7 +139,7 @@ impl State {
             State::Waiting => "waiting",
             State::Staged => "staged",
             State::Deciding => "deciding",
-            State::Telling => "telling",
+            State::Committing => "telling",
             State::Prepared => "prepared",
             State::Parked => "parked",
             State::Committed => "committed",

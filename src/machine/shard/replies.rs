@@ -4,7 +4,7 @@
 //! |---|---|
 //! | independent commands | They run until their replies are large, and the gateway sends the rest again. A write that may reply with very much is tried on a buffer first. |
 //! | a transaction | If it may reply with very much, it writes to a buffer, which is dropped if it does. |
-//! | a transaction over shards | Each participant does so. The coordinator aborts it if all replies together are too large (`txn/telling.rs`). |
+//! | a transaction over shards | Each participant does so. The coordinator aborts it if all replies together are too large (`txn/committing.rs`). |
 
 use bytes::Bytes;
 

@@ -199,8 +199,8 @@ impl Links {
     }
 
     /// Waits until this node's cluster is formed, and then until all peers that were ever linked are linked again. The second wait takes
-    /// no longer than `patience`, because a peer may be down.
-    pub async fn settle(&self, patience: Duration) {
+    /// no longer than `timeout`, because a peer may be down.
+    pub async fn settle(&self, timeout: Duration) {
         let mut linked = self.inner.linked.subscribe();
         // This can't fail, because `self` has the sender.
         let _ = linked
@@ -211,7 +211,7 @@ impl Links {
             let conns = self.inner.conns.lock();
             hellos.keys().all(|peer| conns.contains_key(peer))
         });
-        let _ = tokio::time::timeout(patience, all_there).await;
+        let _ = tokio::time::timeout(timeout, all_there).await;
     }
 
     pub(crate) fn set_dispatch(&self, dispatch: Arc<dyn Dispatch>) {

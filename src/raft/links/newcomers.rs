@@ -202,7 +202,7 @@ mod tests {
     use crate::LinkOptions;
     use quorate_host::{Listener, Tcp};
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     async fn port() -> (TcpListener, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -253,7 +253,7 @@ mod tests {
         other.start(Listener::Tcp(second));
         let mut hellos = links.hellos();
         let linked = hellos.wait_for(|peers| peers.contains_key(&2));
-        let linked = tokio::time::timeout(PATIENCE, linked).await;
+        let linked = tokio::time::timeout(TIMEOUT, linked).await;
         assert!(linked.expect("peers link").is_ok());
     }
 

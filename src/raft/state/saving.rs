@@ -113,14 +113,14 @@ impl Group {
         }
     }
 
-    /// Waits until `least` other members have all entries that are committed now, but no longer than `patience`. Returns how many members
+    /// Waits until `least` other members have all entries that are committed now, but no longer than `timeout`. Returns how many members
     /// have them. Only the leader can tell.
     ///
     /// # Errors
     /// This replica doesn't lead.
-    pub async fn replicated(&self, least: usize, patience: Duration) -> Result<usize, GroupError> {
+    pub async fn replicated(&self, least: usize, timeout: Duration) -> Result<usize, GroupError> {
         let index = self.confirmed_index().await?;
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         let mut metrics = self.inner.raft.metrics();
         let me = self.inner.shared.node;
         loop {

@@ -363,7 +363,7 @@ fn a_move_is_called_off_when_its_new_node_is_lost() {
         let id = world.join();
         world.plan();
         world.seen.away.insert(id, 0);
-        world.seen.now = replace_after_ms.unwrap_or(PATIENCE_MS) - 1;
+        world.seen.now = replace_after_ms.unwrap_or(TIMEOUT_MS) - 1;
         world.assert_quiet();
         world.seen.now += 1;
         world.plan();
@@ -378,7 +378,7 @@ fn a_move_is_called_off_when_its_new_node_stays_full() {
     world.plan();
     assert!(!world.map.moves.is_empty());
     world.seen.full.insert(id);
-    world.seen.now += PATIENCE_MS - 1;
+    world.seen.now += TIMEOUT_MS - 1;
     world.assert_quiet();
     world.seen.now += 1;
     world.plan();

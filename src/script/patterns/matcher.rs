@@ -31,7 +31,7 @@ pub enum Captured<'a> {
 }
 
 /// A place in the text, and the item of the pattern to match there.
-type Place = (usize, usize);
+type MatchState = (usize, usize);
 
 /// What to do if the rest of the pattern doesn't match.
 #[derive(Debug, Clone, Copy)]
@@ -133,7 +133,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches one item of the pattern. Returns where to go on, or `None` if the item doesn't match.
-    fn item(&mut self, (at, item): Place) -> Result<Option<Place>, Fault> {
+    fn item(&mut self, (at, item): MatchState) -> Result<Option<MatchState>, Fault> {
         self.steps.take(1)?;
         let next = self.pattern.get(item + 1).copied().unwrap_or(0);
         match (self.pattern[item], next) {
@@ -149,7 +149,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns to the last choice and decides otherwise. `None` if none is left: there is no match.
-    fn other_way(&mut self) -> Result<Option<Place>, Fault> {
+    fn other_way(&mut self) -> Result<Option<MatchState>, Fault> {
         while let Some(choice) = self.choices.last_mut() {
             match choice {
                 Choice::Fewer { at, least, rest } => {
@@ -191,7 +191,7 @@ impl<'a> Matcher<'a> {
         Ok(())
     }
 
-    fn open(&mut self, capture: Capture, next: Place) -> Result<Option<Place>, Fault> {
+    fn open(&mut self, capture: Capture, next: MatchState) -> Result<Option<MatchState>, Fault> {
         let free = self.captures.get_mut(self.captured);
         *free.ok_or(Fault::Wrong("too many captures"))? = capture;
         self.captured += 1;
@@ -199,7 +199,7 @@ impl<'a> Matcher<'a> {
         Ok(Some(next))
     }
 
-    fn close(&mut self, next: Place) -> Result<Option<Place>, Fault> {
+    fn close(&mut self, next: MatchState) -> Result<Option<MatchState>, Fault> {
         let captures = self.captures[..self.captured].iter_mut().enumerate().rev();
         for (index, capture) in captures {
             if let Capture::Open(from) = *capture {
@@ -212,7 +212,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// `%1` to `%9`: the text of a capture once more.
-    fn same_again(&mut self, digit: u8, (at, item): Place) -> Result<Option<Place>, Fault> {
+    fn same_again(&mut self, digit: u8, (at, item): MatchState) -> Result<Option<MatchState>, Fault> {
         let index = usize::from(digit).checked_sub(usize::from(b'1'));
         let capture = index.and_then(|index| self.captures[..self.captured].get(index));
         match capture {
@@ -228,7 +228,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// `%bxy`: from an `x` to the `y` that closes it.
-    fn balanced(&mut self, (at, item): Place) -> Result<Option<Place>, Fault> {
+    fn balanced(&mut self, (at, item): MatchState) -> Result<Option<MatchState>, Fault> {
         let Some([opening, closing]) = self.pattern.get(item..item + 2) else {
             return Err(Fault::Wrong("unbalanced pattern"));
         };
@@ -251,7 +251,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// `%f[set]`: between a byte that isn't in the set and one that is. Before and after the text is a zero byte.
-    fn frontier(&mut self, (at, item): Place) -> Result<Option<Place>, Fault> {
+    fn frontier(&mut self, (at, item): MatchState) -> Result<Option<MatchState>, Fault> {
         if self.pattern.get(item) != Some(&b'[') {
             return Err(Fault::Wrong("missing '[' after '%f' in pattern"));
         }
@@ -264,7 +264,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// An item that stands for one byte, with the `?`, `*`, `+` or `-` that may follow.
-    fn repeated(&mut self, (at, item): Place) -> Result<Option<Place>, Fault> {
+    fn repeated(&mut self, (at, item): MatchState) -> Result<Option<MatchState>, Fault> {
         let end = end_of_item(self.pattern, item)?;
         let one = &self.pattern[item..end];
         self.steps.take(one.len())?;

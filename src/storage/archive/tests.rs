@@ -7,14 +7,14 @@ const NOW: Millis = 20_512 * DAY_MS;
 const GROUP: u32 = 0x1_0003;
 const POLLS: u32 = 2000;
 
-struct Place {
+struct Fixture {
     dir: tempfile::TempDir,
     now: Arc<AtomicU64>,
 }
 
-impl Place {
-    fn new() -> Place {
-        Place {
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture {
             dir: tempfile::tempdir().expect("a directory"),
             now: Arc::new(AtomicU64::new(NOW)),
         }
@@ -68,7 +68,7 @@ fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
 
 #[test]
 fn entries_and_states_are_read_back_and_damage_ends_a_file() {
-    let place = Place::new();
+    let place = Fixture::new();
     let archive = place.start("archive");
     let folder = archive.folders[2].clone();
     assert!(archive.wants_state(GROUP));
@@ -103,7 +103,7 @@ fn entries_and_states_are_read_back_and_damage_ends_a_file() {
 
 #[test]
 fn a_gap_makes_a_state_due_which_closes_it() {
-    let place = Place::new();
+    let place = Fixture::new();
     // The folder above it is missing, as if a disk weren't mounted.
     let archive = place.start("disk/archive");
     note(&archive, 1..3);
@@ -129,7 +129,7 @@ fn a_gap_makes_a_state_due_which_closes_it() {
 
 #[test]
 fn files_that_no_moment_needs_are_deleted() {
-    let place = Place::new();
+    let place = Fixture::new();
     let archive = place.start("archive");
     let folder = archive.folders[2].clone();
     writer::create_folders(&archive.folders).expect("folders");
@@ -170,7 +170,7 @@ impl Used {
 #[test]
 fn each_moment_of_the_last_days_stays_restorable_for_months_in_bounded_space() {
     const STEP_MS: Millis = DAY_MS / 2;
-    let place = Place::new();
+    let place = Fixture::new();
     let archive = place.start("archive");
     let folder = archive.folders[2].clone();
     let kinds: [fn(u64) -> bool; 3] = [|_| true, |step| step == 0, |step| step % 41 == 0];
@@ -233,7 +233,7 @@ fn each_moment_of_the_last_days_stays_restorable_for_months_in_bounded_space() {
 
 #[test]
 fn ends_are_read_back_and_groups_with_gaps_do_not_count_as_archived() {
-    let place = Place::new();
+    let place = Fixture::new();
     let archive = place.start("archive");
     let folder = archive.folders[2].clone();
     let lists: [&[(u32, u64)]; 4] = [&[(GROUP, 2), (7, 1)], &[(GROUP, 2), (7, 1)], &[], &[(GROUP, 3)]];
@@ -268,7 +268,7 @@ fn ends_are_read_back_and_groups_with_gaps_do_not_count_as_archived() {
 
 #[test]
 fn files_that_a_mount_hides_leave_a_gap() {
-    let place = Place::new();
+    let place = Fixture::new();
     let archive = place.start("archive");
     note(&archive, 1..3);
     wait_until("both are written", || archive.figures().written > 300);

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use rand::RngExt;
 
 use super::unknowns::KnownOutcome;
-use super::world::{PATIENCE, Session, World, lock};
+use super::world::{Session, TIMEOUT, World, lock};
 use crate::wait::within;
 use crate::wire::{Fate, Reply, words};
 
@@ -117,7 +117,7 @@ impl Bank {
     /// Reads all accounts of an epoch that is over.
     pub fn look_back(session: &mut Session) {
         let bank = Bank::default();
-        let looked = within(PATIENCE, || {
+        let looked = within(TIMEOUT, || {
             bank.look(session);
             (lock(&bank.moves).looks > 0).then_some(())
         });

@@ -16,7 +16,7 @@ use super::probes::Probes;
 use super::registers::Registers;
 use super::report::{FaultRecord, Report};
 use super::unknowns::keep_asking;
-use super::world::{PATIENCE, Session, World};
+use super::world::{Session, TIMEOUT, World};
 use crate::wait::{now, within};
 
 /// What a client does, with the number of such clients. Most of the load is on lists.
@@ -288,7 +288,7 @@ fn settle(cluster: &Cluster, world: &World, fault: &Fault, nodes: &[u64]) -> Opt
     let quorum = now();
     let all = nodes.len() == cluster.members().len();
     // During a fault, clients of the affected nodes first have to time out.
-    let idle = world.gate.hold(if all { RESOLVE } else { PATIENCE + RESOLVE });
+    let idle = world.gate.hold(if all { RESOLVE } else { TIMEOUT + RESOLVE });
     let mut last = String::new();
     let resolved = within(LATE, || {
         let (prepared, open) = (cluster.prepared(nodes), world.unknowns.open());

@@ -10,7 +10,7 @@ use crate::wire::{Fate, words};
 
 const PACE: Duration = Duration::from_millis(50);
 /// How long a probe waits for a reply before it uses the next node.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What is probed: a shard, or transactions over all shards.
 pub struct Target {
@@ -52,7 +52,7 @@ impl Probes {
     /// Writes to a target every [`PACE`] until the load ends. `client` decides which node is used first.
     pub fn probe(&self, world: &World, target: usize, client: u64) {
         let target = &self.targets[target];
-        let mut session = Session::new(world, client).with_patience(PATIENCE);
+        let mut session = Session::new(world, client).with_timeout(TIMEOUT);
         loop {
             let Some(turn) = world.gate.enter() else { break };
             let sets: Vec<_> = target.keys.iter().map(|key| words(&["SET", key, "1"])).collect();

@@ -19,7 +19,7 @@ use crate::wire::{Client, Fate, Reply};
 /// How long a client tries to connect before it uses the next node.
 const CONNECT: Duration = Duration::from_millis(500);
 /// How long a client waits for a reply. Longer than a gateway takes, so that most unknown outcomes come with an id.
-pub const PATIENCE: Duration = Duration::from_millis(4500);
+pub const TIMEOUT: Duration = Duration::from_millis(4500);
 /// The pause of a client after a refusal or a failed connection.
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -214,7 +214,7 @@ pub struct Session<'a> {
     pub rng: StdRng,
     connection: Option<Client>,
     turn: usize,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl<'a> Session<'a> {
@@ -227,13 +227,13 @@ impl<'a> Session<'a> {
             ),
             connection: None,
             turn: usize::try_from(id).expect("there are few clients"),
-            patience: PATIENCE,
+            timeout: TIMEOUT,
         }
     }
 
     /// Changes how long the client waits for a reply.
-    pub fn with_patience(mut self, patience: Duration) -> Session<'a> {
-        self.patience = patience;
+    pub fn with_timeout(mut self, timeout: Duration) -> Session<'a> {
+        self.timeout = timeout;
         self
     }
 
@@ -242,7 +242,7 @@ impl<'a> Session<'a> {
         if self.connection.is_none() {
             let address = self.world.addresses.at(self.turn);
             let opened = Client::open_for(address, CONNECT).and_then(|mut client| {
-                client.wait_for(self.patience)?;
+                client.wait_for(self.timeout)?;
                 Ok(client)
             });
             self.connection = opened.ok();

@@ -17,7 +17,7 @@ use crate::machine::words;
 use crate::redis::Connection;
 use crate::resp::{Reply, render};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(10);
 
 pub fn call(connection: &mut Connection, line: &str) -> Reply {
@@ -31,7 +31,7 @@ pub fn ask(connection: &mut Connection, line: &str) -> String {
 pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "it never happens that {what}");
+        assert!(begun.elapsed() < TIMEOUT, "it never happens that {what}");
         thread::sleep(PAUSE);
     }
 }
@@ -184,7 +184,7 @@ impl Import {
     fn wait(&mut self, what: &str, holds: impl Fn(&mut Import) -> bool) {
         let begun = Instant::now();
         loop {
-            let is_over = self.has_ended() || begun.elapsed() > PATIENCE;
+            let is_over = self.has_ended() || begun.elapsed() > TIMEOUT;
             if holds(self) {
                 return;
             }

@@ -287,7 +287,7 @@ impl Node {
             strict: job.request.strict,
             seed: job.seed,
             stop: Arc::default(),
-            habit: self.node_state().habits.of(&job.request.commands),
+            profile: self.node_state().profiles.of(&job.request.commands),
         };
         let tasks = jobs.iter().map(task).collect();
         self.run_together(tasks, values?, libraries?).await

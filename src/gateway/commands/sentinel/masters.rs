@@ -21,15 +21,15 @@ const CHANNEL: &[u8] = b"+switch-master";
 
 /// Where clients reach a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct Endpoint {
     /// An IP address, without brackets, or a name.
     pub host: String,
     pub port: String,
 }
 
-impl Place {
+impl Endpoint {
     #[must_use]
-    pub fn of(member: &Member) -> Place {
+    pub fn of(member: &Member) -> Endpoint {
         let (host, port) = parts(&member.client);
         let is_everywhere = host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
         // A node that listens at all addresses of its machine: the one for other nodes is one of them.
@@ -38,7 +38,7 @@ impl Place {
         } else {
             host
         };
-        Place {
+        Endpoint {
             host: host.into(),
             port: port.into(),
         }
@@ -63,7 +63,7 @@ pub fn host_of(client: &str) -> String {
 
 /// The nodes that clients may get as their master.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Masters(BTreeMap<NodeId, Place>);
+pub struct Masters(BTreeMap<NodeId, Endpoint>);
 
 impl Masters {
     /// `alive` has this node, too. If more than half of the nodes are away, this one is probably cut off. Then there are no masters, so that
@@ -77,12 +77,12 @@ impl Masters {
         // Nodes that leave the cluster get clients only if there are no others.
         let all_leave = here().all(|(_, member)| member.leaves);
         let chosen = here().filter(|(_, member)| all_leave || !member.leaves);
-        Masters(chosen.map(|(&id, member)| (id, Place::of(member))).collect())
+        Masters(chosen.map(|(&id, member)| (id, Endpoint::of(member))).collect())
     }
 
     /// The master of a host's clients.
     #[must_use]
-    pub fn for_host(&self, host: &str) -> Option<(NodeId, &Place)> {
+    pub fn for_host(&self, host: &str) -> Option<(NodeId, &Endpoint)> {
         let rank = |id: NodeId| xxh3_64_with_seed(host.as_bytes(), id);
         let first = self.0.iter().max_by_key(|(id, _)| rank(**id));
         first.map(|(&id, place)| (id, place))
@@ -171,8 +171,8 @@ mod tests {
         }
     }
 
-    fn place(host: &str, port: &str) -> Place {
-        Place {
+    fn place(host: &str, port: &str) -> Endpoint {
+        Endpoint {
             host: host.into(),
             port: port.into(),
         }
@@ -180,13 +180,16 @@ mod tests {
 
     #[test]
     fn clients_reach_a_node_where_it_says() {
-        assert_eq!(Place::of(&member("db1:7001", "db1:7101")), place("db1", "7001"));
         assert_eq!(
-            Place::of(&member("[2001:db8::1]:7001", "db1:7101")),
+            Endpoint::of(&member("db1:7001", "db1:7101")),
+            place("db1", "7001")
+        );
+        assert_eq!(
+            Endpoint::of(&member("[2001:db8::1]:7001", "db1:7101")),
             place("2001:db8::1", "7001")
         );
         assert_eq!(
-            Place::of(&member("0.0.0.0:7001", "192.0.2.1:7101")),
+            Endpoint::of(&member("0.0.0.0:7001", "192.0.2.1:7101")),
             place("192.0.2.1", "7001")
         );
         assert_eq!(host_of("192.0.2.7:50000"), "192.0.2.7");

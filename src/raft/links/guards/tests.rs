@@ -20,7 +20,7 @@ use quorate_storage::{Directory, Journal, Snapshots, open_store};
 
 const GROUP: GroupId = GroupId::Shard(0);
 const HOUR_MS: u64 = 3_600_000;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A term and a node.
 type Leader = (u64, NodeId);
@@ -82,7 +82,7 @@ impl Replica {
             reads: String::new(),
         });
         let groups = Groups::new(&links, snapshots.clone(), false);
-        let confirmer = Confirmer::start(links.clone(), PATIENCE);
+        let confirmer = Confirmer::start(links.clone(), TIMEOUT);
         let options = options(&groups, members);
         let group = Group::start(GROUP, options, journal, snapshots, links, confirmer).await;
         let group = group.expect("it starts");
@@ -113,7 +113,7 @@ impl Replica {
 
     async fn call(&self, from: Vote, call: Call) -> Return {
         let answer = Arc::clone(&self.groups).raft_call(from.leader_id.node_id, call);
-        tokio::time::timeout(PATIENCE, answer).await.expect("an answer")
+        tokio::time::timeout(TIMEOUT, answer).await.expect("an answer")
     }
 
     async fn accepts(&self, append: AppendEntriesRequest<TypeConfig>) -> bool {
@@ -178,7 +178,7 @@ async fn a_follower_grants_the_transfer_of_its_leader_before_it_is_announced() {
 async fn a_leader_grants_its_own_transfer() {
     let replica = Replica::start([1].into()).await;
     replica.group.initialize().await;
-    let wait = replica.group.raft().wait(Some(PATIENCE));
+    let wait = replica.group.raft().wait(Some(TIMEOUT));
     let leads = wait.applied_index_at_least(Some(1), "its first entry").await;
     let last = leads.expect("it leads").last_applied.expect("an entry");
     let candidate = (last.leader_id.term + 1, 2);

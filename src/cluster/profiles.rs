@@ -20,7 +20,7 @@ const COMMAND: Duration = Duration::from_micros(10);
 
 /// What a run of some commands was like, or is expected to be like.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Habit {
+pub struct ScriptProfile {
     pub takes: Duration,
     /// It needs a thread of its own, for example because it waits for other nodes or uses large values.
     pub is_heavy: bool,
@@ -28,18 +28,18 @@ pub struct Habit {
     pub finds_keys: bool,
 }
 
-impl Habit {
+impl ScriptProfile {
     /// Of a script that hasn't run here yet.
-    const UNKNOWN: Habit = Habit {
+    const UNKNOWN: ScriptProfile = ScriptProfile {
         takes: Duration::ZERO,
         is_heavy: true,
         finds_keys: true,
     };
 
-    /// The habit of both, one after the other.
+    /// The profile of both, one after the other.
     #[must_use]
-    pub fn and(self, next: Habit) -> Habit {
-        Habit {
+    pub fn and(self, next: ScriptProfile) -> ScriptProfile {
+        ScriptProfile {
             takes: self.takes + next.takes,
             is_heavy: self.is_heavy || next.is_heavy,
             finds_keys: self.finds_keys || next.finds_keys,
@@ -48,34 +48,34 @@ impl Habit {
 }
 
 #[derive(Debug, Default)]
-pub struct Habits {
+pub struct ScriptProfiles {
     /// With the number of runs for which the script still counts as heavy.
-    by_name: Mutex<BTreeMap<Vec<u8>, (Habit, u32)>>,
+    by_name: Mutex<BTreeMap<Vec<u8>, (ScriptProfile, u32)>>,
 }
 
 fn name(eval: &Eval) -> &[u8] {
     eval.function.as_deref().unwrap_or(eval.sha.as_bytes())
 }
 
-impl Habits {
+impl ScriptProfiles {
     /// What to expect of these commands.
     #[must_use]
-    pub fn of(&self, commands: &[Command]) -> Habit {
+    pub fn of(&self, commands: &[Command]) -> ScriptProfile {
         let by_name = self.by_name.lock();
         let each = commands.iter().map(|command| match command {
             Command::Eval(eval) => by_name
                 .get(name(eval))
-                .map_or(Habit::UNKNOWN, |(habit, _)| *habit),
-            command => Habit {
+                .map_or(ScriptProfile::UNKNOWN, |(profile, _)| *profile),
+            command => ScriptProfile {
                 takes: COMMAND * u32::try_from(command.keys()).unwrap_or(u32::MAX),
-                ..Habit::default()
+                ..ScriptProfile::default()
             },
         });
-        each.fold(Habit::default(), Habit::and)
+        each.fold(ScriptProfile::default(), ScriptProfile::and)
     }
 
     /// Records a run of these commands. A script that was slow or heavy once counts as such for its next runs, too.
-    pub fn note(&self, commands: &[Command], run: Habit) {
+    pub fn note(&self, commands: &[Command], run: ScriptProfile) {
         let each = run.takes / u32::try_from(commands.len().max(1)).unwrap_or(u32::MAX);
         let mut by_name = self.by_name.lock();
         for command in commands {
@@ -85,7 +85,7 @@ impl Habits {
                 if by_name.len() >= SCRIPTS_MAX {
                     by_name.clear();
                 }
-                by_name.insert(name.to_vec(), (Habit::default(), 0));
+                by_name.insert(name.to_vec(), (ScriptProfile::default(), 0));
             }
             if let Some((known, heavy)) = by_name.get_mut(name) {
                 *heavy = if run.is_heavy {
@@ -93,7 +93,7 @@ impl Habits {
                 } else {
                     heavy.saturating_sub(1)
                 };
-                *known = Habit {
+                *known = ScriptProfile {
                     takes: each.max(known.takes / 2),
                     is_heavy: *heavy > 0,
                     finds_keys: run.finds_keys,
@@ -110,23 +110,23 @@ mod tests {
 
     #[test]
     fn a_script_is_expected_to_be_quick_only_after_quick_runs() {
-        let (habits, script) = (Habits::default(), [parsed("EVALSHA abc 1 k")]);
-        let run = |micros| Habit {
+        let (profiles, script) = (ScriptProfiles::default(), [parsed("EVALSHA abc 1 k")]);
+        let run = |micros| ScriptProfile {
             takes: Duration::from_micros(micros),
-            ..Habit::default()
+            ..ScriptProfile::default()
         };
-        assert_eq!(habits.of(&script), Habit::UNKNOWN);
+        assert_eq!(profiles.of(&script), ScriptProfile::UNKNOWN);
         for (took, expected) in [(10, 10), (8000, 8000), (10, 4000), (10, 2000)] {
-            habits.note(&script, run(took));
-            assert_eq!(habits.of(&script), run(expected));
+            profiles.note(&script, run(took));
+            assert_eq!(profiles.of(&script), run(expected));
         }
         let both = [script[0].clone(), parsed("RENAME a b")];
-        assert_eq!(habits.of(&both), run(2020));
-        habits.note(&script, Habit::UNKNOWN);
+        assert_eq!(profiles.of(&both), run(2020));
+        profiles.note(&script, ScriptProfile::UNKNOWN);
         for _ in 0..HEAVY_RUNS {
-            assert!(habits.of(&script).is_heavy);
-            habits.note(&script, run(10));
+            assert!(profiles.of(&script).is_heavy);
+            profiles.note(&script, run(10));
         }
-        assert_eq!(habits.of(&script), run(10));
+        assert_eq!(profiles.of(&script), run(10));
     }
 }

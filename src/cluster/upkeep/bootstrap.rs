@@ -31,7 +31,7 @@ pub async fn run(config: Arc<Config>, router: Router) {
         }
         if group.is_leader() {
             let rules = first_rules(&config, &router).await;
-            let found = MapChange::Found(Box::new(first_map(&config, rules)));
+            let found = MapChange::Bootstrap(Box::new(first_map(&config, rules)));
             let found = Request::anonymous(Body::Map(Box::new(found)));
             if let Err(e) = group.propose(found).await {
                 tracing::debug!("the cluster map is not logged yet: {e}");

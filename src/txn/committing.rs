@@ -21,7 +21,7 @@ use quorate_machine::{Decide, Decision, Finish, LARGE_VOTE, Staged};
 const RECORD_EVERY_MS: Millis = 50;
 
 #[derive(Debug)]
-pub(super) struct Telling {
+pub(super) struct Committing {
     attempt: AttemptId,
     deadline: Millis,
     below: u64,
@@ -40,14 +40,14 @@ enum Record {
     Logged,
 }
 
-impl Telling {
+impl Committing {
     pub fn unrecorded(
         attempt: AttemptId,
         participants: Vec<(GroupId, Vec<Reply>)>,
         deadline: Millis,
         below: u64,
-    ) -> Telling {
-        Telling {
+    ) -> Committing {
+        Committing {
             attempt,
             deadline,
             below,
@@ -57,8 +57,12 @@ impl Telling {
         }
     }
 
-    pub fn recorded(attempt: AttemptId, shards: impl Iterator<Item = GroupId>, deadline: Millis) -> Telling {
-        Telling {
+    pub fn recorded(
+        attempt: AttemptId,
+        shards: impl Iterator<Item = GroupId>,
+        deadline: Millis,
+    ) -> Committing {
+        Committing {
             attempt,
             deadline,
             below: 0,
@@ -109,9 +113,11 @@ impl Coordinator {
     /// yet.
     #[must_use]
     pub fn commit(&self, txn: TxnId) -> Option<Decision> {
-        let telling = self.telling.get(&txn)?;
-        match &telling.record {
-            Record::Due(participants) | Record::Sent(participants, _) => Some(telling.decision(participants)),
+        let committing = self.committing.get(&txn)?;
+        match &committing.record {
+            Record::Due(participants) | Record::Sent(participants, _) => {
+                Some(committing.decision(participants))
+            }
             Record::Logged => None,
         }
     }
@@ -127,7 +133,7 @@ impl Coordinator {
         for (txn, staged) in staged {
             // An active transaction learns of the staged attempt from the answer to its own `Stage`.
             let is_known = self.active.contains_key(txn)
-                || self.telling.contains_key(txn)
+                || self.committing.contains_key(txn)
                 || self.moved.contains_key(txn);
             if !is_known {
                 effects.extend(self.resolving.begin(staged.clone(), BTreeMap::new()));
@@ -148,41 +154,44 @@ impl Coordinator {
                 participants,
                 deadline,
             } = decision
-                && !self.telling.contains_key(&txn)
+                && !self.committing.contains_key(&txn)
             {
                 let shards = participants.iter().map(|(shard, _)| *shard);
-                let telling = Telling::recorded(*attempt, shards, *deadline);
-                effects.extend(self.tell(txn, telling, now));
+                let committing = Committing::recorded(*attempt, shards, *deadline);
+                effects.extend(self.tell(txn, committing, now));
             }
         }
         effects
     }
 
-    pub(super) fn tell(&mut self, txn: TxnId, telling: Telling, now: Now) -> Vec<Effect> {
+    pub(super) fn tell(&mut self, txn: TxnId, committing: Committing, now: Now) -> Vec<Effect> {
         let finish = Finish {
-            attempt: telling.attempt,
+            attempt: committing.attempt,
             commit: true,
-            deadline: telling.deadline,
+            deadline: committing.deadline,
         };
-        let told = telling.left.iter().map(|&shard| Effect::Finish { shard, finish });
+        let told = committing
+            .left
+            .iter()
+            .map(|&shard| Effect::Finish { shard, finish });
         let told = told.collect();
-        if self.telling.is_empty() {
+        if self.committing.is_empty() {
             self.recording = now.steady + RECORD_EVERY_MS;
         }
-        self.telling.insert(txn, telling);
+        self.committing.insert(txn, committing);
         told
     }
 
     /// A participant has acknowledged a commit.
     pub fn acknowledged(&mut self, attempt: AttemptId, shard: GroupId) -> Vec<Effect> {
         let txn = attempt.txn;
-        let Some(telling) = self.telling.get_mut(&txn).filter(|t| t.attempt == attempt) else {
+        let Some(committing) = self.committing.get_mut(&txn).filter(|t| t.attempt == attempt) else {
             return Vec::new();
         };
-        telling.acknowledge(shard);
-        match telling.record {
-            Record::Logged if telling.left.is_empty() => {
-                self.telling.remove(&txn);
+        committing.acknowledge(shard);
+        match committing.record {
+            Record::Logged if committing.left.is_empty() => {
+                self.committing.remove(&txn);
                 vec![Effect::Retire { txn }]
             }
             _ => Vec::new(),
@@ -195,28 +204,28 @@ impl Coordinator {
         }
         self.recording = now.steady + RECORD_EVERY_MS;
         let mut effects = Vec::new();
-        for (&txn, telling) in &mut self.telling {
-            let acknowledged = telling.left.is_empty();
-            let Record::Due(participants) = &mut telling.record else {
+        for (&txn, committing) in &mut self.committing {
+            let acknowledged = committing.left.is_empty();
+            let Record::Due(participants) = &mut committing.record else {
                 continue;
             };
             // Wait one more interval for the acknowledgements: then one log entry both records and retires
             // the commit.
-            if !acknowledged && !std::mem::replace(&mut telling.put_off, true) {
+            if !acknowledged && !std::mem::replace(&mut committing.put_off, true) {
                 continue;
             }
             let participants = std::mem::take(participants);
             let decide = Box::new(Decide {
                 txn,
-                deadline: telling.deadline,
-                decision: telling.decision(&participants),
+                deadline: committing.deadline,
+                decision: committing.decision(&participants),
                 refused: None,
                 acknowledged,
             });
-            telling.record = Record::Sent(participants, acknowledged);
+            committing.record = Record::Sent(participants, acknowledged);
             effects.push(Effect::Decide {
                 decide,
-                below: telling.below,
+                below: committing.below,
             });
         }
         effects
@@ -224,16 +233,16 @@ impl Coordinator {
 
     /// The log contains the commit record.
     pub(super) fn note_record(&mut self, txn: TxnId) -> Vec<Effect> {
-        let Some(telling) = self.telling.get_mut(&txn) else {
+        let Some(committing) = self.committing.get_mut(&txn) else {
             return Vec::new();
         };
         // If another leader's record came first, it may not be retired. `recover` handles that.
-        let retired = matches!(telling.record, Record::Sent(_, true));
-        telling.record = Record::Logged;
-        if !telling.left.is_empty() {
+        let retired = matches!(committing.record, Record::Sent(_, true));
+        committing.record = Record::Logged;
+        if !committing.left.is_empty() {
             return Vec::new();
         }
-        self.telling.remove(&txn);
+        self.committing.remove(&txn);
         let retire = (!retired).then_some(Effect::Retire { txn });
         retire.into_iter().collect()
     }
