@@ -29,6 +29,8 @@ mod redis;
 #[path = "golden/resp.rs"]
 #[allow(dead_code)]
 mod resp;
+#[path = "support/skip.rs"]
+mod skip;
 #[path = "acl/trial.rs"]
 mod trial;
 
@@ -53,7 +55,6 @@ fn from_env(name: &str, default: u64) -> u64 {
 #[test]
 fn users_may_do_the_same_as_in_redis() {
     let Some(server) = Server::start() else {
-        eprintln!("skipped: there is no redis-server 7.0 here");
         return;
     };
     let cluster = Cluster::start(3, 2).expect("a cluster");

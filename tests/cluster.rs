@@ -114,6 +114,8 @@ mod server;
 mod settled;
 #[path = "cluster/shards.rs"]
 mod shards;
+#[path = "support/skip.rs"]
+mod skip;
 #[path = "cluster/steer.rs"]
 mod steer;
 #[path = "cluster/streams.rs"]

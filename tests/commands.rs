@@ -15,6 +15,8 @@ mod redis;
 #[path = "golden/resp.rs"]
 #[allow(dead_code)]
 mod resp;
+#[path = "support/skip.rs"]
+mod skip;
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

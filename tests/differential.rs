@@ -20,6 +20,8 @@ mod redis;
 #[path = "golden/resp.rs"]
 #[allow(dead_code)]
 mod resp;
+#[path = "support/skip.rs"]
+mod skip;
 #[path = "differential/templates.rs"]
 mod templates;
 #[path = "differential/times.rs"]
@@ -291,23 +293,15 @@ fn rounds(mut round: impl FnMut(u64) -> Result<usize, String>) {
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));
 }
 
-fn redis() -> Option<Server> {
-    let server = Server::start();
-    if server.is_none() {
-        eprintln!("skipped: there is no redis-server 7.0 here");
-    }
-    server
-}
-
 #[test]
 fn the_state_machine_replies_and_stores_like_redis() {
-    let Some(server) = redis() else { return };
+    let Some(server) = Server::start() else { return };
     rounds(|seed| machine_round(&server, seed));
 }
 
 #[test]
 fn a_cluster_replies_and_stores_like_redis() {
-    let Some(server) = redis() else { return };
+    let Some(server) = Server::start() else { return };
     let cluster = Cluster::start(3, 4).expect("a cluster");
     let mut clocks = Clocks {
         server: &server,

@@ -1,6 +1,6 @@
 //! DUMP and RESTORE: values move between Quorate and a real Redis 7.0 in both directions; payloads of older and newer versions of Redis;
-//! corrupt payloads; exports of all data; backups; files that Redis has saved, and `quorate import`. Those of imports need a `redis-server`;
-//! the others that use one say so and pass where there is none.
+//! corrupt payloads; exports of all data; backups; files that Redis has saved, and `quorate import`.
+//! Tests that use a `redis-server` are skipped where there is none.
 #![allow(clippy::disallowed_methods)] // Clocks: this is no simulation.
 #![expect(clippy::panic, reason = "a test fails by panicking")]
 
@@ -34,5 +34,7 @@ mod redis;
 #[path = "golden/resp.rs"]
 #[allow(dead_code)]
 mod resp;
+#[path = "support/skip.rs"]
+mod skip;
 #[path = "dump/values.rs"]
 mod values;

@@ -16,7 +16,8 @@ import tempfile
 import tomllib
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-MANIFEST = tomllib.loads((ROOT / "Cargo.toml").read_text())["package"]
+CARGO = tomllib.loads((ROOT / "Cargo.toml").read_text())
+MANIFEST = CARGO["package"] | CARGO["workspace"]["package"]
 
 
 def run(*command, **options):
@@ -128,6 +129,7 @@ def check(package, folder):
 
 def main():
     if os.geteuid() != 0 or not shutil.which("dpkg"):
+        assert "QUORATE_TEST_NO_SKIPS" not in os.environ, "this needs dpkg, and root to install packages"
         print("skipped: this needs dpkg, and root to install packages")
         return
     binary = os.environ.get("QUORATE_BIN", ROOT / "target/debug/quorate")

@@ -291,7 +291,7 @@ impl Mount {
         if mount.status().is_ok_and(|status| status.success()) {
             return Some(Mount(at.into()));
         }
-        println!("SKIPPED: mounting a tmpfs needs root, so no read-only disk was tried");
+        crate::skip::skip("mounting a tmpfs needs root, so no read-only disk was tried");
         None
     }
 

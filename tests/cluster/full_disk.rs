@@ -31,7 +31,7 @@ fn may_mount(test: &str) -> bool {
     };
     let tried = mounts(&["mount", "-t", "tmpfs", "quorate", "/mnt"]).output();
     if !tried.is_ok_and(|output| output.status.success()) {
-        println!("skipped: mounting file systems takes root and `unshare -m`");
+        crate::skip::skip("mounting file systems takes root and `unshare -m`");
         return false;
     }
     let program = std::env::current_exe().expect("this program has a path");

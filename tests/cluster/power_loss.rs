@@ -43,7 +43,7 @@ impl Machines {
             .status();
         match built {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                println!("SKIPPED: power loss needs a C compiler, and there is no `cc`");
+                crate::skip::skip("power loss needs a C compiler, and there is no `cc`");
                 None
             }
             Err(e) => panic!("cc: {e}"),

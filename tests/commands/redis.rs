@@ -72,7 +72,6 @@ fn rows(reply: Reply, all: &mut BTreeMap<String, Vec<String>>) {
 
 fn redis() -> Option<(Server, Connection)> {
     let Some(server) = Server::start() else {
-        eprintln!("skipped: there is no redis-server 7.0 here");
         return None;
     };
     let connection = Connection::open(server.addr, Protocol::Resp3);

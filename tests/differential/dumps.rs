@@ -43,7 +43,6 @@ fn dumped(connection: &mut Connection) -> Vec<u8> {
 #[test]
 fn function_dumps_are_exchangeable_with_redis() {
     let Some(server) = Server::start() else {
-        println!("SKIPPED: there is no redis-server 7.0 here");
         return;
     };
     let cluster = Cluster::start(3, 2).expect("a cluster starts");

@@ -30,15 +30,16 @@ pub struct Connection {
 }
 
 impl Server {
-    /// `None` if there is no Redis 7.0 on this machine.
+    /// `None` if there is no Redis 7.0 on this machine. The test is then reported as skipped.
     pub fn start() -> Option<Server> {
         Server::start_with(None)
     }
 
     /// As [`Server::start`], with the data in an RDB file.
     pub fn start_with(data: Option<&Path>) -> Option<Server> {
-        let version = Command::new("redis-server").arg("--version").output().ok()?;
-        if !String::from_utf8_lossy(&version.stdout).contains("v=7.0.") {
+        let version = Command::new("redis-server").arg("--version").output();
+        if !version.is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains("v=7.0.")) {
+            crate::skip::skip("there is no redis-server 7.0 on the PATH");
             return None;
         }
         let folder = TempDir::new().expect("a temporary folder");

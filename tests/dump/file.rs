@@ -61,7 +61,6 @@ fn compare(entry: &Entry, redis: &mut Connection, quorate: &mut Machine) {
 #[test]
 fn every_key_that_redis_has_saved_is_read() {
     let Some(server) = Server::start() else {
-        eprintln!("skipped: there is no redis-server 7.0 here");
         return;
     };
     let redis = &mut Connection::open(server.addr, Protocol::Resp2);

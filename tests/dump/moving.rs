@@ -13,14 +13,6 @@ use crate::values::{KINDS, assert_same, make, whole};
 
 const ROUNDS: u64 = 25;
 
-fn redis() -> Option<Server> {
-    let server = Server::start();
-    if server.is_none() {
-        eprintln!("skipped: there is no redis-server 7.0 here");
-    }
-    server
-}
-
 fn bulk(reply: Reply) -> Vec<u8> {
     match reply {
         Reply::Bulk(bytes) => bytes,
@@ -36,7 +28,7 @@ fn restore(key: &str, payload: Vec<u8>) -> Vec<Vec<u8>> {
 
 #[test]
 fn random_values_move_from_redis_to_quorate_and_back() {
-    let Some(server) = redis() else { return };
+    let Some(server) = Server::start() else { return };
     let mut redis = Connection::open(server.addr, Protocol::Resp3);
     // With this setting, Redis checks whole payloads.
     redis.call(&words(&["CONFIG", "SET", "sanitize-dump-payload", "yes"]));
@@ -81,7 +73,7 @@ fn random_values_move_from_redis_to_quorate_and_back() {
 
 #[test]
 fn small_values_are_dumped_to_the_same_bytes_as_by_redis() {
-    let Some(server) = redis() else { return };
+    let Some(server) = Server::start() else { return };
     let mut redis = Connection::open(server.addr, Protocol::Resp3);
     let mut quorate = Machine::default();
     let makes: [&[&str]; 14] = [
@@ -151,7 +143,7 @@ fn moved(from: &mut Connection, to: &mut Connection) -> usize {
 
 #[test]
 fn dump_and_restore_move_all_keys_from_redis_through_a_cluster_to_redis() {
-    let (Some(old), Some(new)) = (redis(), redis()) else {
+    let (Some(old), Some(new)) = (Server::start(), Server::start()) else {
         return;
     };
     let cluster = Cluster::start(3, 4).expect("a cluster");

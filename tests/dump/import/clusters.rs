@@ -88,6 +88,9 @@ fn assert_equal(masters: &mut [Redis], target: &mut Target) {
 
 #[test]
 fn a_cluster_is_followed_from_a_replica_through_an_interruption_and_a_failover() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut target, mut nodes) = (Target::start(1, 2), cluster(4));
     let first = id(&mut nodes[0]);
     nodes[3].run(&[&format!("CLUSTER REPLICATE {first}")]);
@@ -119,6 +122,9 @@ fn a_cluster_is_followed_from_a_replica_through_an_interruption_and_a_failover()
 
 #[test]
 fn a_cluster_is_copied_whole_and_not_while_slots_move_or_masters_are_emptied() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut target, mut nodes) = (Target::start(1, 2), cluster(3));
     let from = nodes[1].url();
     for flags in [&[][..], &["--scan", "--replace"]] {

@@ -85,6 +85,9 @@ fn assert_equal(redis: &mut Connection, quorate: &mut Connection) {
 
 #[test]
 fn a_redis_that_is_written_to_moves_without_a_lost_or_doubled_change() {
+    if !Redis::is_installed() {
+        return;
+    }
     const ALL: [&str; 2] = ["--compare", "all"];
     let (mut redis, mut target) = (Redis::start(""), Target::start(3, 2));
     fill(&mut redis.connection);
@@ -119,6 +122,9 @@ fn a_redis_that_is_written_to_moves_without_a_lost_or_doubled_change() {
 /// Redis caches the estimate in the string, and the cluster doesn't. The comparison took that for a difference, and ended the import.
 #[test]
 fn hyperloglogs_that_are_used_meanwhile_compare_as_equal() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut redis, mut target) = (Redis::start(""), Target::start(1, 1));
     redis.run(&["PFADD counted a b c", "PFADD growing a b c"]);
     let mut import = target.follow(&redis.url(), &[]);
@@ -131,6 +137,9 @@ fn hyperloglogs_that_are_used_meanwhile_compare_as_equal() {
 /// Redis sends such trimming in a form that it refuses from clients.
 #[test]
 fn streams_that_are_trimmed_with_a_limit_are_followed() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut redis, mut target) = (Redis::start("stream-node-max-entries 2"), Target::start(1, 1));
     let mut import = target.follow(&redis.url(), &[]);
     for _ in 0..9 {

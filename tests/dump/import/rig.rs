@@ -59,6 +59,15 @@ pub struct Redis {
 }
 
 impl Redis {
+    /// If it isn't, the test is reported as skipped.
+    pub fn is_installed() -> bool {
+        let is_there = Command::new("redis-server").arg("--version").output().is_ok();
+        if !is_there {
+            crate::skip::skip("there is no redis-server on the PATH");
+        }
+        is_there
+    }
+
     /// `config` are further lines of its config file.
     pub fn start(config: &str) -> Redis {
         Redis::launch(&format!("save \"\"\nrepl-diskless-sync-delay 0\n{config}"), &[])
@@ -76,7 +85,7 @@ impl Redis {
         let mut server = Command::new("redis-server");
         server.arg("redis.conf").args(flags).current_dir(folder.path());
         let process = server.stdout(Stdio::null()).spawn();
-        let mut process = Process(process.expect("these tests need a redis-server"));
+        let mut process = Process(process.expect("redis-server starts"));
         until("redis-server listens", || {
             assert!(
                 process.0.try_wait().is_ok_and(|code| code.is_none()),

@@ -9,6 +9,9 @@ use super::rig::{Redis, Target, free_port};
 
 #[test]
 fn what_an_interrupted_import_has_received_is_not_taken_for_another_server() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut first, mut second, mut target) = (Redis::start(""), Redis::start(""), Target::start(1, 1));
     // The import stops at the key that has the name of its own.
     first.run(&[
@@ -36,6 +39,9 @@ fn what_an_interrupted_import_has_received_is_not_taken_for_another_server() {
 
 #[test]
 fn changes_from_a_replica_go_to_their_database_and_one_without_its_master_is_refused() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut master, mut target) = (Redis::start(""), Target::start(1, 1));
     let mut replica = Redis::start(&format!("replicaof 127.0.0.1 {}", master.addr.port()));
     replica.wait_for("INFO replication", "master_link_status:up");
@@ -56,6 +62,9 @@ fn changes_from_a_replica_go_to_their_database_and_one_without_its_master_is_ref
 
 #[test]
 fn no_dump_stays_at_a_server_that_saves_nothing() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut redis, target) = (Redis::start(""), Target::start(1, 1));
     redis.run(&["SET k v"]);
     let dump = redis.folder.path().join("dump.rdb");
@@ -73,6 +82,9 @@ fn no_dump_stays_at_a_server_that_saves_nothing() {
 
 #[test]
 fn a_server_that_wants_a_certificate_gets_one() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut target, now, port) = (Target::start(1, 1), system_clock()(), free_port());
     let authority = Authority::new("test", now).expect("an authority");
     let own = authority.for_node("old", &[], "old", now).expect("a certificate");
@@ -98,6 +110,9 @@ fn a_server_that_wants_a_certificate_gets_one() {
 
 #[test]
 fn a_sentinel_leads_to_its_master() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut master, mut target) = (Redis::start(""), Target::start(1, 1));
     master.run(&["SET k v", "CONFIG SET requirepass secret"]);
     let watch = format!("sentinel monitor main 127.0.0.1 {} 1", master.addr.port());
@@ -122,6 +137,9 @@ fn a_sentinel_leads_to_its_master() {
 
 #[test]
 fn functions_that_may_not_be_read_are_not_left_out_silently() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut redis, target) = (Redis::start(""), Target::start(1, 1));
     redis.run(&["SET k v", "ACL SETUSER default -function"]);
     target
@@ -131,6 +149,9 @@ fn functions_that_may_not_be_read_are_not_left_out_silently() {
 
 #[test]
 fn an_import_of_the_last_release_is_begun_again() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut redis, mut target) = (Redis::start(""), Target::start(1, 1));
     redis.run(&["SET k v"]);
     drop(target.follow(&redis.url(), &[]));

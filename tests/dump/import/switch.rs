@@ -21,6 +21,9 @@ fn falsify_later_key(redis: &mut Redis, target: &mut Target) {
 
 #[test]
 fn keys_that_were_made_after_the_dump_are_compared() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut redis, mut target, mut import) = following(&["--compare", "all"]);
     falsify_later_key(&mut redis, &mut target);
     import.signal("-INT");
@@ -31,6 +34,9 @@ fn keys_that_were_made_after_the_dump_are_compared() {
 
 #[test]
 fn keys_that_were_made_after_the_comparison_are_compared_at_the_switch() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut redis, mut target, mut import) = following(&[]);
     import.prepare();
     falsify_later_key(&mut redis, &mut target);
@@ -39,6 +45,9 @@ fn keys_that_were_made_after_the_comparison_are_compared_at_the_switch() {
 
 #[test]
 fn keys_that_only_one_side_has_are_found_by_their_number() {
+    if !Redis::is_installed() {
+        return;
+    }
     for (line, count) in [("SET extra 1", "has 2 keys"), ("DEL first", "has 0 keys")] {
         let (_redis, mut target, mut import) = following(&[]);
         import.prepare();
@@ -49,6 +58,9 @@ fn keys_that_only_one_side_has_are_found_by_their_number() {
 
 #[test]
 fn a_server_that_ends_before_the_switch_may_have_had_more() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (redis, _target, mut import) = following(&[]);
     import.prepare();
     drop(redis);
@@ -57,6 +69,9 @@ fn a_server_that_ends_before_the_switch_may_have_had_more() {
 
 #[test]
 fn keys_that_change_all_the_time_delay_only_the_end() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut redis, mut target, mut import) = following(&[]);
     let mut client = Connection::open(redis.addr, Protocol::Resp3);
     let writer = Writer::start(move |n| {
@@ -77,6 +92,9 @@ fn keys_that_change_all_the_time_delay_only_the_end() {
 
 #[test]
 fn a_key_that_expires_before_its_prolongation_arrives_is_not_lost() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut redis, mut target, mut import) = following(&["--compare", "none"]);
     import.prepare();
     // The changes wait until the first expiry has passed.
@@ -96,6 +114,9 @@ fn a_key_that_expires_before_its_prolongation_arrives_is_not_lost() {
 
 #[test]
 fn what_was_left_out_before_an_interruption_still_counts() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut redis, mut target, import) = following(&["--merge", "--skip"]);
     redis.run(&["FLUSHDB", "SET later 1"]);
     target.wait_for("GET later", "\"1\"");
@@ -109,6 +130,9 @@ fn what_was_left_out_before_an_interruption_still_counts() {
 
 #[test]
 fn a_database_that_the_server_begins_to_use_must_be_empty_too() {
+    if !Redis::is_installed() {
+        return;
+    }
     let (mut redis, mut target, import) = following(&[]);
     target.ask("SELECT 5");
     target.ask("RPUSH list own");
