@@ -43,6 +43,7 @@
 //!
 //! `examples/` has a shop, workers that share jobs, a rate limiter and a leader election. `src/ARCHITECTURE.md` describes the server.
 
+#![warn(unreachable_pub)]
 #![forbid(unsafe_code)]
 // A session's future contains all futures down to the Raft core. Proving that it is `Send` exceeds the default limit of 128.
 #![recursion_limit = "256"]

@@ -2,6 +2,7 @@
 //!
 //! Nothing here does I/O, reads a clock or uses random numbers.
 
+#![warn(unreachable_pub)]
 // The client alone uses only a part of it.
 #![cfg_attr(not(feature = "server"), allow(dead_code))]
 

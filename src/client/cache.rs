@@ -148,7 +148,7 @@ impl Places {
 }
 
 impl Cache {
-    pub fn new(bytes_max: usize) -> Cache {
+    pub(crate) fn new(bytes_max: usize) -> Cache {
         Cache {
             bytes_max,
             places: Mutex::default(),
@@ -156,7 +156,7 @@ impl Cache {
     }
 
     /// The copy of the reply, or else the place for it.
-    pub fn find(&self, key: &[u8], request: &Request) -> Result<Value, CacheSlot> {
+    pub(crate) fn find(&self, key: &[u8], request: &Request) -> Result<Value, CacheSlot> {
         let now = Instant::now();
         let mut places = self.places.lock();
         places.make_room(self.bytes_max, now);
@@ -183,7 +183,7 @@ impl Cache {
     }
 
     /// Keeps a reply, if nothing has removed its place meanwhile.
-    pub fn keep(&self, place: &CacheSlot, request: &Request, reply: &Value) {
+    pub(crate) fn keep(&self, place: &CacheSlot, request: &Request, reply: &Value) {
         let (reply, size) = copied(reply);
         // A value this large would displace too many others.
         if size > self.bytes_max / 8 {
@@ -205,7 +205,7 @@ impl Cache {
     }
 
     /// Removes a key, or with `None` all.
-    pub fn forget(&self, key: Option<&[u8]>) {
+    pub(crate) fn forget(&self, key: Option<&[u8]>) {
         let mut places = self.places.lock();
         match key {
             Some(key) => places.remove(key),
@@ -220,7 +220,7 @@ impl Cache {
     }
 
     /// Takes a message that answers no request.
-    pub fn hear(&self, message: &[Value]) {
+    pub(crate) fn hear(&self, message: &[Value]) {
         let [kind, keys] = message else {
             return;
         };
@@ -246,7 +246,7 @@ pub(super) struct Writes<'a> {
 }
 
 impl Cache {
-    pub fn writes<'a>(&self, requests: impl IntoIterator<Item = &'a Request>) -> Writes<'_> {
+    pub(crate) fn writes<'a>(&self, requests: impl IntoIterator<Item = &'a Request>) -> Writes<'_> {
         let mut keys = Vec::new();
         for request in requests.into_iter().filter(|request| !request.is_plain_read()) {
             let before = keys.len();

@@ -33,7 +33,7 @@ pub(super) struct Reach {
 }
 
 impl Reach {
-    pub fn new(network: Arc<dyn Network>, credentials: Option<Credentials>) -> Reach {
+    pub(crate) fn new(network: Arc<dyn Network>, credentials: Option<Credentials>) -> Reach {
         Reach {
             network,
             credentials,
@@ -44,7 +44,7 @@ impl Reach {
     }
 
     /// The same for another client, with a cache of this size. 0: none.
-    pub fn again(&self, database: u16, cache_bytes: usize) -> Reach {
+    pub(crate) fn again(&self, database: u16, cache_bytes: usize) -> Reach {
         Reach {
             network: Arc::clone(&self.network),
             credentials: self.credentials.clone(),
@@ -54,7 +54,7 @@ impl Reach {
         }
     }
 
-    pub fn cache_bytes(&self) -> usize {
+    pub(crate) fn cache_bytes(&self) -> usize {
         self.cache.as_ref().map_or(0, |cache| cache.bytes_max)
     }
 }
@@ -78,7 +78,7 @@ const CONNECTING: Duration = Duration::from_secs(3);
 
 impl Connection {
     /// A connection on which nothing was said yet. Must be called in a runtime.
-    pub fn over(stream: Stream) -> Connection {
+    pub(crate) fn over(stream: Stream) -> Connection {
         Connection {
             stream,
             input: BytesMut::new(),
@@ -90,7 +90,7 @@ impl Connection {
     }
 
     /// The address of its node.
-    pub fn address(&self) -> Option<&Arc<str>> {
+    pub(crate) fn address(&self) -> Option<&Arc<str>> {
         self.node.as_ref().map(|(_, address)| address)
     }
 
@@ -98,7 +98,7 @@ impl Connection {
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidInput`] if the user, the password or the database is wrong, so that no other node would accept it.
-    pub async fn open(reach: &Arc<Reach>, address: &str) -> io::Result<Connection> {
+    pub(crate) async fn open(reach: &Arc<Reach>, address: &str) -> io::Result<Connection> {
         let opened = timeout(CONNECTING, Connection::log_in(reach, address)).await;
         let mut connection = opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         connection.node = Some((Arc::clone(reach), address.into()));
@@ -143,7 +143,7 @@ impl Connection {
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidInput`] if the user has no right to it.
-    pub async fn track(&mut self) -> io::Result<()> {
+    pub(crate) async fn track(&mut self) -> io::Result<()> {
         let track = Request::read("CLIENT TRACKING").arg("ON");
         match timeout(CONNECTING, self.ask(&[&track])).await {
             Ok(Ok(Value::Error(why))) => {
@@ -162,13 +162,13 @@ impl Connection {
     }
 
     /// Whether the node hasn't closed the connection while nobody used it.
-    pub fn is_open(&mut self) -> bool {
+    pub(crate) fn is_open(&mut self) -> bool {
         let reading = pin!(self.stream.read_buf(&mut self.input));
         reading.poll(&mut Context::from_waker(Waker::noop())).is_pending()
     }
 
     /// True if all replies have been read, so that another call may use the connection.
-    pub fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         self.owed == 0 && self.input.is_empty() && !self.decoder.is_inside()
     }
 
@@ -177,7 +177,7 @@ impl Connection {
     ///
     /// # Errors
     /// The connection broke, or the node hangs. The requests may have been executed.
-    pub async fn ask(&mut self, requests: &[&Request]) -> io::Result<Value> {
+    pub(crate) async fn ask(&mut self, requests: &[&Request]) -> io::Result<Value> {
         let Some((reach, address)) = self.node.clone() else {
             return self.exchange(requests).await;
         };
@@ -218,7 +218,7 @@ impl Connection {
     ///
     /// # Errors
     /// The connection broke.
-    pub async fn read(&mut self) -> io::Result<Value> {
+    pub(crate) async fn read(&mut self) -> io::Result<Value> {
         loop {
             if let Some(reply) = self.decoder.next(&mut self.input)? {
                 return Ok(reply);
@@ -264,7 +264,7 @@ pub(super) mod tests {
         }
     }
 
-    pub fn reach(is_there: bool) -> Arc<Reach> {
+    pub(crate) fn reach(is_there: bool) -> Arc<Reach> {
         Arc::new(Reach::new(Arc::new(Mock { is_there }), None))
     }
 

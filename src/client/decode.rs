@@ -103,17 +103,17 @@ impl Kind {
 
 impl Decoder {
     /// How many bytes are missing for the string that has begun. Reserving them at once saves copies.
-    pub fn missing(&self, input: &BytesMut) -> usize {
+    pub(crate) fn missing(&self, input: &BytesMut) -> usize {
         self.wanted.saturating_sub(input.len())
     }
 
     /// Whether a reply has begun and not ended.
-    pub fn is_inside(&self) -> bool {
+    pub(crate) fn is_inside(&self) -> bool {
         !self.open.is_empty()
     }
 
     /// Takes the next reply from the input. `None`: it isn't complete yet.
-    pub fn next(&mut self, input: &mut BytesMut) -> io::Result<Option<Value>> {
+    pub(crate) fn next(&mut self, input: &mut BytesMut) -> io::Result<Option<Value>> {
         while input.len() >= self.wanted.max(1) {
             let before = input.len();
             let Some(part) = self.part(input)? else {

@@ -170,7 +170,7 @@ impl Drop for Link {
 
 impl Link {
     /// Shares a connection from now on. Must be called in a runtime, which has to run for as long as the link is used.
-    pub fn begin(connection: Connection, reach: Arc<Reach>, address: &str) -> Link {
+    pub(crate) fn begin(connection: Connection, reach: Arc<Reach>, address: &str) -> Link {
         let queue = Arc::new(Mutex::new(Queue::default()));
         let driver = Driver {
             queue: Arc::clone(&queue),
@@ -195,12 +195,12 @@ impl Link {
     }
 
     /// From now on, holds requests back until the callers of those before have their replies.
-    pub fn gather(&self) {
+    pub(crate) fn gather(&self) {
         self.queue.lock().gathers = true;
     }
 
     /// Whether requests can still be sent.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.queue.lock().ended.is_none()
     }
 
@@ -208,7 +208,7 @@ impl Link {
     ///
     /// # Errors
     /// The request wasn't sent.
-    pub fn send(
+    pub(crate) fn send(
         &self,
         (time, skips): (Duration, usize),
         encode: impl FnOnce(&mut Vec<u8>),

@@ -123,7 +123,7 @@ fn address_of(host: &str, port: u16) -> String {
 
 impl Nodes {
     /// `addresses` must have one.
-    pub fn new(runtime: runtime::Id, reach: Arc<Reach>, addresses: &[String]) -> Nodes {
+    pub(crate) fn new(runtime: runtime::Id, reach: Arc<Reach>, addresses: &[String]) -> Nodes {
         Nodes {
             runtime,
             lines: Arc::default(),
@@ -143,14 +143,14 @@ impl Nodes {
     }
 
     /// Whether a link is open.
-    pub fn is_in_use(&self) -> bool {
+    pub(crate) fn is_in_use(&self) -> bool {
         let table = self.table.read();
         let mut links = table.places.iter().flat_map(|place| place.links.iter().flatten());
         links.any(Link::is_open)
     }
 
     /// The addresses that the program has named, and then those that nodes have told.
-    pub fn addresses(&self) -> Vec<Arc<str>> {
+    pub(crate) fn addresses(&self) -> Vec<Arc<str>> {
         let table = self.table.read();
         table
             .places
@@ -160,7 +160,7 @@ impl Nodes {
     }
 
     /// Asks for the other nodes in the background, unless one has told of them.
-    pub fn look_once(self: &Arc<Self>) {
+    pub(crate) fn look_once(self: &Arc<Self>) {
         if self.table.read().leaders.is_empty() {
             self.look(self.millis(Instant::now()));
         }
@@ -171,17 +171,17 @@ impl Nodes {
     }
 
     /// Notes that `QUORATE CALL` was refused. It is tried again later, since clusters are upgraded and users get rights.
-    pub fn note_refused_call(&self) {
+    pub(crate) fn note_refused_call(&self) {
         let until = self.millis(Instant::now()) + WITHOUT_CALL;
         self.without_call_until.store(until, Ordering::Relaxed);
     }
 
-    pub fn lacks_call(&self, now: Instant) -> bool {
+    pub(crate) fn lacks_call(&self, now: Instant) -> bool {
         self.millis(now) < self.without_call_until.load(Ordering::Relaxed)
     }
 
     /// Sends a request and waits for its reply, of which the one after `skips` others counts.
-    pub async fn ask(
+    pub(crate) async fn ask(
         self: &Arc<Self>,
         (request, skips): (&Request, usize),
         stamp: Option<Stamp>,
@@ -324,7 +324,7 @@ impl Nodes {
 
     /// Makes another node the home, because this one is cut off from the others. It has to be one to which there is a link, or the next
     /// request would come back here. If there is none, the client connects to the others, so that the next error leads to one of them.
-    pub fn leave_home(self: &Arc<Self>) {
+    pub(crate) fn leave_home(self: &Arc<Self>) {
         let millis = self.millis(Instant::now());
         // Many tasks get the same error. If each of them chose the next home, they could end at this one again.
         if !is_turn(&self.next_leave, millis, LEAVE_EVERY) {
@@ -367,7 +367,7 @@ impl Nodes {
             let now = Instant::now();
             let request = Request::read("QUORATE").arg("ROUTES");
             let asked = nodes.send((Lane::Reads, None), now, (ROUTES_TIMEOUT, 0), |out| {
-                request.encode(out)
+                request.encode(out);
             });
             let Some(Ok(answer)) = asked else {
                 // Without a link for reads, only writers need the routes.
@@ -384,7 +384,7 @@ impl Nodes {
         let now = Instant::now();
         if Box::pin(self.find_home(Lane::Reads, now)).await.is_ok()
             && let Some(Ok(answer)) = self.send((Lane::Reads, None), now, (ROUTES_TIMEOUT, 0), |out| {
-                request.encode(out)
+                request.encode(out);
             })
             && let Ok(routes) = answer.await
         {

@@ -69,7 +69,7 @@ impl Drop for Numbered<'_> {
 
 impl Numbered<'_> {
     /// The next number. One that stays open for long would make the cluster keep the replies to all later ones, so these get a new session.
-    pub fn new(numbers: &Mutex<Numbers>) -> Numbered<'_> {
+    pub(crate) fn new(numbers: &Mutex<Numbers>) -> Numbered<'_> {
         let mut known = numbers.lock();
         while let Some(&(since, seq)) = known.unknown.front()
             && since.elapsed() >= ASKED_WITHIN
@@ -96,14 +96,14 @@ impl Numbered<'_> {
     }
 
     /// The caller won't hear the outcome. The number stays open for a while, or the cluster would forget what became of it.
-    pub fn note_unknown(&mut self) {
+    pub(crate) fn note_unknown(&mut self) {
         self.is_unknown = true;
     }
 }
 
 impl Stamp {
     /// Appends the three arguments by which `QUORATE ONCE` and `CALL` number a request.
-    pub fn encode(self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
         string(out, format!("{:x}", self.id.session).as_bytes());
         for number in [self.id.seq, self.below] {
             let mut digits = [0; 20];
@@ -116,7 +116,7 @@ impl Stamp {
     }
 
     /// `QUORATE ONCE`, which gives the next command on the connection its id.
-    pub fn once(self) -> Request {
+    pub(crate) fn once(self) -> Request {
         let session = format!("{:x}", self.id.session);
         Request::read("QUORATE").arg(("ONCE", session, self.id.seq, self.below))
     }

@@ -30,7 +30,7 @@ pub(super) struct BlockingConnection {
 }
 
 impl BlockingConnection {
-    pub fn new(client: Client) -> BlockingConnection {
+    pub(crate) fn new(client: Client) -> BlockingConnection {
         BlockingConnection {
             client,
             connection: None,
@@ -44,7 +44,7 @@ impl BlockingConnection {
     ///
     /// # Errors
     /// The request had no effect, also after further tries.
-    pub async fn ask(&mut self, request: &Request) -> Result<Option<Value>> {
+    pub(crate) async fn ask(&mut self, request: &Request) -> Result<Option<Value>> {
         let mut end = None;
         loop {
             let exchanged = self.exchange(request).await;

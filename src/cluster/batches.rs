@@ -20,13 +20,13 @@ use quorate_base::{Reply, Result};
 use quorate_txn::{Execution, Outcome, Work};
 
 /// Most transactions in one batch.
-pub const JOBS_MAX: usize = 256;
+pub(crate) const JOBS_MAX: usize = 256;
 /// Most batches of a gateway that are under way on one shard.
 const OVERLAP_MAX: usize = 8;
 
 /// Transactions that usually need the same shards, so that one that can't be reached holds up only those that need it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
+pub(crate) enum Lane {
     /// All keys are on this shard.
     Shard(u16),
     /// The keys are on several shards.
@@ -53,7 +53,7 @@ impl Lane {
 }
 
 /// A transaction to run at this gateway.
-pub struct Job {
+pub(crate) struct Job {
     pub request: Execution,
     /// The keys that the commands name, and those that earlier runs have found.
     pub keys: Vec<Bytes>,
@@ -67,13 +67,13 @@ pub struct Job {
 }
 
 /// A transaction that waits, and where its outcome goes, with what was sent for it.
-pub struct Queued {
+pub(crate) struct Queued {
     pub job: Job,
     pub answer: oneshot::Sender<(Result<Outcome>, Arc<[Sent]>)>,
 }
 
 /// A transaction without conditions that waits to be committed together with others (`execute/together.rs`).
-pub struct Merged {
+pub(crate) struct Merged {
     pub work: BTreeMap<u16, Work>,
     /// See `WriteOptions` in `execute/mod.rs`.
     pub more: Duration,
@@ -83,7 +83,7 @@ pub struct Merged {
 
 /// The lanes of a node.
 #[derive(Default)]
-pub struct Batches {
+pub(crate) struct Batches {
     /// A lane is here as long as it has a task.
     lanes: Mutex<BTreeMap<Lane, Traffic>>,
     /// Notified when a transaction enters any lane.
@@ -134,7 +134,7 @@ impl Traffic {
 
 /// A batch's place in its lane, which [`Batches::leave`] frees.
 #[must_use]
-pub struct Taken {
+pub(crate) struct Taken {
     keys: Vec<Bytes>,
 }
 
@@ -155,7 +155,7 @@ type Answer = oneshot::Sender<Committed>;
 impl Batches {
     /// Adds a transaction to a lane. Returns true if the caller has to start a task for the lane.
     #[must_use]
-    pub fn enter(&self, lane: &Lane, queued: Queued) -> bool {
+    pub(crate) fn enter(&self, lane: &Lane, queued: Queued) -> bool {
         let mut lanes = self.lanes.lock();
         let traffic = lanes.entry(lane.clone()).or_default();
         let has_room = traffic.tasks == traffic.batches && traffic.tasks < lane.width();
@@ -167,7 +167,7 @@ impl Batches {
     }
 
     /// Returns when a transaction waits in the lane.
-    pub async fn any_in(&self, lane: &Lane) {
+    pub(crate) async fn any_in(&self, lane: &Lane) {
         loop {
             let entered = self.entered.notified();
             if self
@@ -185,7 +185,7 @@ impl Batches {
     /// Takes the transactions for a task's next batch. If there are none, the task has to end: those that still wait are taken by a task
     /// that has a batch now.
     #[must_use]
-    pub fn take(&self, lane: &Lane) -> Option<(Vec<Queued>, Taken)> {
+    pub(crate) fn take(&self, lane: &Lane) -> Option<(Vec<Queued>, Taken)> {
         let mut lanes = self.lanes.lock();
         let traffic = lanes.get_mut(lane)?;
         let batch = traffic.take_free();
@@ -206,7 +206,7 @@ impl Batches {
     }
 
     /// Lets other batches have the keys of this one. Its task has to call [`Batches::take`] next.
-    pub fn leave(&self, lane: &Lane, taken: Taken) {
+    pub(crate) fn leave(&self, lane: &Lane, taken: Taken) {
         if let Some(traffic) = self.lanes.lock().get_mut(lane) {
             traffic.batches -= 1;
             for key in taken.keys {
@@ -217,7 +217,7 @@ impl Batches {
 
     /// Takes the transactions that have come since and that can still join a batch.
     #[must_use]
-    pub fn take_more(&self, lane: &Lane, room: usize, can_join: impl Fn(&Job) -> bool) -> Vec<Queued> {
+    pub(crate) fn take_more(&self, lane: &Lane, room: usize, can_join: impl Fn(&Job) -> bool) -> Vec<Queued> {
         let mut lanes = self.lanes.lock();
         let Some(Traffic { waiting: queue, .. }) = lanes.get_mut(lane) else {
             return Vec::new();
@@ -233,7 +233,7 @@ impl Batches {
     }
 
     /// Counts a transaction without conditions as under way, and returns `None`. If there are many, it has to wait instead.
-    pub fn begin_plain(
+    pub(crate) fn begin_plain(
         &self,
         waiting: impl FnOnce(Answer) -> Merged,
     ) -> Option<oneshot::Receiver<Committed>> {
@@ -249,7 +249,7 @@ impl Batches {
 
     /// Must be called when such a transaction has ended. Returns those that take its place, as one.
     #[must_use]
-    pub fn end_plain(&self) -> Vec<Merged> {
+    pub(crate) fn end_plain(&self) -> Vec<Merged> {
         let mut plain = self.plain.lock();
         let count = plain.waiting.len().min(JOBS_MAX);
         let next: Vec<Merged> = plain.waiting.drain(..count).collect();

@@ -25,7 +25,7 @@ type Name = (u64, GroupId);
 
 /// Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Copies {
+pub(crate) struct Copies {
     kept: Arc<Mutex<BTreeMap<Name, Kept>>>,
 }
 
@@ -62,7 +62,7 @@ impl Encoded {
 
 impl Copies {
     /// Answers a request about a shard.
-    pub async fn answer(&self, router: &Router, shard: GroupId, request: CopyRequest) -> PeerReply {
+    pub(crate) async fn answer(&self, router: &Router, shard: GroupId, request: CopyRequest) -> PeerReply {
         match request {
             CopyRequest::Keep {
                 id,

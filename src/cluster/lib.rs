@@ -36,6 +36,7 @@
 //! Not here: the clients' protocols, sessions and connection commands (`gateway/`); what a log entry does to the
 //! state (`machine/`); the rules of two-phase commit (`txn/`).
 
+#![warn(unreachable_pub)]
 // A session's future contains all futures down to the Raft core. Proving that it is `Send` exceeds the default limit of 128.
 #![recursion_limit = "256"]
 

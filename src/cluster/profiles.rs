@@ -20,7 +20,7 @@ const COMMAND: Duration = Duration::from_micros(10);
 
 /// What a run of some commands was like, or is expected to be like.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ScriptProfile {
+pub(crate) struct ScriptProfile {
     pub takes: Duration,
     /// It needs a thread of its own, for example because it waits for other nodes or uses large values.
     pub is_heavy: bool,
@@ -38,7 +38,7 @@ impl ScriptProfile {
 
     /// The profile of both, one after the other.
     #[must_use]
-    pub fn and(self, next: ScriptProfile) -> ScriptProfile {
+    pub(crate) fn and(self, next: ScriptProfile) -> ScriptProfile {
         ScriptProfile {
             takes: self.takes + next.takes,
             is_heavy: self.is_heavy || next.is_heavy,
@@ -48,7 +48,7 @@ impl ScriptProfile {
 }
 
 #[derive(Debug, Default)]
-pub struct ScriptProfiles {
+pub(crate) struct ScriptProfiles {
     /// With the number of runs for which the script still counts as heavy.
     by_name: Mutex<BTreeMap<Vec<u8>, (ScriptProfile, u32)>>,
 }
@@ -60,7 +60,7 @@ fn name(eval: &Eval) -> &[u8] {
 impl ScriptProfiles {
     /// What to expect of these commands.
     #[must_use]
-    pub fn of(&self, commands: &[Command]) -> ScriptProfile {
+    pub(crate) fn of(&self, commands: &[Command]) -> ScriptProfile {
         let by_name = self.by_name.lock();
         let each = commands.iter().map(|command| match command {
             Command::Eval(eval) => by_name
@@ -75,7 +75,7 @@ impl ScriptProfiles {
     }
 
     /// Records a run of these commands. A script that was slow or heavy once counts as such for its next runs, too.
-    pub fn note(&self, commands: &[Command], run: ScriptProfile) {
+    pub(crate) fn note(&self, commands: &[Command], run: ScriptProfile) {
         let each = run.takes / u32::try_from(commands.len().max(1)).unwrap_or(u32::MAX);
         let mut by_name = self.by_name.lock();
         for command in commands {

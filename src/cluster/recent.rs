@@ -20,23 +20,23 @@ use quorate_txn::Stamped;
 const LASTS: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
-pub struct Recent {
+pub(crate) struct Recent {
     keys: Mutex<BTreeMap<Bytes, (Stamped, Instant)>>,
 }
 
 impl Recent {
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys.lock().is_empty()
     }
 
     #[must_use]
-    pub fn get(&self, key: &[u8]) -> Option<Stamped> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Stamped> {
         self.keys.lock().get(key).map(|(stamped, _)| stamped.clone())
     }
 
     /// Stores what a transaction has left behind. Forgets the keys with `None`.
-    pub fn note(&self, changes: impl IntoIterator<Item = (Bytes, Option<Stamped>)>) {
+    pub(crate) fn note(&self, changes: impl IntoIterator<Item = (Bytes, Option<Stamped>)>) {
         let (until, mut garbage) = (Instant::now() + LASTS, Garbage::default());
         let mut keys = self.keys.lock();
         for (key, stamped) in changes {
@@ -55,14 +55,14 @@ impl Recent {
         }
     }
 
-    pub fn forget<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
+    pub(crate) fn forget<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
         if !self.is_empty() {
             self.note(keys.map(|key| (key.clone(), None)));
         }
     }
 
     /// Forgets the values that have been kept for long enough, as long as the node runs.
-    pub async fn tidy(self: Arc<Self>) {
+    pub(crate) async fn tidy(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LASTS).await;
             self.forget(self.old().iter());

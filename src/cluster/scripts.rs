@@ -147,7 +147,7 @@ impl Scripts {
         self.inner.bodies.lock().by_name.get(name).cloned()
     }
 
-    pub fn forget_all(&self) {
+    pub(crate) fn forget_all(&self) {
         *self.inner.bodies.lock() = Bodies::default();
     }
 
@@ -206,7 +206,7 @@ impl Scripts {
         Arc::clone(&self.inner.libraries.lock())
     }
 
-    pub fn learn_libraries(&self, seen: &Arc<Libraries>) {
+    pub(crate) fn learn_libraries(&self, seen: &Arc<Libraries>) {
         let mut known = self.inner.libraries.lock();
         if seen.version() > known.version() {
             *known = Arc::clone(seen);
@@ -248,7 +248,7 @@ impl Scripts {
 ///
 /// # Errors
 /// The thread has failed.
-pub async fn run_within<T: Send + 'static>(
+pub(crate) async fn run_within<T: Send + 'static>(
     limit: Duration,
     stop: impl Fn(),
     run: impl FnOnce() -> T + Send + 'static,
@@ -265,7 +265,7 @@ pub async fn run_within<T: Send + 'static>(
 /// Scripts on all nodes.
 impl Scripts {
     /// Waits until the calls of functions that run now have ended, on this node and all linked ones, but not beyond `limit`.
-    pub async fn end_all_calls(&self, router: &Router, limit: Instant) {
+    pub(crate) async fn end_all_calls(&self, router: &Router, limit: Instant) {
         let request = PeerRequest::Script(ScriptRequest::EndCalls);
         // Any group will do, because the request isn't about one.
         let ask = |node| router.ask_member(node, GroupId::Coordinator(0), &request, limit);
@@ -280,7 +280,7 @@ impl Scripts {
     }
 
     /// Finds a script by its SHA-1, on this node or a linked one.
-    pub async fn find_anywhere(&self, name: &str, router: &Router) -> Option<Bytes> {
+    pub(crate) async fn find_anywhere(&self, name: &str, router: &Router) -> Option<Bytes> {
         if let Some(body) = self.find(name) {
             return Some(body);
         }
@@ -295,7 +295,7 @@ impl Scripts {
     }
 
     /// Deletes all scripts on this node and all linked ones.
-    pub async fn forget_everywhere(&self, router: &Router) {
+    pub(crate) async fn forget_everywhere(&self, router: &Router) {
         self.forget_all();
         ask_others(ScriptRequest::Forget, router).await;
     }

@@ -95,7 +95,7 @@ impl Settings {
 
     /// The settings of `CONFIG` that were changed only in memory.
     #[must_use]
-    pub fn unstored(&self) -> Vec<(Setting, u64)> {
+    pub(crate) fn unstored(&self) -> Vec<(Setting, u64)> {
         let unstored = self.sources.lock().unstored.clone().into_iter();
         unstored
             .filter(|(setting, _)| !setting.names().is_empty())
@@ -167,18 +167,18 @@ impl Settings {
 
     /// Keys that eviction looks at before it picks one.
     #[must_use]
-    pub fn maxmemory_samples(&self) -> u64 {
+    pub(crate) fn maxmemory_samples(&self) -> u64 {
         self.get(Setting::MaxMemorySamples)
     }
 
     #[must_use]
-    pub fn lfu_log_factor(&self) -> u64 {
+    pub(crate) fn lfu_log_factor(&self) -> u64 {
         self.get(Setting::LfuLogFactor)
     }
 
     /// In minutes.
     #[must_use]
-    pub fn lfu_decay_time(&self) -> u64 {
+    pub(crate) fn lfu_decay_time(&self) -> u64 {
         self.get(Setting::LfuDecayTime)
     }
 
@@ -189,7 +189,7 @@ impl Settings {
 
     /// Whether changes of keys have to be recorded as keyspace events.
     #[must_use]
-    pub fn selects_events(&self) -> bool {
+    pub(crate) fn selects_events(&self) -> bool {
         let wanted = self.notify_keyspace_events();
         wanted.has(Events::KEYSPACE) || wanted.has(Events::KEYEVENT)
     }
@@ -228,13 +228,13 @@ impl Settings {
 
     /// Maximum number of keys that a node tracks for clients with caches. 0: no limit.
     #[must_use]
-    pub fn tracking_table_max_keys(&self) -> u64 {
+    pub(crate) fn tracking_table_max_keys(&self) -> u64 {
         self.get(Setting::TrackingTableMaxKeys)
     }
 
     /// Whether expired keys are removed even if nobody reads them.
     #[must_use]
-    pub fn active_expire(&self) -> bool {
+    pub(crate) fn active_expire(&self) -> bool {
         self.get(Setting::ActiveExpire) != 0
     }
 

@@ -14,7 +14,7 @@ use quorate_base::{Micros, Millis, Mutant, mutant};
 use quorate_host::micros_at;
 
 #[derive(Debug, Default)]
-pub struct HybridClock {
+pub(crate) struct HybridClock {
     /// The latest time that was given or observed.
     latest: AtomicU64,
     observed: AtomicU64,
@@ -22,7 +22,7 @@ pub struct HybridClock {
 
 impl HybridClock {
     /// The current time. `now` is the node's.
-    pub fn tick(&self, now: Millis) -> Micros {
+    pub(crate) fn tick(&self, now: Millis) -> Micros {
         let wall = micros_at(now);
         // A clock that was far ahead and has been corrected must not leave this one ahead for good.
         let limit = wall + SCRIPT_TIME_AHEAD_MS * 1000;
@@ -35,12 +35,12 @@ impl HybridClock {
 
     /// The microsecond after the latest one. The scripts of a batch get these, so that they stay close to the time by which their keys
     /// expire.
-    pub fn next(&self) -> Micros {
+    pub(crate) fn next(&self) -> Micros {
         self.latest.fetch_add(1, Ordering::SeqCst) + 1
     }
 
     /// Makes all further times later than this one.
-    pub fn observe(&self, time: Micros) {
+    pub(crate) fn observe(&self, time: Micros) {
         if !mutant::is(Mutant::ScriptTimeUnseen) {
             self.latest.fetch_max(time, Ordering::SeqCst);
             self.observed.fetch_max(time, Ordering::SeqCst);
@@ -48,7 +48,7 @@ impl HybridClock {
     }
 
     /// Whether this time or a later one was observed.
-    pub fn has_observed(&self, time: Micros) -> bool {
+    pub(crate) fn has_observed(&self, time: Micros) -> bool {
         self.observed.load(Ordering::SeqCst) >= time
     }
 }

@@ -21,10 +21,10 @@ use quorate_raft::{Gathering, Presence};
 const WAITING_MAX: usize = 256;
 
 /// Answers a gateway's open request.
-pub type Answer = oneshot::Sender<HomeReply>;
+pub(crate) type Answer = oneshot::Sender<HomeReply>;
 
 /// Transactions that a gateway has sent together. They run in the same batch.
-pub struct Visit {
+pub(crate) struct Visit {
     pub guests: Vec<Guest>,
     pub answer: Answer,
     /// Counts the visit as present until it has its outcome.
@@ -43,7 +43,7 @@ struct Open {
 }
 
 #[derive(Default)]
-pub struct Visits {
+pub(crate) struct Visits {
     /// By group of keys. A group is here as long as its task runs.
     waiting: Mutex<BTreeMap<Bytes, VecDeque<Visit>>>,
     /// Groups that need a task.
@@ -58,7 +58,7 @@ pub struct Visits {
 
 /// Counts the transactions that this gateway has sent to the homes of their keys.
 #[derive(Debug, Default)]
-pub struct SentHome {
+pub(crate) struct SentHome {
     /// The home has committed them.
     pub committed: Count,
     /// They had to run here after all.
@@ -69,7 +69,11 @@ pub struct SentHome {
 
 impl Visits {
     /// Begins to answer a gateway at once, and returns the rest as a future. `leads`: this node is the home.
-    pub fn answer(&self, request: HomeRequest, leads: bool) -> impl Future<Output = HomeReply> + use<> {
+    pub(crate) fn answer(
+        &self,
+        request: HomeRequest,
+        leads: bool,
+    ) -> impl Future<Output = HomeReply> + use<> {
         let (answer, answered) = oneshot::channel();
         let refused = match request {
             HomeRequest::Run { group, guests } if leads => {
@@ -129,20 +133,20 @@ impl Visits {
     }
 
     /// Waits for groups that need a task.
-    pub async fn new_groups(&self) -> Vec<Bytes> {
+    pub(crate) async fn new_groups(&self) -> Vec<Bytes> {
         self.has_new.notified().await;
         std::mem::take(&mut self.new.lock())
     }
 
     /// After a batch that `took` so long, waits a moment for the gateways that it has answered. Their clients' next scripts are often
     /// waiting there already, and would otherwise just miss the next batch.
-    pub async fn gather(&self, took: Duration) {
+    pub(crate) async fn gather(&self, took: Duration) {
         self.gathering.gather(0, took).await;
     }
 
     /// Takes the visits for a group's next batch. If there are none, its task has to end.
     #[must_use]
-    pub fn take(&self, group: &Bytes) -> Vec<Visit> {
+    pub(crate) fn take(&self, group: &Bytes) -> Vec<Visit> {
         let mut waiting = self.waiting.lock();
         let (mut taken, mut guests) = (Vec::new(), 0);
         while guests < JOBS_MAX
@@ -158,7 +162,7 @@ impl Visits {
     }
 
     /// Registers an offer. Returns its ticket, and where its `Accept` arrives. That fails if the gateway leaves instead.
-    pub fn open(&self, number: Option<Arc<Numbered>>) -> (u64, oneshot::Receiver<Answer>) {
+    pub(crate) fn open(&self, number: Option<Arc<Numbered>>) -> (u64, oneshot::Receiver<Answer>) {
         // Random, so that it differs from the tickets of this node's earlier processes.
         let ticket = random_u64();
         let (accepted, accepts) = oneshot::channel();
@@ -172,7 +176,7 @@ impl Visits {
     }
 
     /// Forgets the offers of gateways that have never left them.
-    pub fn forget_old(&self) {
+    pub(crate) fn forget_old(&self) {
         self.offers
             .lock()
             .retain(|_, open| open.made.elapsed() < 2 * UNKNOWN_KEPT);

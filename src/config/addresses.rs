@@ -155,7 +155,7 @@ impl Address {
     }
 
     /// `host:port`.
-    pub fn into_text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         self.name.unwrap_or_else(|| self.ip.to_string())
     }
 }

@@ -1,6 +1,8 @@
 //! Reads and validates TOML files: those of whole clusters, whose keys `cluster-configs/three-nodes.toml` explains, and those of single
 //! nodes (`node_file.rs`).
 
+#![warn(unreachable_pub)]
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 

@@ -3,7 +3,7 @@
 use super::NodeSection;
 
 /// Largest number that can be configured.
-pub const THREADS_MAX: usize = 64;
+pub(crate) const THREADS_MAX: usize = 64;
 
 impl NodeSection {
     /// Number of threads that serve clients and groups.

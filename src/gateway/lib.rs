@@ -21,6 +21,7 @@
 //! | `memcached/` | a connection with memcached's protocol |
 //! | `server/` | starts a node, listens, and serves the admin port |
 
+#![warn(unreachable_pub)]
 // A session's future contains all futures down to the Raft core. Proving that it is `Send` exceeds the default limit of 128.
 #![recursion_limit = "256"]
 

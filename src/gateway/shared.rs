@@ -27,7 +27,7 @@ use quorate_host::tls::Credentials;
 use quorate_machine::SlotSet;
 
 /// A node's state that all sessions and the admin port use.
-pub struct Shared {
+pub(crate) struct Shared {
     pub connections: AtomicUsize,
     started: Instant,
     /// Start time by the node's clock.
@@ -60,7 +60,7 @@ pub struct Shared {
 
 /// The server's counters at one moment.
 #[derive(Debug, Clone, Copy)]
-pub struct Counts {
+pub(crate) struct Counts {
     pub connections: usize,
     pub accepted: u64,
     /// Connections that wait in a blocking command.
@@ -71,11 +71,11 @@ pub struct Counts {
 }
 
 /// The right to write snapshots for `SAVE` or `BGSAVE`. Only one client has it at a time, until this is dropped.
-pub struct Saving(Arc<Shared>);
+pub(crate) struct Saving(Arc<Shared>);
 
 impl Saving {
     /// Records whether the snapshots were written.
-    pub fn ended<E>(self, how: &Result<(), E>) {
+    pub(crate) fn ended<E>(self, how: &Result<(), E>) {
         self.0.save.lock().failed = how.is_err();
     }
 }
@@ -88,7 +88,7 @@ impl Drop for Saving {
 
 /// The state of the snapshots that clients have requested.
 #[derive(Debug, Clone, Copy)]
-pub struct SaveShown {
+pub(crate) struct SaveShown {
     /// How long the snapshots in progress have taken so far.
     pub running: Option<Duration>,
     /// Whether the last ones failed.
@@ -103,7 +103,7 @@ struct Save {
 
 impl Shared {
     /// Begins or ends a pause of this node's clients. Returns when the requests that were running have ended.
-    pub async fn pause_clients(&self, pause: Option<ClientPause>) {
+    pub(crate) async fn pause_clients(&self, pause: Option<ClientPause>) {
         let Some(ClientPause { millis, writes_only }) = pause else {
             return self.pause.end();
         };
@@ -113,7 +113,7 @@ impl Shared {
     }
 
     #[must_use]
-    pub fn new(started_at: Millis) -> Shared {
+    pub(crate) fn new(started_at: Millis) -> Shared {
         Shared {
             connections: AtomicUsize::new(0),
             started: Instant::now(),
@@ -140,7 +140,7 @@ impl Shared {
     }
 
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         Counts {
             connections: self.connections.load(Ordering::Relaxed),
             accepted: self.stats.accepted.get(),
@@ -152,19 +152,19 @@ impl Shared {
     }
 
     #[must_use]
-    pub fn started_at(&self) -> Millis {
+    pub(crate) fn started_at(&self) -> Millis {
         self.started_at
     }
 
     /// Whether each request has to be checked before it runs, because of `CLIENT PAUSE` or `MONITOR`. Costs two atomic loads.
     #[must_use]
-    pub fn is_paused_or_monitored(&self) -> bool {
+    pub(crate) fn is_paused_or_monitored(&self) -> bool {
         self.pause.is_on() || self.monitors.is_on()
     }
 
     /// Claims the right to write snapshots; `None` if another client has it.
     #[must_use]
-    pub fn saving(self: &Arc<Self>) -> Option<Saving> {
+    pub(crate) fn saving(self: &Arc<Self>) -> Option<Saving> {
         let mut save = self.save.lock();
         let free = save.begun.is_none();
         save.begun.get_or_insert_with(Instant::now);
@@ -172,7 +172,7 @@ impl Shared {
     }
 
     #[must_use]
-    pub fn save_asked_for(&self) -> SaveShown {
+    pub(crate) fn save_asked_for(&self) -> SaveShown {
         let save = self.save.lock();
         SaveShown {
             running: save.begun.map(|begun| begun.elapsed()),

@@ -11,6 +11,7 @@
 //!
 //! The disk is replaced through `storage::Disk`. Monotonic time comes from tokio, and a simulation pauses it.
 
+#![warn(unreachable_pub)]
 // The client alone uses only a part of it.
 #![cfg_attr(not(feature = "server"), allow(dead_code))]
 

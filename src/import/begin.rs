@@ -5,7 +5,7 @@ use super::mark::{self, Mark, Progress};
 use super::target::no_such_database;
 
 /// Returns how far the import is. `new` is the mark of one that hasn't begun.
-pub async fn at(job: &Job<'_>, databases: &[u16], new: Mark) -> Result<Mark, Failed> {
+pub(crate) async fn at(job: &Job<'_>, databases: &[u16], new: Mark) -> Result<Mark, Failed> {
     if let Some(found) = Mark::read(&job.target).await? {
         if found.from == new.from {
             job.show.say("an import was interrupted: going on with it");
@@ -13,6 +13,13 @@ pub async fn at(job: &Job<'_>, databases: &[u16], new: Mark) -> Result<Mark, Fai
                 job.leave_out("what the interrupted import has listed".into())?;
             }
             return Ok(found);
+        }
+        if found.held != 0 && job.how.existing != Existing::Replace {
+            return Err(Failed::told(format!(
+                "the cluster has a part of another import, of {}, whose keys don't have their true expiry yet. Go on with that one, with its \
+                 --dir, or add --replace to delete what is there",
+                found.from
+            )));
         }
         if job.how.existing == Existing::Refuse {
             return Err(Failed::told(format!(
@@ -29,7 +36,7 @@ pub async fn at(job: &Job<'_>, databases: &[u16], new: Mark) -> Result<Mark, Fai
 }
 
 /// The number of keys in a database that the import needs.
-pub async fn size(job: &Job<'_>, database: u16) -> Result<u64, Failed> {
+pub(crate) async fn size(job: &Job<'_>, database: u16) -> Result<u64, Failed> {
     match job.target.size(database).await {
         Err(error) if no_such_database(&error) => Err(Failed::told(format!(
             "the cluster has no database {database}. Raise `databases` in its config file, and restart the nodes one by one"
@@ -62,7 +69,7 @@ async fn make_room(job: &Job<'_>, databases: &[u16]) -> Result<(), Failed> {
 }
 
 /// Gives up an interrupted import. With `--replace`, empties the databases that it has written to, since the next one may not have them.
-pub async fn discard(job: &Job<'_>) -> Result<(), Failed> {
+pub(crate) async fn discard(job: &Job<'_>) -> Result<(), Failed> {
     if job.how.existing == Existing::Replace
         && let Some(Progress::Masters(masters)) = Mark::read(&job.target).await?.map(|mark| mark.place)
     {
@@ -74,7 +81,7 @@ pub async fn discard(job: &Job<'_>) -> Result<(), Failed> {
 }
 
 /// Marks the import as complete.
-pub async fn end(job: &Job<'_>) -> Result<(), Failed> {
+pub(crate) async fn end(job: &Job<'_>) -> Result<(), Failed> {
     job.target.client(0).await?.del(&[mark::NAME]).await?;
     Ok(())
 }

@@ -11,7 +11,7 @@ use super::source::Slots;
 /// Bytes after which other tasks get their turn. A replica must answer its server meanwhile.
 const TURN_BYTES: u64 = 1 << 20;
 
-pub struct Census {
+pub(crate) struct Census {
     /// Tells this dump from others.
     pub from: String,
     pub bytes: u64,
@@ -27,14 +27,14 @@ fn open(file: &Path) -> Result<Dump<File>, Failed> {
 }
 
 /// Opens a dump that was found to be whole, to read its values.
-pub fn open_again(file: &Path) -> Result<Dump<File>, Failed> {
+pub(crate) fn open_again(file: &Path) -> Result<Dump<File>, Failed> {
     let mut dump = open(file)?;
     dump.trust();
     Ok(dump)
 }
 
 /// `slots` are those of the server that has written the file.
-pub async fn take(file: &Path, slots: &Slots, job: &Job<'_>) -> Result<Census, Failed> {
+pub(crate) async fn take(file: &Path, slots: &Slots, job: &Job<'_>) -> Result<Census, Failed> {
     let mut dump = open(file)?;
     let bytes = file.metadata()?.len();
     job.show.step("checking", bytes, Unit::Bytes);

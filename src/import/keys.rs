@@ -13,7 +13,7 @@ use crate::client::{Client, Frame, Request};
 use crate::host::blocking;
 
 /// Keys of one slot that follow each other. Backups have their keys in the order of slots.
-pub struct Run {
+pub(crate) struct Run {
     pub slot: u16,
     /// Strings that never expire, for one `MSET`.
     pub strings: Strings,
@@ -22,7 +22,7 @@ pub struct Run {
 }
 
 impl Run {
-    pub fn new(slot: u16) -> Run {
+    pub(crate) fn new(slot: u16) -> Run {
         Run {
             slot,
             strings: Strings::default(),
@@ -32,7 +32,7 @@ impl Run {
 }
 
 #[derive(Default)]
-pub struct Strings {
+pub(crate) struct Strings {
     /// Names and values in turn.
     bytes: Vec<u8>,
     /// The lengths of each name and its value.
@@ -40,7 +40,7 @@ pub struct Strings {
 }
 
 impl Strings {
-    pub fn add(&mut self, name: &[u8], value: &[u8]) {
+    pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) {
         self.bytes.extend_from_slice(name);
         self.bytes.extend_from_slice(value);
         self.lengths.push((name.len(), value.len()));
@@ -54,7 +54,7 @@ impl Strings {
 }
 
 /// Writes keys of one database at the same time, and returns what the cluster refuses. No key expires before `held`.
-pub async fn write_all(
+pub(crate) async fn write_all(
     job: &Job<'_>,
     held: Millis,
     database: u16,
@@ -140,7 +140,12 @@ fn expiry(entry: &Entry, held: Millis) -> Millis {
 }
 
 /// Writes a key whose value is too large for `RESTORE`. If the cluster refuses a piece, the whole key is left out.
-pub async fn write_large(job: &Job<'_>, entry: &Entry, payload: Bytes, held: Millis) -> Result<(), Failed> {
+pub(crate) async fn write_large(
+    job: &Job<'_>,
+    entry: &Entry,
+    payload: Bytes,
+    held: Millis,
+) -> Result<(), Failed> {
     let leave_out = |why: String| job.leave_out(named(entry, &why));
     let pieces = match blocking(move || Ok(Pieces::of(&payload))).await? {
         Ok(pieces) => pieces,

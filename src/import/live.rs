@@ -67,6 +67,7 @@ async fn as_replica(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
     let spools = Spool::open_all(&job.how.folder, source.masters.len())?;
     let spools: Vec<Arc<Spool>> = spools.into_iter().map(Arc::new).collect();
     let mut receivers = JoinSet::new();
+    let (is_new, before) = (spools[0].received().is_none(), Mark::read(&job.target).await?);
     let outcome = async {
         let copy = async {
             let further = goes_on(source, &spools, job).await?;
@@ -85,11 +86,15 @@ async fn as_replica(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
     let outcome = Box::pin(outcome).await;
     // Waits until the tasks have ended and no longer use the folder.
     receivers.shutdown().await;
-    outcome?;
-    for spool in spools.into_iter().rev().filter_map(Arc::into_inner) {
-        spool.remove()?;
+    // The next run would take the dumps of a refused import for those of the one in the cluster.
+    let is_refused =
+        is_new && before.is_some() && Mark::read(&job.target).await.is_ok_and(|now| now == before);
+    if outcome.is_ok() || is_refused {
+        for spool in spools.into_iter().rev().filter_map(Arc::into_inner) {
+            spool.remove()?;
+        }
     }
-    Ok(())
+    outcome
 }
 
 /// Whether an interrupted import has left what these masters have sent.
@@ -206,7 +211,7 @@ async fn begin(source: &Source, censuses: &[Census], further: bool, job: &Job<'_
     let masters = Masters {
         each: vec![first; censuses.len()],
         databases: databases.iter().copied().collect(),
-        prolongs_fields: false,
+        has_expiring_fields: censuses.iter().any(|census| census.facts.has_expiring_fields),
     };
     let follows = job.how.follow != Follow::No;
     let new = Mark {

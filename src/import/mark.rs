@@ -9,10 +9,10 @@ use super::target::Target;
 use crate::base::{Error, Millis, Result};
 
 /// The key's name, in database 0.
-pub const NAME: &str = "quorate:import";
+pub(crate) const NAME: &str = "quorate:import";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
+pub(crate) struct Mark {
     /// What is imported: the sizes and checksums of dumps, or the processes that are scanned.
     pub from: String,
     /// No imported key expires before this time; see `hold`. 0: keys expire when they should.
@@ -26,7 +26,7 @@ pub struct Mark {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Progress {
+pub(crate) enum Progress {
     /// All before this position of the dump is in the cluster.
     Dump {
         position: u64,
@@ -51,23 +51,23 @@ pub enum Progress {
 
 /// How far the import of a running source has come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Masters {
+pub(crate) struct Masters {
     /// `Dump` or `Changes`, for each master.
     pub each: Vec<Progress>,
     /// The databases that the import has written to.
     pub databases: BTreeSet<u16>,
-    /// Whether a change has set when fields of a hash expire. It may have come after the field had expired here.
-    pub prolongs_fields: bool,
+    /// Whether the source has had fields of hashes that expire. They have no hold, so a change may come after they have expired here.
+    pub has_expiring_fields: bool,
 }
 
 /// Whether the key is the mark of an import that was under way when the dump was written.
-pub fn is_it(database: u16, name: &[u8]) -> bool {
+pub(crate) fn is_it(database: u16, name: &[u8]) -> bool {
     database == 0 && name == NAME.as_bytes()
 }
 
 impl Mark {
     /// The mark of an import that hasn't begun.
-    pub fn new(from: String, place: Progress) -> Mark {
+    pub(crate) fn new(from: String, place: Progress) -> Mark {
         Mark {
             from,
             held: 0,
@@ -78,19 +78,19 @@ impl Mark {
     }
 
     /// What the key holds.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 
     /// Whether a value, as `DUMP` gives it, is a mark.
-    pub fn is_in(payload: &[u8]) -> bool {
+    pub(crate) fn is_in(payload: &[u8]) -> bool {
         let value = crate::machine::rdb::load(payload).ok();
         let text = value.as_ref().and_then(|value| value.as_str());
         text.is_some_and(|text| serde_json::from_slice::<Mark>(text).is_ok())
     }
 
     /// The mark in the cluster, if an import isn't complete.
-    pub async fn read(target: &Target) -> Result<Option<Mark>> {
+    pub(crate) async fn read(target: &Target) -> Result<Option<Mark>> {
         let found: Option<Bytes> = target.client(0).await?.get(NAME).await?;
         let parsed = found.map(|text| serde_json::from_slice(&text)).transpose();
         parsed.map_err(|e| {
@@ -100,7 +100,7 @@ impl Mark {
         })
     }
 
-    pub async fn write(&self, target: &Target) -> Result<()> {
+    pub(crate) async fn write(&self, target: &Target) -> Result<()> {
         target.client(0).await?.set(NAME, self.text()).await
     }
 }

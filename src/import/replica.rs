@@ -20,11 +20,11 @@ const ACKNOWLEDGED: Duration = Duration::from_secs(1);
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// A larger `repl-backlog-size` of the old server makes this rarer.
-pub const LOST: &str = "the old server no longer knows the changes since the connection broke";
+pub(crate) const LOST: &str = "the old server no longer knows the changes since the connection broke";
 
 /// What is known of the connection.
 #[derive(Debug, Clone, Default)]
-pub struct News {
+pub(crate) struct News {
     /// The offset up to which the server's changes are here.
     pub received: u64,
     /// Why there is no connection at the moment.
@@ -74,7 +74,7 @@ async fn ask(link: &mut Link, received: Option<(String, u64)>) -> Result<Answer,
 }
 
 /// Connects, and takes a new dump. `received` hears of each part's size.
-pub async fn start(server: &Server, spool: &Spool, received: &impl Fn(usize)) -> Result<Link, Failed> {
+pub(crate) async fn start(server: &Server, spool: &Spool, received: &impl Fn(usize)) -> Result<Link, Failed> {
     let mut link = server.connect().await?;
     match ask(&mut link, None).await? {
         Answer::Dump(id, offset) => {
@@ -92,7 +92,7 @@ pub async fn start(server: &Server, spool: &Spool, received: &impl Fn(usize)) ->
 ///
 /// # Errors
 /// [`Failed::Again`] if the server doesn't know them any more.
-pub async fn go_on(server: &Server, spool: &Spool) -> Result<Link, Failed> {
+pub(crate) async fn go_on(server: &Server, spool: &Spool) -> Result<Link, Failed> {
     let mut link = server.connect().await?;
     match ask(&mut link, spool.received()).await? {
         Answer::Changes(id) => {
@@ -164,16 +164,14 @@ async fn receive(
                 received??;
                 heard = Instant::now();
             }
-            _ = acknowledgements.tick() => {
-                let offset = news.borrow().received.to_string();
-                link.send(&[command(&["REPLCONF", "ACK", &offset])]).await?;
-            }
+            // With its true offset, the import would count for WAIT, and FAILOVER could choose it as the next master.
+            _ = acknowledgements.tick() => link.send(&[command(&["REPLCONF", "ACK", "0"])]).await?,
         }
     }
 }
 
 /// Receives changes, and connects again when the connection breaks. Ends when the server doesn't know them any more.
-pub async fn follow(server: Server, spool: Arc<Spool>, mut link: Link, news: watch::Sender<News>) {
+pub(crate) async fn follow(server: Server, spool: Arc<Spool>, mut link: Link, news: watch::Sender<News>) {
     let mut address = server.addresses();
     loop {
         let why = tokio::select! {

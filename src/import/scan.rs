@@ -6,7 +6,7 @@ use redis_protocol::resp2::types::BytesFrame as Reply;
 use super::begin;
 use super::compare::{self, Counts};
 use super::job::{Failed, Job, Unit, shown};
-use super::mark::{Mark, Progress};
+use super::mark::{self, Mark, Progress};
 use super::source::{Old, Source, Walk};
 use super::store::{self, Writes};
 use super::target::command;
@@ -14,7 +14,7 @@ use super::target::command;
 /// The cursors of the old process would skip keys.
 const RESTARTED: &str = "the old server has restarted";
 
-pub async fn run(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
+pub(crate) async fn run(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
     job.show.say(
         "reading key by key. Changes that clients make at the old server meanwhile may be missing here: let them stop writing there first",
     );
@@ -81,8 +81,8 @@ async fn libraries(job: &Job<'_>, old: &mut Old) -> Result<(), Failed> {
     }
 }
 
-/// Reads keys from the source and writes them to the cluster.
-pub async fn copy(
+/// Reads keys from the source and writes them to the cluster. Those that the source no longer has are deleted.
+pub(crate) async fn copy(
     keys: impl IntoIterator<Item = (u16, Bytes)>,
     source: &mut Source,
     job: &Job<'_>,
@@ -91,14 +91,21 @@ pub async fn copy(
     let mut place = 0;
     for batch in source.batches(keys) {
         let old = &mut source.masters[batch.master].old;
+        let mut deletions = Vec::new();
         for entry in old.entries(batch.database, &batch.keys, || job.now()).await? {
             place += 1;
             match &entry.payload {
-                // It has expired, or was deleted.
-                Ok(payload) if payload.is_empty() => {}
+                Ok(payload) if payload.is_empty() => {
+                    if !mark::is_it(batch.database, &entry.key) {
+                        deletions.push(command(&[&b"DEL"[..], &entry.key]));
+                    }
+                }
                 Ok(_) => writes.add((place, batch.database), entry).await?,
                 Err(why) => job.leave_out(format!("{}: {why}", shown(batch.database, &entry.key)))?,
             }
+        }
+        if !deletions.is_empty() {
+            job.target.execute(batch.database, &deletions).await?;
         }
     }
     writes.finish().await

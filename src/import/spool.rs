@@ -23,7 +23,7 @@ const KEPT_BYTES: u64 = 64 << 20;
 /// The most later changes that are copied into the new file then. A busy server has always sent some.
 const COPIED_BYTES: u64 = 16 << 20;
 
-pub struct Spool {
+pub(crate) struct Spool {
     folder: PathBuf,
     changes: Mutex<Option<Changes>>,
     /// Locked while an import uses the folder.
@@ -61,7 +61,7 @@ fn parse(name: &str) -> Option<(String, u64)> {
 
 impl Spool {
     /// Opens the folders for so many masters.
-    pub fn open_all(folder: &Path, masters: usize) -> io::Result<Vec<Spool>> {
+    pub(crate) fn open_all(folder: &Path, masters: usize) -> io::Result<Vec<Spool>> {
         let further = |number: usize| folder.join(format!("master-{number}"));
         let mut all = vec![Spool::open(folder)?];
         for number in 2..=masters {
@@ -71,7 +71,7 @@ impl Spool {
     }
 
     /// Opens a folder, and finds what an interrupted import has left there.
-    pub fn open(folder: &Path) -> io::Result<Spool> {
+    pub(crate) fn open(folder: &Path) -> io::Result<Spool> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         let lock = private(&folder.join("lock"))?;
         match lock.try_lock() {
@@ -116,12 +116,12 @@ impl Spool {
         Ok(all)
     }
 
-    pub fn dump(&self) -> PathBuf {
+    pub(crate) fn dump(&self) -> PathBuf {
         self.folder.join("dump.rdb")
     }
 
     /// The server's history, and the offset up to which it is here.
-    pub fn received(&self) -> Option<(String, u64)> {
+    pub(crate) fn received(&self) -> Option<(String, u64)> {
         let changes = self.changes.lock();
         changes
             .as_ref()
@@ -129,12 +129,12 @@ impl Spool {
     }
 
     /// The first offset that is here. After a new dump, that is where the dump ends.
-    pub fn begin(&self) -> u64 {
+    pub(crate) fn begin(&self) -> u64 {
         self.changes.lock().as_ref().map_or(0, |changes| changes.begin)
     }
 
     /// Deletes everything, and returns the file for a new dump. [`Spool::keep`] gives it its name once it is complete.
-    pub fn clear(&self) -> io::Result<File> {
+    pub(crate) fn clear(&self) -> io::Result<File> {
         *self.changes.lock() = None;
         for (path, _) in self.all_changes()? {
             fs::remove_file(path)?;
@@ -149,7 +149,7 @@ impl Spool {
     }
 
     /// Deletes a new dump that could not be written for this reason. Returns an error that says what to do if the disk is full.
-    pub fn give_up(&self, error: io::Error) -> io::Error {
+    pub(crate) fn give_up(&self, error: io::Error) -> io::Error {
         drop(fs::remove_file(self.unfinished()));
         self.explained(
             error,
@@ -170,7 +170,7 @@ impl Spool {
     }
 
     /// Keeps the new dump, which has the server's history up to this offset.
-    pub fn keep(&self, id: &str, offset: u64) -> io::Result<()> {
+    pub(crate) fn keep(&self, id: &str, offset: u64) -> io::Result<()> {
         fs::rename(self.unfinished(), self.dump())?;
         *self.changes.lock() = Some(self.new_changes(id, offset, &[])?);
         Ok(())
@@ -196,7 +196,7 @@ impl Spool {
     }
 
     /// The server has given its history another id, as after a failover.
-    pub fn rename(&self, id: &str) -> io::Result<()> {
+    pub(crate) fn rename(&self, id: &str) -> io::Result<()> {
         if let Some(changes) = &mut *self.changes.lock()
             && changes.id != id
         {
@@ -208,7 +208,7 @@ impl Spool {
     }
 
     /// Adds what the server has sent, and returns the offset after it.
-    pub fn append(&self, bytes: &[u8]) -> io::Result<u64> {
+    pub(crate) fn append(&self, bytes: &[u8]) -> io::Result<u64> {
         let mut changes = self.changes.lock();
         let changes = changes.as_mut().ok_or(io::ErrorKind::NotFound)?;
         let written = changes.file.write_all_at(bytes, changes.length);
@@ -218,7 +218,7 @@ impl Spool {
     }
 
     /// Reads up to `most` bytes from an offset on; none if no more are here.
-    pub fn read(&self, offset: u64, most: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read(&self, offset: u64, most: usize) -> io::Result<Vec<u8>> {
         let changes = self.changes.lock();
         let changes = changes.as_ref().ok_or(io::ErrorKind::NotFound)?;
         let at = offset.checked_sub(changes.begin).ok_or_else(|| {
@@ -234,7 +234,7 @@ impl Spool {
     }
 
     /// All before this offset is in the cluster. Frees the disk if that is much, and little else is here.
-    pub fn forget(&self, offset: u64) -> io::Result<()> {
+    pub(crate) fn forget(&self, offset: u64) -> io::Result<()> {
         let mut changes = self.changes.lock();
         let Some(old) = &*changes else {
             return Ok(());
@@ -259,7 +259,7 @@ impl Spool {
     }
 
     /// Deletes the folder.
-    pub fn remove(self) -> io::Result<()> {
+    pub(crate) fn remove(self) -> io::Result<()> {
         drop(self.clear()?);
         for name in ["dump.rdb", "dump.rdb.part", UNFINISHED_CHANGES, "lock"] {
             match fs::remove_file(self.folder.join(name)) {

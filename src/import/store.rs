@@ -32,7 +32,7 @@ const MARKED: Duration = Duration::from_secs(1);
 const LOOK_BYTES: u64 = 16 << 10;
 
 /// A position in the dump, and the database there.
-pub type At = (u64, u16);
+pub(crate) type At = (u64, u16);
 
 /// Keys of one database.
 #[derive(Default)]
@@ -60,7 +60,7 @@ impl Batch {
 type Written = (At, usize, Result<Vec<String>, Failed>);
 
 /// The batches under way.
-pub struct Writes<'a> {
+pub(crate) struct Writes<'a> {
     job: &'a Job<'a>,
     /// No key expires before this time.
     held: Millis,
@@ -72,7 +72,7 @@ pub struct Writes<'a> {
 }
 
 impl<'a> Writes<'a> {
-    pub fn new(job: &'a Job<'_>, held: Millis) -> Writes<'a> {
+    pub(crate) fn new(job: &'a Job<'_>, held: Millis) -> Writes<'a> {
         Writes {
             job,
             held,
@@ -84,7 +84,7 @@ impl<'a> Writes<'a> {
     }
 
     /// Writes a key soon. Waits while too many are under way.
-    pub async fn add(&mut self, at: At, entry: Entry) -> Result<(), Failed> {
+    pub(crate) async fn add(&mut self, at: At, entry: Entry) -> Result<(), Failed> {
         let Ok(payload) = &entry.payload else {
             // The user has been told.
             return Ok(());
@@ -194,7 +194,7 @@ impl<'a> Writes<'a> {
     }
 
     /// Waits until all keys are written.
-    pub async fn finish(&mut self) -> Result<(), Failed> {
+    pub(crate) async fn finish(&mut self) -> Result<(), Failed> {
         self.send().await?;
         while !self.under_way.is_empty() {
             self.end_one().await?;
@@ -209,7 +209,7 @@ async fn write(job: &Job<'_>, held: Millis, batch: Batch) -> Written {
 }
 
 /// Writes the rest of a dump, and moves the mark meanwhile. `place` finds the dump's place in the mark.
-pub async fn dump(
+pub(crate) async fn dump(
     file: &Path,
     census: &Census,
     job: &Job<'_>,
@@ -235,7 +235,7 @@ pub async fn dump(
 }
 
 /// Writes a file's keys and libraries from a place on. Tells `reached` now and then up to where all are in the cluster.
-pub async fn write_file(
+pub(crate) async fn write_file(
     file: &Path,
     from: At,
     mut writes: Writes<'_>,
@@ -264,7 +264,7 @@ pub async fn write_file(
 }
 
 /// Loads libraries of functions, in the form of `FUNCTION DUMP`.
-pub async fn library(job: &Job<'_>, payload: &[u8]) -> Result<(), Failed> {
+pub(crate) async fn library(job: &Job<'_>, payload: &[u8]) -> Result<(), Failed> {
     let restore = command(&[&b"FUNCTION"[..], b"RESTORE", payload, b"REPLACE"]);
     match job.target.client(0).await?.command(&restore, true).await {
         Ok(_) => Ok(()),

@@ -23,7 +23,7 @@ struct Changed {
 impl Arrangement {
     /// All databases are empty.
     #[must_use]
-    pub fn all_empty() -> Arrangement {
+    pub(crate) fn all_empty() -> Arrangement {
         Arrangement(Some(Box::new(Changed {
             others_are_empty: true,
             from: BTreeMap::new(),
@@ -58,7 +58,7 @@ impl Arrangement {
     }
 
     #[must_use]
-    pub fn is_all_empty(&self) -> bool {
+    pub(crate) fn is_all_empty(&self) -> bool {
         *self == Arrangement::all_empty()
     }
 

@@ -18,7 +18,7 @@ const DRAWS_MAX: usize = 64;
 
 /// Keys of one slot. See `slots.rs` for their places.
 #[derive(Debug)]
-pub struct KeyPage<'a> {
+pub(crate) struct KeyPage<'a> {
     /// Keys that exist, with their values.
     pub keys: Vec<(Bytes, &'a Value)>,
     /// How many keys were read, expired ones included.
@@ -69,7 +69,7 @@ impl Overlay<'_> {
 
     /// The names and values of one slot of the chosen database, sorted by name, without expired ones.
     #[must_use]
-    pub fn slot_keys(&self, slot: u16) -> Vec<(Bytes, &Value)> {
+    pub(crate) fn slot_keys(&self, slot: u16) -> Vec<(Bytes, &Value)> {
         let mut keys: BTreeMap<Bytes, &Value> = BTreeMap::new();
         if let Some(database) = self.kept_database() {
             let live = database
@@ -87,12 +87,12 @@ impl Overlay<'_> {
     }
 
     /// All names and values of the chosen database, by slot and then by name, without expired ones.
-    pub fn all_keys(&self) -> impl Iterator<Item = (Bytes, &Value)> {
+    pub(crate) fn all_keys(&self) -> impl Iterator<Item = (Bytes, &Value)> {
         (0..SLOTS).flat_map(|slot| self.slot_keys(slot))
     }
 
     /// The slots from `first` on that may have keys.
-    pub fn slots_from(&self, first: u16) -> impl Iterator<Item = u16> {
+    pub(crate) fn slots_from(&self, first: u16) -> impl Iterator<Item = u16> {
         let written: BTreeSet<u16> = self.written().map(|(name, _)| slot_of_name(&name)).collect();
         let kept = |slot| {
             self.kept_database()
@@ -103,7 +103,7 @@ impl Overlay<'_> {
 
     /// Keys of a slot from a place on: at least `count`, unless the slot has fewer or they exceed the bytes of a page.
     #[must_use]
-    pub fn key_page(&self, slot: u16, from: u64, count: usize) -> KeyPage<'_> {
+    pub(crate) fn key_page(&self, slot: u16, from: u64, count: usize) -> KeyPage<'_> {
         let kept = self
             .kept_database()
             .and_then(|database| database.slot_page(slot, from, count));

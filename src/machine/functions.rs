@@ -9,7 +9,7 @@
 //!
 //! The submodule `dump` has Redis's format for libraries, for `FUNCTION DUMP` and `RESTORE`.
 
-pub mod dump;
+pub(crate) mod dump;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

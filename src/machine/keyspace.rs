@@ -186,7 +186,7 @@ impl Keyspace {
 
     /// As [`Keyspace::get`], with the log index of the entry that last changed the key, be it by `SWAPDB`.
     #[must_use]
-    pub fn get_versioned(&self, key: &[u8]) -> Option<(&Object, u64)> {
+    pub(crate) fn get_versioned(&self, key: &[u8]) -> Option<(&Object, u64)> {
         let (database, name) = split(key);
         let database = self.database(database)?;
         let object = database.get(name)?;
@@ -209,7 +209,7 @@ impl Keyspace {
     }
 
     /// Sets a string. Overwrites the old one in place if possible, which needs no allocation.
-    pub fn put_str(&mut self, key: &[u8], value: &[u8], expires: Option<Millis>, version: u64) {
+    pub(crate) fn put_str(&mut self, key: &[u8], value: &[u8], expires: Option<Millis>, version: u64) {
         self.put_with(key, |old| {
             let overwritten = old.is_some_and(|old| old.overwrite(value, expires, version));
             (!overwritten).then(|| Object::new(Value::Str(Blob::from(value)), expires, version))
@@ -277,7 +277,7 @@ impl Keyspace {
     }
 
     /// Removes or exchanges whole databases as part of the log entry `version`.
-    pub fn arrange(&mut self, arrangement: &Arrangement, version: u64) {
+    pub(crate) fn arrange(&mut self, arrangement: &Arrangement, version: u64) {
         if arrangement.is_unchanged() {
             return;
         }
@@ -332,7 +332,7 @@ impl Keyspace {
 
     /// Whether a field of any hash expires at or before `now`.
     #[must_use]
-    pub fn has_expired_fields(&self, now: Millis) -> bool {
+    pub(crate) fn has_expired_fields(&self, now: Millis) -> bool {
         let mut first = self
             .databases()
             .filter_map(|(_, database)| database.field_expiries.first());
@@ -377,7 +377,7 @@ impl Keyspace {
     }
 
     /// Adds a database from a snapshot.
-    pub fn load_database(&mut self, number: u16, placed: u64) {
+    pub(crate) fn load_database(&mut self, number: u16, placed: u64) {
         self.loaded(number).placed = placed;
     }
 
@@ -393,7 +393,7 @@ impl Keyspace {
     ///
     /// # Errors
     /// The key doesn't exist, or the piece doesn't fit its value.
-    pub fn load_more(&mut self, number: u16, name: &[u8], piece: Value) -> Result<(), String> {
+    pub(crate) fn load_more(&mut self, number: u16, name: &[u8], piece: Value) -> Result<(), String> {
         let database = self.loaded(number);
         let version = database.get(name).map_or(0, Object::version);
         match database.edit(name, version, |value| (value.absorb(piece), true), |_| {}) {

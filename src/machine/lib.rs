@@ -11,6 +11,8 @@
 //!
 //! Not here: the choice of the keys to evict (`cluster/memory/mod.rs`). Log entries name them.
 
+#![warn(unreachable_pub)]
+
 mod arrangement;
 mod browsing;
 pub mod commands;

@@ -21,7 +21,7 @@ pub enum Scope {
 impl Scope {
     /// A copy that doesn't share the keys' bytes, which may be slices of a large buffer.
     #[must_use]
-    pub fn detached(&self) -> Scope {
+    pub(crate) fn detached(&self) -> Scope {
         match self {
             Scope::Keys(keys) => Scope::Keys(keys.iter().map(|key| Bytes::copy_from_slice(key)).collect()),
             Scope::All => Scope::All,
@@ -67,7 +67,7 @@ impl Locks {
 
     /// The attempts that hold a lock on any part of `scope`.
     #[must_use]
-    pub fn in_the_way(&self, scope: &Scope) -> BTreeSet<AttemptId> {
+    pub(crate) fn in_the_way(&self, scope: &Scope) -> BTreeSet<AttemptId> {
         if mutant::is(Mutant::WholeLockSeesNoKeys) && *scope == Scope::All {
             return self.whole.into_iter().collect();
         }
@@ -140,7 +140,7 @@ impl Locks {
     }
 
     /// Reverses [`Locks::wait`].
-    pub fn stop_waiting(&mut self, scope: &Scope, ticket: Ticket) {
+    pub(crate) fn stop_waiting(&mut self, scope: &Scope, ticket: Ticket) {
         self.waiting_whole.remove(&ticket);
         if let Scope::Keys(keys) = scope {
             for key in keys {

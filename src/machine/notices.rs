@@ -23,7 +23,7 @@ pub struct Notice {
 
 /// The state of a key before a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Before {
+pub(crate) enum Before {
     Absent,
     /// The key had expired, but there was no event for that yet.
     Expired,
@@ -32,7 +32,7 @@ pub enum Before {
 
 /// A write of one key, by one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Touched {
+pub(crate) struct Touched {
     pub key: Bytes,
     pub before: Before,
     /// Whether the key exists after the write.
@@ -53,7 +53,7 @@ impl Touched {
 
 /// What is recorded while commands run on a view of the keys (`machine/overlay.rs`).
 #[derive(Debug, Default)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     /// Writes of the current command, from which its events are derived.
     pub touched: Vec<Touched>,
     /// Events of all commands so far.
@@ -99,7 +99,7 @@ impl Notices {
 
     /// Whether events of a transaction that prepares now have to be collected: any replica may have to publish them at the commit.
     #[must_use]
-    pub fn collects(&self) -> bool {
+    pub(crate) fn collects(&self) -> bool {
         self.on
     }
 

@@ -297,7 +297,7 @@ impl<'a> Overlay<'a> {
     ///
     /// # Errors
     /// `WRONGTYPE`: the key has another type.
-    pub fn get_str(&self, key: &[u8]) -> Result<Option<&Blob>, Reply> {
+    pub(crate) fn get_str(&self, key: &[u8]) -> Result<Option<&Blob>, Reply> {
         match self.get(key) {
             None => Ok(None),
             Some((value, _)) => value.as_str().map(Some).ok_or_else(Reply::wrong_type),
@@ -366,7 +366,7 @@ impl<'a> Overlay<'a> {
     ///
     /// # Errors
     /// `WRONGTYPE`: the key has another type.
-    pub fn edit_or_new<R>(
+    pub(crate) fn edit_or_new<R>(
         &mut self,
         key: &Bytes,
         kind: Kind,
@@ -395,7 +395,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Removes the fields of a hash that have expired, and the hash if none is left.
-    pub fn drop_expired_fields(&mut self, key: &Bytes) {
+    pub(crate) fn drop_expired_fields(&mut self, key: &Bytes) {
         let now = self.now;
         let Some((value, _)) = self.get(key) else { return };
         if value.next_expiry().is_none_or(|at| at > now) {
@@ -437,7 +437,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    pub fn put_str(&mut self, key: &Bytes, value: &[u8], expires: Option<Millis>) {
+    pub(crate) fn put_str(&mut self, key: &Bytes, value: &[u8], expires: Option<Millis>) {
         let records = self.records();
         if let Base::Direct {
             keyspace,
@@ -464,7 +464,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Removes or exchanges whole databases.
-    pub fn arrange(&mut self, arrangement: &Arrangement) {
+    pub(crate) fn arrange(&mut self, arrangement: &Arrangement) {
         match &mut self.base {
             Base::Kept(_) | Base::Scratch(_) => self.writes.arrange(arrangement),
             Base::Direct {

@@ -26,17 +26,17 @@ impl Rules {
     /// The rules at the start of each log.
     pub const FIRST: Rules = Rules(0);
     /// `XGROUP SETID` accepts `-` and `+`. `RESTORE` accepts payloads of newer Redis versions, if it can read the value's type.
-    pub const SETID_AND_LATER_DUMPS: Rules = Rules(1);
+    pub(crate) const SETID_AND_LATER_DUMPS: Rules = Rules(1);
     /// Options and types of Redis 8: `AGGREGATE COUNT`; in `XADD` and `XTRIM` how to treat references (`KEEPREF`, `DELREF`, `ACKED`), in
     /// `XADD` idempotent producers, in `XREAD` the id `+`. `RESTORE` accepts hashes with fields that expire and the streams of Redis 8.
     pub const REDIS_8: Rules = Rules(2);
     /// A condition on a whole shard fails if a key has expired since, also before it is removed. Of the same release as [`Rules::REDIS_8`].
-    pub const EXPIRY_IS_CHANGE: Rules = Rules::REDIS_8;
+    pub(crate) const EXPIRY_IS_CHANGE: Rules = Rules::REDIS_8;
     /// Slots move from one shard to another. The release that has brought this is the one of [`Rules::REDIS_8`].
     pub const MOVING_SLOTS: Rules = Rules::REDIS_8;
     /// Once a reply to a request was left out because it was too large, the request's further reads of large values don't run. Of the same
     /// release as [`Rules::REDIS_8`].
-    pub const LARGE_READS_END: Rules = Rules::REDIS_8;
+    pub(crate) const LARGE_READS_END: Rules = Rules::REDIS_8;
     /// The writes of a transaction over shards get the version of its prepare, which [`Command::Stamp`] tells.
     pub const STAMPS: Rules = Rules(3);
     /// The command `MRESTORE`. Of the same release as [`Rules::STAMPS`].
@@ -45,7 +45,7 @@ impl Rules {
     /// know [`Read::Pipeline`](super::Read::Pipeline).
     pub const WHOLE_REPLIES: Rules = Rules(4);
     /// Removals are recorded by a hash of the whole key instead of by slot. Of the same release as [`Rules::WHOLE_REPLIES`].
-    pub const REMOVALS_BY_HASH: Rules = Rules::WHOLE_REPLIES;
+    pub(crate) const REMOVALS_BY_HASH: Rules = Rules::WHOLE_REPLIES;
     /// [`Condition::Time`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const SCRIPT_TIME: Rules = Rules::WHOLE_REPLIES;
     /// Changes of the map and of the users may have numbers. Of the same release as [`Rules::WHOLE_REPLIES`].
@@ -67,7 +67,7 @@ impl Rules {
 
     /// Whether this program can apply entries under these rules.
     #[must_use]
-    pub fn are_known(self) -> bool {
+    pub(crate) fn are_known(self) -> bool {
         self <= Rules::newest()
     }
 

@@ -26,7 +26,7 @@ struct Session<T> {
 
 /// The reply tables of all sessions of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sessions<T> {
+pub(crate) struct Sessions<T> {
     sessions: BTreeMap<SessionId, Session<T>>,
     /// Sessions by last use, without those that were closed because they were idle.
     by_use: BTreeSet<(Millis, SessionId)>,
@@ -34,7 +34,7 @@ pub struct Sessions<T> {
 
 /// What the table knows of a request.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Known<'a, T> {
+pub(crate) enum Known<'a, T> {
     /// The request was not executed.
     New,
     /// The request was executed, with this reply.
@@ -56,7 +56,7 @@ impl<T> Default for Sessions<T> {
 
 impl<T> Sessions<T> {
     /// Looks a request up. Also creates or updates its session, with the watermark `below`, and forgets idle sessions.
-    pub fn look_up(&mut self, id: RequestId, below: u64, now: Millis) -> Known<'_, T> {
+    pub(crate) fn look_up(&mut self, id: RequestId, below: u64, now: Millis) -> Known<'_, T> {
         self.forget_idle(now);
         let session = self.sessions.entry(id.session).or_insert_with(|| {
             self.by_use.insert((now, id.session));
@@ -89,12 +89,12 @@ impl<T> Sessions<T> {
 
     /// Returns the reply to a request, without any change.
     #[must_use]
-    pub fn get(&self, id: RequestId) -> Option<&T> {
+    pub(crate) fn get(&self, id: RequestId) -> Option<&T> {
         self.sessions.get(&id.session)?.replies.get(id.seq)
     }
 
     /// The sessions, each with its watermark and the replies by request number.
-    pub fn all(&self) -> impl Iterator<Item = (SessionId, u64, &Ascending<u64, T>)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (SessionId, u64, &Ascending<u64, T>)> {
         let sessions = self.sessions.iter();
         sessions.map(|(&id, session)| (id, session.below, &session.replies))
     }
@@ -102,12 +102,12 @@ impl<T> Sessions<T> {
     /// Whether an unknown session may have existed, and was forgotten together with its watermark. That happens only in a full table, and
     /// a table that has been full never gets much smaller.
     #[must_use]
-    pub fn may_have_forgotten(&self, id: SessionId) -> bool {
+    pub(crate) fn may_have_forgotten(&self, id: SessionId) -> bool {
         !self.sessions.contains_key(&id) && self.sessions.len() >= SESSIONS_MAX - SESSIONS_MAX / 16
     }
 
     /// Records the reply to a request. [`Sessions::look_up`] has to be called first, which creates the session.
-    pub fn record(&mut self, id: RequestId, reply: T) {
+    pub(crate) fn record(&mut self, id: RequestId, reply: T) {
         if let Some(session) = self.sessions.get_mut(&id.session) {
             session.replies.insert(id.seq, reply);
         }
@@ -115,7 +115,7 @@ impl<T> Sessions<T> {
 
     /// Forgets one reply. Only for a request that had no effect and may be executed elsewhere, and for a mutant: all others are forgotten
     /// by watermark and by age.
-    pub fn forget(&mut self, id: RequestId) {
+    pub(crate) fn forget(&mut self, id: RequestId) {
         if let Some(session) = self.sessions.get_mut(&id.session) {
             session.replies.remove(id.seq);
         }

@@ -16,23 +16,23 @@
 //! `finished` and `removals` are parts of the state. `eviction` also removes expired keys. `serving` is for blocking commands, `listing`
 //! for `TXN`. `slots` and `departing` move slots to other shards, `recovery` repairs them. `stamps` has the versions of commits.
 
-pub mod departing;
-pub mod eviction;
-pub mod finished;
+pub(crate) mod departing;
+pub(crate) mod eviction;
+pub(crate) mod finished;
 mod first_phase;
-pub mod listing;
-pub mod parked;
-pub mod recovery;
-pub mod removals;
-pub mod replies;
-pub mod run;
+pub(crate) mod listing;
+pub(crate) mod parked;
+pub(crate) mod recovery;
+pub(crate) mod removals;
+pub(crate) mod replies;
+pub(crate) mod run;
 mod script_time;
-pub mod second_phase;
-pub mod serving;
+pub(crate) mod second_phase;
+pub(crate) mod serving;
 mod slots;
-pub mod stamps;
-pub mod strict;
-pub mod warming;
+pub(crate) mod stamps;
+pub(crate) mod strict;
+pub(crate) mod warming;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

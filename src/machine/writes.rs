@@ -20,7 +20,7 @@ pub struct Writes {
 }
 
 /// The new value and expiry of a key, or `None` if it is removed.
-pub type Written = Option<(Value, Option<Millis>)>;
+pub(crate) type Written = Option<(Value, Option<Millis>)>;
 
 impl Writes {
     #[must_use]
@@ -29,7 +29,7 @@ impl Writes {
     }
 
     /// Removes or exchanges whole databases.
-    pub fn arrange(&mut self, arrangement: &Arrangement) {
+    pub(crate) fn arrange(&mut self, arrangement: &Arrangement) {
         self.databases = self.databases.then(arrangement);
         let before = std::mem::take(&mut self.keys);
         let moved = |(key, write)| Some((moved(&key, arrangement)?, write));

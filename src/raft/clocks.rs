@@ -255,11 +255,11 @@ fn median(peers: &BTreeMap<NodeId, (i64, Instant)>, own: i64) -> Option<i64> {
 /// Lets replicated time advance while it is ahead of the clock. If it stood still until the clock has caught up, deadlines and
 /// times to live would stand still as well. It advances at half speed, so that the clock does catch up.
 #[derive(Debug, Default)]
-pub struct AdvancingTime(Mutex<Option<(Millis, Instant)>>);
+pub(crate) struct AdvancingTime(Mutex<Option<(Millis, Instant)>>);
 
 impl AdvancingTime {
     /// The later of `clock` and replicated time. The latter has advanced by half of the time since this value of it was first seen.
-    pub fn now(&self, clock: Millis, replicated: Millis) -> Millis {
+    pub(crate) fn now(&self, clock: Millis, replicated: Millis) -> Millis {
         if clock >= replicated {
             return clock;
         }

@@ -34,7 +34,7 @@ use quorate_storage::Journal;
 
 /// Tells whether this replica leads, without a call to openraft, which would cost a turn of its core.
 #[derive(Clone)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     journal: Journal,
     shared: Arc<Shared>,
     confirmer: Confirmer,
@@ -44,7 +44,7 @@ pub struct Leadership {
 
 impl Leadership {
     /// Must be called before openraft starts, because that may change the vote.
-    pub fn new(journal: Journal, shared: Arc<Shared>, confirmer: Confirmer) -> Leadership {
+    pub(crate) fn new(journal: Journal, shared: Arc<Shared>, confirmer: Confirmer) -> Leadership {
         let found = journal.with(shared.group.number(), |log| log.vote.clone());
         Leadership {
             journal,
@@ -55,7 +55,7 @@ impl Leadership {
     }
 
     /// Whether this replica leads by its own vote, and a quorum still holds that vote.
-    pub async fn is_confirmed(&self) -> bool {
+    pub(crate) async fn is_confirmed(&self) -> bool {
         let group = self.shared.group;
         let Some(vote) = self.journal.with(group.number(), |log| log.vote.clone()) else {
             return false;
@@ -68,7 +68,7 @@ impl Leadership {
     /// The vote by which this replica leads and the index of its last log entry, if it has applied its whole log. No later entry can be
     /// committed then, because the journal has each entry that this process proposes before other nodes get it. A vote from an earlier
     /// process doesn't count.
-    pub fn settled(&self) -> Option<(Bytes, u64)> {
+    pub(crate) fn settled(&self) -> Option<(Bytes, u64)> {
         let group = self.shared.group.number();
         let (vote, end) = self.journal.with(group, |log| (log.vote.clone(), log.end()));
         let vote = vote.filter(|vote| !self.was_found(vote))?;

@@ -20,7 +20,7 @@ fn lost_prefix(group: GroupId, node: NodeId, index: u64) -> Option<String> {
 }
 
 /// Removes commands from an entry before it is applied, like a bug or a flipped bit.
-pub fn lose_writes(group: GroupId, node: NodeId, index: u64, batch: &mut Batch) {
+pub(crate) fn lose_writes(group: GroupId, node: NodeId, index: u64, batch: &mut Batch) {
     let Some(prefix) = lost_prefix(group, node, index) else {
         return;
     };

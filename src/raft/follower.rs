@@ -37,14 +37,14 @@ const CATCH_UP: Duration = Duration::from_millis(200);
 
 /// What a read at a follower must see.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReadIndex {
+pub(crate) struct ReadIndex {
     /// All log entries up to this index.
     pub index: u64,
     /// The leader's time. Keys that have expired by then are absent.
     pub now: Millis,
 }
 
-pub struct FollowerReader {
+pub(crate) struct FollowerReader {
     pub links: Links,
     pub shared: Arc<Shared>,
     pub journal: Journal,
@@ -55,7 +55,7 @@ pub struct FollowerReader {
 
 impl FollowerReader {
     /// Runs until all senders are dropped.
-    pub async fn run(self, mut queue: mpsc::Receiver<Query>) {
+    pub(crate) async fn run(self, mut queue: mpsc::Receiver<Query>) {
         let mut waiting = Vec::new();
         while queue.recv_many(&mut waiting, GROUP_QUEUE_MAX).await > 0 {
             let (leader, asked) = (self.leader.lock().0, Instant::now());

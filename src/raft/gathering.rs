@@ -67,7 +67,7 @@ impl Gathering {
 
     /// As [`Gathering::come`], for a request that stands for those of `count` clients.
     #[must_use]
-    pub fn come_as(self: &Arc<Self>, count: usize) -> Presence {
+    pub(crate) fn come_as(self: &Arc<Self>, count: usize) -> Presence {
         let mut state = self.state.lock();
         state.present += count;
         state.most = state.most.max(state.present);

@@ -33,7 +33,7 @@ pub struct HibernationOptions {
 }
 
 /// The sleep state of one replica. Its group, proposer and reader share it.
-pub struct Hibernation {
+pub(crate) struct Hibernation {
     raft: Raft,
     options: HibernationOptions,
     asleep: AtomicBool,
@@ -55,7 +55,7 @@ struct Seen {
 }
 
 impl Hibernation {
-    pub fn new(raft: Raft, options: HibernationOptions) -> Hibernation {
+    pub(crate) fn new(raft: Raft, options: HibernationOptions) -> Hibernation {
         let now = Instant::now();
         Hibernation {
             raft,
@@ -71,17 +71,17 @@ impl Hibernation {
         }
     }
 
-    pub fn is_asleep(&self) -> bool {
+    pub(crate) fn is_asleep(&self) -> bool {
         self.asleep.load(Ordering::Acquire)
     }
 
     /// To be called for each heartbeat of the leader.
-    pub fn heard(&self) {
+    pub(crate) fn heard(&self) {
         self.heard.store(true, Ordering::Relaxed);
     }
 
     /// To be called for each request and each Raft call with news: starts the timers, if they are stopped.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.heard();
         self.used.store(true, Ordering::Relaxed);
         if self.is_asleep() && self.asleep.swap(false, Ordering::AcqRel) {
@@ -100,7 +100,7 @@ impl Hibernation {
 
     /// Falls asleep when it is time, sends a sleeping leader's heartbeats, and wakes a follower whose leader is silent. To be called
     /// several times per `election_max`.
-    pub async fn look(&self, leads: bool, has_leader: bool) {
+    pub(crate) async fn look(&self, leads: bool, has_leader: bool) {
         let Some(after) = self.options.after else {
             return;
         };

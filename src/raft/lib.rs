@@ -12,6 +12,8 @@
 //! `group` is the handle to a replica, `state/` the applied state and its snapshots, `links/` the connections between nodes, `members/` who
 //! belongs to a group.
 
+#![warn(unreachable_pub)]
+
 mod admission;
 mod clocks;
 mod config;

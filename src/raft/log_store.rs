@@ -29,7 +29,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The log of one group. Clones share it.
 #[derive(Clone)]
-pub struct LogStore {
+pub(crate) struct LogStore {
     group: u32,
     journal: Journal,
     purged_reads: PurgedReads,
@@ -45,7 +45,7 @@ pub struct LogStore {
 /// openraft sends a snapshot and purges the entries, but doesn't stop the stream, which would ask for them for ever. So the network ends
 /// the stream when it finds the flag set.
 #[derive(Debug, Clone, Default)]
-pub struct PurgedReads(Arc<AtomicBool>);
+pub(crate) struct PurgedReads(Arc<AtomicBool>);
 
 impl PurgedReads {
     fn note(&self) {
@@ -54,7 +54,7 @@ impl PurgedReads {
 
     /// Returns the flag and clears it. If the stream to another follower takes it, that one restarts needlessly, and the flag is soon
     /// set again.
-    pub fn take(&self) -> bool {
+    pub(crate) fn take(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
     }
 }
@@ -87,7 +87,7 @@ where
 impl LogStore {
     /// `members`: is told of all entries that change the group's members.
     #[must_use]
-    pub fn new(group: u32, journal: Journal, members: Arc<KnownMembers>) -> LogStore {
+    pub(crate) fn new(group: u32, journal: Journal, members: Arc<KnownMembers>) -> LogStore {
         LogStore {
             group,
             journal,
@@ -100,7 +100,7 @@ impl LogStore {
 
     /// Finds out whether an earlier replica on this node had more log, or may have had a vote that is lost. Must be called before openraft
     /// starts.
-    pub async fn look_back(&self, may_have_forgotten: bool) -> io::Result<Arc<Past>> {
+    pub(crate) async fn look_back(&self, may_have_forgotten: bool) -> io::Result<Arc<Past>> {
         let has_vote = self.journal.with(self.group, |log| log.vote.is_some());
         self.past.set_lacks_term(may_have_forgotten && !has_vote);
         let last = self.last_id().await?;
@@ -115,13 +115,13 @@ impl LogStore {
     }
 
     /// Records an entry that is no earlier than the last one of an earlier replica on this node, as far as that was committed.
-    pub async fn keep_had(&self, had: Option<LogId>) -> io::Result<()> {
+    pub(crate) async fn keep_had(&self, had: Option<LogId>) -> io::Result<()> {
         let (group, id) = (self.group, had.as_ref().map(format::encode).transpose()?);
         self.durable(vec![Record::Had { group, id }]).await
     }
 
     /// Deletes everything but the vote, and records the last entry that there was. The caller has stopped the replica.
-    pub async fn remove(&self) -> io::Result<()> {
+    pub(crate) async fn remove(&self) -> io::Result<()> {
         let meta: Option<SnapshotMeta> = self.journal.with(self.group, |log| {
             let snapshot = log.snapshot.as_ref();
             snapshot.map(|(_, meta)| format::decode(meta)).transpose()
@@ -143,7 +143,7 @@ impl LogStore {
 
     /// The flag that this log's readers set; see [`PurgedReads`].
     #[must_use]
-    pub fn purged_reads(&self) -> PurgedReads {
+    pub(crate) fn purged_reads(&self) -> PurgedReads {
         self.purged_reads.clone()
     }
 

@@ -9,7 +9,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// The mark of one replica. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Occupation {
+pub(crate) struct Occupation {
     /// Spares tasks the mutex while the state is not occupied.
     is_on: Arc<AtomicBool>,
     turn: Arc<Mutex<()>>,
@@ -24,18 +24,18 @@ pub struct Occupied {
 
 impl Occupation {
     #[must_use]
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
 
     /// Waits until the state is not occupied. In a runtime with one thread it stays so until the caller's next `await`.
-    pub async fn over(&self) {
+    pub(crate) async fn over(&self) {
         while self.is_on() {
             drop(self.turn.lock().await);
         }
     }
 
-    pub async fn begin(&self) -> Occupied {
+    pub(crate) async fn begin(&self) -> Occupied {
         let turn = Arc::clone(&self.turn).lock_owned().await;
         self.is_on.store(true, Ordering::Relaxed);
         Occupied {

@@ -39,7 +39,7 @@ use quorate_machine::{Batch, Body, Origin, Request};
 const LINGER: Duration = Duration::from_millis(10);
 
 /// A request for the log, and where its response goes.
-pub struct Proposal {
+pub(crate) struct Proposal {
     pub request: Request,
     pub answer: Waiter<Applied>,
     /// Counts the request as present for [`Gathering`]. `None` if no client waits for it.
@@ -47,7 +47,7 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    pub fn new(request: Request, answer: Waiter<Applied>, gathering: &Arc<Gathering>) -> Proposal {
+    pub(crate) fn new(request: Request, answer: Waiter<Applied>, gathering: &Arc<Gathering>) -> Proposal {
         let presence = (!request.is_follow_up()).then(|| gathering.come_as(clients(&request)));
         Proposal {
             request,
@@ -66,7 +66,7 @@ fn clients(request: &Request) -> usize {
     }
 }
 
-pub struct Proposer {
+pub(crate) struct Proposer {
     raft: Raft,
     shared: Arc<Shared>,
     clocks: Clocks,
@@ -113,7 +113,7 @@ struct Ended {
 
 impl Proposer {
     /// Nonces start with the number of this process, so they differ from those of earlier ones.
-    pub fn new(
+    pub(crate) fn new(
         raft: Raft,
         shared: Arc<Shared>,
         hurry: watch::Receiver<bool>,
@@ -138,7 +138,7 @@ impl Proposer {
     }
 
     /// Runs until all senders are dropped.
-    pub async fn run(mut self, mut queue: mpsc::Receiver<Proposal>) {
+    pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Proposal>) {
         let mut waiting = Vec::new();
         let mut under_way = FuturesUnordered::new();
         loop {

@@ -38,13 +38,13 @@ use quorate_host::elsewhere;
 use quorate_machine::{Body, Read, ReadOutcome, Request, Seen};
 
 /// A read, and where its result goes.
-pub struct Query {
+pub(crate) struct Query {
     pub read: Read,
     pub answer: Waiter<Seen>,
 }
 
 /// A question to the leader's task.
-pub enum Question {
+pub(crate) enum Question {
     Read(Query),
     /// A follower needs a read index, to answer reads itself.
     Index(Waiter<ReadIndex>),
@@ -56,7 +56,7 @@ struct Waiting {
     asked: Option<u64>,
 }
 
-pub struct Reader {
+pub(crate) struct Reader {
     pub raft: Raft,
     pub hibernation: Arc<Hibernation>,
     pub shared: Arc<Shared>,
@@ -74,7 +74,7 @@ pub struct Reader {
 
 impl Reader {
     /// Runs until all senders are dropped.
-    pub async fn run(self, mut queue: mpsc::Receiver<Question>) {
+    pub(crate) async fn run(self, mut queue: mpsc::Receiver<Question>) {
         let mut fresh = Vec::new();
         let mut waiting: Vec<Waiting> = Vec::new();
         let mut applied = self.shared.watch_applied();

@@ -24,7 +24,7 @@ use quorate_machine::{Body, Request, Scope, scope_of};
 
 /// The reservation of a group, and the writes that wait for its end.
 #[derive(Default)]
-pub struct Reservations {
+pub(crate) struct Reservations {
     current: Mutex<Option<Reservation>>,
 }
 
@@ -67,7 +67,7 @@ impl Reservation {
 impl Reservations {
     /// Moves the proposals that have to wait from `waiting` to `held`, and those that need not wait any more back. Returns the time at which
     /// the reservation ends.
-    pub fn hold_back(&self, waiting: &mut Vec<Proposal>, held: &mut Vec<Proposal>) -> Option<Instant> {
+    pub(crate) fn hold_back(&self, waiting: &mut Vec<Proposal>, held: &mut Vec<Proposal>) -> Option<Instant> {
         let mut current = self.current.lock();
         if let Some(reservation) = &*current
             && Instant::now() < reservation.until

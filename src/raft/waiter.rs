@@ -7,14 +7,14 @@ use super::group::GroupError;
 type Answer<T> = Result<T, GroupError>;
 
 /// Receives exactly one answer.
-pub enum Waiter<T> {
+pub(crate) enum Waiter<T> {
     /// A task that awaits it. The task interprets a dropped sender itself.
     Task(oneshot::Sender<Answer<T>>),
     Callback(Callback<T>),
 }
 
 /// A callback that runs where the answer is created, so that no task has to wait for it.
-pub struct Callback<T> {
+pub(crate) struct Callback<T> {
     then: Option<Box<dyn FnOnce(Answer<T>) + Send>>,
     /// The error for `then` if this is dropped without an answer.
     dropped: Option<GroupError>,
@@ -22,7 +22,7 @@ pub struct Callback<T> {
 
 impl<T> Waiter<T> {
     /// Calls `then` with the answer, or with the error `dropped` if there is none. `then` must not block.
-    pub fn callback(then: impl FnOnce(Answer<T>) + Send + 'static, dropped: GroupError) -> Waiter<T> {
+    pub(crate) fn callback(then: impl FnOnce(Answer<T>) + Send + 'static, dropped: GroupError) -> Waiter<T> {
         Waiter::Callback(Callback {
             then: Some(Box::new(then)),
             dropped: Some(dropped),
@@ -31,14 +31,14 @@ impl<T> Waiter<T> {
 
     /// Ignores the answer.
     #[must_use]
-    pub fn nobody() -> Waiter<T> {
+    pub(crate) fn nobody() -> Waiter<T> {
         Waiter::Callback(Callback {
             then: None,
             dropped: None,
         })
     }
 
-    pub fn send(self, answer: Answer<T>) {
+    pub(crate) fn send(self, answer: Answer<T>) {
         match self {
             // Fails if the caller has timed out. It knows that the outcome is open.
             Waiter::Task(task) => drop(task.send(answer)),
@@ -47,7 +47,7 @@ impl<T> Waiter<T> {
     }
 
     /// Whether the task has stopped waiting. Always false for a callback.
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         match self {
             Waiter::Task(task) => task.is_closed(),
             Waiter::Callback(_) => false,

@@ -64,7 +64,7 @@ pub(super) fn time_of(payload: &[u8]) -> Result<Millis, String> {
 }
 
 impl Line {
-    pub fn new(machine: Machine, next: u64) -> Line {
+    pub(crate) fn new(machine: Machine, next: u64) -> Line {
         Line {
             last: machine.time(),
             begun: (next > 1).then(|| machine.time()),
@@ -79,7 +79,7 @@ impl Line {
         }
     }
 
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.is_complete
     }
 
@@ -89,7 +89,7 @@ impl Line {
     }
 
     /// Takes the next entry, and applies it unless it came after the moment. Returns false if it isn't the next one or can't matter.
-    pub fn take(&mut self, index: u64, payload: &Bytes, until: Millis) -> Result<bool, String> {
+    pub(crate) fn take(&mut self, index: u64, payload: &Bytes, until: Millis) -> Result<bool, String> {
         if self.is_complete || index < self.wanted() {
             return Ok(false);
         }
@@ -124,7 +124,7 @@ impl Line {
     }
 
     /// Applies the next entry after the moment. Returns false if there is none.
-    pub fn go_on(&mut self) -> Result<bool, String> {
+    pub(crate) fn go_on(&mut self) -> Result<bool, String> {
         match self.ahead.pop_front() {
             Some(batch) => self.apply(batch).map(|()| true),
             None => Ok(false),
@@ -160,12 +160,12 @@ impl Line {
     }
 
     /// Whether the log ends here, as far as it is known.
-    pub fn is_at_end(&self) -> bool {
+    pub(crate) fn is_at_end(&self) -> bool {
         self.ahead.is_empty() && !self.is_complete
     }
 
     /// What has happened to the attempts that may be open in any group: lately, with its time, and what the state remembers of before.
-    pub fn events(&self) -> Vec<(Millis, Event)> {
+    pub(crate) fn events(&self) -> Vec<(Millis, Event)> {
         let mut events: Vec<Event> = Vec::new();
         if let Some(shard) = self.machine.as_shard() {
             events.extend(shard.kept().map(|(attempt, _)| Event::Committed(attempt)));
@@ -186,7 +186,7 @@ impl Line {
     }
 
     /// How many entries have to be applied until none is left that `is_needed`.
-    pub fn needed(&self, is_needed: impl Fn(&Request) -> bool) -> usize {
+    pub(crate) fn needed(&self, is_needed: impl Fn(&Request) -> bool) -> usize {
         let last = self.ahead.iter().rposition(|batch| {
             let mut requests = batch.iter().flat_map(|batch| &batch.requests);
             requests.any(&is_needed)
@@ -195,21 +195,21 @@ impl Line {
     }
 
     /// Takes the fact that the log had no entry after `index` at `time`. To be called after the entries.
-    pub fn note_end(&mut self, index: u64, time: Millis) {
+    pub(crate) fn note_end(&mut self, index: u64, time: Millis) {
         if index < self.wanted() {
             self.idle_until = self.idle_until.max(time);
         }
     }
 
     /// Takes the fact that a replica was being archived at `time`, by a release that recorded no ends of logs.
-    pub fn note_archived(&mut self, time: Millis) {
+    pub(crate) fn note_archived(&mut self, time: Millis) {
         if self.ends_with_digest {
             self.idle_until = self.idle_until.max(time);
         }
     }
 
     /// The last moment up to which the entries are known to be complete. Further ones may have had the same time as the last.
-    pub fn reach(&self) -> Millis {
+    pub(crate) fn reach(&self) -> Millis {
         if mutant::is(Mutant::EndedArchiveTrusted) && self.ends_with_digest {
             return Millis::MAX - 1;
         }
@@ -217,7 +217,7 @@ impl Line {
     }
 
     /// Checks that no entry up to the moment is missing.
-    pub fn check(&self, group: GroupId, moment: Millis) -> Result<(), String> {
+    pub(crate) fn check(&self, group: GroupId, moment: Millis) -> Result<(), String> {
         let (wanted, reach) = (self.wanted(), date::text(self.reach()));
         if wanted <= 1 && self.missed == 0 {
             return Err(format!(

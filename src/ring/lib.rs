@@ -1,5 +1,7 @@
 //! Decides which shard owns a key (key → slot → shard), which slots move to other shards, and which nodes hold a group's replicas. No I/O.
 
+#![warn(unreachable_pub)]
+
 mod placement;
 pub mod planner;
 pub mod recovery;

@@ -17,7 +17,7 @@ fn number(bits: u32) -> f64 {
 }
 
 /// Creates the library's table.
-pub fn library(lua: &Lua) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let one = |name: &str, f: fn(u32) -> u32| {
         let function = lua.create_function(move |_, a: f64| Ok(number(f(bits(a)))))?;

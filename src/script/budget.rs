@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What a command costs, in Lua instructions that take about as long.
-pub const COMMAND: u64 = 100;
+pub(crate) const COMMAND: u64 = 100;
 
 /// Counts Lua instructions, so that a repeated run ends at the same place. Clones share the count.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ impl Budget {
     }
 
     #[must_use]
-    pub fn is_brief(&self) -> bool {
+    pub(crate) fn is_brief(&self) -> bool {
         self.is_late.is_some()
     }
 
@@ -45,7 +45,7 @@ impl Budget {
         Budget::new(u64::MAX)
     }
 
-    pub fn spend(&self, instructions: u64) {
+    pub(crate) fn spend(&self, instructions: u64) {
         let is_late = self.is_late.as_ref().is_some_and(|is_late| is_late());
         let left = if is_late {
             0
@@ -61,7 +61,7 @@ impl Budget {
     }
 
     #[must_use]
-    pub fn is_spent(&self) -> bool {
+    pub(crate) fn is_spent(&self) -> bool {
         self.left() == 0
     }
 }

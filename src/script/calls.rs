@@ -68,13 +68,13 @@ const WRITES_TOO_MUCH: &str = "a script may write and publish 75497472 bytes at 
 const _: () = assert!(TXN_BYTES_MAX == 75_497_472);
 
 /// True if a command has this name, whether scripts may use it or not.
-pub fn knows(name: &[u8]) -> bool {
+pub(crate) fn knows(name: &[u8]) -> bool {
     let mut own = NOT_FOR_SCRIPTS.iter().chain(FOR_SCRIPTS);
     commands::find(name).is_some() || own.any(|own| own.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// The state of one run of a script that its commands share.
-pub struct Calls<'a, 'b> {
+pub(crate) struct Calls<'a, 'b> {
     view: &'a mut Overlay<'b>,
     pub around: &'a RunContext<'a>,
     read_only: bool,
@@ -94,7 +94,7 @@ pub struct Calls<'a, 'b> {
 }
 
 impl<'a, 'b> Calls<'a, 'b> {
-    pub fn new(
+    pub(crate) fn new(
         view: &'a mut Overlay<'b>,
         around: &'a RunContext<'a>,
         (read_only, eval): (bool, &Eval),
@@ -117,7 +117,7 @@ impl<'a, 'b> Calls<'a, 'b> {
     }
 
     /// Runs a command. Errors are returned as a [`Reply::Error`].
-    pub fn call(&mut self, args: &MultiValue) -> Reply {
+    pub(crate) fn call(&mut self, args: &MultiValue) -> Reply {
         match args.iter().map(argument).collect::<Option<Vec<Bytes>>>() {
             Some(args) => {
                 let had_written = self.written > 0;
@@ -174,7 +174,7 @@ impl<'a, 'b> Calls<'a, 'b> {
     }
 
     /// Decides which commands the script may call. `None`: all that scripts can.
-    pub fn guard(&self) -> Option<Guard> {
+    pub(crate) fn guard(&self) -> Option<Guard> {
         self.guard.clone()
     }
 
@@ -205,7 +205,7 @@ impl<'a, 'b> Calls<'a, 'b> {
     }
 
     /// Ends a run that has met a limit, if it has written something. Otherwise the script's error tells all.
-    pub fn undo(&mut self, limit: &'static str) {
+    pub(crate) fn undo(&mut self, limit: &'static str) {
         if self.written > 0 && self.left.is_none() {
             self.leave(Left::Limit(limit));
         }
@@ -242,7 +242,7 @@ impl<'a, 'b> Calls<'a, 'b> {
     }
 
     /// `redis.setresp(version)`.
-    pub fn set_resp(&mut self, args: &MultiValue) -> mlua::Result<()> {
+    pub(crate) fn set_resp(&mut self, args: &MultiValue) -> mlua::Result<()> {
         if args.len() != 1 {
             return Err(raise("ERR redis.setresp() requires one argument."));
         }

@@ -12,7 +12,7 @@ use quorate_machine::commands::parse_f64;
 const DEPTH_MAX: usize = 128;
 
 /// Converts a Lua value to a command argument. `None` if it is neither a string nor a number.
-pub fn argument(value: &Value) -> Option<Bytes> {
+pub(crate) fn argument(value: &Value) -> Option<Bytes> {
     match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Some(number.to_string().into()),
@@ -22,7 +22,7 @@ pub fn argument(value: &Value) -> Option<Bytes> {
 }
 
 /// Converts a Lua value to a number, if it is one or a string with one.
-pub fn number(value: &Value) -> Option<f64> {
+pub(crate) fn number(value: &Value) -> Option<f64> {
     match value {
         Value::String(text) => text.to_string_lossy().trim().parse().ok(),
         #[expect(clippy::cast_precision_loss, reason = "Lua 5.1 has no integers")]
@@ -38,12 +38,12 @@ pub fn number(value: &Value) -> Option<f64> {
 struct Raised(String);
 
 /// An error as commands raise it. `text` is an error reply with its code, such as `ERR no such key`.
-pub fn raise(text: impl Into<String>) -> Error {
+pub(crate) fn raise(text: impl Into<String>) -> Error {
     Error::external(Raised(text.into()))
 }
 
 /// An error as Lua's own functions raise it: the text begins with the position in the script.
-pub fn located(lua: &Lua, why: &str) -> Error {
+pub(crate) fn located(lua: &Lua, why: &str) -> Error {
     let place = |level| {
         lua.inspect_stack(level, |debug| {
             let source = debug.source().short_src?.into_owned();
@@ -61,7 +61,7 @@ pub fn located(lua: &Lua, why: &str) -> Error {
 }
 
 /// Converts an error that a script has caught with `pcall` to the Lua value that the script sees.
-pub fn thrown(lua: &Lua, value: Value) -> mlua::Result<Value> {
+pub(crate) fn thrown(lua: &Lua, value: Value) -> mlua::Result<Value> {
     let Value::Error(error) = &value else {
         return Ok(value);
     };
@@ -81,14 +81,14 @@ fn is_raised(error: &Error) -> bool {
 }
 
 /// Creates the table `{err = text}`.
-pub fn error_table(lua: &Lua, text: &[u8]) -> mlua::Result<Table> {
+pub(crate) fn error_table(lua: &Lua, text: &[u8]) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     table.set("err", lua.create_string(text)?)?;
     Ok(table)
 }
 
 /// Converts a command's reply to a Lua value.
-pub fn from_reply(lua: &Lua, reply: &Reply, resp3: bool) -> mlua::Result<Value> {
+pub(crate) fn from_reply(lua: &Lua, reply: &Reply, resp3: bool) -> mlua::Result<Value> {
     let string = |bytes: &[u8]| lua.create_string(bytes).map(Value::String);
     let under = |name: &str, value: Value| {
         let table = lua.create_table()?;
@@ -155,7 +155,7 @@ fn sequence<'a>(lua: &Lua, items: impl Iterator<Item = &'a Reply>, resp3: bool) 
 }
 
 /// Creates an array. Each item is stored at once, because Lua has space for only some 8,000 values that are in no table.
-pub fn array(lua: &Lua, items: impl Iterator<Item = mlua::Result<Value>>) -> mlua::Result<Table> {
+pub(crate) fn array(lua: &Lua, items: impl Iterator<Item = mlua::Result<Value>>) -> mlua::Result<Table> {
     let table = lua.create_table_with_capacity(items.size_hint().0, 0)?;
     for (at, item) in (1_i64..).zip(items) {
         table.raw_set(at, item?)?;
@@ -172,7 +172,7 @@ fn verbatim(lua: &Lua, format: &[u8], text: &[u8]) -> mlua::Result<Value> {
 }
 
 /// Converts a script's return value to a reply. With `resp3`, booleans stay booleans. `depth` is the nesting so far.
-pub fn to_reply(value: &Value, resp3: bool, depth: usize, room: &Room) -> mlua::Result<Reply> {
+pub(crate) fn to_reply(value: &Value, resp3: bool, depth: usize, room: &Room) -> mlua::Result<Reply> {
     let reply = of_value(value, resp3, depth, room)?;
     room.take(match &reply {
         Reply::Array(_) | Reply::Map(_) | Reply::Set(_) => 0,
@@ -265,7 +265,7 @@ fn of_table(table: &Table, resp3: bool, depth: usize, room: &Room) -> mlua::Resu
 }
 
 /// The beginning of the error reply for a value that a script has raised. [`failure`] adds the position.
-pub fn raised(value: &Value) -> String {
+pub(crate) fn raised(value: &Value) -> String {
     match value {
         Value::Table(table) => match table.raw_get::<Value>("err") {
             Ok(Value::String(text)) => text.to_string_lossy(),
@@ -278,7 +278,7 @@ pub fn raised(value: &Value) -> String {
 }
 
 /// As [`raised`], for an error of the interpreter.
-pub fn text_of(error: &Error) -> String {
+pub(crate) fn text_of(error: &Error) -> String {
     match error {
         Error::CallbackError { cause, .. } => text_of(cause),
         // Without the Lua traceback, as in Redis.
@@ -298,7 +298,7 @@ pub fn text_of(error: &Error) -> String {
 
 /// Identifies the running script or function in error replies.
 #[derive(Debug, Clone, Copy)]
-pub struct ScriptName<'a> {
+pub(crate) struct ScriptName<'a> {
     /// The SHA-1 of a script, or the name of a function.
     pub name: &'a str,
     /// `user_script` or `user_function`.
@@ -308,7 +308,7 @@ pub struct ScriptName<'a> {
 }
 
 /// The error reply of a script that has raised an error on line `at`.
-pub fn failure(raised: &str, place: ScriptName<'_>, at: Option<usize>) -> Reply {
+pub(crate) fn failure(raised: &str, place: ScriptName<'_>, at: Option<usize>) -> Reply {
     let at = at.map_or_else(|| "?".to_owned(), |line: usize| line.to_string());
     let ScriptName { name, source, .. } = place;
     let text = format!("{raised} script: {name}, on @{source}:{at}.");

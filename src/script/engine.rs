@@ -54,7 +54,7 @@ const BASE: &[&str] = &[
     "_VERSION",
 ];
 
-pub struct Engine {
+pub(crate) struct Engine {
     pub lua: Lua,
     /// `script` of `prelude.lua`: creates the environment of a script.
     script: Function,
@@ -83,10 +83,10 @@ thread_local! {
 }
 
 /// `redis.call`, `redis.pcall` and `redis.setresp` of one run.
-pub type Bound = (Function, Function, Function);
+pub(crate) type Bound = (Function, Function, Function);
 
 /// The result of [`Engine::guarded`]: the returned value, or the beginning of an error reply.
-pub type Ended = Result<Value, String>;
+pub(crate) type Ended = Result<Value, String>;
 
 impl Engine {
     fn new(is_brief: bool) -> mlua::Result<Engine> {
@@ -159,7 +159,7 @@ impl Engine {
     }
 
     /// The current thread's interpreter. Creates it at the first call.
-    pub fn of_this_thread() -> Result<Rc<Engine>, Reply> {
+    pub(crate) fn of_this_thread() -> Result<Rc<Engine>, Reply> {
         Engine::for_run(false)
     }
 
@@ -178,7 +178,13 @@ impl Engine {
     ///
     /// # Errors
     /// Lua's message if `body` can't be compiled.
-    pub fn cached(&self, name: &str, version: u64, body: &[u8], source: &str) -> Result<Function, String> {
+    pub(crate) fn cached(
+        &self,
+        name: &str,
+        version: u64,
+        body: &[u8],
+        source: &str,
+    ) -> Result<Function, String> {
         let mut compiled = self.compiled.borrow_mut();
         match compiled.get(name) {
             Some((known, function)) if *known == version => return Ok(function.clone()),
@@ -200,7 +206,7 @@ impl Engine {
     ///
     /// # Errors
     /// As for [`Engine::cached`].
-    pub fn compile(&self, body: &[u8], source: &str) -> Result<Function, String> {
+    pub(crate) fn compile(&self, body: &[u8], source: &str) -> Result<Function, String> {
         self.load_chunk(body, source).map_err(|error| match error {
             Error::SyntaxError { message, .. } => message,
             other => other.to_string(),
@@ -214,7 +220,7 @@ impl Engine {
     }
 
     /// Installs a hook that stops the script soon after `stop` is set or `budget` is spent. A script can't escape by catching the error.
-    pub fn watch(&self, stop: &Arc<AtomicBool>, budget: &Budget) -> mlua::Result<()> {
+    pub(crate) fn watch(&self, stop: &Arc<AtomicBool>, budget: &Budget) -> mlua::Result<()> {
         let mut every = LOOK_EVERY;
         if budget.is_brief() {
             memory::limit_briefly(&self.lua)?;
@@ -238,7 +244,7 @@ impl Engine {
     }
 
     /// Removes the hook of [`Engine::watch`] after a run, and collects garbage if there is much.
-    pub fn unwatch(&self) -> mlua::Result<()> {
+    pub(crate) fn unwatch(&self) -> mlua::Result<()> {
         self.lua.remove_global_hook();
         memory::limit(&self.lua)?;
         if self.lua.used_memory() > COLLECT_BYTES {
@@ -248,13 +254,17 @@ impl Engine {
     }
 
     /// Calls a function with KEYS and ARGV, if given, and catches its error.
-    pub fn guarded(&self, function: &Function, args: (Option<Table>, Option<Table>)) -> mlua::Result<Ended> {
+    pub(crate) fn guarded(
+        &self,
+        function: &Function,
+        args: (Option<Table>, Option<Table>),
+    ) -> mlua::Result<Ended> {
         let (fine, value): (bool, Value) = self.guard.call((function, args.0, args.1))?;
         Ok(if fine { Ok(value) } else { Err(raised(&value)) })
     }
 
     /// Creates a Lua array of strings.
-    pub fn strings(&self, items: &[Bytes]) -> mlua::Result<Table> {
+    pub(crate) fn strings(&self, items: &[Bytes]) -> mlua::Result<Table> {
         let bytes = items.iter().map(|item| item.len() + 1).sum();
         let items = items.iter().map(|item| self.lua.create_string(item));
         converting(&self.lua, bytes, || {
@@ -263,7 +273,7 @@ impl Engine {
     }
 
     /// Creates `redis.call`, `redis.pcall` and `redis.setresp` for `calls` and passes them to `run`. They work only until `run` returns.
-    pub fn with_calls<T>(
+    pub(crate) fn with_calls<T>(
         &self,
         calls: &RefCell<Calls<'_, '_>>,
         run: impl FnOnce(Bound) -> mlua::Result<T>,
@@ -382,7 +392,7 @@ const SCRIPT: &str = "user_script";
 ///
 /// # Errors
 /// It was called with such a command but lacks the flag.
-pub fn only_reads(declared: bool, called_so: bool) -> Result<bool, Reply> {
+pub(crate) fn only_reads(declared: bool, called_so: bool) -> Result<bool, Reply> {
     if called_so && !declared {
         return Err(Reply::err(
             "ERR Can not execute a script with write flag using *_ro command.",
@@ -392,7 +402,7 @@ pub fn only_reads(declared: bool, called_so: bool) -> Result<bool, Reply> {
 }
 
 /// Runs the script of an `EVAL` or `EVALSHA`; see [`run`](super::run).
-pub fn run_script(eval: &Eval, view: &mut Overlay<'_>, around: &RunContext<'_>) -> Result<Ran, Reply> {
+pub(crate) fn run_script(eval: &Eval, view: &mut Overlay<'_>, around: &RunContext<'_>) -> Result<Ran, Reply> {
     let body = eval.body.clone().unwrap_or_default();
     let read_only = match shebang::flags(&body)? {
         None => eval.read_only,
@@ -412,7 +422,7 @@ pub fn run_script(eval: &Eval, view: &mut Overlay<'_>, around: &RunContext<'_>) 
 
 impl Engine {
     /// Executes `run`, which gets the functions from [`Engine::with_calls`], and converts its result. Stops it if [`RunContext::stop`] is set.
-    pub fn run(
+    pub(crate) fn run(
         &self,
         calls: RefCell<Calls<'_, '_>>,
         around: &RunContext<'_>,

@@ -14,10 +14,10 @@ use quorate_base::REDIS_VERSION;
 use quorate_machine::commands::Guard;
 
 /// What the client of the current run may do, for `redis.acl_check_cmd`. `None`: everything.
-pub type Rights = Rc<RefCell<Option<Guard>>>;
+pub(crate) type Rights = Rc<RefCell<Option<Guard>>>;
 
 /// The three variants of the table.
-pub struct Tables {
+pub(crate) struct Tables {
     /// For libraries while they are being loaded.
     pub loading: Table,
     pub functions: Table,
@@ -25,7 +25,7 @@ pub struct Tables {
 }
 
 impl Tables {
-    pub fn new(lua: &Lua, rights: &Rights) -> mlua::Result<Tables> {
+    pub(crate) fn new(lua: &Lua, rights: &Rights) -> mlua::Result<Tables> {
         let (loading, functions, scripts) = (lua.create_table()?, lua.create_table()?, lua.create_table()?);
         for table in [&loading, &functions, &scripts] {
             for_all(lua, table)?;

@@ -5,6 +5,8 @@
 //! Invariant: a run depends only on the script, the values, the times that it is given and a seed. Scripts have no access to a clock or to
 //! another source of randomness.
 
+#![warn(unreachable_pub)]
+
 mod bits;
 mod budget;
 mod calls;

@@ -66,7 +66,12 @@ pub fn load(code: &Bytes, stop: &Arc<AtomicBool>) -> Result<Library, Reply> {
 }
 
 /// Calls the function `name`; see [`run`](super::run).
-pub fn call(name: &[u8], eval: &Eval, view: &mut Overlay<'_>, around: &RunContext<'_>) -> Result<Ran, Reply> {
+pub(crate) fn call(
+    name: &[u8],
+    eval: &Eval,
+    view: &mut Overlay<'_>,
+    around: &RunContext<'_>,
+) -> Result<Ran, Reply> {
     let found = around.libraries.function(name);
     let (library, function) = found.ok_or_else(|| Reply::err("ERR Function not found"))?;
     if let Some(why) = eval.refuse {

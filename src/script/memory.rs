@@ -16,10 +16,10 @@ const SMALL_BYTES: usize = 16 << 10;
 const BRIEF_BYTES: usize = 256 << 10;
 
 /// Marks an interpreter for brief runs.
-pub struct Brief;
+pub(crate) struct Brief;
 
 /// The most bytes that may be made of one Lua value, such as its JSON. The interpreter's limit doesn't cover them.
-pub fn output_max(lua: &Lua) -> usize {
+pub(crate) fn output_max(lua: &Lua) -> usize {
     match lua.app_data_ref::<Brief>() {
         Some(_) => BRIEF_BYTES,
         None => SCRIPT_MEMORY_BYTES_MAX,
@@ -27,16 +27,16 @@ pub fn output_max(lua: &Lua) -> usize {
 }
 
 /// Counts what is made of a Lua value. A small one may stand for very much, since a table may contain the same table several times.
-pub struct Room(Cell<usize>);
+pub(crate) struct Room(Cell<usize>);
 
 impl Room {
     /// Has space for each value that the interpreter can hold without such repetitions.
-    pub fn of(lua: &Lua) -> Room {
+    pub(crate) fn of(lua: &Lua) -> Room {
         Room(Cell::new(2 * output_max(lua)))
     }
 
     /// Counts one item with so many bytes of text.
-    pub fn take(&self, bytes: usize) -> mlua::Result<()> {
+    pub(crate) fn take(&self, bytes: usize) -> mlua::Result<()> {
         let left = self.0.get().checked_sub(32 + bytes);
         self.0
             .set(left.ok_or_else(|| Error::MemoryError("not enough memory".into()))?);
@@ -45,18 +45,22 @@ impl Room {
 }
 
 /// Sets the usual limit.
-pub fn limit(lua: &Lua) -> mlua::Result<()> {
+pub(crate) fn limit(lua: &Lua) -> mlua::Result<()> {
     lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX).map(drop)
 }
 
 /// Sets the limit for a brief run.
-pub fn limit_briefly(lua: &Lua) -> mlua::Result<()> {
+pub(crate) fn limit_briefly(lua: &Lua) -> mlua::Result<()> {
     let limit = SCRIPT_MEMORY_BYTES_MAX.min(lua.used_memory() + BRIEF_BYTES);
     lua.set_memory_limit(limit).map(drop)
 }
 
 /// Runs `convert`, which creates the Lua values for an input of so many bytes. It must not run a script's code.
-pub fn converting<T>(lua: &Lua, bytes: usize, convert: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
+pub(crate) fn converting<T>(
+    lua: &Lua,
+    bytes: usize,
+    convert: impl FnOnce() -> mlua::Result<T>,
+) -> mlua::Result<T> {
     if bytes > SMALL_BYTES || lua.used_memory() > SCRIPT_MEMORY_BYTES_MAX / 2 {
         return convert();
     }

@@ -12,7 +12,7 @@ use super::memory::{Room, converting};
 const DEPTH_MAX: usize = 16;
 
 /// Creates the library's table.
-pub fn library(lua: &Lua) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let pack = lua.create_function(|lua, values: MultiValue| {
         let (mut bytes, room) = (Vec::new(), Room::of(lua));

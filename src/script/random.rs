@@ -39,7 +39,7 @@ impl Random {
 }
 
 /// Adds both functions to the table `math`. They use and change `random`.
-pub fn functions(lua: &Lua, math: &Table, random: &Rc<Cell<Random>>) -> mlua::Result<()> {
+pub(crate) fn functions(lua: &Lua, math: &Table, random: &Rc<Cell<Random>>) -> mlua::Result<()> {
     let own = Rc::clone(random);
     let draw = lua.create_function(move |lua, args: MultiValue| {
         let mut random = own.get();

@@ -16,7 +16,7 @@ fn split(body: &[u8]) -> Option<Result<(String, &[u8]), ()>> {
 
 /// The code without its shebang line.
 #[must_use]
-pub fn source(body: &[u8]) -> &[u8] {
+pub(crate) fn source(body: &[u8]) -> &[u8] {
     split(body)
         .and_then(Result::ok)
         .map_or(body, |(_, source)| source)
@@ -26,7 +26,7 @@ pub fn source(body: &[u8]) -> &[u8] {
 ///
 /// # Errors
 /// The error reply that Redis gives for a malformed line, another language than Lua, or an unknown flag.
-pub fn flags(body: &[u8]) -> Result<Option<BTreeSet<FunctionFlag>>, Reply> {
+pub(crate) fn flags(body: &[u8]) -> Result<Option<BTreeSet<FunctionFlag>>, Reply> {
     let Some(line) = split(body) else {
         return Ok(None);
     };
@@ -90,7 +90,7 @@ pub fn library_name(code: &[u8]) -> Result<String, Reply> {
 ///
 /// # Errors
 /// Redis's message, which says "Library names" for functions as well.
-pub fn check_name(name: &str) -> Result<(), &'static str> {
+pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     if !name.is_empty() && name.bytes().all(fits) {
         return Ok(());

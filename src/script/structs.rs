@@ -18,7 +18,7 @@ const INTEGER_BYTES_MAX: usize = 32;
 const ALIGN_BYTES: usize = 8;
 
 /// Creates the library's table.
-pub fn library(lua: &Lua) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.set("pack", lua.create_function(pack)?)?;
     let unpack = lua.create_function(|lua, args: MultiValue| unpack(lua, &args))?;

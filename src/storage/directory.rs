@@ -75,7 +75,7 @@ impl Directory {
 
     /// Sets how many bytes of log entries stay in memory, instead of [`JOURNAL_MEMORY_BYTES`].
     #[must_use]
-    pub fn keeping(self, entries_bytes: usize) -> Directory {
+    pub(crate) fn keeping(self, entries_bytes: usize) -> Directory {
         Directory {
             entries_bytes,
             ..self

@@ -16,6 +16,8 @@
 //! This layer doesn't interpret what it stores: entries, votes and log ids are opaque bytes, and only log
 //! indexes are numbers.
 
+#![warn(unreachable_pub)]
+
 pub mod archive;
 mod directory;
 mod disk;

@@ -215,31 +215,31 @@ pub(super) struct Logs {
 }
 
 impl Logs {
-    pub fn new(groups: BTreeMap<u32, GroupLog>) -> Logs {
+    pub(crate) fn new(groups: BTreeMap<u32, GroupLog>) -> Logs {
         let resident = groups.values().map(|log| log.resident).sum();
         Logs { groups, resident }
     }
 
-    pub fn get(&self, group: u32) -> Option<&GroupLog> {
+    pub(crate) fn get(&self, group: u32) -> Option<&GroupLog> {
         self.groups.get(&group)
     }
 
     /// A group's log; created empty if it doesn't exist.
-    pub fn of(&mut self, group: u32) -> &GroupLog {
+    pub(crate) fn of(&mut self, group: u32) -> &GroupLog {
         self.groups.entry(group).or_default()
     }
 
-    pub fn numbers(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = u32> {
         self.groups.keys().copied()
     }
 
     /// Size of all entries.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.groups.values().map(|log| log.bytes).sum()
     }
 
     /// Size of all entries in memory.
-    pub fn resident(&self) -> usize {
+    pub(crate) fn resident(&self) -> usize {
         self.resident
     }
 
@@ -252,7 +252,7 @@ impl Logs {
     }
 
     /// Applies a record to its group's log.
-    pub fn take(&mut self, record: Record) {
+    pub(crate) fn take(&mut self, record: Record) {
         self.change(record.group(), |log| log.take(record));
     }
 
@@ -261,7 +261,7 @@ impl Logs {
     ///
     /// # Errors
     /// Those of `read`.
-    pub fn recall<E>(
+    pub(crate) fn recall<E>(
         &mut self,
         group: u32,
         index: u64,
@@ -281,7 +281,7 @@ impl Logs {
     /// Stores the places of entries that are now durable. If more than `most` bytes are in memory, moves the
     /// oldest entries of the largest logs out. Returns their bytes, so that the caller can free them after it
     /// has released the lock.
-    pub fn mark_durable(&mut self, placed: impl Iterator<Item = Placed>, most: usize) -> Vec<Bytes> {
+    pub(crate) fn mark_durable(&mut self, placed: impl Iterator<Item = Placed>, most: usize) -> Vec<Bytes> {
         for placed in placed {
             if let Some(log) = self.groups.get_mut(&placed.group) {
                 log.place(&placed);

@@ -106,13 +106,13 @@ impl GroupNeeds {
 }
 
 impl Needs {
-    pub fn take(&mut self, segment: u64, record: &Record) {
+    pub(crate) fn take(&mut self, segment: u64, record: &Record) {
         let needs = self.groups.entry(record.group()).or_default();
         needs.take(segment, record);
     }
 
     /// The oldest segment that any group needs.
-    pub fn floor(&self) -> Option<u64> {
+    pub(crate) fn floor(&self) -> Option<u64> {
         self.groups.values().filter_map(GroupNeeds::oldest).min()
     }
 
@@ -122,7 +122,12 @@ impl Needs {
     ///
     /// # Errors
     /// I/O errors; `InvalidData` for a damaged entry.
-    pub fn copy_before(&self, segment: u64, logs: &mut Logs, disk: &dyn Disk) -> io::Result<Vec<Record>> {
+    pub(crate) fn copy_before(
+        &self,
+        segment: u64,
+        logs: &mut Logs,
+        disk: &dyn Disk,
+    ) -> io::Result<Vec<Record>> {
         let mut records = Vec::new();
         for (&group, needs) in &self.groups {
             let Some(log) = logs.get(group) else { continue };

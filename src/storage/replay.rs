@@ -17,7 +17,7 @@ pub(super) struct Replayed {
 
 impl Replayed {
     /// Applies a record, whose entries are at `places`.
-    pub fn take(&mut self, record: Record, places: impl Iterator<Item = JournalOffset>) {
+    pub(crate) fn take(&mut self, record: Record, places: impl Iterator<Item = JournalOffset>) {
         let slots = |first: u64, entries: Vec<Bytes>, places| {
             let slot = |(bytes, place)| Slot::InMemory {
                 bytes,
@@ -49,7 +49,7 @@ impl Replayed {
         }
     }
     /// Moves all entries out of memory.
-    pub fn evict(&mut self) {
+    pub(crate) fn evict(&mut self) {
         for slot in self.slots.values_mut() {
             drop(slot.evict());
         }
@@ -60,7 +60,7 @@ impl Replayed {
     ///
     /// # Errors
     /// The index of a missing entry.
-    pub fn finish(self) -> Result<GroupLog, u64> {
+    pub(crate) fn finish(self) -> Result<GroupLog, u64> {
         let Replayed { mut log, slots } = self;
         let begin = log.purged.as_ref().map_or(1, |(upto, _)| upto.saturating_add(1));
         let mut expected = None;

@@ -61,7 +61,7 @@ pub(super) struct Segments {
 pub(super) struct Ready(Arc<AtomicU64>);
 
 impl Ready {
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
@@ -175,7 +175,7 @@ impl Segments {
     ///
     /// # Errors
     /// I/O errors; `InvalidData` for a truncated file or missing frames; those of `replay`.
-    pub fn open(
+    pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         mut replay: impl FnMut(FoundFrame<'_>) -> io::Result<()>,
     ) -> io::Result<(Self, u64)> {
@@ -246,7 +246,7 @@ impl Segments {
     ///
     /// # Errors
     /// I/O errors. If the disk is full, the same frame may be written again: it goes to the same position.
-    pub fn write(&mut self, number: u64, floor: u64, buffer: &mut [u8]) -> io::Result<Written> {
+    pub(crate) fn write(&mut self, number: u64, floor: u64, buffer: &mut [u8]) -> io::Result<Written> {
         let length = u32::try_from(buffer.len() - HEADER_BYTES).map_err(io::Error::other)?;
         buffer[0..4].copy_from_slice(&MAGIC.to_le_bytes());
         buffer[8..12].copy_from_slice(&length.to_le_bytes());
@@ -279,7 +279,7 @@ impl Segments {
     ///
     /// # Errors
     /// I/O errors.
-    pub fn sync(&self) -> io::Result<()> {
+    pub(crate) fn sync(&self) -> io::Result<()> {
         if mutant::is(Mutant::SyncSkipped) {
             return Ok(());
         }
@@ -298,7 +298,7 @@ impl Segments {
     ///
     /// # Errors
     /// I/O errors.
-    pub fn release(&mut self, floor: u64) -> io::Result<()> {
+    pub(crate) fn release(&mut self, floor: u64) -> io::Result<()> {
         for name in std::mem::take(&mut self.leftovers) {
             self.disk.remove(&path(name))?;
         }
@@ -329,36 +329,36 @@ impl Segments {
         self.ready.0.store(left + self.spares.bytes(), Ordering::Relaxed);
     }
 
-    pub fn ready(&self) -> Ready {
+    pub(crate) fn ready(&self) -> Ready {
         self.ready.clone()
     }
 
-    pub fn figures(&self) -> Arc<JournalFigures> {
+    pub(crate) fn figures(&self) -> Arc<JournalFigures> {
         Arc::clone(&self.figures)
     }
 
-    pub fn disk(&self) -> &dyn Disk {
+    pub(crate) fn disk(&self) -> &dyn Disk {
         self.disk.as_ref()
     }
 
     /// The data directory, for messages.
-    pub fn place(&self) -> String {
+    pub(crate) fn place(&self) -> String {
         self.disk.place()
     }
 
     /// Size of all segments with needed frames.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.live.iter().map(|segment| segment.bytes).sum()
     }
 
     /// Number of the first frame in the segment that is being written; 0 if there is none yet.
-    pub fn head_first(&self) -> u64 {
+    pub(crate) fn head_first(&self) -> u64 {
         self.live.back().map_or(0, |segment| segment.first)
     }
 
     /// Number of the first frame in the second-oldest segment. If nothing before it is needed, the oldest
     /// segment can be reused.
-    pub fn second_first(&self) -> Option<u64> {
+    pub(crate) fn second_first(&self) -> Option<u64> {
         self.live.get(1).map(|segment| segment.first)
     }
 

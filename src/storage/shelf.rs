@@ -75,7 +75,7 @@ impl Claim {
 }
 
 impl Shelf {
-    pub fn new(disk: Arc<dyn Disk>) -> Shelf {
+    pub(crate) fn new(disk: Arc<dyn Disk>) -> Shelf {
         Shelf {
             disk,
             state: Mutex::default(),
@@ -83,11 +83,11 @@ impl Shelf {
         }
     }
 
-    pub fn create(&self, name: &str) -> io::Result<Arc<dyn Database>> {
+    pub(crate) fn create(&self, name: &str) -> io::Result<Arc<dyn Database>> {
         self.disk.database(&path(name), Create::Fresh, CACHE_BYTES)
     }
 
-    pub fn claim(self: &Arc<Self>, name: &str) -> Claim {
+    pub(crate) fn claim(self: &Arc<Self>, name: &str) -> Claim {
         let mut state = self.state.lock();
         state.claims.retain(|_, claimed| claimed.strong_count() > 0);
         if let Some(claimed) = state.claims.get(name).and_then(Weak::upgrade) {
@@ -103,12 +103,12 @@ impl Shelf {
     }
 
     /// Marks a snapshot for deletion by [`Shelf::tidy`], as soon as nobody has a claim on it.
-    pub fn discard(&self, name: &str) {
+    pub(crate) fn discard(&self, name: &str) {
         self.state.lock().old.entry(name.to_owned()).or_default();
     }
 
     /// Deletes discarded snapshots that nobody has a claim on. If that fails, the next call tries again.
-    pub fn tidy(&self) {
+    pub(crate) fn tidy(&self) {
         let Some(_one_at_a_time) = self.deleting.try_lock() else {
             return;
         };

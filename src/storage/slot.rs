@@ -17,7 +17,7 @@ pub(super) struct JournalOffset {
 
 impl JournalOffset {
     /// The place `bytes` further on in the same segment.
-    pub fn plus(self, bytes: usize) -> JournalOffset {
+    pub(crate) fn plus(self, bytes: usize) -> JournalOffset {
         JournalOffset {
             at: self.at + bytes as u64,
             ..self
@@ -35,7 +35,7 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    pub fn damaged(self, disk: &dyn Disk) -> io::Error {
+    pub(crate) fn damaged(self, disk: &dyn Disk) -> io::Error {
         let JournalOffset { segment, at } = self.place;
         let (place, file, bytes) = (disk.place(), path(segment), self.bytes);
         let text = format!(
@@ -56,18 +56,18 @@ pub(super) enum Slot {
 }
 
 impl Slot {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Slot::InMemory { bytes, .. } => bytes.len(),
             Slot::OnDisk(stored) => stored.bytes as usize,
         }
     }
 
-    pub fn is_stored_at(&self, at: Stored) -> bool {
+    pub(crate) fn is_stored_at(&self, at: Stored) -> bool {
         matches!(self, &Slot::OnDisk(stored) if stored == at)
     }
 
-    pub fn in_memory(&self) -> Option<&Bytes> {
+    pub(crate) fn in_memory(&self) -> Option<&Bytes> {
         match self {
             Slot::InMemory { bytes, .. } => Some(bytes),
             Slot::OnDisk(_) => None,
@@ -75,12 +75,12 @@ impl Slot {
     }
 
     /// Bytes of memory that the entry takes.
-    pub fn resident(&self) -> usize {
+    pub(crate) fn resident(&self) -> usize {
         self.in_memory().map_or(0, Bytes::len)
     }
 
     /// Drops the bytes from memory and returns them, if the entry is durable.
-    pub fn evict(&mut self) -> Option<Bytes> {
+    pub(crate) fn evict(&mut self) -> Option<Bytes> {
         let Slot::InMemory { bytes, place } = self else {
             return None;
         };

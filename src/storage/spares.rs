@@ -20,7 +20,7 @@ pub(super) struct Spares {
 }
 
 impl Spares {
-    pub fn new(disk: Arc<dyn Disk>, ready: Vec<u32>, names: u32) -> Spares {
+    pub(crate) fn new(disk: Arc<dyn Disk>, ready: Vec<u32>, names: u32) -> Spares {
         Spares {
             disk,
             ready: ready.into(),
@@ -33,7 +33,7 @@ impl Spares {
     ///
     /// # Errors
     /// I/O errors.
-    pub fn ensure_one(&mut self) -> io::Result<()> {
+    pub(crate) fn ensure_one(&mut self) -> io::Result<()> {
         if self.ready.is_empty() {
             let name = self.create(self.disk.segment_bytes())?;
             self.ready.push_back(name);
@@ -42,7 +42,7 @@ impl Spares {
     }
 
     /// Total size of the spare segments.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.ready.len() as u64 * self.disk.segment_bytes()
     }
 
@@ -50,7 +50,7 @@ impl Spares {
     ///
     /// # Errors
     /// I/O errors.
-    pub fn take(&mut self, bytes: u64) -> io::Result<u32> {
+    pub(crate) fn take(&mut self, bytes: u64) -> io::Result<u32> {
         if bytes > self.disk.segment_bytes() {
             return self.create(bytes);
         }
@@ -65,7 +65,7 @@ impl Spares {
 
     /// Keeps a released segment of normal size as a spare. `false`: there are enough, and the caller has to
     /// delete it.
-    pub fn keep(&mut self, name: u32) -> bool {
+    pub(crate) fn keep(&mut self, name: u32) -> bool {
         let few = self.ready.len() < JOURNAL_FREE_SEGMENTS_MAX;
         if few {
             self.ready.push_back(name);
@@ -78,7 +78,7 @@ impl Spares {
     ///
     /// # Errors
     /// I/O errors, except that the disk is full.
-    pub fn prepare(&mut self) -> io::Result<()> {
+    pub(crate) fn prepare(&mut self) -> io::Result<()> {
         if let Some(making) = self.making.take_if(|making| making.is_finished()) {
             self.add(joined(making))?;
         }

@@ -24,7 +24,7 @@ impl Watermark {
     ///
     /// # Errors
     /// I/O errors; `InvalidData` for a wrong checksum.
-    pub fn open(disk: &dyn Disk) -> io::Result<Watermark> {
+    pub(crate) fn open(disk: &dyn Disk) -> io::Result<Watermark> {
         let next = match disk.read(NAME)? {
             None => 0,
             Some(bytes) if bytes.is_empty() => 0,
@@ -47,7 +47,7 @@ impl Watermark {
     }
 
     /// Number of the first frame that was not acknowledged.
-    pub fn next(&self) -> u64 {
+    pub(crate) fn next(&self) -> u64 {
         self.next
     }
 
@@ -56,7 +56,7 @@ impl Watermark {
     ///
     /// # Errors
     /// I/O errors.
-    pub fn advance(&mut self, next: u64) -> io::Result<()> {
+    pub(crate) fn advance(&mut self, next: u64) -> io::Result<()> {
         if next <= self.next {
             return Ok(());
         }

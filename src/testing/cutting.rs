@@ -17,7 +17,7 @@ use crate::host::{Duplex, Listener, Network, SimulatedListener, Stream, Tcp};
 
 /// The network of one node. Clones share the same state.
 #[derive(Clone)]
-pub struct Cutting {
+pub(crate) struct Cutting {
     /// Where the node listens for its peers.
     peer: SocketAddr,
     gate: Arc<Gate>,
@@ -43,7 +43,7 @@ impl Gate {
 
 impl Cutting {
     /// Creates the network of the node that listens for its peers at `peer`.
-    pub fn new(peer: SocketAddr) -> Cutting {
+    pub(crate) fn new(peer: SocketAddr) -> Cutting {
         Cutting {
             peer,
             gate: Arc::default(),
@@ -51,7 +51,7 @@ impl Cutting {
     }
 
     /// Cuts the node off or reconnects it. Connections from before don't survive: they are reset when it is reconnected.
-    pub fn cut(&self, cut: bool) {
+    pub(crate) fn cut(&self, cut: bool) {
         if self.gate.is_cut() != cut {
             self.gate.changes.fetch_add(1, Ordering::SeqCst);
         }

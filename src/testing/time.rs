@@ -13,7 +13,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// Waits until a node's time is within a second of `wanted` (seconds since the Unix epoch), for [`TIMEOUT`] at most.
 #[expect(clippy::disallowed_methods, reason = "the nodes run in real time")]
-pub fn wait_until_shown(node: SocketAddr, wanted: u64) {
+pub(crate) fn wait_until_shown(node: SocketAddr, wanted: u64) {
     let begun = Instant::now();
     while begun.elapsed() < TIMEOUT && shown(node).is_none_or(|shown| shown.abs_diff(wanted) > 1) {
         sleep(LOOK_EVERY);

@@ -25,13 +25,13 @@ pub(super) struct Admission {
 impl Admission {
     /// Adds a transaction and returns those that may start now. `lanes` is `None` for one that has to run
     /// alone.
-    pub fn enter(&mut self, txn: TxnId, lanes: Option<BTreeSet<Lane>>) -> Vec<TxnId> {
+    pub(crate) fn enter(&mut self, txn: TxnId, lanes: Option<BTreeSet<Lane>>) -> Vec<TxnId> {
         self.held.push_back((txn, lanes));
         self.admit()
     }
 
     /// Removes a finished transaction and returns those that may start now.
-    pub fn leave(&mut self, txn: TxnId, lanes: &BTreeSet<Lane>) -> Vec<TxnId> {
+    pub(crate) fn leave(&mut self, txn: TxnId, lanes: &BTreeSet<Lane>) -> Vec<TxnId> {
         let mut started = Vec::new();
         self.held.retain(|(held, _)| *held != txn);
         if self.alone == Some(txn) {
@@ -68,7 +68,7 @@ impl Admission {
 
     /// The transactions that `txn` waits for, and the key they share; no key if one of the two has to run
     /// alone.
-    pub fn ahead_of(&self, txn: TxnId, lanes: &BTreeSet<Lane>) -> Vec<(TxnId, Option<Lane>)> {
+    pub(crate) fn ahead_of(&self, txn: TxnId, lanes: &BTreeSet<Lane>) -> Vec<(TxnId, Option<Lane>)> {
         if let Some(place) = self.held.iter().position(|(held, _)| *held == txn) {
             let first = self.held.front().map(|(held, _)| *held).filter(|_| place > 0);
             let running = self.blocked.keys().copied().filter(|_| place == 0);

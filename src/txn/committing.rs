@@ -41,7 +41,7 @@ enum Record {
 }
 
 impl Committing {
-    pub fn unrecorded(
+    pub(crate) fn unrecorded(
         attempt: AttemptId,
         participants: Vec<(GroupId, Vec<Reply>)>,
         deadline: Millis,
@@ -57,7 +57,7 @@ impl Committing {
         }
     }
 
-    pub fn recorded(
+    pub(crate) fn recorded(
         attempt: AttemptId,
         shards: impl Iterator<Item = GroupId>,
         deadline: Millis,

@@ -15,6 +15,8 @@
 //! This module does no I/O and reads no clock. A driver in `cluster/` performs the effects and reports the
 //! results as events.
 
+#![warn(unreachable_pub)]
+
 mod admission;
 mod committing;
 mod coordinator;

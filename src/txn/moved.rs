@@ -29,7 +29,7 @@ pub(super) struct Moved {
 
 impl Moved {
     /// Whether this attempt is known to be aborted.
-    pub fn includes(&self, attempt: AttemptId) -> bool {
+    pub(crate) fn includes(&self, attempt: AttemptId) -> bool {
         attempt.term == self.attempt.term && (self.first..=self.attempt.number).contains(&attempt.number)
     }
 }

@@ -30,12 +30,12 @@ pub(super) struct Resolving {
 }
 
 impl Resolving {
-    pub fn contains(&self, txn: TxnId) -> bool {
+    pub(crate) fn contains(&self, txn: TxnId) -> bool {
         self.asked.contains_key(&txn)
     }
 
     /// Participants that have not answered yet.
-    pub fn silent(&self, txn: TxnId) -> Vec<GroupId> {
+    pub(crate) fn silent(&self, txn: TxnId) -> Vec<GroupId> {
         let Some(asked) = self.asked.get(&txn).filter(|asked| !asked.decided) else {
             return Vec::new();
         };
@@ -48,7 +48,7 @@ impl Resolving {
     /// Starts to ask about an attempt; `votes` are already known. Does nothing if the inquiry is running. If
     /// it was already decided but the log still has it staged, the decision may have been lost, so all
     /// participants are asked again.
-    pub fn begin(&mut self, staged: Staged, votes: BTreeMap<GroupId, Vec<Reply>>) -> Vec<Effect> {
+    pub(crate) fn begin(&mut self, staged: Staged, votes: BTreeMap<GroupId, Vec<Reply>>) -> Vec<Effect> {
         let (attempt, deadline) = (staged.attempt, staged.deadline);
         let under_way = |asked: &Asked| asked.staged.attempt == attempt && !asked.decided;
         if self.asked.get(&attempt.txn).is_some_and(under_way) {
@@ -74,7 +74,7 @@ impl Resolving {
     }
 
     /// A participant's answer: its replies if it has prepared, else a permanent refusal.
-    pub fn hear(&mut self, attempt: AttemptId, shard: GroupId, vote: Vote) -> Option<Effect> {
+    pub(crate) fn hear(&mut self, attempt: AttemptId, shard: GroupId, vote: Vote) -> Option<Effect> {
         let asked = self.asked.get_mut(&attempt.txn)?;
         if asked.staged.attempt != attempt || asked.decided {
             return None;
@@ -112,7 +112,7 @@ impl Resolving {
     }
 
     /// Ends the inquiry, because the log has a decision. Returns the attempt it was about, if any.
-    pub fn end(&mut self, txn: TxnId) -> Option<Staged> {
+    pub(crate) fn end(&mut self, txn: TxnId) -> Option<Staged> {
         self.asked.remove(&txn).map(|asked| asked.staged)
     }
 }

@@ -71,9 +71,7 @@ fn rows(reply: Reply, all: &mut BTreeMap<String, Vec<String>>) {
 }
 
 fn redis() -> Option<(Server, Connection)> {
-    let Some(server) = Server::start() else {
-        return None;
-    };
+    let server = Server::start()?;
     let connection = Connection::open(server.addr, Protocol::Resp3);
     Some((server, connection))
 }

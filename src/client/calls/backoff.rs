@@ -45,12 +45,12 @@ pub(in crate::client) struct Backoff<'a> {
 }
 
 impl<'a> Backoff<'a> {
-    pub fn new(turn: &'a Turn) -> Backoff<'a> {
+    pub(crate) fn new(turn: &'a Turn) -> Backoff<'a> {
         Backoff { turn, held: None }
     }
 
     /// Waits before the next try, after so many have failed.
-    pub async fn wait(&mut self, failed: u32, deadline: Instant) {
+    pub(crate) async fn wait(&mut self, failed: u32, deadline: Instant) {
         // Random, so that conflicting clients don't retry in lockstep. Whoever has the turn doesn't wait for long.
         let most = if self.held.is_some() {
             2

@@ -55,12 +55,12 @@ pub(in crate::client) struct Lines {
 
 impl Lines {
     /// Whether requests like this one have had conflicts a moment ago.
-    pub fn has_one_for(&self, request: &Request) -> bool {
+    pub(crate) fn has_one_for(&self, request: &Request) -> bool {
         self.has_any.load(Ordering::Relaxed) && self.lines.lock().contains_key(request.subject())
     }
 
     /// Runs a write together with the others in its line.
-    pub async fn run(
+    pub(crate) async fn run(
         self: &Arc<Self>,
         client: &Client,
         request: &Request,

@@ -27,7 +27,7 @@ const CALLED_MAX: Duration = Duration::from_secs(10);
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct BlockedClients {
+pub(crate) struct BlockedClients {
     inner: Arc<Inner>,
 }
 
@@ -38,7 +38,7 @@ struct Inner {
 
 impl BlockedClients {
     #[must_use]
-    pub fn new(clock: Clock) -> BlockedClients {
+    pub(crate) fn new(clock: Clock) -> BlockedClients {
         let queues = Mutex::default();
         BlockedClients {
             inner: Arc::new(Inner { clock, queues }),
@@ -46,7 +46,7 @@ impl BlockedClients {
     }
 
     /// Calls clients when the keys that they wait for are written, as long as the group runs.
-    pub async fn run(self, group: Group) {
+    pub(crate) async fn run(self, group: Group) {
         loop {
             group.written().await;
             group.wait_until_free().await;
@@ -65,7 +65,7 @@ impl BlockedClients {
     /// Adds a client to the wait queues of these keys, and returns when it is called. `waited` is how long it has
     /// waited already. With `anew`, the client is also called at once if a key has a value of the wrong type, so that
     /// its command returns the error, or is a lock that it holds already.
-    pub async fn wait(
+    pub(crate) async fn wait(
         &self,
         group: Group,
         id: WaiterId,
@@ -109,14 +109,14 @@ impl BlockedClients {
 
     /// Number of clients, of all nodes, that wait here and have not been called.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         let all = self.inner.queues.lock();
         let waits = |queues: &WaitQueues<_>| queues.waiters().filter(|(_, called)| called.is_none()).count();
         all.values().map(waits).sum()
     }
 
     /// Removes a client from the queues, whether it got something or not.
-    pub fn leave(&self, group: &Group, id: WaiterId) {
+    pub(crate) fn leave(&self, group: &Group, id: WaiterId) {
         let mut all = self.inner.queues.lock();
         if let Some(queues) = all.get_mut(&group.id()) {
             send_away(queues, group, [id], (self.inner.clock)());
@@ -126,7 +126,7 @@ impl BlockedClients {
     /// Removes clients that wait for a group that this node doesn't lead any more, whose node is not linked, or that
     /// haven't reacted to a call in time. `here` tells whether a node is linked. Also calls clients for which time alone has made something
     /// available.
-    pub fn tidy(&self, groups: &Groups, here: impl Fn(NodeId) -> bool) {
+    pub(crate) fn tidy(&self, groups: &Groups, here: impl Fn(NodeId) -> bool) {
         let now = (self.inner.clock)();
         let mut all = self.inner.queues.lock();
         all.retain(|&id, queues| {

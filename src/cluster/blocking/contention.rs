@@ -15,7 +15,7 @@ const KEYS_MAX: usize = 4096;
 
 /// The contended keys, in groups: keys that the same transactions need have one order of turns.
 #[derive(Debug, Default)]
-pub struct Contention {
+pub(crate) struct Contention {
     keys: Mutex<BTreeMap<Bytes, Contended>>,
     /// When the last key stops to be contended.
     ends: Mutex<Option<Instant>>,
@@ -30,7 +30,7 @@ struct Contended {
 
 impl Contention {
     /// Records a conflict between transactions that need these keys. Returns whether that was news.
-    pub fn note(&self, keys: &[Bytes]) -> bool {
+    pub(crate) fn note(&self, keys: &[Bytes]) -> bool {
         let mut all = self.keys.lock();
         let now = Instant::now();
         if all.len() + keys.len() > KEYS_MAX {
@@ -61,19 +61,19 @@ impl Contention {
 
     /// Whether no key is contended.
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.ends.lock().is_none_or(|ends| ends <= Instant::now())
     }
 
     /// Whether any of these keys is contended.
     #[must_use]
-    pub fn has_any(&self, keys: &[Bytes]) -> bool {
+    pub(crate) fn has_any(&self, keys: &[Bytes]) -> bool {
         !self.is_over() && !groups(&self.keys.lock(), keys, Instant::now()).is_empty()
     }
 
     /// Those of these keys that are contended, but not for much longer.
     #[must_use]
-    pub fn ending<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Vec<Bytes> {
+    pub(crate) fn ending<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Vec<Bytes> {
         let (all, now) = (self.keys.lock(), Instant::now());
         let ends = |key: &&Bytes| {
             all.get(*key)
@@ -84,7 +84,7 @@ impl Contention {
 
     /// The group whose turns a transaction on these keys has to wait for. `None`: none of them is contended.
     #[must_use]
-    pub fn group_of(&self, keys: &[Bytes]) -> Option<Bytes> {
+    pub(crate) fn group_of(&self, keys: &[Bytes]) -> Option<Bytes> {
         if self.is_over() {
             return None;
         }

@@ -25,7 +25,7 @@ type QueueKey = (Bytes, Need);
 
 /// The wait queues of one shard. `A` is what [`WaitQueues::serve`] returns for each client that it calls.
 #[derive(Debug)]
-pub struct WaitQueues<A> {
+pub(crate) struct WaitQueues<A> {
     waiters: BTreeMap<WaiterId, Waiter<A>>,
     queues: BTreeMap<QueueKey, Queue>,
     joins: u64,
@@ -65,7 +65,7 @@ impl<A> Default for WaitQueues<A> {
 impl<A> WaitQueues<A> {
     /// Adds a client that began to wait at `since`, or moves it there. Returns the keys to
     /// [`WaitQueues::serve`] next.
-    pub fn join(
+    pub(crate) fn join(
         &mut self,
         id: WaiterId,
         keys: Vec<(Bytes, Need)>,
@@ -90,7 +90,7 @@ impl<A> WaitQueues<A> {
 
     /// Removes a client. Returns its keys: the next client there may have its turn, or nobody waits for the key
     /// any more.
-    pub fn leave(&mut self, id: WaiterId) -> BTreeSet<Bytes> {
+    pub(crate) fn leave(&mut self, id: WaiterId) -> BTreeSet<Bytes> {
         match self.waiters.remove(&id) {
             None => BTreeSet::new(),
             Some(Waiter::Waits { place, queues, .. }) => {
@@ -125,7 +125,7 @@ impl<A> WaitQueues<A> {
 
     /// Calls the next clients at `key`. `serves` returns how many clients with the same need can find something
     /// there at the same time. Clients that were called before and have not left are included in that number.
-    pub fn serve(&mut self, key: &Bytes, now: Instant, serves: impl Fn(&Need) -> usize) -> Vec<A> {
+    pub(crate) fn serve(&mut self, key: &Bytes, now: Instant, serves: impl Fn(&Need) -> usize) -> Vec<A> {
         let mut calls = Vec::new();
         let needs: Vec<QueueKey> = self
             .queues
@@ -147,7 +147,7 @@ impl<A> WaitQueues<A> {
     }
 
     /// Calls a client before its turn. `None` if it isn't waiting.
-    pub fn call_now(&mut self, id: WaiterId, now: Instant) -> Option<A> {
+    pub(crate) fn call_now(&mut self, id: WaiterId, now: Instant) -> Option<A> {
         let Some(Waiter::Waits { queues, .. }) = self.waiters.get(&id) else {
             return None;
         };
@@ -170,25 +170,25 @@ impl<A> WaitQueues<A> {
 
     /// The keys that may have something for a client without being written, because time passes.
     #[must_use]
-    pub fn depend_on_time(&self) -> BTreeSet<Bytes> {
+    pub(crate) fn depend_on_time(&self) -> BTreeSet<Bytes> {
         let queues = self.queues.keys().filter(|(_, need)| need.depends_on_time());
         queues.map(|(key, _)| key.clone()).collect()
     }
 
     /// True if any client waits for the key or was called to it.
     #[must_use]
-    pub fn wants(&self, key: &Bytes) -> bool {
+    pub(crate) fn wants(&self, key: &Bytes) -> bool {
         let mut from = self.queues.range((key.clone(), Need::FIRST)..);
         from.next().is_some_and(|((other, _), _)| other == key)
     }
 
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiters.is_empty()
     }
 
     /// All clients; for those that were called, also the time of the call.
-    pub fn waiters(&self) -> impl Iterator<Item = (WaiterId, Option<Instant>)> + '_ {
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = (WaiterId, Option<Instant>)> + '_ {
         self.waiters.iter().map(|(&id, waiter)| match waiter {
             Waiter::Waits { .. } => (id, None),
             Waiter::Called { at, .. } => (id, Some(*at)),

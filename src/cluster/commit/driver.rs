@@ -49,7 +49,7 @@ pub(super) enum Report {
     Acknowledged(Finish, GroupId),
 }
 
-pub struct Driver {
+pub(crate) struct Driver {
     pub(super) group: Group,
     pub(super) router: Router,
     pub(super) clock: Clock,
@@ -75,7 +75,7 @@ pub(super) struct Leading {
 
 impl Driver {
     /// Starts the driver for this node's replica of `group`, and adds it to `drivers`.
-    pub fn spawn(group: Group, router: Router, drivers: &Drivers, clock: Clock) {
+    pub(crate) fn spawn(group: Group, router: Router, drivers: &Drivers, clock: Clock) {
         let (calls, mut inbox) = mpsc::channel(TXNS_ACTIVE_MAX);
         drivers.add(group.id(), calls);
         // Deliveries may wait for space in this channel, because the driver always drains it.

@@ -15,7 +15,7 @@ use quorate_raft::Group;
 use quorate_txn::Txn;
 
 /// A request to the driver. It is dropped without an answer if leadership is lost meanwhile.
-pub enum DriverCall {
+pub(crate) enum DriverCall {
     Begin {
         txn: Box<Txn>,
         answer: oneshot::Sender<PeerReply>,
@@ -38,7 +38,7 @@ pub enum DriverCall {
 
 impl DriverCall {
     /// The transaction to begin, if it has so many keys that each step with it may take long.
-    pub fn takes_long(&self) -> Option<TxnId> {
+    pub(crate) fn takes_long(&self) -> Option<TxnId> {
         match self {
             DriverCall::Begin { txn, .. } if txn.is_long() => Some(txn.id),
             _ => None,
@@ -48,17 +48,17 @@ impl DriverCall {
 
 /// The drivers of the coordinator groups with a replica here. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Drivers {
+pub(crate) struct Drivers {
     calls: Arc<Mutex<BTreeMap<GroupId, mpsc::Sender<DriverCall>>>>,
 }
 
 impl Drivers {
-    pub fn add(&self, group: GroupId, calls: mpsc::Sender<DriverCall>) {
+    pub(crate) fn add(&self, group: GroupId, calls: mpsc::Sender<DriverCall>) {
         self.calls.lock().insert(group, calls);
     }
 
     /// Sends a request to the group's driver, and returns its answer.
-    pub fn ask(
+    pub(crate) fn ask(
         &self,
         group: &Group,
         call: impl FnOnce(oneshot::Sender<PeerReply>) -> DriverCall,

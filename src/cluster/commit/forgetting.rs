@@ -25,7 +25,7 @@ const ASK_MAX: usize = 8192;
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until the runtime ends.
-pub async fn run(groups: Arc<Groups>, router: Router) {
+pub(crate) async fn run(groups: Arc<Groups>, router: Router) {
     let mut tick = tokio::time::interval(EVERY);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

@@ -2,10 +2,10 @@
 //! prepared.
 
 mod deliveries;
-pub mod driver;
-pub mod drivers;
-pub mod forgetting;
-pub mod numbering;
-pub mod outcomes;
-pub mod recovery;
-pub mod settling;
+pub(crate) mod driver;
+pub(crate) mod drivers;
+pub(crate) mod forgetting;
+pub(crate) mod numbering;
+pub(crate) mod outcomes;
+pub(crate) mod recovery;
+pub(crate) mod settling;

@@ -16,11 +16,11 @@ use quorate_base::{GroupId, NodeId, RequestId, SessionId, gateway_session};
 use quorate_host::random_u64;
 
 /// How long the outcome of a request can be looked up by its id after the client got `UNKNOWN`.
-pub const UNKNOWN_KEPT: Duration = Duration::from_secs(60);
+pub(crate) const UNKNOWN_KEPT: Duration = Duration::from_secs(60);
 
 /// The request numbers of one process. Clones share them.
 #[derive(Debug, Clone)]
-pub struct Numbering {
+pub(crate) struct Numbering {
     inner: Arc<Mutex<Inner>>,
 }
 
@@ -51,7 +51,7 @@ struct Given {
 /// A number in use. After it is dropped, a later request tells the group that it is finished, and the group may
 /// forget its reply.
 #[derive(Debug)]
-pub struct Numbered {
+pub(crate) struct Numbered {
     pub id: RequestId,
     pub below: u64,
     group: GroupId,
@@ -60,7 +60,7 @@ pub struct Numbered {
 
 impl Numbering {
     #[must_use]
-    pub fn new(node: NodeId) -> Numbering {
+    pub(crate) fn new(node: NodeId) -> Numbering {
         Numbering {
             inner: Arc::new(Mutex::new(Inner {
                 node,
@@ -72,7 +72,7 @@ impl Numbering {
 
     /// Assigns the next number, for a request to `group`.
     #[must_use]
-    pub fn begin(&self, group: GroupId) -> Numbered {
+    pub(crate) fn begin(&self, group: GroupId) -> Numbered {
         let mut inner = self.inner.lock();
         let (node, seq) = (inner.node, inner.next);
         inner.next += 1;

@@ -22,7 +22,7 @@ const ASK_MAX: usize = 256;
 /// Time for the coordinator to answer when an operator wants a transaction finished.
 const RECOVER: Duration = Duration::from_secs(1);
 
-pub struct Recovery {
+pub(crate) struct Recovery {
     pub groups: Arc<Groups>,
     pub router: Router,
     /// How long a prepared transaction may be without a decision before the coordinator is asked.
@@ -31,7 +31,7 @@ pub struct Recovery {
 
 impl Recovery {
     /// Runs until the runtime ends.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut tick = tokio::time::interval(Duration::from_millis((self.timeout_ms / 4).max(20)));
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let timeout = Duration::from_millis(self.timeout_ms);
@@ -65,7 +65,7 @@ impl Recovery {
 }
 
 /// Asks for the decisions on all attempts of `txn` that are prepared here, however recent they are.
-pub fn recover<'a>(router: &'a Router, group: &'a Group, txn: TxnId) -> BoxFuture<'a, PeerReply> {
+pub(crate) fn recover<'a>(router: &'a Router, group: &'a Group, txn: TxnId) -> BoxFuture<'a, PeerReply> {
     Box::pin(async move {
         if !group.is_leader() {
             return PeerReply::Failed(Failure::NotLeader(group.leader().0));

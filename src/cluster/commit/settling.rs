@@ -16,7 +16,7 @@ const DECIDED: Duration = Duration::from_secs(1);
 
 /// A request that settles an id. It leaves the watermark as it is, because only the session knows which of its
 /// numbers are finished.
-pub fn withdraw(id: RequestId) -> Request {
+pub(crate) fn withdraw(id: RequestId) -> Request {
     let mut request = Request::anonymous(Body::Withdraw);
     request.id = Some(id);
     request

@@ -17,7 +17,7 @@ use quorate_txn::Work;
 
 /// What a read returns besides the replies.
 #[derive(Clone, Copy)]
-pub struct ReadOptions {
+pub(crate) struct ReadOptions {
     /// The versions of the keys, as conditions for a later commit.
     pub versions: bool,
     /// The keys that were not found, for keyspace events. Off for reads that only prepare a command.
@@ -25,11 +25,11 @@ pub struct ReadOptions {
 }
 
 impl ReadOptions {
-    pub const REPLIES: ReadOptions = ReadOptions {
+    pub(crate) const REPLIES: ReadOptions = ReadOptions {
         versions: false,
         misses: true,
     };
-    pub const VERSIONS: ReadOptions = ReadOptions {
+    pub(crate) const VERSIONS: ReadOptions = ReadOptions {
         versions: true,
         misses: false,
     };

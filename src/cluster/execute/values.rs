@@ -48,7 +48,7 @@ impl Values {
     ///
     /// # Errors
     /// As for [`Node::fetch`].
-    pub async fn read(node: &Node, keys: &[Bytes], fresh: Fresh, deadline: Instant) -> Result<Values> {
+    pub(crate) async fn read(node: &Node, keys: &[Bytes], fresh: Fresh, deadline: Instant) -> Result<Values> {
         let ready = node.fetch(keys, fresh, deadline).await?;
         Ok(Values {
             now: moment(node.precise_now() / 1000, ready.values().map(|(held, _)| held)),
@@ -67,7 +67,7 @@ impl Values {
     }
 
     /// A copy for a run without a thread of its own. `None` if a value is large.
-    pub fn without_thread(&self) -> Option<Values> {
+    pub(crate) fn without_thread(&self) -> Option<Values> {
         let ready = self.ready.borrow();
         let are_small = ready.values().all(|(held, _)| is_small(held));
         are_small.then(|| Values {
@@ -86,7 +86,7 @@ impl Values {
     }
 
     /// Whether a script has needed a thread of its own since the last call.
-    pub fn take_heavy(&self) -> bool {
+    pub(crate) fn take_heavy(&self) -> bool {
         self.is_heavy.take()
     }
 
@@ -96,28 +96,28 @@ impl Values {
         self.has_thread && !is_simulated()
     }
 
-    pub fn ring(&self) -> Arc<Ring> {
+    pub(crate) fn ring(&self) -> Arc<Ring> {
         self.node.ring()
     }
 
     /// The keys that were found since the last call.
-    pub fn take_found(&self) -> Vec<Bytes> {
+    pub(crate) fn take_found(&self) -> Vec<Bytes> {
         self.found.take()
     }
 
     /// Whether the values of all these keys were read before the run.
-    pub fn has_all(&self, keys: &[Bytes]) -> bool {
+    pub(crate) fn has_all(&self, keys: &[Bytes]) -> bool {
         let ready = self.ready.borrow();
         keys.iter().all(|key| ready.contains_key(key))
     }
 
     /// Lets the next script see a later time.
-    pub fn end_script(&self) {
+    pub(crate) fn end_script(&self) {
         self.script_time.set(None);
     }
 
     /// The latest time that a script has seen.
-    pub fn latest_time(&self) -> Option<Micros> {
+    pub(crate) fn latest_time(&self) -> Option<Micros> {
         self.latest_time.get()
     }
 
@@ -130,7 +130,7 @@ impl Values {
     }
 
     /// The conditions under which the run is valid.
-    pub fn into_touched(self) -> Vec<Condition> {
+    pub(crate) fn into_touched(self) -> Vec<Condition> {
         self.touched.into_inner()
     }
 

@@ -12,7 +12,7 @@ use quorate_raft::Group;
 const TRIES: usize = 16;
 
 /// No map has this epoch, so [`Read::Map`] with it returns the newest map.
-pub const ANY_EPOCH: u64 = u64::MAX;
+pub(crate) const ANY_EPOCH: u64 = u64::MAX;
 
 /// What to do about a node.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ enum Step {
 }
 
 /// Puts a node into the map, unless it is there. Safe to repeat.
-pub async fn admit(router: &Router, group: &Group, applicant: &Applicant) -> PeerReply {
+pub(crate) async fn admit(router: &Router, group: &Group, applicant: &Applicant) -> PeerReply {
     let refused = |why| PeerReply::Admission(Admission::Refused(why));
     let mut running = router.linked();
     running.push(router.me());

@@ -28,12 +28,12 @@ const CALLERS_MAX: usize = 100;
 /// The nodes that have joined later, and have announced themselves to a starting node that has seen no map. Its config file doesn't name
 /// them. Without a link to them, nodes of that file which have all lost their data would begin a new, empty cluster.
 #[derive(Clone, Default)]
-pub struct Callers(Arc<Mutex<BTreeMap<NodeId, (u128, Member)>>>);
+pub(crate) struct Callers(Arc<Mutex<BTreeMap<NodeId, (u128, Member)>>>);
 
 impl Callers {
     /// Links with such nodes from now on, until [`answers`] takes over. `last` is the map with which this node starts.
     #[must_use]
-    pub fn listen(links: &Links, last: &ClusterMap) -> Callers {
+    pub(crate) fn listen(links: &Links, last: &ClusterMap) -> Callers {
         let callers = Callers::default();
         if last.epoch > 0 {
             return callers;
@@ -67,7 +67,7 @@ impl Callers {
     }
 
     /// Adds those of this cluster to a map, so that they are asked for the newest one.
-    pub fn add_to(&self, map: &mut ClusterMap, cluster_id: u128) {
+    pub(crate) fn add_to(&self, map: &mut ClusterMap, cluster_id: u128) {
         let all = self.0.lock().clone().into_iter();
         let ours = all.filter(|(_, (id, _))| *id == cluster_id);
         map.nodes.extend(ours.map(|(node, (_, member))| (node, member)));
@@ -75,7 +75,7 @@ impl Callers {
 }
 
 /// The function that answers newcomers.
-pub fn answers(config: Arc<Config>, cluster_id: u128, router: Router) -> Admit {
+pub(crate) fn answers(config: Arc<Config>, cluster_id: u128, router: Router) -> Admit {
     Arc::new(move |request: Bytes| {
         let (config, router) = (Arc::clone(&config), router.clone());
         async move {

@@ -12,10 +12,10 @@
 //! A node of the cluster's config file doesn't join. If its data directory is empty, the others refill it. But its id may have been
 //! removed, or belong to a node that has joined; then the others don't link with it. So it asks them why, too.
 
-pub mod admission;
-pub mod host;
-pub mod newcomer;
-pub mod remembered;
+pub(crate) mod admission;
+pub(crate) mod host;
+pub(crate) mod newcomer;
+pub(crate) mod remembered;
 
 use serde::{Deserialize, Serialize};
 

@@ -19,7 +19,7 @@ use quorate_storage::{Identity, IdentityError, Store};
 const TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(500);
 /// The pause of a node that has joined later. Nodes that have lost their data know of it only by its calls (`host::Callers`).
-pub const CALL_EVERY: Duration = Duration::from_millis(100);
+pub(crate) const CALL_EVERY: Duration = Duration::from_millis(100);
 /// How long a node that comes back waits for an answer before it starts without one.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node with an empty data directory waits for links before it asks whether there will be any.
@@ -252,7 +252,7 @@ pub async fn announce(
 
 /// Finds out why a node of the cluster's config file, whose data directory is empty, gets no links: the cluster has removed it, or its id
 /// belongs to a node that has joined. In other cases this never ends.
-pub async fn barred(network: &dyn Network, config: &Config, me: &NodeSection) -> JoinError {
+pub(crate) async fn barred(network: &dyn Network, config: &Config, me: &NodeSection) -> JoinError {
     let others = config.nodes.iter().filter(|node| node.id != me.id);
     let peers: Vec<String> = others.map(NodeSection::peer_address).collect();
     let request = Request {

@@ -80,7 +80,7 @@ pub fn keep_map(store: &Store, map: &ClusterMap) -> io::Result<()> {
 ///
 /// # Errors
 /// They can't be read.
-pub fn last_users(store: &Store) -> io::Result<Option<Users>> {
+pub(crate) fn last_users(store: &Store) -> io::Result<Option<Users>> {
     read(store, USERS)
 }
 
@@ -88,7 +88,7 @@ pub fn last_users(store: &Store) -> io::Result<Option<Users>> {
 ///
 /// # Errors
 /// I/O errors.
-pub fn keep_users(store: &Store, users: &Users) -> io::Result<()> {
+pub(crate) fn keep_users(store: &Store, users: &Users) -> io::Result<()> {
     write(store, USERS, users)
 }
 
@@ -96,7 +96,7 @@ pub fn keep_users(store: &Store, users: &Users) -> io::Result<()> {
 ///
 /// # Errors
 /// They can't be read.
-pub fn last_settings(store: &Store) -> io::Result<Option<StoredSettings>> {
+pub(crate) fn last_settings(store: &Store) -> io::Result<Option<StoredSettings>> {
     read(store, STORED_SETTINGS)
 }
 
@@ -104,7 +104,7 @@ pub fn last_settings(store: &Store) -> io::Result<Option<StoredSettings>> {
 ///
 /// # Errors
 /// I/O errors.
-pub fn keep_settings(store: &Store, settings: &StoredSettings) -> io::Result<()> {
+pub(crate) fn keep_settings(store: &Store, settings: &StoredSettings) -> io::Result<()> {
     write(store, STORED_SETTINGS, settings)
 }
 
@@ -123,7 +123,7 @@ pub(super) fn nonce(store: &Store) -> io::Result<u64> {
 ///
 /// # Errors
 /// It can't be read.
-pub fn known_nonce(store: &Store) -> io::Result<u64> {
+pub(crate) fn known_nonce(store: &Store) -> io::Result<u64> {
     Ok(read(store, NONCE)?.unwrap_or(0))
 }
 
@@ -195,7 +195,7 @@ pub(super) mod tests {
     use quorate_storage::open_store;
 
     /// What node 4 is told when it joins a cluster of three.
-    pub fn joined() -> Joined {
+    pub(crate) fn joined() -> Joined {
         let shipped = include_str!("../../../cluster-configs/three-nodes.toml");
         let config = Config::parse(shipped, "t.toml").expect("valid");
         let nodes = config.nodes.iter().map(|node| (node.id, member_of(node)));
@@ -215,7 +215,7 @@ pub(super) mod tests {
         }
     }
 
-    pub fn own() -> NodeFile {
+    pub(crate) fn own() -> NodeFile {
         let shipped = include_str!("../../../cluster-configs/new-node.toml");
         let text = shipped.replace("# announce_peer = ", "announce_peer = ");
         NodeFile::parse(&text, "n.toml").expect("valid")

@@ -7,7 +7,7 @@ use quorate_machine::map::{ClusterMap, MapChange, Why};
 use quorate_ring::planner::{Seen, Waiting, next_changes, waits};
 
 /// The moves that begin next, then everything that waits, with what for.
-pub fn not_begun(map: &ClusterMap, seen: &Seen) -> Vec<PlanRow> {
+pub(crate) fn not_begun(map: &ClusterMap, seen: &Seen) -> Vec<PlanRow> {
     let next = next_changes(map, seen);
     let begins = next.iter().filter_map(|change| match *change {
         MapChange::Begin(group, step) => {
@@ -41,7 +41,7 @@ pub fn not_begun(map: &ClusterMap, seen: &Seen) -> Vec<PlanRow> {
 }
 
 /// Slots that move, as a part of the plan.
-pub fn slots_row(row: SlotsRow) -> PlanRow {
+pub(crate) fn slots_row(row: SlotsRow) -> PlanRow {
     PlanRow {
         group: Some(GroupId::Shard(row.from)),
         to: None,

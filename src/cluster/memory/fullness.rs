@@ -50,11 +50,11 @@ struct Heard {
 }
 
 /// Held while something uses the current settings. A change of settings waits until it is dropped.
-pub type BySettings = OwnedRwLockReadGuard<()>;
+pub(crate) type BySettings = OwnedRwLockReadGuard<()>;
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct Fullnesses {
+pub(crate) struct Fullnesses {
     settings: Settings,
     used: Used,
     guard: Guard,
@@ -76,7 +76,7 @@ fn news(told: bool, used: u64, limit: u64) -> Option<bool> {
 
 impl Fullnesses {
     #[must_use]
-    pub fn new(settings: Settings, used: Used, guard: Guard) -> Fullnesses {
+    pub(crate) fn new(settings: Settings, used: Used, guard: Guard) -> Fullnesses {
         Fullnesses {
             settings,
             used,
@@ -105,7 +105,7 @@ impl Fullnesses {
     }
 
     /// The fullest of these nodes. `None`: there is no limit.
-    pub fn tightest<'a>(&self, members: impl Iterator<Item = &'a NodeId>) -> Option<Fullness> {
+    pub(crate) fn tightest<'a>(&self, members: impl Iterator<Item = &'a NodeId>) -> Option<Fullness> {
         let here = self.used.get();
         let heard = self.heard.lock();
         let others = members.filter_map(|node| heard.get(node));
@@ -119,7 +119,7 @@ impl Fullnesses {
     }
 
     /// Takes in a report of another node.
-    pub fn hear(&self, node: NodeId, report: Fullness) {
+    pub(crate) fn hear(&self, node: NodeId, report: Fullness) {
         let heard = Heard {
             used: report.used,
             limit: report.limit,
@@ -131,7 +131,7 @@ impl Fullnesses {
     }
 
     /// Must be held by evictions and reports, which follow the settings. `None`: the settings are changing.
-    pub fn act(&self) -> Option<BySettings> {
+    pub(crate) fn act(&self) -> Option<BySettings> {
         Arc::clone(&self.acting).try_read_owned().ok()
     }
 
@@ -151,7 +151,7 @@ impl Fullnesses {
     }
 
     /// Logs when `maxmemory` has writes refused, and when that is over. `guard.rs` logs the same of the machine's memory.
-    pub fn log(&self, can_evict: bool) {
+    pub(crate) fn log(&self, can_evict: bool) {
         let limit = Some(self.settings.maxmemory()).filter(|limit| !can_evict && *limit > 0);
         let (used, limit) = (self.used.get(), limit.unwrap_or(u64::MAX));
         let Some(is_full) = news(self.told.load(Ordering::Relaxed), used, limit) else {
@@ -170,7 +170,7 @@ impl Fullnesses {
     }
 
     /// Reports to these nodes if this one is nearly full. To be called often.
-    pub fn warn(&self, nodes: &[NodeId], me: NodeId, router: &Router) {
+    pub(crate) fn warn(&self, nodes: &[NodeId], me: NodeId, router: &Router) {
         if self.mine().is_some_and(|mine| mine.is_near())
             && let Some(acting) = self.act()
         {
@@ -184,7 +184,7 @@ impl Fullnesses {
 
     /// Called after the settings of this node have changed. Returns when nothing that uses the old ones is running, and
     /// the other nodes know the new limit.
-    pub async fn settle(&self, nodes: &[NodeId], me: NodeId, router: &Router) {
+    pub(crate) async fn settle(&self, nodes: &[NodeId], me: NodeId, router: &Router) {
         // Reports to nodes that don't answer in time expire after `HEARD_LASTS`.
         let settled = timeout(SETTLES_IN, async {
             drop(self.acting.write().await);

@@ -37,7 +37,7 @@ static GUARDS: AtomicU64 = AtomicU64::new(0);
 
 /// The number of nodes in this process.
 #[must_use]
-pub fn nodes_here() -> u64 {
+pub(crate) fn nodes_here() -> u64 {
     GUARDS.load(Ordering::Relaxed)
 }
 
@@ -49,7 +49,7 @@ fn reserve(limit: u64) -> u64 {
 
 /// Measures free memory and derives the limit for the keys of a node. Cheap to clone.
 #[derive(Clone)]
-pub struct Guard {
+pub(crate) struct Guard {
     inner: Arc<Inner>,
 }
 
@@ -133,7 +133,7 @@ impl Seen {
 
 impl Guard {
     #[must_use]
-    pub fn new(look: LookAtMemory, used: Used) -> Guard {
+    pub(crate) fn new(look: LookAtMemory, used: Used) -> Guard {
         GUARDS.fetch_add(1, Ordering::Relaxed);
         let guard = Guard {
             inner: Arc::new(Inner {
@@ -152,25 +152,25 @@ impl Guard {
 
     /// The limit for this node's keys. `None`: free memory is unknown.
     #[must_use]
-    pub fn bound(&self) -> Option<u64> {
+    pub(crate) fn bound(&self) -> Option<u64> {
         Some(self.inner.bound.load(Ordering::Relaxed)).filter(|bound| *bound != u64::MAX)
     }
 
     /// Sets whether the policy allows to evict any key.
-    pub fn evicts(&self, evicts: bool) {
+    pub(crate) fn evicts(&self, evicts: bool) {
         self.inner.evicts.store(evicts, Ordering::Relaxed);
     }
 
     /// Whether memory is short and the keys have reached their limit.
     #[must_use]
-    pub fn refuses(&self) -> bool {
+    pub(crate) fn refuses(&self) -> bool {
         self.inner.is_full.load(Ordering::Relaxed)
             && self.inner.used.get() >= self.inner.bound.load(Ordering::Relaxed)
     }
 
     /// Memory of the machine, or the lowest limit of its control groups. `None`: unknown.
     #[must_use]
-    pub fn limit(&self) -> Option<u64> {
+    pub(crate) fn limit(&self) -> Option<u64> {
         Some(self.inner.limit.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
     }
 
@@ -212,7 +212,7 @@ impl Guard {
     }
 
     /// Measures until the runtime ends.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         loop {
             tokio::time::sleep(self.look()).await;
         }

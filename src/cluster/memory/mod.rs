@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use self::fullness::Fullnesses;
 use self::guard::Guard;
-pub use self::guard::nodes_here;
+pub(crate) use self::guard::nodes_here;
 use self::pool::{POOL_LASTS, Pool};
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::messages::{PeerReply, PeerRequest};
@@ -63,7 +63,7 @@ const MACHINE_IS_FULL: &str = "OOM command not allowed when the machine or conta
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct Memory {
+pub(crate) struct Memory {
     inner: Arc<Inner>,
 }
 
@@ -84,7 +84,7 @@ struct Inner {
 
 impl Memory {
     #[must_use]
-    pub fn new(settings: Settings, clock: Clock, map: KnownMap, look: LookAtMemory) -> Memory {
+    pub(crate) fn new(settings: Settings, clock: Clock, map: KnownMap, look: LookAtMemory) -> Memory {
         let used = Used::default();
         let guard = Guard::new(look, used.clone());
         Memory {
@@ -105,20 +105,20 @@ impl Memory {
 
     /// Memory of all keys and values on this node.
     #[must_use]
-    pub fn used(&self) -> Used {
+    pub(crate) fn used(&self) -> Used {
         self.inner.used.clone()
     }
 
     /// Memory of the machine or container. `None`: unknown.
     #[must_use]
-    pub fn limit(&self) -> Option<u64> {
+    pub(crate) fn limit(&self) -> Option<u64> {
         self.inner.guard.limit()
     }
 
     /// Whether commands for a shard that this node leads can be refused without a log entry: all of them need memory,
     /// the machine has none, and the policy is `noeviction`.
     #[must_use]
-    pub fn refuses(&self, commands: &[Command]) -> bool {
+    pub(crate) fn refuses(&self, commands: &[Command]) -> bool {
         self.inner.guard.refuses()
             && self.inner.settings.maxmemory_policy() == Policy::NoEviction
             && commands.iter().all(Command::grows)
@@ -126,7 +126,7 @@ impl Memory {
 
     /// A better text for an error that names `maxmemory` although the machine's memory is short.
     #[must_use]
-    pub fn explain(&self, error: &str) -> Option<String> {
+    pub(crate) fn explain(&self, error: &str) -> Option<String> {
         let known = Error::OutOfMemory.to_string();
         if !error.contains(&known) {
             return None;
@@ -143,7 +143,7 @@ impl Memory {
     }
 
     /// See [`Fullnesses::settle`].
-    pub async fn settle(&self, linked: &[NodeId], me: NodeId, router: &Router) {
+    pub(crate) async fn settle(&self, linked: &[NodeId], me: NodeId, router: &Router) {
         self.inner.fullnesses.settle(linked, me, router).await;
     }
 
@@ -186,7 +186,7 @@ impl Memory {
     }
 
     /// Answers another node.
-    pub fn answer(&self, group: Option<&Group>, request: MemoryRequest) -> PeerReply {
+    pub(crate) fn answer(&self, group: Option<&Group>, request: MemoryRequest) -> PeerReply {
         match request {
             MemoryRequest::Full(node, report) => {
                 self.inner.fullnesses.hear(node, report);
@@ -224,7 +224,7 @@ impl Memory {
     }
 
     /// Called ten times a second. Reports this node's memory, and evicts if the limit is exceeded while nobody writes.
-    pub fn tend(&self, groups: &[Group], linked: &[NodeId], me: NodeId, router: &Router) {
+    pub(crate) fn tend(&self, groups: &[Group], linked: &[NodeId], me: NodeId, router: &Router) {
         let counted = self.counted();
         for group in groups {
             group.access(|access| access.count(counted, (self.inner.clock)()));
@@ -276,7 +276,7 @@ impl Memory {
     }
 
     /// Runs the measurements of free memory, and keeps the pools of shards that are led here filled.
-    pub async fn run(self, groups: Arc<Groups>, router: Router, me: NodeId) {
+    pub(crate) async fn run(self, groups: Arc<Groups>, router: Router, me: NodeId) {
         tokio::spawn(self.inner.guard.clone().run());
         loop {
             self.inner.low.notified().await;
@@ -349,7 +349,13 @@ impl Memory {
 
     /// The shortest idle time in seconds and the largest counter among all replicas. A replica that doesn't answer may have
     /// used the key until it was last connected.
-    pub async fn access_of(&self, group: GroupId, key: &Bytes, router: &Router, me: NodeId) -> (u32, u8) {
+    pub(crate) async fn access_of(
+        &self,
+        group: GroupId,
+        key: &Bytes,
+        router: &Router,
+        me: NodeId,
+    ) -> (u32, u8) {
         let keys = vec![key.clone()];
         let mut reply = self
             .ask_others(group, keys.clone(), router, me, CLIENTS_TIMEOUT)
@@ -371,7 +377,7 @@ impl Memory {
     }
 
     /// The time since another node was last linked, or since this one has started if it never was.
-    pub fn unlinked_for(&self, node: NodeId) -> Duration {
+    pub(crate) fn unlinked_for(&self, node: NodeId) -> Duration {
         let linked = self.inner.linked.lock();
         linked.get(&node).unwrap_or(&self.inner.begun).elapsed()
     }

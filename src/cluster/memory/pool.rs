@@ -8,10 +8,10 @@ use quorate_base::limits::EVICT_POOL_KEYS;
 use quorate_machine::{Candidate, Walk};
 
 /// How long candidates are valid. New ones are looked for after half of this time.
-pub const POOL_LASTS: Duration = Duration::from_secs(2);
+pub(crate) const POOL_LASTS: Duration = Duration::from_secs(2);
 
 /// Candidates of a shard, and the position of the search for more.
-pub struct Pool {
+pub(crate) struct Pool {
     pub walk: Walk,
     /// The next one to evict is the last.
     pub keys: Vec<Candidate>,
@@ -33,7 +33,7 @@ impl Default for Pool {
 
 impl Pool {
     /// Keeps the least used of the keys that were found, one in `one_in`.
-    pub fn fill(&mut self, mut found: Vec<Candidate>, one_in: usize) {
+    pub(crate) fn fill(&mut self, mut found: Vec<Candidate>, one_in: usize) {
         found.sort_unstable_by_key(|candidate| candidate.worth);
         found.truncate(found.len().div_ceil(one_in));
         found.reverse();
@@ -41,12 +41,12 @@ impl Pool {
         self.filled = Instant::now();
     }
 
-    pub fn has_few(&self) -> bool {
+    pub(crate) fn has_few(&self) -> bool {
         self.keys.len() < EVICT_POOL_KEYS / 2
     }
 
     /// Whether candidates are few or old.
-    pub fn is_low(&self) -> bool {
+    pub(crate) fn is_low(&self) -> bool {
         let old = self.filled.elapsed() > POOL_LASTS / 2;
         (self.has_few() || old) && Instant::now() >= self.refill_from
     }

@@ -4,7 +4,7 @@ mod features;
 mod leaving;
 mod service;
 mod settings;
-pub mod state;
+pub(crate) mod state;
 mod users;
 
 use std::sync::Arc;

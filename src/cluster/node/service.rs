@@ -110,7 +110,7 @@ impl NodeState {
 
     /// This node's copies of what the first coordinator stores.
     #[must_use]
-    pub fn cluster_state(&self, router: &Router) -> ClusterState {
+    pub(crate) fn cluster_state(&self, router: &Router) -> ClusterState {
         ClusterState {
             map: ClusterMap::clone(&router.map().get()),
             users: self.users.get(),

@@ -34,13 +34,13 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl NodeState {
     /// Changes settings in this node's memory only.
-    pub fn set_settings(&self, changes: &[(Setting, u64)], router: &Router) {
+    pub(crate) fn set_settings(&self, changes: &[(Setting, u64)], router: &Router) {
         self.settings.set(changes);
         self.apply_settings(router);
     }
 
     /// Takes stored settings if they are newer.
-    pub fn learn_settings(&self, stored: &Arc<StoredSettings>, router: &Router) {
+    pub(crate) fn learn_settings(&self, stored: &Arc<StoredSettings>, router: &Router) {
         if self.settings.learn(stored) {
             self.apply_settings(router);
         }
@@ -60,7 +60,7 @@ impl NodeState {
     }
 
     /// Waits until no node uses the old settings for evictions and memory reports any more.
-    pub async fn settle(&self, router: &Router) {
+    pub(crate) async fn settle(&self, router: &Router) {
         self.memory.settle(&router.linked(), router.me(), router).await;
     }
 

@@ -37,11 +37,11 @@ use quorate_host::{BoxFuture, LookAtMemory};
 use quorate_raft::{Clocks, Group};
 
 /// Begins or ends a pause of a node's clients. The future ends when the requests that were running have.
-pub type Pauser = Box<dyn Fn(Option<ClientPause>) -> BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type Pauser = Box<dyn Fn(Option<ClientPause>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct NodeState {
+pub(crate) struct NodeState {
     pub started: Instant,
     /// Blocked clients that wait for keys of the shards led here.
     pub blocked_clients: BlockedClients,
@@ -101,7 +101,7 @@ pub struct NodeState {
 
 impl NodeState {
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         clocks: Clocks,
         look_at_memory: LookAtMemory,
         config: &Config,
@@ -145,14 +145,14 @@ impl NodeState {
 
     /// In how many seconds the node's certificate expires (negative: it has expired). `None`: it has none.
     #[must_use]
-    pub fn certificate_expires_s(&self) -> Option<i64> {
+    pub(crate) fn certificate_expires_s(&self) -> Option<i64> {
         let seconds = |at: Millis| i64::try_from(at / 1000).unwrap_or(i64::MAX);
         let until = self.certificate.get()?.valid_until();
         Some(seconds(until) - seconds(self.leader_watch.clocks().now()))
     }
 
     /// Starts the tasks that don't belong to a group. They run as long as the node does.
-    pub fn run(&self, router: &Router) {
+    pub(crate) fn run(&self, router: &Router) {
         tokio::spawn(self.leader_watch.clone().run(router.clone()));
         tokio::spawn(self.tracking.clone().run(router.clone(), router.me()));
         tokio::spawn(Arc::clone(&self.recent).tidy());
@@ -165,7 +165,7 @@ impl NodeState {
 
     /// Starts the tasks that report writes to this group: to blocked clients, to gateways with `CLIENT TRACKING`, and
     /// to subscribers of keyspace events.
-    pub fn follow(&self, group: &Group, router: &Router) {
+    pub(crate) fn follow(&self, group: &Group, router: &Router) {
         {
             let _one_at_a_time = self.settings.applying.lock();
             group.interest(|interest, _| interest.notices.switch(self.settings.selects_events()));

@@ -18,10 +18,10 @@ use quorate_machine::Notice;
 use quorate_raft::Group;
 
 /// Channels, each with a message.
-pub type Messages = Vec<(Bytes, Bytes)>;
+pub(crate) type Messages = Vec<(Bytes, Bytes)>;
 
 /// The messages for the events that `notify-keyspace-events` selects, in Redis's order.
-pub fn messages(settings: &Settings, notices: Vec<Notice>) -> Messages {
+pub(crate) fn messages(settings: &Settings, notices: Vec<Notice>) -> Messages {
     let wanted = settings.notify_keyspace_events();
     let mut messages = Vec::new();
     for Notice { class, event, key } in notices {
@@ -39,7 +39,7 @@ pub fn messages(settings: &Settings, notices: Vec<Notice>) -> Messages {
 }
 
 /// Publishes the events of a group's keys, as long as the group runs.
-pub async fn run(pubsub: PubSub, router: Router, settings: Settings, group: Group) {
+pub(crate) async fn run(pubsub: PubSub, router: Router, settings: Settings, group: Group) {
     loop {
         group.noticed().await;
         group.wait_until_free().await;
@@ -58,7 +58,7 @@ pub async fn run(pubsub: PubSub, router: Router, settings: Settings, group: Grou
 /// Keys that reads didn't find, until their `keymiss` events are published. Reads don't wait for that. Cheap to
 /// clone.
 #[derive(Clone, Default)]
-pub struct Missed {
+pub(crate) struct Missed {
     inner: Arc<Waiting>,
 }
 
@@ -88,7 +88,7 @@ impl Misses {
 
 impl Missed {
     /// Queues the `keymiss` events of these keys.
-    pub fn add(&self, missed: Vec<Bytes>) {
+    pub(crate) fn add(&self, missed: Vec<Bytes>) {
         if !missed.is_empty() {
             let mut misses = self.inner.missed.lock();
             for key in missed {
@@ -100,7 +100,7 @@ impl Missed {
     }
 
     /// Publishes the `keymiss` events, as long as the node runs.
-    pub async fn run(self, pubsub: PubSub, router: Router, settings: Settings) {
+    pub(crate) async fn run(self, pubsub: PubSub, router: Router, settings: Settings) {
         loop {
             self.inner.some.notified().await;
             let Misses { keys, lost, .. } = std::mem::take(&mut *self.inner.missed.lock());

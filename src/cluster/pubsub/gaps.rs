@@ -108,7 +108,7 @@ impl PubSub {
 
 /// Publishes a message on [`MISSED_CHANNEL`] at this node when a link ends or begins, and tells linked nodes what they may have missed, as
 /// long as the node runs.
-pub async fn run(pubsub: PubSub, router: Router) {
+pub(crate) async fn run(pubsub: PubSub, router: Router) {
     let mut new_links = router.watch_links();
     let mut before = BTreeSet::new();
     loop {

@@ -2,8 +2,8 @@
 //! Redis, messages are not stored, so they reach only the clients that are subscribed at that moment. Messages of one
 //! publisher reach each subscriber in order.
 
-pub mod events;
-pub mod gaps;
+pub(crate) mod events;
+pub(crate) mod gaps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -360,7 +360,7 @@ impl PubSub {
     }
 
     /// Publishes messages in order, on this node and all linked ones.
-    pub async fn publish_all(&self, messages: Messages, router: &Router) {
+    pub(crate) async fn publish_all(&self, messages: Messages, router: &Router) {
         if !messages.is_empty() {
             self.ask_all(PubSubRequest::PublishAll(messages), router).await;
         }

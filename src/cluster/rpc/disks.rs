@@ -20,13 +20,13 @@ impl Router {
     }
 
     /// Stores another node's report of its disk space.
-    pub fn hear_of_disk(&self, node: NodeId, level: DiskLevel) {
+    pub(crate) fn hear_of_disk(&self, node: NodeId, level: DiskLevel) {
         self.inner.groups.room().hear(node, level);
     }
 
     /// Why a shard would refuse its part of a transaction for want of disk space. `None`: no shard would.
     #[must_use]
-    pub fn no_room_for(&self, work: &BTreeMap<u16, Work>) -> Option<String> {
+    pub(crate) fn no_room_for(&self, work: &BTreeMap<u16, Work>) -> Option<String> {
         let room = self.inner.groups.room();
         if room.is_ample() {
             return None;

@@ -5,11 +5,11 @@ use super::router::RouteError;
 use quorate_base::{Error, RequestId};
 use quorate_machine::Refusal;
 
-pub fn busy() -> Error {
+pub(crate) fn busy() -> Error {
     Error::Retry("too many requests are queued (backpressure)".into())
 }
 
-pub fn refused(refusal: Refusal, id: RequestId) -> Error {
+pub(crate) fn refused(refusal: Refusal, id: RequestId) -> Error {
     match refusal {
         Refusal::Deadline => {
             Error::Retry("a transaction held a key too long, or this request number was given up".into())
@@ -24,12 +24,12 @@ pub fn refused(refusal: Refusal, id: RequestId) -> Error {
     }
 }
 
-pub fn unexpected(reply: &PeerReply) -> Error {
+pub(crate) fn unexpected(reply: &PeerReply) -> Error {
     Error::Stopped(format!("unexpected answer {reply:?}"))
 }
 
 /// The error for a read that got no answer. A read has no effect, so its outcome is never unknown.
-pub fn not_read(error: RouteError) -> Error {
+pub(crate) fn not_read(error: RouteError) -> Error {
     match error {
         RouteError::Busy => busy(),
         RouteError::NotDone(why) | RouteError::NoRoom(why) | RouteError::Unknown(why) => {

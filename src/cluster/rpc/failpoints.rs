@@ -9,14 +9,14 @@ use quorate_machine::{Body, Request};
 
 /// A request to a shard's leader, as far as the failpoints distinguish them.
 #[derive(Clone, Copy)]
-pub enum Step {
+pub(crate) enum Step {
     Prepare,
     Commit,
     Other,
 }
 
 impl Step {
-    pub fn of(request: &Request) -> Step {
+    pub(crate) fn of(request: &Request) -> Step {
         match &request.body {
             Body::Prepare(_) => Step::Prepare,
             Body::Finish(finish) if finish.commit => Step::Commit,
@@ -25,7 +25,7 @@ impl Step {
     }
 
     /// The leader has received the request but not logged it.
-    pub fn asked(self) {
+    pub(crate) fn asked(self) {
         match self {
             Step::Prepare => fail_point!("shard-prepare-asked", |_| std::process::abort()),
             Step::Commit => fail_point!("shard-commit-asked", |_| std::process::abort()),
@@ -34,7 +34,7 @@ impl Step {
     }
 
     /// The leader has applied the request but not answered it.
-    pub fn applied(self) {
+    pub(crate) fn applied(self) {
         match self {
             Step::Prepare => fail_point!("shard-prepared", |_| std::process::abort()),
             Step::Commit => fail_point!("shard-committed", |_| std::process::abort()),
@@ -44,19 +44,19 @@ impl Step {
 }
 
 /// The gateway has received a transaction from its client and told no other node.
-pub fn taken() {
+pub(crate) fn taken() {
     fail_point!("gateway-taken", |_| std::process::abort());
 }
 
 /// The transaction is on its way to the coordinator.
-pub fn handed_over() {
+pub(crate) fn handed_over() {
     fail_point!("gateway-handed-over", |_| die_after_delivery(
         "gateway-handed-over"
     ));
 }
 
 /// The gateway knows the outcome but has not answered its client.
-pub async fn answered() {
+pub(crate) async fn answered() {
     fail_point!("gateway-answered", |_| std::process::abort());
     if dies_before_the_answer() {
         std::future::pending::<()>().await;
@@ -73,7 +73,7 @@ fn dies_before_the_answer() -> bool {
     not(test),
     allow(dead_code, reason = "called from failpoints, which release builds leave out")
 )]
-pub fn die_after_delivery(point: &'static str) {
+pub(crate) fn die_after_delivery(point: &'static str) {
     tokio::spawn(async move {
         tokio::time::sleep(Duration::from_millis(20)).await;
         tracing::error!("failpoint {point}: dying");

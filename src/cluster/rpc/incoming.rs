@@ -60,14 +60,14 @@ impl Router {
 
     /// The answer to a request for a group without a replica on this node.
     #[must_use]
-    pub fn not_here(&self, group: GroupId) -> PeerReply {
+    pub(crate) fn not_here(&self, group: GroupId) -> PeerReply {
         let first = self.inner.map.replicas(group).first().copied();
         PeerReply::Failed(Failure::NotLeader(first))
     }
 
     /// Proposes to the replica here, without a task that waits. If it doesn't lead, or the proposal fails, `then`
     /// gets `None` and has to send the request another way.
-    pub fn propose_here(
+    pub(crate) fn propose_here(
         &self,
         group: GroupId,
         request: Request,
@@ -104,7 +104,7 @@ impl Router {
 
     /// Answers an encoded request of another node. The two frequent kinds are answered from a callback, the others
     /// from a task.
-    pub fn answer_encoded(&self, from: NodeId, message: &Bytes, responder: Responder) {
+    pub(crate) fn answer_encoded(&self, from: NodeId, message: &Bytes, responder: Responder) {
         let Envelope::<PeerRequest> { group, ask } = match codec::decode_shared(message) {
             Ok(envelope) => envelope,
             Err(e) => {
@@ -175,6 +175,6 @@ fn send(responder: Responder, reply: &PeerReply) {
 }
 
 /// The reply for a result of a group.
-pub fn reply_of(result: Result<PeerReply, GroupError>) -> PeerReply {
+pub(crate) fn reply_of(result: Result<PeerReply, GroupError>) -> PeerReply {
     result.unwrap_or_else(|error| PeerReply::Failed(error.into()))
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use quorate_machine::users::Users;
 
 /// How long a node relies on its users without hearing that they are still the newest. Longer than an election takes.
-pub const LASTS: Duration = Duration::from_secs(10);
+pub(crate) const LASTS: Duration = Duration::from_secs(10);
 
 /// Cheap to clone.
 #[derive(Debug, Clone)]
@@ -94,7 +94,7 @@ impl KnownUsers {
 
     /// Relies on the users up to a moment, which is at most [`LASTS`] after one at which there were none newer than this version. Has no effect
     /// while this node doesn't know that version.
-    pub fn rely_until(&self, version: u64, moment: Instant) {
+    pub(crate) fn rely_until(&self, version: u64, moment: Instant) {
         if self.version() >= version {
             let until = moment.saturating_duration_since(self.inner.begun);
             self.inner.until.fetch_max(millis(until), Ordering::AcqRel);
@@ -126,7 +126,7 @@ impl KnownUsers {
     }
 
     /// Waits until no connection here goes on by older users than these.
-    pub async fn enforced(&self, version: u64) {
+    pub(crate) async fn enforced(&self, version: u64) {
         let mut enforced = self.inner.enforced.subscribe();
         // An error is impossible, since `self` holds the sender.
         let _ = enforced

@@ -167,7 +167,7 @@ impl PeerRequest {
 
     /// Adds the time for which this node couldn't answer yet to the time that a client has waited. Otherwise all clients that come
     /// meanwhile would join the wait queue as if they had come at the same moment.
-    pub fn add_wait(&mut self, time: Duration) {
+    pub(crate) fn add_wait(&mut self, time: Duration) {
         if let PeerRequest::Wait { waited_us, .. } = self {
             let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
             *waited_us = waited_us.saturating_add(us);
@@ -228,7 +228,7 @@ impl PeerRequest {
 
     /// Whether the answer reads a replica's state directly, not through its log or its queue of reads.
     #[must_use]
-    pub fn looks_at_state(&self) -> bool {
+    pub(crate) fn looks_at_state(&self) -> bool {
         matches!(
             self,
             PeerRequest::Digest(_)
@@ -360,7 +360,7 @@ impl From<GroupError> for Failure {
 
 /// A message over a link. The sender encodes a borrowed `PeerRequest`, the receiver decodes an owned one.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Envelope<A> {
+pub(crate) struct Envelope<A> {
     pub group: GroupId,
     pub ask: A,
 }

@@ -1,20 +1,20 @@
 //! Requests between nodes: their types, the router that finds a group's leader, and the answers of this node.
 //! Imports nothing else of `cluster` but the settings.
 
-pub mod disks;
-pub mod errors;
-pub mod failpoints;
-pub mod home;
-pub mod incoming;
-pub mod known_map;
-pub mod known_users;
-pub mod messages;
+pub(crate) mod disks;
+pub(crate) mod errors;
+pub(crate) mod failpoints;
+pub(crate) mod home;
+pub(crate) mod incoming;
+pub(crate) mod known_map;
+pub(crate) mod known_users;
+pub(crate) mod messages;
 mod nearest;
 mod newer_map;
-pub mod payloads;
-pub mod router;
+pub(crate) mod payloads;
+pub(crate) mod router;
 pub mod sent;
-pub mod steps;
+pub(crate) mod steps;
 pub mod traces;
-pub mod work_time;
-pub mod writers;
+pub(crate) mod work_time;
+pub(crate) mod writers;

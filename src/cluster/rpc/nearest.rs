@@ -8,7 +8,7 @@ use quorate_base::NodeId;
 /// are queued by the same coordinator instead of conflicting.
 ///
 /// `coordinators` and `shards` are the nodes that lead them; `me` is this node.
-pub fn nearest(coordinators: &[NodeId], shards: &[NodeId], me: NodeId) -> usize {
+pub(crate) fn nearest(coordinators: &[NodeId], shards: &[NodeId], me: NodeId) -> usize {
     let suits = |&place: &usize| {
         let leader = coordinators[place];
         let led = shards.iter().filter(|&&shard| shard == leader).count();

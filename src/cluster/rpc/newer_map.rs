@@ -9,7 +9,7 @@ use quorate_machine::{Read, Seen};
 
 impl Router {
     /// Asks the first coordinator for a newer map than the known one. Callers that come while an answer is awaited share the next one.
-    pub async fn look_for_map(&self, limit: Instant) {
+    pub(crate) async fn look_for_map(&self, limit: Instant) {
         let (came, known) = (Instant::now(), self.map());
         let mut looked = known.looked.lock().await;
         if looked.is_some_and(|at| at >= came) {

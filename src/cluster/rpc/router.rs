@@ -136,7 +136,7 @@ impl Router {
     ///
     /// # Errors
     /// [`RouteError`].
-    pub async fn ask_counting(
+    pub(crate) async fn ask_counting(
         &self,
         group: GroupId,
         ask: &PeerRequest,
@@ -230,7 +230,7 @@ impl Router {
     }
 
     /// Sends a request once to a member of the group, whether it leads or not. `None`: no answer in time.
-    pub async fn ask_member(
+    pub(crate) async fn ask_member(
         &self,
         node: NodeId,
         group: GroupId,
@@ -254,7 +254,7 @@ impl Router {
     }
 
     /// Which of the `count` coordinators should run a transaction over `shards`. See [`nearest`].
-    pub fn nearest_coordinator(&self, count: u16, shards: impl Iterator<Item = u16>) -> u16 {
+    pub(crate) fn nearest_coordinator(&self, count: u16, shards: impl Iterator<Item = u16>) -> u16 {
         let coordinators: SmallVec<[_; 8]> =
             (0..count).map(|n| self.leader(GroupId::Coordinator(n))).collect();
         let shards: SmallVec<[_; 8]> = shards.map(|n| self.leader(GroupId::Shard(n))).collect();
@@ -288,7 +288,7 @@ impl Router {
     }
 
     /// Whether this node has a replica of the group. It knows the leader better than the hints do.
-    pub fn has_replica(&self, group: GroupId) -> bool {
+    pub(crate) fn has_replica(&self, group: GroupId) -> bool {
         self.group(group).is_some()
     }
 
@@ -324,7 +324,7 @@ impl Router {
     }
 
     /// Notifies of every new link.
-    pub fn watch_links(&self) -> watch::Receiver<()> {
+    pub(crate) fn watch_links(&self) -> watch::Receiver<()> {
         self.inner.links.watch()
     }
 
@@ -363,7 +363,7 @@ impl Router {
     }
 
     /// Sends a request once. The flag of an error says whether the request may have been executed.
-    pub async fn try_node(
+    pub(crate) async fn try_node(
         &self,
         node: NodeId,
         group: GroupId,

@@ -15,10 +15,10 @@ use quorate_machine::{Body, No, Refusal, Request, Response, Vote};
 use quorate_raft::{Applied, GroupError, SlowSteps};
 
 /// The target of the log lines, for filters.
-pub const TARGET: &str = "steps";
+pub(crate) const TARGET: &str = "steps";
 
 /// A step that has begun. Empty for upkeep.
-pub struct Followed(Option<Begun>);
+pub(crate) struct Followed(Option<Begun>);
 
 struct Begun {
     txn: TxnId,
@@ -31,7 +31,7 @@ struct Begun {
 
 impl Followed {
     /// A request that has reached the leader of its group.
-    pub fn begin(group: GroupId, request: &Request, slow: &Arc<SlowSteps>) -> Followed {
+    pub(crate) fn begin(group: GroupId, request: &Request, slow: &Arc<SlowSteps>) -> Followed {
         Followed(step(request).map(|(name, txn)| Begun {
             txn,
             group,
@@ -41,7 +41,7 @@ impl Followed {
         }))
     }
 
-    pub fn end(self, answer: &Result<Applied, GroupError>) {
+    pub(crate) fn end(self, answer: &Result<Applied, GroupError>) {
         let Some(begun) = self.0 else { return };
         let Begun {
             txn, group, name, at, ..
@@ -70,7 +70,7 @@ impl Followed {
 }
 
 /// An attempt to commit over several shards, as its gateway sees it.
-pub fn transaction(txn: TxnId, coordinator: GroupId, outcome: &'static str, took: Duration) {
+pub(crate) fn transaction(txn: TxnId, coordinator: GroupId, outcome: &'static str, took: Duration) {
     tracing::debug!(target: TARGET, %txn, %coordinator, outcome, ?took, "a transaction has ended");
     if let Some(exporter) = traces::exporter_of(txn) {
         exporter.export(&Traced {

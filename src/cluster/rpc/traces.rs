@@ -47,7 +47,7 @@ pub fn export_to(exporter: Box<dyn Exporter>) -> bool {
 }
 
 /// The exporter, if it wants what has this id.
-pub fn exporter_of(txn: TxnId) -> Option<&'static dyn Exporter> {
+pub(crate) fn exporter_of(txn: TxnId) -> Option<&'static dyn Exporter> {
     EXPORTER
         .get()
         .map(|exporter| &**exporter)

@@ -17,7 +17,7 @@ fn time_for_keys(keys: usize) -> Duration {
 }
 
 /// Time that these commands get in addition to that of every request.
-pub fn time_for_commands<'a, I>(commands: I) -> Duration
+pub(crate) fn time_for_commands<'a, I>(commands: I) -> Duration
 where
     I: IntoIterator<Item = &'a Command, IntoIter: Clone>,
 {

@@ -34,7 +34,7 @@ struct Counts {
 }
 
 /// Writes to one group, by gateway.
-pub type Writes = BTreeMap<NodeId, u64>;
+pub(crate) type Writes = BTreeMap<NodeId, u64>;
 
 impl Writers {
     /// Counts a write to `group` that a client of `node` has sent. `slot` is called only if the write is sampled.
@@ -52,7 +52,7 @@ impl Writers {
     }
 
     /// Counts commands of a transaction over several shards that clients of `node` have sent.
-    pub fn note_prepared(&self, group: GroupId, node: NodeId, commands: u64) {
+    pub(crate) fn note_prepared(&self, group: GroupId, node: NodeId, commands: u64) {
         *self
             .counts
             .lock()
@@ -65,7 +65,7 @@ impl Writers {
 
     /// Estimates the writes a minute to each slot of a group that is led here.
     #[must_use]
-    pub fn by_slot(&self, group: GroupId) -> BTreeMap<u16, u64> {
+    pub(crate) fn by_slot(&self, group: GroupId) -> BTreeMap<u16, u64> {
         let samples = self
             .counts
             .lock()

@@ -22,11 +22,11 @@ use quorate_storage::{Identity, Store};
 const LOOK: Duration = Duration::from_secs(1);
 
 /// The newest cluster map, or the text for a node that was removed or has the id of another one.
-pub type Answer = Shared<BoxFuture<'static, Result<ClusterMap, String>>>;
+pub(crate) type Answer = Shared<BoxFuture<'static, Result<ClusterMap, String>>>;
 
 /// What this node tells the others.
 #[derive(Clone)]
-pub struct Announcing {
+pub(crate) struct Announcing {
     network: Arc<dyn Network>,
     /// The cluster and this node.
     home: (u128, NodeId),
@@ -36,7 +36,7 @@ pub struct Announcing {
 impl Announcing {
     /// # Errors
     /// The config doesn't have the node, or the store can't be read.
-    pub fn new(
+    pub(crate) fn new(
         network: Arc<dyn Network>,
         config: &Config,
         store: &Store,
@@ -56,7 +56,7 @@ impl Announcing {
     }
 
     /// Asks the other nodes of a map until one of them answers.
-    pub fn begin(&self, map: &ClusterMap) -> Answer {
+    pub(crate) fn begin(&self, map: &ClusterMap) -> Answer {
         let others = map.nodes.iter().filter(|(node, _)| **node != self.home.1);
         let peers: Vec<String> = others.map(|(_, member)| member.peer.clone()).collect();
         let me = self.clone();
@@ -74,7 +74,13 @@ impl Announcing {
     ///
     /// A removed node usually learns of it from the map, since the others keep their links with it for a while. One that was cut off then
     /// gets no new links, and learns of it here.
-    pub async fn run(self, first: Answer, links: Links, map: KnownMap, fatal: watch::Sender<Option<String>>) {
+    pub(crate) async fn run(
+        self,
+        first: Answer,
+        links: Links,
+        map: KnownMap,
+        fatal: watch::Sender<Option<String>>,
+    ) {
         let mut answer = first;
         loop {
             match answer.await {

@@ -25,12 +25,12 @@ const EVERY: Duration = Duration::from_millis(100);
 const READ: Duration = Duration::from_secs(1);
 
 /// What a node says that the map lists as removed.
-pub fn removal(map: &ClusterMap, node: NodeId) -> String {
+pub(crate) fn removal(map: &ClusterMap, node: NodeId) -> String {
     let at = map.removed_at.get(&node).copied();
     JoinError::Removed { node, at }.to_string()
 }
 
-pub struct Following {
+pub(crate) struct Following {
     pub replicas: Replicas,
     pub store: Store,
     pub fatal: watch::Sender<Option<String>>,
@@ -39,7 +39,7 @@ pub struct Following {
 
 impl Following {
     /// Runs until the node stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let (mut kept, mut followed) = (0, 0);
         let mut kept_users = self.replicas.node_state.users.version();
         let mut kept_settings = 0;

@@ -62,7 +62,7 @@ fn can_begin(config: &Config, me: NodeId, peers: &BTreeMap<NodeId, PeerHello>, l
 
 /// Loads the node's identity, or determines it with the peers and saves it. Waits without a timeout until
 /// enough peers are linked, unless one of them says that they never will be.
-pub async fn identify(
+pub(crate) async fn identify(
     store: &Store,
     links: &Links,
     config: &Config,
@@ -118,7 +118,7 @@ pub async fn identify(
 /// Reports a fatal error if at least half of the configured nodes belong to another cluster: then this node has
 /// the wrong data directory. If fewer do, the mistake may be theirs. Returns as soon as a peer of the same cluster
 /// is linked.
-pub async fn watch_for_foreign(links: Links, nodes: usize, fatal: watch::Sender<Option<String>>) {
+pub(crate) async fn watch_for_foreign(links: Links, nodes: usize, fatal: watch::Sender<Option<String>>) {
     let mut hellos = links.hellos();
     loop {
         let peers = hellos.borrow_and_update().clone();
@@ -143,11 +143,11 @@ pub async fn watch_for_foreign(links: Links, nodes: usize, fatal: watch::Sender<
 
 /// How long a node that could serve waits for its peers to reconnect, and for the newest rules. Commands that ask all nodes would miss
 /// those that are not linked.
-pub const SETTLES: Duration = Duration::from_secs(1);
+pub(crate) const SETTLES: Duration = Duration::from_secs(1);
 
 /// Initializes the groups of a new cluster. A group's preferred leader does so at once, other nodes after
 /// `timeout`, in case it is late.
-pub async fn form(groups: Arc<Groups>, preferred: impl Fn(&Group) -> bool, timeout: Duration) {
+pub(crate) async fn form(groups: Arc<Groups>, preferred: impl Fn(&Group) -> bool, timeout: Duration) {
     let start = Instant::now();
     loop {
         let mut left = false;
@@ -168,7 +168,7 @@ pub async fn form(groups: Arc<Groups>, preferred: impl Fn(&Group) -> bool, timeo
 
 /// Waits until a leader has confirmed its commit index, and the replica here has applied the log up to it. Ends if the replica is removed:
 /// a node that was away for long starts with replicas that have moved to others.
-pub async fn catch_up(group: &Group, router: &Router) {
+pub(crate) async fn catch_up(group: &Group, router: &Router) {
     tokio::select! {
         biased;
         () = group.removed() => {}
@@ -191,7 +191,7 @@ async fn reach_leader(group: &Group, router: &Router) {
 
 /// Lets the replicas here stand for election. A candidate votes for itself, so this waits until the leases that
 /// an earlier process of this node may have granted are over.
-pub async fn vote(groups: &Groups) {
+pub(crate) async fn vote(groups: &Groups) {
     groups.lease_over().await;
     for group in groups.all() {
         group.may_elect();
@@ -239,7 +239,7 @@ async fn catch_up_with_all(groups: &Groups, router: &Router) {
 }
 
 /// Waits until the node has caught up with its groups. Then it may vote and lead again.
-pub async fn refill(groups: Arc<Groups>, router: Router, store: Store, identity: Identity) {
+pub(crate) async fn refill(groups: Arc<Groups>, router: Router, store: Store, identity: Identity) {
     catch_up_with_all(&groups, &router).await;
     let identity = identity.refilled();
     let mut reply = false;

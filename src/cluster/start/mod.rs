@@ -1,13 +1,13 @@
 //! Starts a node: opens its data directory, joins the cluster, and starts its groups and background tasks.
 
 mod announcing;
-pub mod env;
+pub(crate) mod env;
 mod following;
 mod join;
 mod opened;
 mod repair;
 mod replicas;
-pub mod salvage;
+pub(crate) mod salvage;
 mod tasks;
 mod term;
 

@@ -30,7 +30,7 @@ pub(crate) struct Opened {
 }
 
 impl Opened {
-    pub fn from(env: &Env, config: &Config, id: NodeId) -> Result<Opened, StartError> {
+    pub(crate) fn from(env: &Env, config: &Config, id: NodeId) -> Result<Opened, StartError> {
         let unusable = |e: std::io::Error| StartError::Storage(e.to_string());
         let disk = (env.open_disk)().map_err(unusable)?;
         let place = disk.place();

@@ -44,7 +44,7 @@ pub(super) struct Repairing {
 }
 
 impl Repairing {
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         self.meet_the_others().await;
         self.wait_for("the surviving shards to agree on their slots".into());
         let limit = Instant::now() + REPAIR_TIMEOUT;

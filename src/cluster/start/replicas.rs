@@ -17,7 +17,7 @@ use quorate_storage::{Journal, Snapshots};
 
 /// What replicas need of the node.
 #[derive(Clone)]
-pub struct Replicas {
+pub(crate) struct Replicas {
     pub node: NodeId,
     pub boot: u32,
     pub config: Arc<Config>,
@@ -39,7 +39,7 @@ impl Replicas {
     ///
     /// # Errors
     /// The stored data can't be read.
-    pub async fn start(&self, group: GroupId, members: BTreeSet<NodeId>) -> Result<Group, String> {
+    pub(crate) async fn start(&self, group: GroupId, members: BTreeSet<NodeId>) -> Result<Group, String> {
         let timeouts = &self.config.timeouts;
         let options = GroupOptions {
             node: self.node,
@@ -86,7 +86,7 @@ impl Replicas {
     }
 
     /// Initializes the new groups with a replica here. Their preferred leaders do that at once, other nodes later.
-    pub fn form(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn form(&self) -> impl Future<Output = ()> + Send + use<> {
         let (me, map) = (self.node, self.router.map().clone());
         let preferred = move |group: &Group| map.replicas(group.id()).first() == Some(&me);
         let timeout = Duration::from_millis(self.config.timeouts.election_max_ms * 5);
@@ -94,7 +94,7 @@ impl Replicas {
     }
 
     /// Starts the tasks that serve a replica.
-    pub fn serve(&self, group: Group) {
+    pub(crate) fn serve(&self, group: Group) {
         if group.lacks_term() {
             group.spawn(term::learn(
                 group.clone(),

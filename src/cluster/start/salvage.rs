@@ -35,17 +35,17 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    pub fn load(store: &Store) -> io::Result<Option<Pending>> {
+    pub(crate) fn load(store: &Store) -> io::Result<Option<Pending>> {
         read(store, PENDING)
     }
 
-    pub fn clear(store: &Store) -> io::Result<()> {
+    pub(crate) fn clear(store: &Store) -> io::Result<()> {
         store.keep(BEGUN, &[])?;
         store.keep(PENDING, &[])
     }
 
     /// The id of the repair by the first coordinator's leader of this term. A later leader's is higher.
-    pub fn id(&self, term: u64) -> u64 {
+    pub(crate) fn id(&self, term: u64) -> u64 {
         self.epoch + term % EPOCHS
     }
 }

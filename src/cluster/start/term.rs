@@ -22,7 +22,7 @@ const AGAIN: Duration = Duration::from_millis(100);
 const QUIET: Duration = Duration::from_secs(10);
 
 /// Runs until the replica has the term.
-pub async fn learn(group: Group, router: Router, links: Links) {
+pub(crate) async fn learn(group: Group, router: Router, links: Links) {
     let mut warn_at = Some(Instant::now() + QUIET);
     loop {
         let mut others = router.map().replicas(group.id());

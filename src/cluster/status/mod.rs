@@ -1,12 +1,12 @@
 //! The state of a node, for `quorate status` and the admin port.
 
-pub mod diagnosis;
-pub mod figures;
-pub mod measured;
-pub mod readiness;
-pub mod slow;
-pub mod transactions;
-pub mod upgrade;
+pub(crate) mod diagnosis;
+pub(crate) mod figures;
+pub(crate) mod measured;
+pub(crate) mod readiness;
+pub(crate) mod slow;
+pub(crate) mod transactions;
+pub(crate) mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -78,7 +78,7 @@ pub async fn run_for_client<F: Future>(asker: Option<TrackingClient>, what: F) -
 }
 
 /// Records the number of a request, so that a `NOLOOP` client's writes are recognized when a source reports them.
-pub fn numbered(request: RequestId) {
+pub(crate) fn numbered(request: RequestId) {
     // An error means that the current client doesn't track.
     let _ = ASKER.try_with(|asker| {
         if asker.not_own {
@@ -88,7 +88,9 @@ pub fn numbered(request: RequestId) {
 }
 
 /// What a request may write. `None` if the current client needs no invalidations after its own writes.
-pub fn writes<'a>(parts: impl Iterator<Item = (GroupId, &'a [Command])>) -> Option<Vec<(GroupId, Written)>> {
+pub(crate) fn writes<'a>(
+    parts: impl Iterator<Item = (GroupId, &'a [Command])>,
+) -> Option<Vec<(GroupId, Written)>> {
     if !ASKER.try_with(|asker| !asker.not_own).unwrap_or(false) {
         return None;
     }
@@ -107,7 +109,7 @@ pub fn writes<'a>(parts: impl Iterator<Item = (GroupId, &'a [Command])>) -> Opti
 
 /// Invalidates the current client's keys that its request has written. Called before the reply, because the
 /// source may report the write only later.
-pub fn wrote(request: RequestId, written: Option<Vec<(GroupId, Written)>>) {
+pub(crate) fn wrote(request: RequestId, written: Option<Vec<(GroupId, Written)>>) {
     let Some(written) = written else { return };
     // Cannot fail: `written` is from the same task.
     let _ = ASKER.try_with(|asker| {
@@ -120,13 +122,13 @@ pub fn wrote(request: RequestId, written: Option<Vec<(GroupId, Written)>>) {
 
 /// Whether the current client tracks.
 #[must_use]
-pub fn is_tracking() -> bool {
+pub(crate) fn is_tracking() -> bool {
     ASKER.try_with(|_| ()).is_ok()
 }
 
 /// Registers keys that a script has used although it did not declare them. Returns true if the client tracks them: they have to be read
 /// again then, because they may have changed before they were registered.
-pub async fn remember_found(keys: &[Bytes], ring: &Ring, router: &Router) -> bool {
+pub(crate) async fn remember_found(keys: &[Bytes], ring: &Ring, router: &Router) -> bool {
     let reader = ASKER.try_with(|asker| asker.reads.then(|| (asker.id, asker.tracking.clone())));
     match reader {
         Ok(Some((id, tracking))) if !keys.is_empty() => {

@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Some shards and their source.
 #[derive(Debug, Clone)]
-pub struct Feed {
+pub(crate) struct Feed {
     /// Nodes that can be the source.
     pub members: Vec<NodeId>,
     pub groups: Vec<GroupId>,
@@ -41,7 +41,12 @@ pub struct Feed {
 }
 
 /// Sends a request to a source, which may wait for `wait` before it answers. `None` if no answer comes in time.
-pub async fn ask(router: &Router, node: NodeId, request: TrackRequest, wait: Duration) -> Option<TrackReply> {
+pub(crate) async fn ask(
+    router: &Router,
+    node: NodeId,
+    request: TrackRequest,
+    wait: Duration,
+) -> Option<TrackReply> {
     let limit = Instant::now() + wait + TIMEOUT;
     // Requests about tracking ignore the group.
     let request = PeerRequest::Track(request);
@@ -55,7 +60,7 @@ pub async fn ask(router: &Router, node: NodeId, request: TrackRequest, wait: Dur
 }
 
 /// The task of one feed.
-pub struct Following {
+pub(crate) struct Following {
     pub router: Router,
     pub me: NodeId,
     pub inner: Arc<Inner>,
@@ -64,7 +69,7 @@ pub struct Following {
 }
 
 impl Following {
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let members = self.feed(|feed| feed.members.clone()).unwrap_or_default();
         for &node in members.iter().cycle() {
             if let Some(id) = self.open(node).await {

@@ -25,7 +25,7 @@ pub struct Invalidations {
 
 /// One invalidation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Invalidation {
+pub(crate) enum Invalidation {
     Key(Bytes),
     ByPrefix(Bytes),
     All,

@@ -32,13 +32,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-pub use asker::{
-    Placed, TrackingClient, is_tracking, numbered, remember_found, run_for_client, writes, wrote,
-};
+pub(crate) use asker::Placed;
+pub use asker::{TrackingClient, run_for_client};
+pub(crate) use asker::{is_tracking, numbered, remember_found, writes, wrote};
 use feed::{Feed, Following, ask};
 use inbox::Invalidation;
 pub use inbox::{Inbox, Invalidations, PendingInvalidations};
-pub use source::Sources;
+pub(crate) use source::Sources;
 use table::Table;
 pub use table::TrackingOptions;
 

@@ -23,15 +23,15 @@ use quorate_machine::{Changes, TrackerId};
 use quorate_raft::Group;
 
 /// How long [`TrackRequest::Next`] waits for a write.
-pub const NEXT: Duration = Duration::from_secs(1);
+pub(crate) const NEXT: Duration = Duration::from_secs(1);
 /// Time for the leader to confirm its commit index and for the replica here to apply the log up to it.
-pub const CONFIRM: Duration = Duration::from_secs(2);
+pub(crate) const CONFIRM: Duration = Duration::from_secs(2);
 /// A subscription ends after this time without a request.
 const SILENT_MAX: Duration = Duration::from_secs(10);
 
 /// The gateways' subscriptions to writes on this node. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Sources {
+pub(crate) struct Sources {
     inner: Arc<Inner>,
 }
 
@@ -54,7 +54,7 @@ struct Subscription {
 
 impl Sources {
     /// Wakes the subscribed gateways when tracked keys of this group are written, as long as the group runs.
-    pub async fn run(self, group: Group) {
+    pub(crate) async fn run(self, group: Group) {
         loop {
             group.tracked().await;
             let subscriptions = self.inner.subscriptions.lock();
@@ -65,7 +65,7 @@ impl Sources {
         }
     }
 
-    pub async fn answer(&self, router: &Router, request: TrackRequest) -> TrackReply {
+    pub(crate) async fn answer(&self, router: &Router, request: TrackRequest) -> TrackReply {
         match request {
             TrackRequest::Open {
                 name,
@@ -229,7 +229,7 @@ impl Sources {
     }
 
     /// Ends the subscriptions of gateways that don't send requests any more.
-    pub fn tidy(&self, router: &Router) {
+    pub(crate) fn tidy(&self, router: &Router) {
         let silent: Vec<TrackerId> = {
             let subscriptions = self.inner.subscriptions.lock();
             let silent = subscriptions

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-pub use own::Written;
+pub(crate) use own::Written;
 
 use super::inbox::{Inbox, Invalidation};
 use quorate_base::database::split;
@@ -55,7 +55,7 @@ struct Entry {
 }
 
 #[derive(Debug, Default)]
-pub struct Table {
+pub(crate) struct Table {
     clients: BTreeMap<u64, Client>,
     keys: BTreeMap<GroupId, BTreeMap<Bytes, Entry>>,
     count: usize,
@@ -88,7 +88,7 @@ const GIVEN_UP_MAX: usize = 64 << 10;
 
 impl Table {
     /// The client begins to track, or changes its options.
-    pub fn on(&mut self, id: u64, inbox: Arc<Inbox>, request: TrackingOptions) {
+    pub(crate) fn on(&mut self, id: u64, inbox: Arc<Inbox>, request: TrackingOptions) {
         let before = self.prefixes();
         if request.prefixes.is_some() {
             self.broadcast.insert(id);
@@ -112,7 +112,7 @@ impl Table {
     }
 
     /// The client gets the reply to `CLIENT TRACKING ON`.
-    pub fn answered(&mut self, id: u64) {
+    pub(crate) fn answered(&mut self, id: u64) {
         if let Some(client) = self.clients.get_mut(&id) {
             client.answered = true;
         }
@@ -120,7 +120,7 @@ impl Table {
 
     /// The client stops tracking. Its entries stay until their keys are written. After the last client, returns
     /// the old table, to be freed in the background.
-    pub fn off(&mut self, id: u64) -> Option<Table> {
+    pub(crate) fn off(&mut self, id: u64) -> Option<Table> {
         self.clients.remove(&id)?;
         if self.broadcast.contains(&id) {
             // Other clients may have the same prefixes: sending them again does no harm.
@@ -141,31 +141,31 @@ impl Table {
     }
 
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.clients.is_empty()
     }
 
     /// The numbers of clients and of keys.
     #[must_use]
-    pub fn counts(&self) -> (usize, usize) {
+    pub(crate) fn counts(&self) -> (usize, usize) {
         (self.clients.len(), self.count)
     }
 
     #[must_use]
-    pub fn redirect_is_gone(&self, id: u64) -> bool {
+    pub(crate) fn redirect_is_gone(&self, id: u64) -> bool {
         self.clients.get(&id).is_some_and(|client| client.redirect_gone)
     }
 
     /// The prefixes of all clients.
     #[must_use]
-    pub fn prefixes(&self) -> BTreeSet<Bytes> {
+    pub(crate) fn prefixes(&self) -> BTreeSet<Bytes> {
         let clients = self.broadcast.iter().filter_map(|id| self.clients.get(id));
         let all = clients.filter_map(|client| client.request.prefixes.as_ref());
         all.flatten().cloned().collect()
     }
 
     /// Adds a key that the client is about to read. Returns the entry's number if the key has to be registered.
-    pub fn enter(&mut self, id: u64, group: GroupId, key: &Bytes, keys_max: usize) -> Option<u64> {
+    pub(crate) fn enter(&mut self, id: u64, group: GroupId, key: &Bytes, keys_max: usize) -> Option<u64> {
         if !self.clients.contains_key(&id) {
             return None;
         }
@@ -215,7 +215,7 @@ impl Table {
     }
 
     /// The source has registered the key, before the client reads it.
-    pub fn registered(&mut self, group: GroupId, key: &Bytes, number: u64) {
+    pub(crate) fn registered(&mut self, group: GroupId, key: &Bytes, number: u64) {
         let entry = self.keys.get_mut(&group).and_then(|keys| keys.get_mut(key));
         if let Some(entry) = entry.filter(|entry| entry.number == number) {
             entry.registered = true;
@@ -223,7 +223,7 @@ impl Table {
     }
 
     /// The key could not be registered: the client must not cache what it is about to read.
-    pub fn failed(&mut self, id: u64, group: GroupId, key: &Bytes) {
+    pub(crate) fn failed(&mut self, id: u64, group: GroupId, key: &Bytes) {
         if let Some(entry) = self.keys.get_mut(&group).and_then(|keys| keys.get_mut(key)) {
             let before = entry.clients.len();
             entry.clients.retain(|(other, _)| *other != id);
@@ -268,7 +268,7 @@ impl Table {
 
     /// Returns the dropped keys of these shards, to be unregistered. Call [`Table::forgotten`] when that is
     /// done.
-    pub fn forget(&mut self, groups: &[GroupId]) -> Vec<(GroupId, Bytes)> {
+    pub(crate) fn forget(&mut self, groups: &[GroupId]) -> Vec<(GroupId, Bytes)> {
         for group in groups {
             if let Some(keys) = self.given_up.remove(group) {
                 self.forgetting.insert(*group, keys);
@@ -281,14 +281,14 @@ impl Table {
     }
 
     /// The source has unregistered the dropped keys, or the subscription has ended.
-    pub fn forgotten(&mut self, groups: &[GroupId]) {
+    pub(crate) fn forgotten(&mut self, groups: &[GroupId]) {
         for group in groups {
             self.forgetting.remove(group);
         }
     }
 
     /// Handles a source's report of writes.
-    pub fn changed(&mut self, group: GroupId, changes: Changes) {
+    pub(crate) fn changed(&mut self, group: GroupId, changes: Changes) {
         if changes.all {
             return self.flush(group);
         }
@@ -328,7 +328,7 @@ impl Table {
 
     /// Writes in this shard may be missing: clients that may have cached its keys are told to invalidate
     /// everything.
-    pub fn flush(&mut self, group: GroupId) {
+    pub(crate) fn flush(&mut self, group: GroupId) {
         let gone = self.keys.remove(&group).unwrap_or_default();
         self.count -= gone.len();
         self.bytes -= gone
@@ -351,7 +351,7 @@ impl Table {
 
     /// The source knows the current prefixes; before, it knew version `before`. Clients with newer prefixes may
     /// have missed writes, unless they have not got the reply yet.
-    pub fn prefixes_told(&mut self, before: u64) {
+    pub(crate) fn prefixes_told(&mut self, before: u64) {
         let late = self.clients.iter().filter(|(_, client)| {
             client.answered && client.version > before && client.request.prefixes.is_some()
         });
@@ -362,7 +362,7 @@ impl Table {
     }
 
     /// Adds an invalidation for a client, or for the connection that it redirects to.
-    pub fn tell(&mut self, id: u64, invalidation: Invalidation) {
+    pub(crate) fn tell(&mut self, id: u64, invalidation: Invalidation) {
         let Some(client) = self.clients.get_mut(&id) else {
             return;
         };

@@ -19,7 +19,7 @@ use quorate_storage::archive::{Archive, LogEnds};
 const EVERY: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops.
-pub async fn run(archive: Archive, router: Router, stopping: Arc<AtomicBool>) {
+pub(crate) async fn run(archive: Archive, router: Router, stopping: Arc<AtomicBool>) {
     let runs = || !stopping.load(Ordering::Relaxed);
     let states = async {
         while runs() {

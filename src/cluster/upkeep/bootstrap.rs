@@ -23,7 +23,7 @@ const LOOK: Duration = Duration::from_millis(50);
 const ANSWER: Duration = Duration::from_secs(1);
 
 /// Runs until the replica of the first coordinator here has a map. Returns at once if there is no replica.
-pub async fn run(config: Arc<Config>, router: Router) {
+pub(crate) async fn run(config: Arc<Config>, router: Router) {
     while let Some(group) = router.group(HOME) {
         group.wait_until_free().await;
         if group.peek(in_map).is_some() {
@@ -50,7 +50,7 @@ async fn first_rules(config: &Config, router: &Router) -> Rules {
 }
 
 /// The map of a cluster whose nodes and replicas are as the config says.
-pub fn first_map(config: &Config, rules: Rules) -> ClusterMap {
+pub(crate) fn first_map(config: &Config, rules: Rules) -> ClusterMap {
     ClusterMap {
         epoch: 1,
         replication: u16::try_from(config.cluster.replication).unwrap_or(u16::MAX),

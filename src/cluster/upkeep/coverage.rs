@@ -22,7 +22,7 @@ const GRACE: Duration = Duration::from_secs(4);
 
 /// Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Coverage(Arc<Mutex<Known>>);
+pub(crate) struct Coverage(Arc<Mutex<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -34,13 +34,13 @@ struct Known {
 
 impl Coverage {
     /// Notes that a node archives these groups.
-    pub fn hear(&self, node: NodeId, groups: &[GroupId]) {
+    pub(crate) fn hear(&self, node: NodeId, groups: &[GroupId]) {
         self.0.lock().told.insert(node, (groups.to_vec(), Instant::now()));
     }
 
     /// The groups that nobody archives. Empty in a cluster without an archive.
     #[must_use]
-    pub fn unarchived(&self) -> Vec<GroupId> {
+    pub(crate) fn unarchived(&self) -> Vec<GroupId> {
         let known = self.0.lock();
         let long = known.missing.iter().filter(|(_, since)| since.elapsed() >= GRACE);
         long.map(|(group, _)| *group).collect()
@@ -63,7 +63,7 @@ impl Coverage {
     }
 
     /// Logs changes until the runtime ends.
-    pub async fn run(self, router: Router, links: Links, is_wanted: bool) {
+    pub(crate) async fn run(self, router: Router, links: Links, is_wanted: bool) {
         let request = PeerRequest::Archiving {
             node: router.me(),
             groups: Vec::new(),

@@ -19,7 +19,7 @@ const KNOWN_FOR: Duration = Duration::from_secs(30);
 
 /// What is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Delay {
+pub(crate) enum Delay {
     Sync,
     RoundTrip(NodeId),
 }
@@ -51,11 +51,11 @@ impl Recent {
 
 /// The newest measurements of a node. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Delays(Arc<Mutex<BTreeMap<Delay, Recent>>>);
+pub(crate) struct Delays(Arc<Mutex<BTreeMap<Delay, Recent>>>);
 
 impl Delays {
     /// Records a measurement, and logs when something has become slow or fast.
-    pub fn note(&self, what: Delay, took: Duration) {
+    pub(crate) fn note(&self, what: Delay, took: Duration) {
         let mut all = self.0.lock();
         let recent = all.entry(what).or_default();
         let before = recent.slow_ms();
@@ -71,12 +71,12 @@ impl Delays {
     }
 
     /// The shortest of the newest measurements.
-    pub fn shortest(&self, what: Delay) -> Option<Duration> {
+    pub(crate) fn shortest(&self, what: Delay) -> Option<Duration> {
         self.0.lock().get(&what)?.shortest()
     }
 
     /// Tells whether the disk is slow, and which of these peers' links are.
-    pub fn slowness(&self, linked: &[NodeId]) -> Slowness {
+    pub(crate) fn slowness(&self, linked: &[NodeId]) -> Slowness {
         let all = self.0.lock();
         let slow_ms = |what| all.get(&what)?.slow_ms();
         let link = |&peer: &NodeId| Some((peer, slow_ms(Delay::RoundTrip(peer))?));

@@ -28,7 +28,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_machine::{Body, Digest, Request};
 use quorate_raft::{Group, Groups};
 
-pub struct Digests {
+pub(crate) struct Digests {
     pub me: NodeId,
     pub groups: Arc<Groups>,
     pub router: Router,
@@ -87,7 +87,7 @@ struct Watched {
 
 impl Digests {
     /// Runs until the runtime ends.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut tick = tokio::time::interval(self.every / 4);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut watched: BTreeMap<GroupId, Watched> = BTreeMap::new();

@@ -30,7 +30,7 @@ pub(crate) struct DiskWatch {
 
 impl DiskWatch {
     /// Runs until the runtime ends.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut tick = tokio::time::interval(LOOK_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut before, mut reply) = (DiskLevel::default(), Instant::now());

@@ -15,7 +15,7 @@ const WINDOW: Duration = Duration::from_secs(2);
 
 /// The bytes of all replicas of a node.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Sizes {
+pub(crate) struct Sizes {
     /// The memory that keys take.
     keys: u64,
     /// Log since the last snapshots.
@@ -24,7 +24,7 @@ pub struct Sizes {
 
 impl Sizes {
     /// Blocks while a group is occupied.
-    pub fn of(groups: &[Group]) -> Sizes {
+    pub(crate) fn of(groups: &[Group]) -> Sizes {
         let keys = |group: &Group| group.peek(|machine| machine.as_shard().map_or(0, Shard::bytes));
         Sizes {
             keys: groups.iter().map(keys).sum(),
@@ -34,14 +34,14 @@ impl Sizes {
 }
 
 #[derive(Debug, Default)]
-pub struct Filling {
+pub(crate) struct Filling {
     /// The sizes of the last [`WINDOW`], oldest first.
     seen: VecDeque<(Instant, Sizes)>,
 }
 
 impl Filling {
     /// Records the current sizes, and returns whether snapshots should wait.
-    pub fn delays_snapshots(&mut self, at: Instant, now: Sizes, disk: DiskLevel) -> bool {
+    pub(crate) fn delays_snapshots(&mut self, at: Instant, now: Sizes, disk: DiskLevel) -> bool {
         while self.seen.front().is_some_and(|(then, _)| at - *then > WINDOW) {
             self.seen.pop_front();
         }

@@ -35,7 +35,7 @@ const BALANCE_EVERY: Duration = Duration::from_secs(2);
 /// How often to delete snapshots that are not needed any more, including those whose deletion has failed before.
 const TIDY_EVERY: Duration = Duration::from_secs(5);
 
-pub struct Housekeeping {
+pub(crate) struct Housekeeping {
     pub me: NodeId,
     pub groups: Arc<Groups>,
     pub links: Links,
@@ -58,7 +58,7 @@ pub struct Housekeeping {
 
 impl Housekeeping {
     /// Runs until the runtime ends.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut balanced, mut tidied) = (Instant::now(), Instant::now());

@@ -49,7 +49,7 @@ struct Confirmation {
 
 /// The confirmed leaders and the comparison of clocks. Cheap to clone.
 #[derive(Clone)]
-pub struct LeaderWatch {
+pub(crate) struct LeaderWatch {
     inner: Arc<Inner>,
 }
 
@@ -67,7 +67,7 @@ struct Inner {
 
 impl LeaderWatch {
     #[must_use]
-    pub fn new(me: NodeId, clocks: Clocks, map: KnownMap, users: KnownUsers) -> LeaderWatch {
+    pub(crate) fn new(me: NodeId, clocks: Clocks, map: KnownMap, users: KnownUsers) -> LeaderWatch {
         let inner = Inner {
             me,
             clocks,
@@ -84,24 +84,24 @@ impl LeaderWatch {
     }
 
     #[must_use]
-    pub fn clocks(&self) -> &Clocks {
+    pub(crate) fn clocks(&self) -> &Clocks {
         &self.inner.clocks
     }
 
     #[must_use]
-    pub fn delays(&self) -> &Delays {
+    pub(crate) fn delays(&self) -> &Delays {
         &self.inner.delays
     }
 
     /// The rules that the cluster agrees on.
     #[must_use]
-    pub fn agreed(&self) -> &Agreed {
+    pub(crate) fn agreed(&self) -> &Agreed {
         &self.inner.agreed
     }
 
     /// This node's answer to [`PeerRequest::Pulse`].
     #[must_use]
-    pub fn pulse(&self) -> Pulse {
+    pub(crate) fn pulse(&self) -> Pulse {
         let confirmed = self.inner.confirmed.lock();
         let mine = confirmed
             .iter()
@@ -121,7 +121,7 @@ impl LeaderWatch {
 
     /// Where the logs of these groups have ended lately, for those that are idle and led here.
     #[must_use]
-    pub fn log_ends(&self, groups: &[GroupId]) -> Vec<LogEnd> {
+    pub(crate) fn log_ends(&self, groups: &[GroupId]) -> Vec<LogEnd> {
         let ends = self.inner.ends.lock();
         let known = groups.iter().filter_map(|group| ends.get(group));
         known
@@ -140,7 +140,7 @@ impl LeaderWatch {
 
     /// The leader of a group, if a quorum has confirmed it within [`LASTS`] and this node can reach it.
     #[must_use]
-    pub fn leader(&self, group: GroupId, router: &Router) -> Option<NodeId> {
+    pub(crate) fn leader(&self, group: GroupId, router: &Router) -> Option<NodeId> {
         let replica = router.group(group);
         let linked = router.linked();
         let entry = self.inner.confirmed.lock().get(&group).copied();
@@ -158,7 +158,7 @@ impl LeaderWatch {
     }
 
     /// Asks the other nodes, and logs changes, until the runtime ends.
-    pub async fn run(self, router: Router) {
+    pub(crate) async fn run(self, router: Router) {
         let mut links = router.watch_links();
         let (mut leaders, mut due) = (Vec::new(), Instant::now());
         let mut outage = Outage::default();
@@ -282,7 +282,7 @@ impl LeaderWatch {
 
 /// The message about a clock that is `by` milliseconds ahead of the other nodes' clocks, or behind if negative.
 #[must_use]
-pub fn clock_is_off(by: i64) -> String {
+pub(crate) fn clock_is_off(by: i64) -> String {
     let way = if by > 0 { "ahead of" } else { "behind" };
     let seconds = by.unsigned_abs() / 1000;
     format!(

@@ -28,7 +28,7 @@ const NEW: Duration = Duration::from_secs(1);
 
 /// The groups that are led here, with what their last checks have found.
 #[derive(Debug, Default)]
-pub struct Leaders {
+pub(crate) struct Leaders {
     tenures: BTreeMap<GroupId, Tenure>,
 }
 
@@ -46,7 +46,7 @@ struct Tenure {
 impl Leaders {
     /// Records whether this node leads the group. Call it more often than [`Leaders::look`], which needs to
     /// know since when the node leads.
-    pub fn see(&mut self, group: GroupId, leads: bool, now: Instant) {
+    pub(crate) fn see(&mut self, group: GroupId, leads: bool, now: Instant) {
         if !leads {
             self.tenures.remove(&group);
             return;
@@ -62,7 +62,7 @@ impl Leaders {
 
     /// Returns the node that should lead the group, which `me` leads now. `preferred` is the placement's
     /// choice, and `writes` are those since the last check.
-    pub fn look(
+    pub(crate) fn look(
         &mut self,
         group: GroupId,
         me: NodeId,

@@ -1,18 +1,18 @@
 //! A node's work in the background: expiry, snapshots, leaders, disk space, and comparisons of replicas.
 
-pub mod archiving;
-pub mod bootstrap;
-pub mod coverage;
-pub mod delays;
-pub mod digests;
-pub mod disk_watch;
+pub(crate) mod archiving;
+pub(crate) mod bootstrap;
+pub(crate) mod coverage;
+pub(crate) mod delays;
+pub(crate) mod digests;
+pub(crate) mod disk_watch;
 mod filling;
-pub mod housekeeping;
-pub mod leader_watch;
+pub(crate) mod housekeeping;
+pub(crate) mod leader_watch;
 mod leaders;
-pub mod moving;
-pub mod outage;
-pub mod planning;
-pub mod relieving;
-pub mod rules;
-pub mod slots;
+pub(crate) mod moving;
+pub(crate) mod outage;
+pub(crate) mod planning;
+pub(crate) mod relieving;
+pub(crate) mod rules;
+pub(crate) mod slots;

@@ -26,17 +26,17 @@ const REPORT: Duration = Duration::from_secs(2);
 
 /// How far the groups led here are, in words. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Progress(Arc<Mutex<BTreeMap<GroupId, String>>>);
+pub(crate) struct Progress(Arc<Mutex<BTreeMap<GroupId, String>>>);
 
 impl Progress {
     /// Empty: there is nothing to tell.
     #[must_use]
-    pub fn of(&self, group: GroupId) -> String {
+    pub(crate) fn of(&self, group: GroupId) -> String {
         self.0.lock().get(&group).cloned().unwrap_or_default()
     }
 
     /// Tells how far a group is. `None`: there is nothing to tell.
-    pub fn note(&self, group: GroupId, text: Option<String>) {
+    pub(crate) fn note(&self, group: GroupId, text: Option<String>) {
         let mut all = self.0.lock();
         match text {
             Some(text) => drop(all.insert(group, text)),
@@ -45,7 +45,7 @@ impl Progress {
     }
 }
 
-pub struct Moving {
+pub(crate) struct Moving {
     pub router: Router,
     pub progress: Progress,
     pub stopping: Arc<AtomicBool>,
@@ -90,7 +90,7 @@ impl<F: Future<Output = GroupId>> Steps<F> {
 
 impl Moving {
     /// Runs until the node stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let (me, mut steps) = (Arc::new(self), Steps::new());
         while !me.stopping.load(Ordering::Relaxed) {
             let map = me.router.map().get();

@@ -17,7 +17,7 @@ const BELONGS: Duration = Duration::from_millis(1500);
 
 /// The groups that were logged as lost, and those that have changed since.
 #[derive(Debug, Default)]
-pub struct Outage {
+pub(crate) struct Outage {
     reported: BTreeSet<GroupId>,
     changed: BTreeMap<GroupId, Instant>,
     /// False until all groups have had leaders. `gateway/server/starting.rs` reports on a node that starts.
@@ -25,7 +25,7 @@ pub struct Outage {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Event {
+pub(crate) struct Event {
     lost: BTreeSet<GroupId>,
     back: BTreeSet<GroupId>,
     /// Number of groups without a leader.
@@ -35,7 +35,7 @@ pub struct Event {
 impl Outage {
     /// Compares the groups without a leader, `lost`, with those that were logged. Returns what is to be logged
     /// now.
-    pub fn look(&mut self, lost: &BTreeSet<GroupId>, now: Instant) -> Option<Event> {
+    pub(crate) fn look(&mut self, lost: &BTreeSet<GroupId>, now: Instant) -> Option<Event> {
         self.started |= lost.is_empty();
         if !self.started {
             return None;
@@ -63,14 +63,14 @@ impl Outage {
 
 /// The names of groups, separated by commas.
 #[must_use]
-pub fn names<'a>(groups: impl IntoIterator<Item = &'a GroupId>) -> String {
+pub(crate) fn names<'a>(groups: impl IntoIterator<Item = &'a GroupId>) -> String {
     let names: Vec<String> = groups.into_iter().map(ToString::to_string).collect();
     names.join(", ")
 }
 
 impl Event {
     /// Logs one line for the lost groups, and one for those that have leaders again.
-    pub fn log(&self, missing: &[Missing]) {
+    pub(crate) fn log(&self, missing: &[Missing]) {
         if !self.lost.is_empty() {
             let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
             let missing = if missing.is_empty() {

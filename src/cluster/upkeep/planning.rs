@@ -28,7 +28,7 @@ const MEASURES: Duration = Duration::from_secs(10);
 /// Time for nodes to tell about themselves.
 const ANSWER: Duration = Duration::from_secs(1);
 
-pub struct Planning {
+pub(crate) struct Planning {
     pub router: Router,
     /// See [`Seen::replace_after_ms`].
     pub replace_after_ms: Option<u64>,
@@ -45,7 +45,7 @@ struct Watch {
 
 impl Planning {
     /// Runs until the node stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let (mut watch, mut maps) = (None, self.router.map().watch());
         while !self.stopping.load(Ordering::Relaxed) {
             match self.router.group(HOME).filter(Group::is_leader) {

@@ -25,7 +25,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const ANSWER: Duration = Duration::from_secs(1);
 const WALK: Duration = Duration::from_secs(60);
 
-pub struct Relieving {
+pub(crate) struct Relieving {
     pub router: Router,
     /// For how long a shard has to be overloaded.
     pub after: Duration,
@@ -36,7 +36,7 @@ pub struct Relieving {
 
 impl Relieving {
     /// Runs until the node stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut checks: BTreeMap<(u16, Measure), u32> = BTreeMap::new();
         while !self.stopping.load(Ordering::Relaxed) {
             sleep((self.after / CHECKS).max(PAUSE_MIN)).await;

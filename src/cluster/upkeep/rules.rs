@@ -23,7 +23,7 @@ use quorate_machine::{Body, Coordinator, Machine, Request, Rules};
 use quorate_raft::Group;
 
 /// The group whose state has the cluster map.
-pub const HOME: GroupId = GroupId::Coordinator(0);
+pub(crate) const HOME: GroupId = GroupId::Coordinator(0);
 /// Pause before a leader tries again to log new rules.
 const AGAIN: Duration = Duration::from_secs(1);
 /// How often a starting node looks at its replicas.
@@ -31,21 +31,21 @@ const LOOK: Duration = Duration::from_millis(10);
 
 /// The rules in the cluster map, as far as this node knows. They only rise. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Agreed(Arc<AtomicU32>);
+pub(crate) struct Agreed(Arc<AtomicU32>);
 
 impl Agreed {
     /// [`Rules::FIRST`] until the node has heard of a map.
     #[must_use]
-    pub fn get(&self) -> Rules {
+    pub(crate) fn get(&self) -> Rules {
         self.0.load(Ordering::Relaxed).into()
     }
 
-    pub fn hear(&self, rules: Rules) {
+    pub(crate) fn hear(&self, rules: Rules) {
         self.0.fetch_max(rules.into(), Ordering::Relaxed);
     }
 
     /// Waits until the node has heard of a map, and all these replicas follow its rules.
-    pub async fn followed_by(&self, groups: &[Group]) {
+    pub(crate) async fn followed_by(&self, groups: &[Group]) {
         while !self.are_followed_by(groups) {
             tokio::time::sleep(LOOK).await;
         }
@@ -59,13 +59,13 @@ impl Agreed {
 }
 
 /// The rules in the cluster map of this replica. `None`: it has no map.
-pub fn in_map(machine: &Machine) -> Option<Rules> {
+pub(crate) fn in_map(machine: &Machine) -> Option<Rules> {
     let map = machine.as_coordinator().and_then(Coordinator::map);
     map.map(|map| map.version.into())
 }
 
 /// Logs new rules for the groups that are led here.
-pub struct Raising {
+pub(crate) struct Raising {
     agreed: Agreed,
     /// When a group was last asked to follow newer rules.
     asked: BTreeMap<GroupId, Instant>,
@@ -73,7 +73,7 @@ pub struct Raising {
 
 impl Raising {
     #[must_use]
-    pub fn new(agreed: Agreed) -> Raising {
+    pub(crate) fn new(agreed: Agreed) -> Raising {
         Raising {
             agreed,
             asked: BTreeMap::new(),
@@ -81,7 +81,7 @@ impl Raising {
     }
 
     /// Looks at a replica whose state isn't occupied. To be called a few times a second.
-    pub fn look(&mut self, group: &Group) {
+    pub(crate) fn look(&mut self, group: &Group) {
         if group.id() == HOME
             && let Some(rules) = group.peek(in_map)
         {
@@ -108,7 +108,7 @@ impl Raising {
 }
 
 /// Asks nodes which programs they run. `None`: no answer within `timeout`.
-pub async fn releases(
+pub(crate) async fn releases(
     nodes: &[NodeId],
     router: &Router,
     timeout: Duration,

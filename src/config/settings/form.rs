@@ -19,7 +19,7 @@ pub(super) enum Form {
 }
 
 impl Form {
-    pub fn show(self, kept: u64) -> String {
+    pub(crate) fn show(self, kept: u64) -> String {
         match self {
             Form::Int(..) | Form::Clamped(..) => kept.cast_signed().to_string(),
             Form::Choice(words) => {
@@ -34,7 +34,7 @@ impl Form {
     }
 
     /// The errors are Redis's.
-    pub fn read(self, text: &str) -> Result<u64, String> {
+    pub(crate) fn read(self, text: &str) -> Result<u64, String> {
         match self {
             Form::Int(least, most) => {
                 // Redis takes no plus sign and no leading zeros.

@@ -11,10 +11,10 @@ use super::user::User;
 use quorate_machine::users::Users;
 
 /// The user of connections that haven't named another.
-pub const DEFAULT: &str = "default";
+pub(crate) const DEFAULT: &str = "default";
 
 #[derive(Debug)]
-pub struct Account {
+pub(crate) struct Account {
     pub name: Bytes,
     pub user: User,
     /// See `StoredUser::since`.
@@ -35,7 +35,7 @@ impl Account {
 
     /// The line of `ACL LIST`, which is also that of an ACL file.
     #[must_use]
-    pub fn line(&self) -> Bytes {
+    pub(crate) fn line(&self) -> Bytes {
         let mut line = [&b"user "[..], &self.name[..]].concat();
         for rule in &self.user.rules().0 {
             line.push(b' ');
@@ -46,7 +46,7 @@ impl Account {
 }
 
 #[derive(Debug)]
-pub struct Accounts {
+pub(crate) struct Accounts {
     version: u64,
     /// `default` is always there.
     by_name: BTreeMap<Bytes, Arc<Account>>,
@@ -54,7 +54,7 @@ pub struct Accounts {
 
 impl Accounts {
     #[must_use]
-    pub fn of(users: &Users) -> Accounts {
+    pub(crate) fn of(users: &Users) -> Accounts {
         let name = Bytes::from_static(DEFAULT.as_bytes());
         let default = Account::new(name.clone(), User::unrestricted(), 0);
         let mut by_name = BTreeMap::from([(name, default)]);
@@ -70,36 +70,36 @@ impl Accounts {
 
     /// Those of a cluster that has never changed its users.
     #[must_use]
-    pub fn first() -> Arc<Accounts> {
+    pub(crate) fn first() -> Arc<Accounts> {
         static FIRST: LazyLock<Arc<Accounts>> = LazyLock::new(|| Arc::new(Accounts::of(&Users::default())));
         Arc::clone(&FIRST)
     }
 
     #[must_use]
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
     #[must_use]
-    pub fn get(&self, name: &[u8]) -> Option<&Arc<Account>> {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<Account>> {
         self.by_name.get(name)
     }
 
     /// The same user as it is now. `None`: it was removed, whether or not there is another one with its name.
     #[must_use]
-    pub fn successor(&self, account: &Account) -> Option<&Arc<Account>> {
+    pub(crate) fn successor(&self, account: &Account) -> Option<&Arc<Account>> {
         let now = self.get(&account.name)?;
         (now.since == account.since || now.name == DEFAULT).then_some(now)
     }
 
     /// All of them, sorted by name.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Account>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Account>> {
         self.by_name.values()
     }
 
     /// Whether `default` needs a password or is off, so that connections have to authenticate.
     #[must_use]
-    pub fn ask_for_login(&self) -> bool {
+    pub(crate) fn ask_for_login(&self) -> bool {
         let default = self.get(DEFAULT.as_bytes());
         default.is_none_or(|default| !default.user.on || !default.user.nopass)
     }
@@ -107,7 +107,7 @@ impl Accounts {
 
 /// The user of a connection.
 #[derive(Debug, Clone)]
-pub struct Login {
+pub(crate) struct Login {
     pub account: Arc<Account>,
     /// The version of the users that the account is from.
     version: u64,
@@ -128,7 +128,7 @@ impl Default for Login {
 impl Login {
     /// The user of a new connection: the one with the name in the client's certificate (`certified`), or else `default`.
     #[must_use]
-    pub fn begin(accounts: &Accounts, certified: Option<&str>) -> Login {
+    pub(crate) fn begin(accounts: &Accounts, certified: Option<&str>) -> Login {
         let named = certified.and_then(|name| accounts.get(name.as_bytes()));
         if let Some(account) = named.filter(|account| account.user.on) {
             return Login::of(accounts, account);
@@ -147,7 +147,7 @@ impl Login {
 
     /// The user who has this name and password.
     #[must_use]
-    pub fn with(accounts: &Accounts, name: &[u8], password: &[u8]) -> Option<Login> {
+    pub(crate) fn with(accounts: &Accounts, name: &[u8], password: &[u8]) -> Option<Login> {
         let account = accounts.get(name)?;
         account
             .user
@@ -167,13 +167,13 @@ impl Login {
     }
 
     #[must_use]
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
     /// Takes the user's new rights. Returns false if the user was removed.
     #[must_use]
-    pub fn follow(&mut self, accounts: &Accounts) -> bool {
+    pub(crate) fn follow(&mut self, accounts: &Accounts) -> bool {
         let Some(account) = accounts.successor(&self.account) else {
             return false;
         };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::index::{CATEGORIES, Entry, entries};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Allowed {
+pub(crate) struct Allowed {
     /// For each entry of the index, whether it is allowed.
     each: Vec<bool>,
     /// Whether commands that come with later releases are allowed, too.
@@ -19,7 +19,7 @@ pub struct Allowed {
 impl Allowed {
     /// `+@all` or `-@all`.
     #[must_use]
-    pub fn all(allow: bool) -> Allowed {
+    pub(crate) fn all(allow: bool) -> Allowed {
         Allowed {
             each: vec![allow; entries().len()],
             future: allow,
@@ -29,18 +29,18 @@ impl Allowed {
 
     /// Whether every command is allowed.
     #[must_use]
-    pub fn is_all(&self) -> bool {
+    pub(crate) fn is_all(&self) -> bool {
         self.future && self.each.iter().all(|allowed| *allowed)
     }
 
     #[must_use]
-    pub fn has(&self, entry: &Entry) -> bool {
+    pub(crate) fn has(&self, entry: &Entry) -> bool {
         self.each[entry.place]
     }
 
     /// Whether a request that calls this command is allowed.
     #[must_use]
-    pub fn allows(&self, entry: &Entry, request: &[Bytes]) -> bool {
+    pub(crate) fn allows(&self, entry: &Entry, request: &[Bytes]) -> bool {
         let with_arg = self.first_args.get(&entry.place).zip(request.get(1));
         let is_listed =
             |(listed, given): (&Vec<Bytes>, &Bytes)| listed.iter().any(|arg| arg.eq_ignore_ascii_case(given));
@@ -48,21 +48,21 @@ impl Allowed {
     }
 
     /// Allows or forbids a command with all its subcommands.
-    pub fn set(&mut self, entry: &Entry, allow: bool) {
+    pub(crate) fn set(&mut self, entry: &Entry, allow: bool) {
         self.each[entry.place] = allow;
         self.each[entry.subcommands.clone()].fill(allow);
         self.first_args.remove(&entry.place);
     }
 
     /// Allows or forbids the commands of a category.
-    pub fn set_category(&mut self, category: usize, allow: bool) {
+    pub(crate) fn set_category(&mut self, category: usize, allow: bool) {
         for entry in entries().iter().filter(|entry| entry.is_in(category)) {
             self.set(entry, allow);
         }
     }
 
     /// Allows a command with this first argument.
-    pub fn add_first_arg(&mut self, entry: &Entry, arg: &[u8]) {
+    pub(crate) fn add_first_arg(&mut self, entry: &Entry, arg: &[u8]) {
         let listed = self.first_args.entry(entry.place).or_default();
         if !listed.iter().any(|other| other.eq_ignore_ascii_case(arg)) {
             listed.push(Bytes::copy_from_slice(arg));
@@ -72,7 +72,7 @@ impl Allowed {
     /// Rules that give this set. As in Redis 7.0, they begin with `+@all` or `-@all`, go on with the categories that fit best, and end with
     /// single commands.
     #[must_use]
-    pub fn rules(&self) -> Vec<Bytes> {
+    pub(crate) fn rules(&self) -> Vec<Bytes> {
         let adds = !self.future;
         let sign = |allow: bool| if allow { '+' } else { '-' };
         let mut rules = vec![Bytes::from(format!("{}@all", sign(self.future)))];

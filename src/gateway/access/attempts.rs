@@ -26,7 +26,7 @@ struct Failures {
 }
 
 #[derive(Debug, Default)]
-pub struct Attempts {
+pub(crate) struct Attempts {
     by_origin: Mutex<BTreeMap<IpAddr, Failures>>,
 }
 
@@ -42,7 +42,7 @@ fn origin(client: &str) -> Option<IpAddr> {
 impl Attempts {
     /// Counts and logs a failed login of the client with this address. `user` is `None` if there is no user with the name that was given: it
     /// may be a password in the wrong place.
-    pub fn note(&self, client: &str, user: Option<&[u8]>) {
+    pub(crate) fn note(&self, client: &str, user: Option<&[u8]>) {
         let count = self.count(client);
         // Somebody who guesses passwords must not fill the log.
         if count > FREE && !count.is_power_of_two() {
@@ -85,7 +85,7 @@ impl Attempts {
     }
 
     /// Waits until a login of the client with this address may be checked.
-    pub async fn pass(&self, client: &str) {
+    pub(crate) async fn pass(&self, client: &str) {
         if let Some(wait) = self.wait(client) {
             tokio::time::sleep(wait).await;
         }

@@ -17,7 +17,7 @@ const TRIES: usize = 64;
 
 /// Users to remove and to add or replace.
 #[derive(Debug, Clone, Default)]
-pub struct Edit {
+pub(crate) struct Edit {
     pub removed: Vec<Bytes>,
     pub put: BTreeMap<Bytes, User>,
 }
@@ -25,7 +25,7 @@ pub struct Edit {
 impl Edit {
     /// Replaces all users by these. Those who stay the same stay connected.
     #[must_use]
-    pub fn all(accounts: &Accounts, users: &BTreeMap<Bytes, User>) -> Edit {
+    pub(crate) fn all(accounts: &Accounts, users: &BTreeMap<Bytes, User>) -> Edit {
         let stays = |account: &Account| users.get(&account.name) == Some(&account.user);
         let removed = accounts.iter().filter(|account| !stays(account));
         Edit {
@@ -50,7 +50,7 @@ impl Edit {
 ///
 /// # Errors
 /// That of `edit`, or of the cluster.
-pub async fn change<T>(
+pub(crate) async fn change<T>(
     node: &Node,
     edit: impl Fn(&Accounts) -> Result<(Edit, T), Reply> + Send,
 ) -> Result<T, Reply> {

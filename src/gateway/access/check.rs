@@ -13,7 +13,7 @@ use quorate_machine::commands::{self, key_places};
 
 /// Why a user may not run a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Denied {
+pub(crate) enum Denied {
     /// The command or subcommand.
     Command(&'static str),
     /// A key that the request names.
@@ -173,7 +173,7 @@ impl User {
     ///
     /// # Errors
     /// Why not.
-    pub fn check(&self, request: &[Bytes]) -> Result<(), Denied> {
+    pub(crate) fn check(&self, request: &[Bytes]) -> Result<(), Denied> {
         // A unit test makes sure that the index has all commands.
         let called = Called::of(request).ok_or(Denied::Command("unknown"))?;
         let mut worst = Refusal::Command;
@@ -197,7 +197,7 @@ impl User {
 
     /// Whether the user may listen to a channel, or to a pattern.
     #[must_use]
-    pub fn may_listen(&self, name: &[u8], is_pattern: bool) -> bool {
+    pub(crate) fn may_listen(&self, name: &[u8], is_pattern: bool) -> bool {
         let mut selectors = self.selectors.iter();
         selectors.any(|selector| selector.allows_channel(name, is_pattern))
     }

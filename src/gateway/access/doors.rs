@@ -19,7 +19,7 @@ const UNSURE: &str = "CLUSTERDOWN this node is cut off from the cluster and cann
 
 /// Why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refused {
+pub(crate) enum Refused {
     /// The connection's user was removed. The connection has to end.
     Gone,
     /// The node is cut off, and its users may be outdated.
@@ -34,19 +34,19 @@ pub enum Refused {
 impl Refused {
     /// Whether the connection has to end.
     #[must_use]
-    pub fn is_last(&self) -> bool {
+    pub(crate) fn is_last(&self) -> bool {
         matches!(self, Refused::Gone | Refused::Limited(Limited::Connections))
     }
 
     /// Whether the next request may be accepted, although nothing about the connection has changed. Redis has no such refusals.
     #[must_use]
-    pub fn is_temporary(&self) -> bool {
+    pub(crate) fn is_temporary(&self) -> bool {
         matches!(self, Refused::Unsure | Refused::Limited(_))
     }
 
     /// The reply to a request that is refused before it runs or is queued.
     #[must_use]
-    pub fn reply(&self) -> Reply {
+    pub(crate) fn reply(&self) -> Reply {
         let denied = match self {
             Refused::Gone => return Reply::err("NOAUTH the user of this connection was removed"),
             Refused::Unsure => return Reply::err(UNSURE),
@@ -65,7 +65,7 @@ impl Refused {
 
     /// The reply at `EXEC`, if the request was allowed when it was queued.
     #[must_use]
-    pub fn reply_at_exec(&self) -> Reply {
+    pub(crate) fn reply_at_exec(&self) -> Reply {
         let why = match self {
             Refused::Denied(Denied::Command(_)) => "no permission to execute the command or subcommand",
             Refused::Denied(Denied::Key(_)) => "no permission to touch the specified keys",
@@ -82,7 +82,7 @@ impl Refused {
 
     /// The reply to a script's command.
     #[must_use]
-    pub fn reply_to_script(&self) -> Reply {
+    pub(crate) fn reply_to_script(&self) -> Reply {
         let why = match self {
             Refused::Denied(Denied::Command(_)) => "can't run this command or subcommand",
             Refused::Denied(Denied::Key(_)) => {
@@ -101,7 +101,7 @@ impl Refused {
 
     /// What `ACL LOG` shows of it.
     #[must_use]
-    pub fn logged(&self, login: &Login, context: Context) -> Option<Refusal> {
+    pub(crate) fn logged(&self, login: &Login, context: Context) -> Option<Refusal> {
         let (reason, object) = match self {
             Refused::Denied(Denied::Command(name)) => ("command", Bytes::from_static(name.as_bytes())),
             Refused::Denied(Denied::Key(key)) => ("key", key.clone()),
@@ -128,7 +128,7 @@ fn tells_state(request: &[Bytes]) -> bool {
     })
 }
 
-pub struct Doors {
+pub(crate) struct Doors {
     accounts: Mutex<Arc<Accounts>>,
     pub refusals: Refusals,
     pub attempts: Attempts,
@@ -149,7 +149,7 @@ impl Default for Doors {
 impl Doors {
     /// The accounts of the users that this node knows.
     #[must_use]
-    pub fn accounts(&self, known: &KnownUsers) -> Arc<Accounts> {
+    pub(crate) fn accounts(&self, known: &KnownUsers) -> Arc<Accounts> {
         let mut accounts = self.accounts.lock();
         if let Some(users) = known.newer_than(accounts.version()) {
             *accounts = Arc::new(Accounts::of(&users));
@@ -162,7 +162,12 @@ impl Doors {
     ///
     /// # Errors
     /// Why not.
-    pub fn check(&self, known: &KnownUsers, login: &mut Login, request: &[Bytes]) -> Result<(), Refused> {
+    pub(crate) fn check(
+        &self,
+        known: &KnownUsers,
+        login: &mut Login,
+        request: &[Bytes],
+    ) -> Result<(), Refused> {
         let version = known.version();
         if version == 0 {
             return Ok(());
@@ -194,7 +199,7 @@ impl Doors {
     ///
     /// # Errors
     /// It is one too many.
-    pub fn count(&self, login: &mut Login, request: &[Bytes]) -> Result<(), Refused> {
+    pub(crate) fn count(&self, login: &mut Login, request: &[Bytes]) -> Result<(), Refused> {
         if login.account.user.limits == Limits::default() {
             return Ok(());
         }
@@ -210,7 +215,12 @@ impl Doors {
     }
 
     /// Notes a login that has failed, of the client with this address and this line in `CLIENT LIST`.
-    pub fn note_failure(&self, accounts: &Accounts, refusal: Refusal, (address, line): (&str, String)) {
+    pub(crate) fn note_failure(
+        &self,
+        accounts: &Accounts,
+        refusal: Refusal,
+        (address, line): (&str, String),
+    ) {
         let known = accounts.get(&refusal.user).map(|account| &account.name[..]);
         self.attempts.note(address, known);
         self.refusals.note(refusal, line);

@@ -16,7 +16,7 @@ use quorate_cluster::Node;
 use quorate_config::AccessSection;
 
 /// The users in a config. `None`: it has none.
-pub type FirstUsers = Option<BTreeMap<Bytes, User>>;
+pub(crate) type FirstUsers = Option<BTreeMap<Bytes, User>>;
 
 /// Pause before the first users are tried again.
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
@@ -28,7 +28,7 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 ///
 /// # Errors
 /// Redis's text about all wrong lines.
-pub fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, User>, String> {
+pub(crate) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, User>, String> {
     let (mut users, mut errors) = (BTreeMap::new(), String::new());
     let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
     for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
@@ -91,13 +91,13 @@ fn with_rules(rules: &[Bytes]) -> Result<User, String> {
 
 /// Whether a user can have this name.
 #[must_use]
-pub fn is_name(name: &[u8]) -> bool {
+pub(crate) fn is_name(name: &[u8]) -> bool {
     !has_space(name)
 }
 
 /// The text of an ACL file with these users.
 #[must_use]
-pub fn text_of(accounts: &Accounts) -> Vec<u8> {
+pub(crate) fn text_of(accounts: &Accounts) -> Vec<u8> {
     let lines = accounts.iter().map(|account| account.line());
     lines
         .flat_map(|line| [line, Bytes::from_static(b"\n")])
@@ -109,7 +109,7 @@ pub fn text_of(accounts: &Accounts) -> Vec<u8> {
 ///
 /// # Errors
 /// It can't be read, or has wrong lines.
-pub fn load(path: &Path) -> Result<BTreeMap<Bytes, User>, String> {
+pub(crate) fn load(path: &Path) -> Result<BTreeMap<Bytes, User>, String> {
     let file = path.display().to_string();
     let text = std::fs::read(path).map_err(|e| format!("Error loading ACLs, opening file '{file}': {e}"))?;
     parse(&text, &file)
@@ -119,7 +119,7 @@ pub fn load(path: &Path) -> Result<BTreeMap<Bytes, User>, String> {
 ///
 /// # Errors
 /// I/O errors. The old file stays.
-pub fn save(path: &Path, text: &[u8]) -> io::Result<()> {
+pub(crate) fn save(path: &Path, text: &[u8]) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new(".")))?;
     io::Write::write_all(&mut file, text)?;
@@ -132,7 +132,7 @@ pub fn save(path: &Path, text: &[u8]) -> io::Result<()> {
 ///
 /// # Errors
 /// The ACL file can't be used.
-pub fn configured(access: &AccessSection) -> Result<FirstUsers, String> {
+pub(crate) fn configured(access: &AccessSection) -> Result<FirstUsers, String> {
     let password = access.requirepass.reveal();
     let mut users = match access.file() {
         Some(path) => load(path)?,
@@ -146,7 +146,7 @@ pub fn configured(access: &AccessSection) -> Result<FirstUsers, String> {
 }
 
 /// `CONFIG SET requirepass`: this is the only password of `default` from now on. Empty: none is needed.
-pub fn require(default: &mut User, password: &[u8]) {
+pub(crate) fn require(default: &mut User, password: &[u8]) {
     let rule = [&b">"[..], password].concat();
     let rules = if password.is_empty() {
         [&b"resetpass"[..], b"nopass"]
@@ -161,7 +161,7 @@ pub fn require(default: &mut User, password: &[u8]) {
 
 /// Gives a cluster that has no users yet those of the config, before this node serves any client. Later on the config has no effect, except that
 /// the log tells of it.
-pub async fn found(node: &Node, first: FirstUsers) {
+pub(crate) async fn found(node: &Node, first: FirstUsers) {
     node.users_settled().await;
     let Some(first) = first else { return };
     loop {

@@ -10,7 +10,7 @@ use crate::catalogue::facts::{self, Fact};
 use quorate_base::Names;
 
 /// In Redis's order.
-pub const CATEGORIES: &[&str] = &[
+pub(crate) const CATEGORIES: &[&str] = &[
     "keyspace",
     "read",
     "write",
@@ -69,7 +69,7 @@ const OTHERS: &[(&str, &[&str])] = &[
 
 /// A command or subcommand.
 #[derive(Debug)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// A subcommand's has the command in front: `client|id`.
     pub name: &'static str,
     /// Its place among all entries.
@@ -84,18 +84,18 @@ pub struct Entry {
 
 impl Entry {
     #[must_use]
-    pub fn is_in(&self, category: usize) -> bool {
+    pub(crate) fn is_in(&self, category: usize) -> bool {
         (self.categories >> category) & 1 == 1
     }
 
     #[must_use]
-    pub fn is_subcommand(&self) -> bool {
+    pub(crate) fn is_subcommand(&self) -> bool {
         self.name.contains('|')
     }
 
     /// Whether clients may send it before they have authenticated.
     #[must_use]
-    pub fn is_for_strangers(&self) -> bool {
+    pub(crate) fn is_for_strangers(&self) -> bool {
         self.fact.is_some_and(|fact| fact.flags.contains(&"no_auth"))
     }
 
@@ -118,7 +118,7 @@ fn bits(categories: &[&str]) -> u32 {
 
 /// All entries. Those of a command's subcommands follow it.
 #[must_use]
-pub fn entries() -> &'static [Entry] {
+pub(crate) fn entries() -> &'static [Entry] {
     static ENTRIES: LazyLock<Vec<Entry>> = LazyLock::new(|| {
         let known = facts::all().map(|fact| (fact.name, &fact.categories[..], Some(fact)));
         let others = OTHERS.iter().map(|(name, categories)| (*name, *categories, None));
@@ -149,14 +149,14 @@ pub fn entries() -> &'static [Entry] {
 
 /// Finds a command by its name, or a subcommand by a name such as `client|id`.
 #[must_use]
-pub fn find(name: &[u8]) -> Option<&'static Entry> {
+pub(crate) fn find(name: &[u8]) -> Option<&'static Entry> {
     static BY_NAME: LazyLock<Names<Entry>> = LazyLock::new(|| Names::of(entries(), |entry| entry.name));
     BY_NAME.find(name)
 }
 
 /// The command or subcommand that a request calls.
 #[must_use]
-pub fn called(request: &[Bytes]) -> Option<&'static Entry> {
+pub(crate) fn called(request: &[Bytes]) -> Option<&'static Entry> {
     let (name, args) = request.split_first()?;
     let command = find(name)?;
     let subcommand = args.first().and_then(|name| command.subcommand(name));

@@ -14,12 +14,12 @@ use super::selector::RuleError;
 use quorate_base::memory::parse_bytes;
 
 /// How the rules begin.
-pub const PREFIX: &[u8] = b"limit:";
+pub(crate) const PREFIX: &[u8] = b"limit:";
 const SECOND: Duration = Duration::from_secs(1);
 
 /// 0: no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Limits {
+pub(crate) struct Limits {
     connections: u64,
     /// In a second, over all connections.
     requests: u64,
@@ -29,7 +29,7 @@ pub struct Limits {
 
 /// The limit that a request would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Limited {
+pub(crate) enum Limited {
     #[error("ERR max number of clients reached for this user (limit:connections)")]
     Connections,
     #[error("TRYAGAIN rate limit exceeded for this user (limit:requests). The command was not executed")]
@@ -41,7 +41,7 @@ impl Limits {
     ///
     /// # Errors
     /// There is no such limit, or it is no number.
-    pub fn set(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+    pub(crate) fn set(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         let text = std::str::from_utf8(rule).ok();
         let (name, most) = text
             .and_then(|text| text.split_once('='))
@@ -58,7 +58,7 @@ impl Limits {
 
     /// Rules that give these limits.
     #[must_use]
-    pub fn rules(&self) -> Vec<Bytes> {
+    pub(crate) fn rules(&self) -> Vec<Bytes> {
         let all = [
             ("connections", self.connections),
             ("requests", self.requests),
@@ -97,11 +97,11 @@ impl Usage {
 
 /// A connection's place among those of its user, until it is dropped.
 #[derive(Debug)]
-pub struct ConnectionPermit(Arc<Usage>);
+pub(crate) struct ConnectionPermit(Arc<Usage>);
 
 /// The users with limits who are connected to this node.
 #[derive(Debug, Default)]
-pub struct Usages {
+pub(crate) struct Usages {
     by_user: Mutex<BTreeMap<Bytes, Arc<Usage>>>,
 }
 
@@ -110,7 +110,7 @@ impl Usages {
     ///
     /// # Errors
     /// The limit that it would exceed.
-    pub fn count(&self, login: &mut Login) -> Result<(), Limited> {
+    pub(crate) fn count(&self, login: &mut Login) -> Result<(), Limited> {
         let limits = login.account.user.limits;
         if limits.connections == 0 && limits.requests == 0 {
             return Ok(());

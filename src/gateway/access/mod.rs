@@ -18,17 +18,17 @@
 //! | `file` | ACL files |
 //! | `changes` | changes users on all nodes |
 
-pub mod accounts;
+pub(crate) mod accounts;
 mod allowed;
-pub mod attempts;
-pub mod changes;
-pub mod check;
-pub mod doors;
-pub mod file;
-pub mod index;
-pub mod limits;
-pub mod refusals;
-pub mod selector;
+pub(crate) mod attempts;
+pub(crate) mod changes;
+pub(crate) mod check;
+pub(crate) mod doors;
+pub(crate) mod file;
+pub(crate) mod index;
+pub(crate) mod limits;
+pub(crate) mod refusals;
+pub(crate) mod selector;
 #[cfg(test)]
 mod tests;
-pub mod user;
+pub(crate) mod user;

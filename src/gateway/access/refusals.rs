@@ -13,7 +13,7 @@ use quorate_base::Reply;
 /// The values of [`Refusal::reason`].
 const REASONS: [&str; 4] = ["auth", "command", "key", "channel"];
 
-pub const ENTRIES_MAX: usize = 128;
+pub(crate) const ENTRIES_MAX: usize = 128;
 /// As in Redis: only the newest entries are compared with a new one, and only for this time.
 const COMPARED: usize = 10;
 const SAME_FOR: Duration = Duration::from_secs(60);
@@ -23,20 +23,20 @@ const NAME_BYTES_MAX: usize = 1024;
 
 /// A name as entries keep it. A slice would keep the client's whole buffer in memory.
 #[must_use]
-pub fn kept(name: &[u8]) -> Bytes {
+pub(crate) fn kept(name: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)])
 }
 
 /// Where a request was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Context {
+pub(crate) enum Context {
     TopLevel,
     Multi,
     Script,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub(crate) struct Refusal {
     /// One of [`REASONS`].
     pub reason: &'static str,
     pub context: Context,
@@ -55,14 +55,14 @@ struct Entry {
 }
 
 #[derive(Debug, Default)]
-pub struct Refusals {
+pub(crate) struct Refusals {
     entries: Mutex<VecDeque<Entry>>,
     /// How many there were since the node has started, for each of [`REASONS`].
     counts: [AtomicU64; REASONS.len()],
 }
 
 impl Refusals {
-    pub fn note(&self, refusal: Refusal, client: String) {
+    pub(crate) fn note(&self, refusal: Refusal, client: String) {
         if let Some(count) = self.counter(refusal.reason) {
             count.fetch_add(1, Ordering::Relaxed);
         }
@@ -87,18 +87,18 @@ impl Refusals {
 
     /// How many refusals there were for this reason.
     #[must_use]
-    pub fn count(&self, reason: &str) -> u64 {
+    pub(crate) fn count(&self, reason: &str) -> u64 {
         let counter = self.counter(reason);
         counter.map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.entries.lock().clear();
     }
 
     /// The newest entries, up to `most`.
     #[must_use]
-    pub fn shown(&self, most: usize) -> Reply {
+    pub(crate) fn shown(&self, most: usize) -> Reply {
         let shown = |entry: &Entry| {
             let context = match entry.refusal.context {
                 Context::TopLevel => "toplevel",

@@ -9,7 +9,7 @@ use quorate_machine::glob::matches;
 
 /// Why a rule is refused. The texts are Redis's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum RuleError {
+pub(crate) enum RuleError {
     #[error("Unknown command or category name in ACL")]
     Unknown,
     #[error("Syntax error")]
@@ -53,13 +53,13 @@ struct KeyPattern {
 
 /// What a command does with a key, or a pattern allows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Access {
+pub(crate) struct Access {
     pub reads: bool,
     pub writes: bool,
 }
 
 impl Access {
-    pub const BOTH: Access = Access {
+    pub(crate) const BOTH: Access = Access {
         reads: true,
         writes: true,
     };
@@ -70,7 +70,7 @@ impl Access {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Selector {
+pub(crate) struct Selector {
     pub commands: Allowed,
     /// `None`: all keys.
     keys: Option<Vec<KeyPattern>>,
@@ -80,7 +80,7 @@ pub struct Selector {
 
 /// Whether a rule has a character by which rules are separated.
 #[must_use]
-pub fn has_space(text: &[u8]) -> bool {
+pub(crate) fn has_space(text: &[u8]) -> bool {
     text.iter()
         .any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0b))
 }
@@ -88,7 +88,7 @@ pub fn has_space(text: &[u8]) -> bool {
 impl Selector {
     /// One that allows nothing.
     #[must_use]
-    pub fn of_nothing() -> Selector {
+    pub(crate) fn of_nothing() -> Selector {
         Selector {
             commands: Allowed::all(false),
             keys: Some(Vec::new()),
@@ -101,7 +101,10 @@ impl Selector {
     ///
     /// # Errors
     /// The first rule that is wrong.
-    pub fn of<'a>(rules: impl Iterator<Item = &'a [u8]>, are_stored: bool) -> Result<Selector, RuleError> {
+    pub(crate) fn of<'a>(
+        rules: impl Iterator<Item = &'a [u8]>,
+        are_stored: bool,
+    ) -> Result<Selector, RuleError> {
         let mut selector = Selector::of_nothing();
         for rule in rules.filter(|rule| !rule.is_empty()) {
             match selector.set(rule) {
@@ -113,7 +116,7 @@ impl Selector {
     }
 
     /// Passes over a rule about commands that this release doesn't know. If it forbids a category, nothing is known of what it forbids.
-    pub fn skip(&mut self, rule: &[u8]) {
+    pub(crate) fn skip(&mut self, rule: &[u8]) {
         if rule.starts_with(b"-@") {
             self.commands = Allowed::all(false);
         }
@@ -123,7 +126,7 @@ impl Selector {
     ///
     /// # Errors
     /// The rule is wrong, and has no effect.
-    pub fn set(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+    pub(crate) fn set(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         let is = |names: &[&str]| {
             names
                 .iter()
@@ -247,22 +250,22 @@ impl Selector {
 
     /// Whether everything is allowed.
     #[must_use]
-    pub fn is_unrestricted(&self) -> bool {
+    pub(crate) fn is_unrestricted(&self) -> bool {
         self.commands.is_all() && self.has_all_keys() && self.has_all_channels()
     }
 
     #[must_use]
-    pub fn has_all_keys(&self) -> bool {
+    pub(crate) fn has_all_keys(&self) -> bool {
         self.keys.is_none()
     }
 
     #[must_use]
-    pub fn has_all_channels(&self) -> bool {
+    pub(crate) fn has_all_channels(&self) -> bool {
         self.channels.is_none()
     }
 
     #[must_use]
-    pub fn allows_key(&self, key: &[u8], access: Access) -> bool {
+    pub(crate) fn allows_key(&self, key: &[u8], access: Access) -> bool {
         let fits = |known: &KeyPattern| known.access.covers(access) && matches(&known.pattern, key);
         self.keys
             .as_ref()
@@ -271,7 +274,7 @@ impl Selector {
 
     /// Whether every key may be read, also those that a command doesn't name.
     #[must_use]
-    pub fn reads_every_key(&self) -> bool {
+    pub(crate) fn reads_every_key(&self) -> bool {
         let is_all = |known: &KeyPattern| known.access.reads && known.pattern == "*";
         self.keys
             .as_ref()
@@ -280,7 +283,7 @@ impl Selector {
 
     /// Whether a channel may be used. A client's pattern must itself be in the list.
     #[must_use]
-    pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+    pub(crate) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let fits = |known: &Bytes| {
             if is_pattern {
                 known == name
@@ -295,7 +298,7 @@ impl Selector {
 
     /// The rules about keys, as `ACL GETUSER` shows them.
     #[must_use]
-    pub fn key_rules(&self) -> Vec<Bytes> {
+    pub(crate) fn key_rules(&self) -> Vec<Bytes> {
         let Some(patterns) = &self.keys else {
             return vec![Bytes::from_static(b"~*")];
         };
@@ -314,7 +317,7 @@ impl Selector {
 
     /// The rules about channels, as `ACL GETUSER` shows them.
     #[must_use]
-    pub fn channel_rules(&self) -> Vec<Bytes> {
+    pub(crate) fn channel_rules(&self) -> Vec<Bytes> {
         let Some(patterns) = &self.channels else {
             return vec![Bytes::from_static(b"&*")];
         };
@@ -324,7 +327,7 @@ impl Selector {
 
     /// Rules that give this selector.
     #[must_use]
-    pub fn rules(&self) -> Vec<Bytes> {
+    pub(crate) fn rules(&self) -> Vec<Bytes> {
         let mut rules = self.key_rules();
         if !self.has_all_channels() {
             rules.push(Bytes::from_static(b"resetchannels"));

@@ -22,7 +22,7 @@ enum Sanitize {
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub struct User {
+pub(crate) struct User {
     pub on: bool,
     /// Whether every password is right.
     pub nopass: bool,
@@ -43,7 +43,7 @@ impl std::fmt::Debug for User {
 
 /// The hash of a password, as Redis stores it.
 #[must_use]
-pub fn hashed(password: &[u8]) -> Bytes {
+pub(crate) fn hashed(password: &[u8]) -> Bytes {
     let mut hex = String::with_capacity(HASH_DIGITS);
     for byte in Sha256::digest(password) {
         // Writing to a string does not fail.
@@ -73,7 +73,7 @@ fn are_equal(one: &[u8], other: &[u8]) -> bool {
 impl User {
     /// A new user, who may not log in and may do nothing.
     #[must_use]
-    pub fn created() -> User {
+    pub(crate) fn created() -> User {
         User {
             on: false,
             nopass: false,
@@ -86,7 +86,7 @@ impl User {
 
     /// The `default` user of a server without passwords.
     #[must_use]
-    pub fn unrestricted() -> User {
+    pub(crate) fn unrestricted() -> User {
         let mut user = User::created();
         for rule in ["on", "nopass", "~*", "&*", "+@all"] {
             // None of these rules can fail.
@@ -97,7 +97,7 @@ impl User {
 
     /// The user with these rules, which a node of another release may have written.
     #[must_use]
-    pub fn of(rules: &UserRules) -> User {
+    pub(crate) fn of(rules: &UserRules) -> User {
         let mut user = User::created();
         for rule in &rules.0 {
             match user.apply(rule, true) {
@@ -111,7 +111,7 @@ impl User {
 
     /// Rules that give this user, in the order of `ACL LIST`.
     #[must_use]
-    pub fn rules(&self) -> UserRules {
+    pub(crate) fn rules(&self) -> UserRules {
         let mut rules: Vec<Bytes> = self.flags().into_iter().map(Bytes::from).collect();
         let hash = |hash: &Bytes| Bytes::from([&b"#"[..], &hash[..]].concat());
         rules.extend(self.passwords.iter().map(hash));
@@ -127,7 +127,7 @@ impl User {
 
     /// As `ACL GETUSER` shows them.
     #[must_use]
-    pub fn flags(&self) -> Vec<&'static str> {
+    pub(crate) fn flags(&self) -> Vec<&'static str> {
         let flags = [
             (self.on, "on"),
             (!self.on, "off"),
@@ -140,13 +140,13 @@ impl User {
     }
 
     #[must_use]
-    pub fn hashes(&self) -> &[Bytes] {
+    pub(crate) fn hashes(&self) -> &[Bytes] {
         &self.passwords
     }
 
     /// Whether the user can log in with this password. Takes as long for a wrong one as for a right one.
     #[must_use]
-    pub fn accepts(&self, password: &[u8]) -> bool {
+    pub(crate) fn accepts(&self, password: &[u8]) -> bool {
         let hash = hashed(password);
         let fits = self
             .passwords
@@ -160,7 +160,7 @@ impl User {
     ///
     /// # Errors
     /// The rule is wrong, and has no effect.
-    pub fn set(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+    pub(crate) fn set(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         self.apply(rule, false)
     }
 
@@ -226,7 +226,7 @@ impl User {
     ///
     /// # Errors
     /// Redis's text about the first wrong rule.
-    pub fn set_all(&mut self, rules: &[Bytes]) -> Result<(), String> {
+    pub(crate) fn set_all(&mut self, rules: &[Bytes]) -> Result<(), String> {
         let mut changed = self.clone();
         for rule in merged(rules)? {
             changed.set(&rule).map_err(|why| {
@@ -247,7 +247,7 @@ impl User {
 ///
 /// # Errors
 /// Redis's text about a parenthesis that isn't closed.
-pub fn merged(rules: &[Bytes]) -> Result<Vec<Bytes>, String> {
+pub(crate) fn merged(rules: &[Bytes]) -> Result<Vec<Bytes>, String> {
     let mut all = Vec::with_capacity(rules.len());
     let mut open: Option<(&Bytes, Vec<u8>)> = None;
     for rule in rules {

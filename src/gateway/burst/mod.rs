@@ -19,8 +19,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-pub use self::order::{Order, Rest, after_failure, is_failure};
-pub use self::run::run;
+pub(crate) use self::order::{Order, Rest, after_failure, is_failure};
+pub(crate) use self::run::run;
 use crate::connections::tracking_options::ToRemember;
 use crate::observe::stats::StatsSlot;
 use quorate_base::{Reply, RequestId, Result};
@@ -28,11 +28,11 @@ use quorate_cluster::{Node, Outcome};
 use quorate_machine::{Command, Touches};
 
 /// A client's number for a request, and the smallest number whose reply the client may still ask for.
-pub type Number = (RequestId, u64);
+pub(crate) type Number = (RequestId, u64);
 
 /// A command to run, or a reply that is known already, such as a parse error.
 #[derive(Debug)]
-pub enum Item {
+pub(crate) enum Item {
     Run(Command),
     /// A command that is executed only once, however often the client sends it.
     Numbered(Command, Number),
@@ -45,7 +45,7 @@ pub enum Item {
 
 /// Data commands that were received together and haven't run yet.
 #[derive(Default)]
-pub struct Burst {
+pub(crate) struct Burst {
     pub items: Vec<Item>,
     /// Where each command is counted, or `None` if it was refused.
     pub places: SmallVec<[Option<StatsSlot>; 16]>,
@@ -61,14 +61,14 @@ pub struct Burst {
 
 impl Burst {
     /// A burst for at most this many requests. It allocates only when the first command is added, which those inside `MULTI` never are.
-    pub fn for_requests(expected: usize) -> Burst {
+    pub(crate) fn for_requests(expected: usize) -> Burst {
         Burst {
             expected,
             ..Burst::default()
         }
     }
 
-    pub fn push(&mut self, item: Item, place: Option<StatsSlot>, request: Vec<Bytes>) {
+    pub(crate) fn push(&mut self, item: Item, place: Option<StatsSlot>, request: Vec<Bytes>) {
         if self.items.is_empty() {
             self.items.reserve_exact(self.expected);
             self.runs = false;
@@ -83,7 +83,7 @@ impl Burst {
 }
 
 /// Adds the shards that the commands may write to.
-pub fn note_writes(node: &Node, commands: &[Command], wrote: &mut BTreeSet<u16>) {
+pub(crate) fn note_writes(node: &Node, commands: &[Command], wrote: &mut BTreeSet<u16>) {
     let ring = node.ring();
     for command in commands.iter().filter(|command| command.is_write()) {
         match command.touches() {
@@ -95,7 +95,7 @@ pub fn note_writes(node: &Node, commands: &[Command], wrote: &mut BTreeSet<u16>)
 }
 
 /// Runs commands that the gateway needs for itself. Those of different shards run in no particular order.
-pub async fn run_all(node: &Node, mut items: Vec<Item>) -> Vec<Reply> {
+pub(crate) async fn run_all(node: &Node, mut items: Vec<Item>) -> Vec<Reply> {
     let (mut order, mut replies) = (Order::by_shard(), Vec::new());
     while !items.is_empty() {
         replies.extend(run(node, &mut items, &mut order, &mut BTreeSet::new()).await);
@@ -105,7 +105,7 @@ pub async fn run_all(node: &Node, mut items: Vec<Item>) -> Vec<Reply> {
 
 /// The reply to the only command of a request.
 #[must_use]
-pub fn only(outcome: Result<Outcome>) -> Reply {
+pub(crate) fn only(outcome: Result<Outcome>) -> Reply {
     match outcome {
         Ok(Outcome::Replies(replies)) => replies.into_iter().next().unwrap_or(Reply::Nil),
         Ok(Outcome::Conflict) => Reply::Nil,

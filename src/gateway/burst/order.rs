@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use quorate_base::{Error, Mutant, Reply, mutant};
 
 #[derive(Debug, Default)]
-pub struct Order {
+pub(crate) struct Order {
     /// Only commands on the same shard have an order: at the port for cluster mode, and after `QUORATE PIPELINE UNORDERED`.
     pub is_by_shard: bool,
     /// The shards of the commands that have failed. `None` stands for all.
@@ -22,14 +22,14 @@ pub struct Order {
 
 /// The reply to a write that is refused because of an earlier failure.
 #[must_use]
-pub fn after_failure() -> Reply {
+pub(crate) fn after_failure() -> Reply {
     let why = "this command was not executed, because an earlier command in the same pipeline failed";
     Reply::err(Error::Retry(why.into()).to_string())
 }
 
 /// Whether a reply that doesn't come from a script is an error that Redis wouldn't have given.
 #[must_use]
-pub fn is_failure(reply: &Reply) -> bool {
+pub(crate) fn is_failure(reply: &Reply) -> bool {
     let Reply::Error(why) = reply else { return false };
     let code = why.split(' ').next().unwrap_or_default();
     ["ABORTED", "CLUSTERDOWN", "MISCONF", "TRYAGAIN", "UNKNOWN"].contains(&code) || reply.is_over_limit()
@@ -37,7 +37,7 @@ pub fn is_failure(reply: &Reply) -> bool {
 
 impl Order {
     #[must_use]
-    pub fn by_shard() -> Order {
+    pub(crate) fn by_shard() -> Order {
         Order {
             is_by_shard: true,
             ..Order::default()
@@ -50,14 +50,14 @@ impl Order {
     }
 
     /// Notes that a command has failed. `shard` is `None` unless it has used only one.
-    pub fn fail(&mut self, shard: Option<u16>) {
+    pub(crate) fn fail(&mut self, shard: Option<u16>) {
         if !mutant::is(Mutant::WritesFollowFailure) {
             self.failed.insert(shard.filter(|_| !self.is_total()));
         }
     }
 
     /// Notes that a request has failed, and returns its reply.
-    pub fn reply_to(&mut self, error: &Error, shard: Option<u16>) -> Reply {
+    pub(crate) fn reply_to(&mut self, error: &Error, shard: Option<u16>) -> Reply {
         // Redis goes on with a pipeline when its memory is full, and the commands that free some must run.
         if *error != Error::OutOfMemory {
             self.fail(shard);
@@ -66,14 +66,14 @@ impl Order {
     }
 
     /// Notes the reply to a command that has not run in a burst, and is no script.
-    pub fn note(&mut self, reply: &Reply) {
+    pub(crate) fn note(&mut self, reply: &Reply) {
         if is_failure(reply) {
             self.fail(None);
         }
     }
 
     #[must_use]
-    pub fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         !self.failed.is_empty()
     }
 
@@ -84,7 +84,7 @@ impl Order {
 
     /// Whether further requests have arrived that must run before the replies are written. If there are none, accepts writes again: a
     /// client that sends a command once more after the error must succeed. To be called after a failure, when all known requests have run.
-    pub async fn awaits_more(
+    pub(crate) async fn awaits_more(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),
         buffer: &mut BytesMut,
@@ -106,7 +106,7 @@ impl Order {
 
 /// What a connection has read behind the requests that have run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rest {
+pub(crate) enum Rest {
     Nothing,
     /// The beginning of a request.
     Part,
@@ -117,7 +117,7 @@ pub enum Rest {
 impl Rest {
     /// `is_parsed`: the buffer is known to have no complete request. `unfinished` is the size of one that has begun.
     #[must_use]
-    pub fn of(buffer: &BytesMut, is_parsed: bool, unfinished: usize) -> Rest {
+    pub(crate) fn of(buffer: &BytesMut, is_parsed: bool, unfinished: usize) -> Rest {
         match (buffer.is_empty(), is_parsed, unfinished) {
             (true, _, 0) => Rest::Nothing,
             (false, false, _) => Rest::Unparsed,

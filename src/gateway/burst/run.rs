@@ -42,7 +42,7 @@ pub(super) struct Running<'a> {
 
 /// Runs the items, removes them, and returns their replies in order. If the replies are large, some items are left, to be run when these
 /// are sent. Adds the shards that may have been written to `wrote`.
-pub async fn run(
+pub(crate) async fn run(
     node: &Node,
     items: &mut Vec<Item>,
     order: &mut Order,
@@ -248,7 +248,7 @@ impl Running<'_> {
     }
 
     /// Gives an item its reply. `shard` is as for [`Order::fail`].
-    pub fn answer(&mut self, at: usize, reply: Reply, shard: Option<u16>) {
+    pub(crate) fn answer(&mut self, at: usize, reply: Reply, shard: Option<u16>) {
         if reply.is_over_limit() {
             self.order.fail(shard);
         }

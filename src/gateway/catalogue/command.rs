@@ -78,7 +78,7 @@ fn entries_and_subcommands() -> impl Iterator<Item = Entry> {
 
 /// The names of the commands and subcommands in a category of access lists.
 #[must_use]
-pub fn in_category(category: &str) -> Vec<&'static str> {
+pub(crate) fn in_category(category: &str) -> Vec<&'static str> {
     let inside = entries_and_subcommands().filter(|entry| entry.categories().contains(&category));
     inside.map(|entry| entry.name).collect()
 }
@@ -243,13 +243,13 @@ pub fn command(args: &[Bytes]) -> Reply {
 
 /// Whether a command's arguments are `HELP` alone.
 #[must_use]
-pub fn is_help(args: &[Bytes]) -> bool {
+pub(crate) fn is_help(args: &[Bytes]) -> bool {
     matches!(args, [word] if word.eq_ignore_ascii_case(b"help"))
 }
 
 /// The reply to a command's `HELP`: a list of its subcommands.
 #[must_use]
-pub fn help_on(name: &str) -> Reply {
+pub(crate) fn help_on(name: &str) -> Reply {
     let title = format!(
         "{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         name.to_ascii_uppercase()
@@ -305,7 +305,7 @@ fn list(args: &[Bytes]) -> Reply {
 
 /// The reply to `ACL DRYRUN` for a user who may do everything: whether there is such a command with so many arguments.
 #[must_use]
-pub fn dry_run(request: &[Bytes]) -> Reply {
+pub(crate) fn dry_run(request: &[Bytes]) -> Reply {
     let Some(entry) = called(request) else {
         let name = request.first().map(|name| errors::text(name)).unwrap_or_default();
         return Reply::err(format!("ERR Command '{name}' not found"));

@@ -182,13 +182,13 @@ pub fn unknown_command(name: &Bytes, args: &[Bytes]) -> Reply {
 }
 
 #[must_use]
-pub fn unknown_subcommand(name: &str, sub: &str) -> Reply {
+pub(crate) fn unknown_subcommand(name: &str, sub: &str) -> Reply {
     missing(format!("{name} {sub}").as_bytes())
         .unwrap_or_else(|| Reply::err(format!("ERR unknown subcommand '{sub}'. Try {name} HELP.")))
 }
 
 #[must_use]
-pub fn unknown_or_arity(name: &str, sub: &str) -> Reply {
+pub(crate) fn unknown_or_arity(name: &str, sub: &str) -> Reply {
     Reply::err(format!(
         "ERR unknown subcommand or wrong number of arguments for '{sub}'. Try {name} HELP."
     ))

@@ -114,7 +114,7 @@ fn is_container(name: &str) -> bool {
 
 /// The command's name with its subcommand (`client|list`), if there is one.
 #[must_use]
-pub fn full_name(name: &'static str, args: &[Bytes]) -> &'static str {
+pub(crate) fn full_name(name: &'static str, args: &[Bytes]) -> &'static str {
     let sub = args.first().filter(|_| is_container(name));
     let whole = sub.map(|sub| format!("{name}|{}", String::from_utf8_lossy(sub).to_lowercase()));
     whole
@@ -210,7 +210,7 @@ pub enum Nowhere {
 impl KeySpec {
     /// Whether it finds channels, which aren't keys.
     #[must_use]
-    pub fn is_of_channels(&self) -> bool {
+    pub(crate) fn is_of_channels(&self) -> bool {
         self.flags.contains(&"not_key")
     }
 

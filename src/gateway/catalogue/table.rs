@@ -86,10 +86,10 @@ own! {
 }
 
 /// The gateway's own commands whose effects can't be undone.
-pub const PUBLISHES: &[&str] = &["publish", "spublish"];
+pub(crate) const PUBLISHES: &[&str] = &["publish", "spublish"];
 
 /// The commands that a RESP2 connection with subscriptions may send.
-pub const LISTENERS_MAY: &[&str] = &[
+pub(crate) const LISTENERS_MAY: &[&str] = &[
     "subscribe",
     "psubscribe",
     "ssubscribe",
@@ -112,7 +112,7 @@ pub struct Sub {
 macro_rules! subcommands {
     ($($of:literal { $($name:literal $arity:literal)* })*) => {
         /// Subcommands that [`check`] knows, so that wrong ones are refused before they run or are queued.
-        pub const SUBCOMMANDS: &[Sub] = &[$($(Sub { of: $of, name: $name, arity: $arity },)*)*];
+        pub(crate) const SUBCOMMANDS: &[Sub] = &[$($(Sub { of: $of, name: $name, arity: $arity },)*)*];
     };
 }
 
@@ -189,7 +189,7 @@ pub fn find(name: &[u8]) -> Option<&'static GatewayCommand> {
 
 /// The name of a request's command in `CLIENT LIST`, or `None` if the command is unknown.
 #[must_use]
-pub fn full_name(request: &[Bytes]) -> Option<&'static str> {
+pub(crate) fn full_name(request: &[Bytes]) -> Option<&'static str> {
     let (name, args) = request.split_first()?;
     let known = commands::find(name).map(|spec| spec.name);
     let name = known.or_else(|| find(name).map(|own| own.name))?;
@@ -198,7 +198,7 @@ pub fn full_name(request: &[Bytes]) -> Option<&'static str> {
 
 /// Whether a request reads or writes keys of the selected database.
 #[must_use]
-pub fn is_about_data(request: &[Bytes]) -> bool {
+pub(crate) fn is_about_data(request: &[Bytes]) -> bool {
     let is = |at: usize, words: &[&str]| {
         let arg = request.get(at);
         arg.is_some_and(|arg| words.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes())))

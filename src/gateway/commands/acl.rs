@@ -31,7 +31,7 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
                        Redis configuration.";
 
 /// `ACL` and its subcommands. The gateway has checked the number of arguments.
-pub async fn acl(node: &Node, shared: &Shared, login: &Login, args: &[Bytes]) -> Reply {
+pub(crate) async fn acl(node: &Node, shared: &Shared, login: &Login, args: &[Bytes]) -> Reply {
     let accounts = || shared.doors.accounts(node.users());
     match (args[0].to_ascii_lowercase().as_slice(), &args[1..]) {
         (b"whoami", _) => Reply::Bulk(login.account.name.clone()),

@@ -7,7 +7,7 @@ use super::export::{name_of, named};
 use quorate_base::{Reply, Result};
 use quorate_cluster::{CopiedShard, Node};
 
-pub async fn backup(node: &Node, args: &[Bytes]) -> Reply {
+pub(crate) async fn backup(node: &Node, args: &[Bytes]) -> Reply {
     match args {
         [word] if word.eq_ignore_ascii_case(b"begin") => {
             let begun = begin(node).await;

@@ -305,7 +305,7 @@ fn changes(node: &Node, pairs: &[Bytes]) -> Result<Vec<(Setting, u64)>, Reply> {
 }
 
 /// `CONFIG GET pattern … | SET name value … | RESETSTAT | REWRITE | HELP`.
-pub async fn config(node: &Node, shared: &Shared, args: &[Bytes]) -> Reply {
+pub(crate) async fn config(node: &Node, shared: &Shared, args: &[Bytes]) -> Reply {
     let (sub, rest) = (args[0].to_ascii_lowercase(), &args[1..]);
     match sub.as_slice() {
         b"help" => help::reply("config"),
@@ -321,7 +321,7 @@ pub async fn config(node: &Node, shared: &Shared, args: &[Bytes]) -> Reply {
 }
 
 /// `QUORATE SETTINGS [RESET name …]`: lists the settings that the cluster stores, or lets the config files count again for some.
-pub async fn stored(node: &Node, args: &[Bytes]) -> Reply {
+pub(crate) async fn stored(node: &Node, args: &[Bytes]) -> Reply {
     match args {
         [] => match node.newest_settings().await {
             Ok(stored) => {

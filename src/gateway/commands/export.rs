@@ -21,7 +21,7 @@ const TOUCH: Duration = Duration::from_secs(60);
 
 /// What a file has. `REPLCONF` can choose less than everything.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Content {
+pub(crate) enum Content {
     #[default]
     All,
     Functions,
@@ -32,7 +32,7 @@ pub enum Content {
 
 /// An export that can begin.
 #[derive(Debug, Clone)]
-pub struct Export {
+pub(crate) struct Export {
     libraries: Arc<Libraries>,
     copied: Vec<CopiedShard>,
     /// The number of keys in each database.
@@ -43,14 +43,14 @@ pub struct Export {
 
 /// The name of a copied shard for clients.
 #[must_use]
-pub fn name_of(copied: CopiedShard) -> String {
+pub(crate) fn name_of(copied: CopiedShard) -> String {
     let CopiedShard { id, shard, node } = copied;
     format!("{id:016x}/{shard}/{node}")
 }
 
 /// The copied shard with this name.
 #[must_use]
-pub fn named(name: &[u8]) -> Option<CopiedShard> {
+pub(crate) fn named(name: &[u8]) -> Option<CopiedShard> {
     let mut parts = std::str::from_utf8(name).ok()?.splitn(3, '/');
     Some(CopiedShard {
         id: u64::from_str_radix(parts.next()?, 16).ok()?,
@@ -75,7 +75,7 @@ impl Export {
     ///
     /// # Errors
     /// The cluster doesn't answer, or its transactions don't end.
-    pub async fn prepare(node: &Node, content: Content) -> Result<Export> {
+    pub(crate) async fn prepare(node: &Node, content: Content) -> Result<Export> {
         let mut export = Export {
             libraries: Arc::default(),
             copied: Vec::new(),
@@ -102,7 +102,7 @@ impl Export {
     ///
     /// # Errors
     /// A node with a copy is away for long, or a value can't be written. The file is incomplete then.
-    pub async fn write(&self, node: &Node, to: Sender<Vec<u8>>) -> io::Result<()> {
+    pub(crate) async fn write(&self, node: &Node, to: Sender<Vec<u8>>) -> io::Result<()> {
         let mut file = FileWriter::begin(node.now());
         for library in self.libraries.iter() {
             file.library(&library.code);
@@ -131,7 +131,7 @@ impl Export {
     }
 
     /// Frees the copies, unless they belong to a backup.
-    pub async fn end(&self, node: &Node) {
+    pub(crate) async fn end(&self, node: &Node) {
         if self.is_owner {
             node.drop_copies(&self.copied).await;
         }

@@ -29,7 +29,7 @@ const SUBCOMMANDS: &[(&str, usize, usize)] = &[
 ];
 
 /// `FUNCTION LOAD [REPLACE] code | DELETE name | LIST … | DUMP | RESTORE bytes [policy] | FLUSH [ASYNC|SYNC] | KILL | STATS | HELP`.
-pub async fn function(node: &Node, args: &[Bytes]) -> Reply {
+pub(crate) async fn function(node: &Node, args: &[Bytes]) -> Reply {
     let (sub, rest) = (text(&args[0].to_ascii_lowercase()), &args[1..]);
     let known = SUBCOMMANDS.iter().find(|(name, ..)| *name == sub);
     let Some(&(_, least, most)) = known else {
@@ -63,7 +63,7 @@ pub async fn function(node: &Node, args: &[Bytes]) -> Reply {
 
 /// Whether a subcommand changes nothing.
 #[must_use]
-pub fn only_looks(args: &[Bytes]) -> bool {
+pub(crate) fn only_looks(args: &[Bytes]) -> bool {
     let looks = ["list", "dump", "stats", "help"];
     args.first()
         .is_some_and(|sub| looks.iter().any(|name| sub.eq_ignore_ascii_case(name.as_bytes())))

@@ -4,7 +4,7 @@ use crate::observe::hot_keys::{HotKey, HotKeys};
 use quorate_base::Reply;
 
 /// A map for each key, the hottest first.
-pub fn hot_keys(keys: &HotKeys) -> Reply {
+pub(crate) fn hot_keys(keys: &HotKeys) -> Reply {
     let percent = |percent: u64| Reply::Int(percent.cast_signed());
     let row = |hot: HotKey| {
         Reply::Map(vec![

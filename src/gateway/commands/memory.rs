@@ -70,7 +70,7 @@ fn stats(node: &Node, sizes: &BTreeMap<u16, Size>) -> Reply {
 }
 
 /// `MEMORY DOCTOR | MALLOC-STATS | PURGE | STATS | HELP`.
-pub async fn memory(node: &Node, args: &[Bytes]) -> Reply {
+pub(crate) async fn memory(node: &Node, args: &[Bytes]) -> Reply {
     let sub = args[0].to_ascii_lowercase();
     match sub.as_slice() {
         b"help" => help::reply("memory"),

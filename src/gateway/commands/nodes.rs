@@ -12,17 +12,17 @@ use quorate_machine::map::{MapChange, Why};
 pub(super) type Fields = Vec<(Reply, Reply)>;
 
 /// `QUORATE NODES`: a map for each node.
-pub async fn nodes(node: &Node) -> Reply {
+pub(crate) async fn nodes(node: &Node) -> Reply {
     list(node.nodes().await, node_fields)
 }
 
 /// `QUORATE PLAN`: a map for each group that changes its replicas or its slots or has to, and for each node that others wait for.
-pub async fn plan(node: &Node) -> Reply {
+pub(crate) async fn plan(node: &Node) -> Reply {
     list(node.plan().await, plan_fields)
 }
 
 /// `QUORATE ROUTES`: the epoch of the map; id, host and port of each leader; and ranges of slots, each with the id of its leader.
-pub fn routes(node: &Node) -> Reply {
+pub(crate) fn routes(node: &Node) -> Reply {
     let routes = node.routes();
     let place = |(id, host, port): (NodeId, String, u16)| {
         Reply::Array(vec![int(id), Reply::bulk(host), Reply::Int(port.into())])
@@ -42,7 +42,7 @@ pub fn routes(node: &Node) -> Reply {
 }
 
 /// `QUORATE REMOVE id`, and with `leaves` false `QUORATE KEEP id`.
-pub async fn remove(node: &Node, id: &[u8], leaves: bool) -> Reply {
+pub(crate) async fn remove(node: &Node, id: &[u8], leaves: bool) -> Reply {
     match text(id).parse::<NodeId>() {
         Ok(id) => done(node.change_map(MapChange::Leaves(id, leaves)).await),
         Err(_) => Reply::err("ERR the node id must be a number"),
@@ -50,7 +50,7 @@ pub async fn remove(node: &Node, id: &[u8], leaves: bool) -> Reply {
 }
 
 /// `QUORATE CANCEL group`.
-pub async fn cancel(node: &Node, group: &[u8]) -> Reply {
+pub(crate) async fn cancel(node: &Node, group: &[u8]) -> Reply {
     let map = match node.read_map().await {
         Ok(map) => map,
         Err(error) => return Reply::err(error.to_string()),
@@ -82,13 +82,13 @@ fn listed<T>(rows: &[T], fields: fn(&T) -> Fields) -> Reply {
 
 /// The reply to `QUORATE NODES` that has these nodes.
 #[must_use]
-pub fn listed_nodes(rows: &[NodeRow]) -> Reply {
+pub(crate) fn listed_nodes(rows: &[NodeRow]) -> Reply {
     listed(rows, node_fields)
 }
 
 /// The reply to `QUORATE PLAN` that has these rows.
 #[must_use]
-pub fn listed_plan(rows: &[PlanRow]) -> Reply {
+pub(crate) fn listed_plan(rows: &[PlanRow]) -> Reply {
     listed(rows, plan_fields)
 }
 
@@ -194,7 +194,7 @@ fn plan_fields(row: &PlanRow) -> Fields {
 
 /// One of the lists as JSON.
 #[must_use]
-pub fn as_json(reply: &Reply) -> Value {
+pub(crate) fn as_json(reply: &Reply) -> Value {
     match reply {
         Reply::Bulk(bytes) => Value::from(text(bytes)),
         Reply::Int(number) => Value::from(*number),

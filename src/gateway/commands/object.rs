@@ -14,12 +14,12 @@ const NOT_LRU: &str = "ERR An LFU maxmemory policy is selected, idle time not tr
 
 /// Whether these are the arguments of `OBJECT IDLETIME` or `OBJECT FREQ`.
 #[must_use]
-pub fn is_access(args: &[Bytes]) -> bool {
+pub(crate) fn is_access(args: &[Bytes]) -> bool {
     let is = |word: &str| args[0].eq_ignore_ascii_case(word.as_bytes());
     args.len() == 2 && (is("idletime") || is("freq"))
 }
 
-pub async fn access(node: &Node, args: &[Bytes]) -> Reply {
+pub(crate) async fn access(node: &Node, args: &[Bytes]) -> Reply {
     let is_there = commands::find(b"object").map(|spec| {
         let args = [Bytes::from_static(b"encoding"), args[1].clone()];
         commands::parse(spec, &args)

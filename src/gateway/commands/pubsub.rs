@@ -10,7 +10,7 @@ use quorate_cluster::{Kind, Node};
 use quorate_machine::glob::matches;
 
 /// `PUBLISH channel message`, `SPUBLISH channel message`.
-pub async fn publish(node: &Node, name: &str, args: &[Bytes]) -> Reply {
+pub(crate) async fn publish(node: &Node, name: &str, args: &[Bytes]) -> Reply {
     let kind = if name == "spublish" {
         Kind::ShardChannel
     } else {
@@ -22,7 +22,7 @@ pub async fn publish(node: &Node, name: &str, args: &[Bytes]) -> Reply {
 
 /// `PUBSUB CHANNELS [pattern] | NUMSUB [channel …] | NUMPAT | SHARDCHANNELS [pattern] | SHARDNUMSUB [channel …]`, for the whole cluster or
 /// `only_here`, for the clients of this node.
-pub async fn pubsub(node: &Node, args: &[Bytes], only_here: bool) -> Reply {
+pub(crate) async fn pubsub(node: &Node, args: &[Bytes], only_here: bool) -> Reply {
     let (sub, rest) = (args[0].to_ascii_lowercase(), &args[1..]);
     let kind = if sub.starts_with(b"shard") {
         Kind::ShardChannel

@@ -8,7 +8,7 @@ use quorate_cluster::Node;
 use quorate_machine::commands::{Eval, Spec};
 
 /// Called before an `EVALSHA` is parsed. Gets its script from another node if this one doesn't have it.
-pub async fn look_up(node: &Node, spec: &Spec, args: &[Bytes]) {
+pub(crate) async fn look_up(node: &Node, spec: &Spec, args: &[Bytes]) {
     if spec.name.starts_with("evalsha")
         && let Some(name) = args.first()
     {
@@ -20,7 +20,7 @@ pub async fn look_up(node: &Node, spec: &Spec, args: &[Bytes]) {
 ///
 /// # Errors
 /// The reply to an unknown SHA-1 (`NOSCRIPT`) or to a script that doesn't compile.
-pub fn resolve(node: &Node, eval: &mut Eval) -> Result<(), Reply> {
+pub(crate) fn resolve(node: &Node, eval: &mut Eval) -> Result<(), Reply> {
     if eval.function.is_some() {
         // A function is looked up when it runs.
         return Ok(());
@@ -44,7 +44,7 @@ pub fn resolve(node: &Node, eval: &mut Eval) -> Result<(), Reply> {
 }
 
 /// `SCRIPT LOAD body | EXISTS name … | FLUSH [ASYNC|SYNC] | KILL | DEBUG NO`.
-pub async fn script(node: &Node, args: &[Bytes]) -> Reply {
+pub(crate) async fn script(node: &Node, args: &[Bytes]) -> Reply {
     let (sub, rest) = (args[0].to_ascii_lowercase(), &args[1..]);
     match (sub.as_slice(), rest) {
         (b"load", [body]) => match quorate_script::check(body) {
@@ -87,6 +87,6 @@ async fn flush(node: &Node) -> Reply {
 }
 
 /// `TIME`. Never earlier than the time that a command has seen.
-pub fn time(node: &Node) -> Reply {
+pub(crate) fn time(node: &Node) -> Reply {
     Reply::precise_time(node.precise_now())
 }

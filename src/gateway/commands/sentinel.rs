@@ -4,7 +4,7 @@
 //! No node is shown as a replica. Clients that look for one check with `ROLE`, which says `master` everywhere; if there is none, most of
 //! them read from the master.
 
-pub mod masters;
+pub(crate) mod masters;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +26,7 @@ type Fields = Vec<(&'static str, String)>;
 
 /// `SENTINEL MASTERS | MASTER name | GET-MASTER-ADDR-BY-NAME name | REPLICAS name | SENTINELS name | CKQUORUM name | MYID | HELP`, and
 /// Valkey's and older names of these. `client` is the address of the client that asks.
-pub fn sentinel(node: &Node, shared: &Shared, client: &str, args: &[Bytes]) -> Reply {
+pub(crate) fn sentinel(node: &Node, shared: &Shared, client: &str, args: &[Bytes]) -> Reply {
     match args[0].to_ascii_lowercase().as_slice() {
         b"help" => help::reply("sentinel"),
         b"myid" => Reply::bulk(run_id(node, node.id())),

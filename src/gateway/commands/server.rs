@@ -10,7 +10,7 @@ use quorate_base::Reply;
 use quorate_cluster::Node;
 
 /// Runs a command about the server that needs no session.
-pub async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[Bytes]) -> Reply {
+pub(crate) async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[Bytes]) -> Reply {
     match name {
         "info" => info::info(node, shared, args, None).await,
         "config" => config::config(node, shared, args).await,

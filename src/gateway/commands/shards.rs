@@ -12,7 +12,7 @@ use quorate_machine::SlotSet;
 
 /// `QUORATE SHARDS`: a map for each shard. `OF key` names the one that has a key. `SET n` changes how many there are, `MOVE from to [slots]`
 /// moves slots of one shard to another, and `STOP` ends that.
-pub async fn shards(node: &Node, args: &[Bytes]) -> Reply {
+pub(crate) async fn shards(node: &Node, args: &[Bytes]) -> Reply {
     match args {
         [] => list(node.shards().await, fields),
         // By the map that this node knows, so it works in an outage, too.

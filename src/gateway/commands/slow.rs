@@ -10,9 +10,9 @@ use quorate_base::Reply;
 use quorate_cluster::Node;
 
 /// How often to ask the nodes for the steps of new slow commands. They remember them for longer, unless very many are slow.
-pub const ASK_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const ASK_EVERY: Duration = Duration::from_millis(500);
 
-pub async fn slowlog(node: &Node, slowlog: &Slowlog, args: &[Bytes]) -> Reply {
+pub(crate) async fn slowlog(node: &Node, slowlog: &Slowlog, args: &[Bytes]) -> Reply {
     let count = match count(args) {
         Ok(count) => count,
         Err(reply) => return reply,
@@ -28,7 +28,7 @@ pub async fn slowlog(node: &Node, slowlog: &Slowlog, args: &[Bytes]) -> Reply {
 }
 
 /// Finds out where the time of new slow commands went.
-pub async fn explain(node: &Node, slowlog: &Slowlog) {
+pub(crate) async fn explain(node: &Node, slowlog: &Slowlog) {
     if let Some((newest, requests)) = slowlog.unexplained() {
         let steps = node.slow_steps(requests).await;
         slowlog.explain(node.id(), newest, &steps);

@@ -7,7 +7,7 @@ use crate::shared::Shared;
 use quorate_cluster::{Node, NodeStatus};
 
 #[derive(Debug, Serialize)]
-pub struct Status {
+pub(crate) struct Status {
     #[serde(flatten)]
     pub node: NodeStatus,
     /// How busy and how slow the node was in the last seconds. `None`: it has just started.
@@ -18,7 +18,7 @@ pub struct Status {
 
 /// The state of this node. Wait until it is free (`Node::wait_until_free`) before.
 #[must_use]
-pub fn status(node: &Node, shared: &Shared) -> Status {
+pub(crate) fn status(node: &Node, shared: &Shared) -> Status {
     Status {
         node: node.status(),
         traffic: shared.history.last(),

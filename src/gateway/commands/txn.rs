@@ -14,7 +14,7 @@ const USAGE: &str = "ERR unknown subcommand or wrong number of arguments. Try TX
 
 type Fields = Vec<(Reply, Reply)>;
 
-pub async fn txn(node: &Node, args: &[Bytes]) -> Reply {
+pub(crate) async fn txn(node: &Node, args: &[Bytes]) -> Reply {
     let Some((sub, rest)) = args.split_first() else {
         return Reply::err(USAGE);
     };
@@ -46,7 +46,7 @@ pub async fn txn(node: &Node, args: &[Bytes]) -> Reply {
 }
 
 /// `TXN LIST`.
-pub async fn unfinished(node: &Node) -> Reply {
+pub(crate) async fn unfinished(node: &Node) -> Reply {
     let mut overview = node.overview(None).await;
     // Keys are data, which a user may have lost the right to.
     if node.users().may_be_outdated() {

@@ -8,12 +8,12 @@ use quorate_base::{REDIS_VERSION, Reply};
 use quorate_machine::commands::parse_i64;
 
 /// `CLUSTER`, `READONLY`, `READWRITE`, `ASKING`.
-pub fn cluster() -> Reply {
+pub(crate) fn cluster() -> Reply {
     Reply::err("ERR This instance has cluster support disabled")
 }
 
 /// `MODULE LIST | LOAD | LOADEX | UNLOAD | HELP`: there are no modules.
-pub fn module(args: &[Bytes]) -> Reply {
+pub(crate) fn module(args: &[Bytes]) -> Reply {
     match args[0].to_ascii_lowercase().as_slice() {
         b"list" => Reply::Array(Vec::new()),
         b"help" => help::reply("module"),
@@ -22,7 +22,7 @@ pub fn module(args: &[Bytes]) -> Reply {
 }
 
 /// `BGREWRITEAOF`.
-pub fn bgrewriteaof() -> Reply {
+pub(crate) fn bgrewriteaof() -> Reply {
     Reply::err(
         "ERR BGREWRITEAOF is not supported: there is no append-only file. Acknowledged writes are in the journals of a majority, and \
          snapshots are written automatically (or by BGSAVE)",
@@ -41,7 +41,7 @@ const ART: &str = "
 ";
 
 /// `LOLWUT [VERSION version] …`.
-pub fn lolwut(args: &[Bytes]) -> Reply {
+pub(crate) fn lolwut(args: &[Bytes]) -> Reply {
     let version = match args {
         [word, version, ..] if word.eq_ignore_ascii_case(b"version") => match parse_i64(version) {
             Some(version) => Some(version),

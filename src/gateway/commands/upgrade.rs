@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_base::Reply;
 use quorate_cluster::Node;
 
-pub async fn upgrade(node: &Node, args: &[Bytes]) -> Reply {
+pub(crate) async fn upgrade(node: &Node, args: &[Bytes]) -> Reply {
     let answer = match args {
         [] => node.upgrade().await,
         [word] if word.eq_ignore_ascii_case(b"finalize") => node.finalize_upgrade().await,

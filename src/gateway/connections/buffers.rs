@@ -10,7 +10,7 @@ const PEAK_MS: u64 = 5000;
 
 /// Sizes in bytes. Only the connection itself changes them, with each request, so they are atomics and not behind a lock.
 #[derive(Debug)]
-pub struct Buffers {
+pub(crate) struct Buffers {
     /// The socket's file descriptor, or -1.
     pub descriptor: AtomicI32,
     /// Received requests that haven't run yet, and free space in their buffer.
@@ -36,7 +36,7 @@ pub struct Buffers {
 
 impl Buffers {
     #[must_use]
-    pub fn new(now: Instant) -> Buffers {
+    pub(crate) fn new(now: Instant) -> Buffers {
         Buffers {
             descriptor: AtomicI32::new(-1),
             requests: AtomicUsize::new(0),
@@ -55,7 +55,7 @@ impl Buffers {
     }
 
     /// Called when requests run. `queued` is the size of the `MULTI` queue, `replies` that of the replies that aren't written yet.
-    pub fn note_run(&self, now: Instant, queued: usize, replies: usize) {
+    pub(crate) fn note_run(&self, now: Instant, queued: usize, replies: usize) {
         let ms = (now - self.begun).as_millis() as u64;
         self.now_ms.store(ms, Ordering::Relaxed);
         self.queued.store(queued, Ordering::Relaxed);
@@ -63,7 +63,7 @@ impl Buffers {
     }
 
     /// Called with the received bytes that haven't run yet: `buffer`, and the `arguments` of an incomplete request.
-    pub fn note_requests(&self, buffer: &BytesMut, arguments: usize) {
+    pub(crate) fn note_requests(&self, buffer: &BytesMut, arguments: usize) {
         self.requests.store(buffer.len(), Ordering::Relaxed);
         self.free
             .store(buffer.capacity() - buffer.len(), Ordering::Relaxed);
@@ -71,7 +71,7 @@ impl Buffers {
     }
 
     /// Called after `written` bytes of replies were handed to the socket. `room` is the capacity of their buffer.
-    pub fn note_replies(&self, written: usize, room: usize) {
+    pub(crate) fn note_replies(&self, written: usize, room: usize) {
         let now = self.now_ms.load(Ordering::Relaxed);
         let is_old = now.saturating_sub(self.peak_ms.load(Ordering::Relaxed)) > PEAK_MS;
         if is_old || written >= self.peak.load(Ordering::Relaxed) {
@@ -82,14 +82,14 @@ impl Buffers {
         self.room.store(room, Ordering::Relaxed);
     }
 
-    pub fn note_waiting(&self, bytes: usize, pieces: usize) {
+    pub(crate) fn note_waiting(&self, bytes: usize, pieces: usize) {
         self.waiting.store(bytes, Ordering::Relaxed);
         self.pieces.store(pieces, Ordering::Relaxed);
     }
 
     /// Formats the fields as Redis does. `own` is the memory that the connection takes besides its buffers.
     #[must_use]
-    pub fn shown(&self, own: usize) -> String {
+    pub(crate) fn shown(&self, own: usize) -> String {
         let now = |size: &AtomicUsize| size.load(Ordering::Relaxed);
         let (requests, free, arguments) = (now(&self.requests), now(&self.free), now(&self.arguments));
         let (replies, room, peak) = (now(&self.replies), now(&self.room), now(&self.peak));

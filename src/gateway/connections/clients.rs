@@ -25,7 +25,7 @@ use quorate_machine::commands::{parse_i64, shown};
 
 /// The part of a connection that other tasks can access.
 #[derive(Debug)]
-pub struct Client {
+pub(crate) struct Client {
     id: u64,
     address: String,
     /// The node's address that the client has connected to.
@@ -50,7 +50,7 @@ pub struct Client {
 
 /// The state that `CLIENT LIST` shows, updated by the connection.
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub(crate) struct Seen {
     pub name: Bytes,
     pub library: (Bytes, Bytes),
     pub protocol: Protocol,
@@ -96,24 +96,24 @@ impl Seen {
 
 impl Client {
     /// Updates what `CLIENT LIST` shows.
-    pub fn note(&self, change: impl FnOnce(&mut Seen)) {
+    pub(crate) fn note(&self, change: impl FnOnce(&mut Seen)) {
         change(&mut self.seen.lock());
     }
 
     #[must_use]
-    pub fn address(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
     /// Records the common name of the client's certificate.
-    pub fn certify(&self, name: String) {
+    pub(crate) fn certify(&self, name: String) {
         // It is set once, before the first request.
         let _ = self.certified.set(name);
     }
 
     /// The user of the connection until the client logs in: the one with the name in its certificate, or else `default`.
     #[must_use]
-    pub fn first_login(&self, accounts: &Accounts) -> Login {
+    pub(crate) fn first_login(&self, accounts: &Accounts) -> Login {
         let login = Login::begin(accounts, self.certified.get().map(String::as_str));
         self.note(|seen| seen.account = Arc::clone(&login.account));
         login
@@ -121,7 +121,7 @@ impl Client {
 
     /// The most memory that waiting replies may take, by the user's rule `limit:replies`.
     #[must_use]
-    pub fn replies_max(&self) -> usize {
+    pub(crate) fn replies_max(&self) -> usize {
         match self.seen.lock().account.user.limits.replies {
             0 => usize::MAX,
             most => usize::try_from(most).unwrap_or(usize::MAX),
@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Records whether the connection is waiting for requests.
-    pub fn note_listening(&self, listens: bool) {
+    pub(crate) fn note_listening(&self, listens: bool) {
         self.listens.store(listens, Ordering::Release);
     }
 
@@ -155,7 +155,7 @@ impl Client {
 
     /// Waits for a signal. Later calls return `Kill` and `Leave` again. They return `Inbox` until the inbox is emptied, but only if
     /// `hears`, which means that the client can take more messages.
-    pub async fn signal(&self, hears: bool) -> Signal {
+    pub(crate) async fn signal(&self, hears: bool) -> Signal {
         loop {
             if let Some(told) = self.told(hears) {
                 return told;
@@ -185,14 +185,14 @@ impl Client {
     }
 
     /// Waits until another connection kills this one.
-    pub async fn killed(&self) {
+    pub(crate) async fn killed(&self) {
         while !self.is_killed() {
             self.signalled.notified().await;
         }
     }
 
     /// Marks the connection as blocked in a command.
-    pub fn begin_wait(&self) {
+    pub(crate) fn begin_wait(&self) {
         let mut seen = self.seen.lock();
         seen.waits = true;
         // Drops a signal that was meant for an earlier blocked command.
@@ -210,13 +210,13 @@ impl Client {
     }
 
     #[must_use]
-    pub fn is_killed(&self) -> bool {
+    pub(crate) fn is_killed(&self) -> bool {
         self.has_signal.load(Ordering::Acquire) && *self.signal.lock() == Some(Signal::Kill)
     }
 
     /// Whether no more of the connection's requests may run: it is killed, or the node stops.
     #[must_use]
-    pub fn has_to_end(&self) -> bool {
+    pub(crate) fn has_to_end(&self) -> bool {
         self.has_signal.load(Ordering::Acquire) && self.signal.lock().is_some_and(Signal::is_last)
     }
 
@@ -243,7 +243,7 @@ impl Client {
 
     /// The line of `CLIENT LIST`.
     #[must_use]
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let seen = self.seen.lock().clone();
         let resp = if seen.protocol == Protocol::Resp3 { 3 } else { 2 };
         let (age, idle) = (self.since.elapsed().as_secs(), seen.at.elapsed().as_secs());
@@ -276,12 +276,12 @@ impl Client {
 
 /// All connections of a node.
 #[derive(Debug, Default)]
-pub struct Clients {
+pub(crate) struct Clients {
     all: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
 
 impl Clients {
-    pub fn enter(&self, id: u64, address: String, local_address: String) -> Arc<Client> {
+    pub(crate) fn enter(&self, id: u64, address: String, local_address: String) -> Arc<Client> {
         let now = Instant::now();
         let signalled = Arc::new(Notify::new());
         let client = Arc::new(Client {
@@ -317,20 +317,20 @@ impl Clients {
         client
     }
 
-    pub fn leave(&self, id: u64) {
+    pub(crate) fn leave(&self, id: u64) {
         if let Some(client) = self.all.lock().remove(&id) {
             client.inbox.close();
         }
     }
 
     /// The inbox of a connection, or `None` if there is no such connection.
-    pub fn inbox(&self, id: u64) -> Option<Arc<Inbox>> {
+    pub(crate) fn inbox(&self, id: u64) -> Option<Arc<Inbox>> {
         self.all.lock().get(&id).map(|client| Arc::clone(&client.inbox))
     }
 
     /// The clients' addresses, by the ids of their connections.
     #[must_use]
-    pub fn addresses(&self) -> BTreeMap<u64, String> {
+    pub(crate) fn addresses(&self) -> BTreeMap<u64, String> {
         let all = self.all.lock();
         all.iter()
             .map(|(&id, client)| (id, client.address.clone()))
@@ -338,39 +338,39 @@ impl Clients {
     }
 
     /// Disconnects clients that have been idle for longer than `timeout`.
-    pub fn kill_idle(&self, timeout: Duration) {
+    pub(crate) fn kill_idle(&self, timeout: Duration) {
         self.kill_where(|client| client.is_idle(timeout));
     }
 
     /// The users of all connections, by the connections' ids.
     #[must_use]
-    pub fn accounts(&self) -> BTreeMap<u64, Arc<Account>> {
+    pub(crate) fn accounts(&self) -> BTreeMap<u64, Arc<Account>> {
         let all = self.all.lock();
         let account = |client: &Client| Arc::clone(&client.seen.lock().account);
         all.iter().map(|(id, client)| (*id, account(client))).collect()
     }
 
     /// Disconnects these clients.
-    pub fn kill_all(&self, ids: &BTreeSet<u64>) {
+    pub(crate) fn kill_all(&self, ids: &BTreeSet<u64>) {
         self.kill_where(|client| ids.contains(&client.id));
     }
 
     /// The [`Runs`] of all connections.
     #[must_use]
-    pub fn runs(&self) -> Vec<Arc<Runs>> {
+    pub(crate) fn runs(&self) -> Vec<Arc<Runs>> {
         let all = self.all.lock();
         all.values().map(|client| Arc::clone(&client.runs)).collect()
     }
 
     /// How many connections are blocked in a command.
     #[must_use]
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         let all = self.all.lock();
         all.values().filter(|client| client.seen.lock().waits).count()
     }
 
     /// `CLIENT LIST [filter …]`. `me` is the connection that asks, `there` the number of databases and the users.
-    pub fn list(&self, args: &[Bytes], me: u64, there: (u16, &Accounts)) -> Reply {
+    pub(crate) fn list(&self, args: &[Bytes], me: u64, there: (u16, &Accounts)) -> Reply {
         let filters = match Filters::parse(args, asks(true, there)) {
             Ok(filters) => filters,
             Err(reply) => return reply,
@@ -386,14 +386,14 @@ impl Clients {
     }
 
     /// `CLIENT INFO`.
-    pub fn info(&self, id: u64) -> Reply {
+    pub(crate) fn info(&self, id: u64) -> Reply {
         let client = self.all.lock().get(&id).cloned();
         let line = client.map_or_else(String::new, |client| format!("{}\n", client.describe()));
         Reply::Verbatim(line.into())
     }
 
     /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
-    pub fn unblock(&self, args: &[Bytes]) -> Reply {
+    pub(crate) fn unblock(&self, args: &[Bytes]) -> Reply {
         let Some(id) = args.first().and_then(|id| parse_i64(id)) else {
             return Reply::not_an_integer();
         };
@@ -409,7 +409,7 @@ impl Clients {
     }
 
     /// `CLIENT KILL address` or `CLIENT KILL filter …`. Also returns whether `me`, the connection that sent the command, is killed.
-    pub fn kill(&self, args: &[Bytes], me: u64, there: (u16, &Accounts)) -> (Reply, bool) {
+    pub(crate) fn kill(&self, args: &[Bytes], me: u64, there: (u16, &Accounts)) -> (Reply, bool) {
         if let [address] = args {
             let found = self.kill_where(|client| client.address.as_bytes() == address.as_ref());
             return match found.as_slice() {
@@ -426,7 +426,7 @@ impl Clients {
     }
 
     /// Ends each connection as soon as its running commands are answered.
-    pub fn dismiss(&self) {
+    pub(crate) fn dismiss(&self) {
         for client in self.all.lock().values() {
             client.send(Signal::Leave);
         }
@@ -456,7 +456,7 @@ fn asks(lists: bool, (databases, accounts): (u16, &Accounts)) -> Asks<'_> {
 ///
 /// # Errors
 /// The subcommand is unknown, or the number of arguments is wrong.
-pub fn check(args: &[Bytes]) -> Result<(), Reply> {
+pub(crate) fn check(args: &[Bytes]) -> Result<(), Reply> {
     let sub = args
         .first()
         .map(|sub| sub.to_ascii_lowercase())

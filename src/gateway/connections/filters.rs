@@ -16,7 +16,7 @@ const CAPABILITIES: &[u8] = b"r";
 
 /// What filters compare of a connection.
 #[derive(Debug)]
-pub struct About<'a> {
+pub(crate) struct About<'a> {
     pub id: u64,
     pub address: &'a str,
     pub local_address: &'a str,
@@ -115,7 +115,7 @@ impl Filter {
 
 /// What the filters are for.
 #[derive(Clone, Copy, Debug)]
-pub struct Asks<'a> {
+pub(crate) struct Asks<'a> {
     /// Whether for `CLIENT LIST`, else for `CLIENT KILL`.
     pub lists: bool,
     /// How many databases there are.
@@ -126,7 +126,7 @@ pub struct Asks<'a> {
 
 /// Filters that a connection must fit, all of them.
 #[derive(Debug)]
-pub struct Filters {
+pub(crate) struct Filters {
     /// Each with whether the connection must fit it, or must not.
     all: Vec<(bool, Filter)>,
     /// Whether the connection that asks is left out.
@@ -138,7 +138,7 @@ impl Filters {
     ///
     /// # Errors
     /// The reply for an unknown filter or a wrong argument.
-    pub fn parse(args: &[Bytes], asks: Asks<'_>) -> Result<Filters, Reply> {
+    pub(crate) fn parse(args: &[Bytes], asks: Asks<'_>) -> Result<Filters, Reply> {
         let mut filters = Filters {
             all: Vec::new(),
             skip_me: !asks.lists,
@@ -182,7 +182,7 @@ impl Filters {
 
     /// Whether the filters select a connection. `me` is the one that asks.
     #[must_use]
-    pub fn select(&self, about: &About<'_>, me: u64) -> bool {
+    pub(crate) fn select(&self, about: &About<'_>, me: u64) -> bool {
         let skipped = self.skip_me && about.id == me;
         !skipped
             && self

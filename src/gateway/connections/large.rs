@@ -21,31 +21,31 @@ const STALL: Duration = Duration::from_secs(10);
 /// A client that needs longer than this for the whole command is disconnected, too.
 const TICKET: Duration = Duration::from_secs(120);
 /// The error before these disconnections.
-pub const STALLED: &str =
+pub(crate) const STALLED: &str =
     "ERR Protocol error: a command of more than 1 MiB must not pause for 10 s, nor take 120 s";
 /// Bytes for each permit of the semaphores.
 const PIECE_BYTES: usize = 1 << 10;
 
 /// A node's memory for large commands and queues. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Large {
+pub(crate) struct Large {
     commands: Arc<Semaphore>,
     queues: Arc<Semaphore>,
 }
 
 /// A reserved part of this memory. Dropping it releases the part.
-pub type Room = OwnedSemaphorePermit;
+pub(crate) type Room = OwnedSemaphorePermit;
 
 /// Allows a client to send one large command.
 #[derive(Debug)]
-pub struct Ticket {
+pub(crate) struct Ticket {
     _room: Room,
     until: Instant,
 }
 
 impl Ticket {
     /// Awaits `reading` within the time limits of the ticket, if there is one. `None` if it took too long.
-    pub async fn hold<T>(ticket: Option<&Ticket>, reading: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn hold<T>(ticket: Option<&Ticket>, reading: impl Future<Output = T>) -> Option<T> {
         match ticket {
             None => Some(reading.await),
             Some(ticket) => {
@@ -68,14 +68,14 @@ impl Default for Large {
 impl Large {
     /// Memory that is reserved for large commands and queues.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let free = self.commands.available_permits() + self.queues.available_permits();
         LARGE_COMMANDS_BYTES_MAX + LARGE_QUEUES_BYTES_MAX - free * PIECE_BYTES
     }
 
     /// Waits for a ticket for a command of at most this size; first come, first served. To avoid deadlocks, a client must not hold another
     /// ticket meanwhile. Never `None` while the node runs.
-    pub async fn ticket(&self, bytes: usize) -> Option<Ticket> {
+    pub(crate) async fn ticket(&self, bytes: usize) -> Option<Ticket> {
         let pieces = u32::try_from(bytes.min(COMMAND_BYTES_MAX) / PIECE_BYTES).ok()?;
         let room = Arc::clone(&self.commands).acquire_many_owned(pieces).await.ok()?;
         let until = Instant::now() + TICKET;
@@ -86,7 +86,7 @@ impl Large {
     ///
     /// # Errors
     /// The queues of the node's clients take too much memory together.
-    pub fn fit(&self, room: &mut Option<Room>, bytes: usize) -> Result<(), Reply> {
+    pub(crate) fn fit(&self, room: &mut Option<Room>, bytes: usize) -> Result<(), Reply> {
         let pieces = if bytes > LARGE_BYTES {
             bytes / PIECE_BYTES
         } else {

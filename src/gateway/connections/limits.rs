@@ -7,12 +7,12 @@ use quorate_host::{backlog, files};
 const BACKLOG_MIN: u32 = 511;
 
 #[must_use]
-pub fn clients_max(node: &Node) -> usize {
+pub(crate) fn clients_max(node: &Node) -> usize {
     node.config().limits.connections.min(files::clients_max())
 }
 
 /// Warns if the system allows fewer clients than configured, or a short queue of connections that wait to be accepted.
-pub fn log_limits(node: &Node) {
+pub(crate) fn log_limits(node: &Node) {
     let (wanted, fit) = (node.config().limits.connections, clients_max(node));
     if fit < wanted {
         let limit = files::limit();

@@ -1,12 +1,12 @@
 //! What a node keeps of each client connection, whatever its protocol, and the limits for all of them: their number, large commands, output
 //! buffers, pauses. May import `catalogue`.
 
-pub mod buffers;
-pub mod clients;
+pub(crate) mod buffers;
+pub(crate) mod clients;
 mod filters;
-pub mod large;
-pub mod limits;
-pub mod output;
-pub mod pause;
-pub mod signal;
-pub mod tracking_options;
+pub(crate) mod large;
+pub(crate) mod limits;
+pub(crate) mod output;
+pub(crate) mod pause;
+pub(crate) mod signal;
+pub(crate) mod tracking_options;

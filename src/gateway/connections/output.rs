@@ -27,7 +27,7 @@ use quorate_base::limits::{OUTPUT_BYTES_MAX, OUTPUTS_BYTES_MAX};
 use quorate_host::Stream;
 
 /// A client that reads nothing for this long while the output buffers are over their limits is disconnected.
-pub const STALL: Duration = Duration::from_secs(60);
+pub(crate) const STALL: Duration = Duration::from_secs(60);
 /// How often to check whether the client has stalled, and whether other clients have freed memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Small waiting replies are collected in pieces of this size.
@@ -37,13 +37,13 @@ const KEPT_BYTES: usize = 1 << 20;
 /// Encoded replies of this size become a piece. In a buffer that grows further they would be copied again and again.
 const FRESH_BYTES_MAX: usize = KEPT_BYTES / 2;
 /// Values of this size are sent from where they are, without a copy.
-pub const VALUE_BYTES_MIN: usize = 128 << 10;
+pub(crate) const VALUE_BYTES_MIN: usize = 128 << 10;
 /// After so much, other tasks have their turn, even if the client reads as fast as the node sends.
 const TURN_BYTES: usize = 4 << 20;
 
 /// Memory of all output buffers of a node, and the limits for one client and for all, in bytes.
 #[derive(Debug)]
-pub struct Outputs {
+pub(crate) struct Outputs {
     bytes: AtomicUsize,
     one_max: usize,
     all_max: usize,
@@ -62,14 +62,14 @@ impl Default for Outputs {
 impl Outputs {
     /// Memory of all replies that wait for clients.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 }
 
 /// The result of [`Output::exchange`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Exchanged {
+pub(crate) enum Exchanged {
     /// This many bytes were read; 0 means that the client has closed the connection.
     Read(usize),
     /// All waiting replies have been sent.
@@ -108,7 +108,7 @@ impl Content {
 
 /// The output buffer of one connection.
 #[derive(Debug)]
-pub struct Output {
+pub(crate) struct Output {
     /// Replies encoded since the last write.
     pub fresh: BytesMut,
     waiting: VecDeque<Piece>,
@@ -124,7 +124,7 @@ pub struct Output {
 
 impl Output {
     #[must_use]
-    pub fn new(all: Arc<Outputs>, client: Arc<Client>) -> Output {
+    pub(crate) fn new(all: Arc<Outputs>, client: Arc<Client>) -> Output {
         Output {
             fresh: BytesMut::new(),
             waiting: VecDeque::new(),
@@ -138,13 +138,13 @@ impl Output {
 
     /// Memory of the replies that wait for the client, in bytes.
     #[must_use]
-    pub fn held(&self) -> usize {
+    pub(crate) fn held(&self) -> usize {
         self.held
     }
 
     /// Whether the output buffers of this client and of all clients are small enough to read more requests.
     #[must_use]
-    pub fn fits(&self) -> bool {
+    pub(crate) fn fits(&self) -> bool {
         let all = &self.all;
         self.waiting.is_empty()
             || (self.held <= self.most() && all.bytes.load(Ordering::Relaxed) <= all.all_max)
@@ -157,12 +157,12 @@ impl Output {
 
     /// The size of the replies since the last write.
     #[must_use]
-    pub fn unwritten(&self) -> usize {
+    pub(crate) fn unwritten(&self) -> usize {
         self.aside + self.fresh.len()
     }
 
     /// Must be called between replies. If many are encoded, sets them aside and returns true. Other tasks should have a turn then.
-    pub fn set_aside(&mut self) -> bool {
+    pub(crate) fn set_aside(&mut self) -> bool {
         if self.fresh.len() < FRESH_BYTES_MAX {
             return false;
         }
@@ -172,14 +172,14 @@ impl Output {
     }
 
     /// Adds a large value without a copy.
-    pub fn add_value(&mut self, value: &Bytes) {
+    pub(crate) fn add_value(&mut self, value: &Bytes) {
         self.aside += self.fresh.len() + value.len();
         self.keep();
         self.wait(Content::Value(value.clone()), value.len());
     }
 
     /// Discards all unsent replies.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.aside = 0;
         self.fresh.clear();
         self.waiting.clear();
@@ -190,7 +190,7 @@ impl Output {
     ///
     /// # Errors
     /// Those of the socket.
-    pub async fn write(&mut self, stream: &mut Stream) -> io::Result<()> {
+    pub(crate) async fn write(&mut self, stream: &mut Stream) -> io::Result<()> {
         let fresh = self.unwritten();
         if fresh == 0 && self.waiting.is_empty() {
             return Ok(());
@@ -213,7 +213,7 @@ impl Output {
     ///
     /// # Errors
     /// Those of the socket, or the client has stalled.
-    pub async fn make_room(&mut self, stream: &mut Stream) -> io::Result<()> {
+    pub(crate) async fn make_room(&mut self, stream: &mut Stream) -> io::Result<()> {
         while !self.fits() {
             self.send_for(CHECK_INTERVAL, stream).await?;
         }
@@ -224,7 +224,7 @@ impl Output {
     ///
     /// # Errors
     /// As for [`Output::make_room`].
-    pub async fn end(&mut self, stream: &mut Stream) -> io::Result<()> {
+    pub(crate) async fn end(&mut self, stream: &mut Stream) -> io::Result<()> {
         let client = Arc::clone(&self.client);
         let limit = tokio::select! {
             biased;
@@ -242,7 +242,7 @@ impl Output {
     ///
     /// # Errors
     /// As for [`Output::make_room`].
-    pub async fn send_all(&mut self, stream: &mut Stream) -> io::Result<()> {
+    pub(crate) async fn send_all(&mut self, stream: &mut Stream) -> io::Result<()> {
         while !(self.waiting.is_empty() && self.fresh.is_empty()) {
             self.send_for(CHECK_INTERVAL, stream).await?;
         }
@@ -262,7 +262,7 @@ impl Output {
     ///
     /// # Errors
     /// As for [`Output::make_room`].
-    pub async fn exchange(
+    pub(crate) async fn exchange(
         &mut self,
         stream: &mut Stream,
         mut buffer: Option<&mut BytesMut>,

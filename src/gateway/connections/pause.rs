@@ -18,7 +18,7 @@ const WRITES: u8 = 1;
 const ALL: u8 = 2;
 
 #[derive(Debug, Default)]
-pub struct Pause {
+pub(crate) struct Pause {
     /// What is paused. Every command reads it. Written only while `until` is locked, and `NONE` if `until` is `None`.
     paused: AtomicU8,
     until: Mutex<Option<Instant>>,
@@ -30,15 +30,15 @@ pub struct Pause {
 
 /// Counts how often a connection has begun and finished to run requests, so it is odd while requests run.
 #[derive(Debug, Default)]
-pub struct Runs(AtomicU64);
+pub(crate) struct Runs(AtomicU64);
 
 impl Runs {
     /// Must be called before checking for a pause.
-    pub fn begin(&self) {
+    pub(crate) fn begin(&self) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub fn end(&self, pause: &Pause) {
+    pub(crate) fn end(&self, pause: &Pause) {
         self.0.fetch_add(1, Ordering::SeqCst);
         if pause.paused.load(Ordering::SeqCst) != NONE {
             pause.ended.notify_waiters();
@@ -53,7 +53,7 @@ impl Runs {
 
 impl Pause {
     /// Starts a pause, or extends the current one, which never gets shorter or holds fewer commands.
-    pub fn begin(&self, time: Duration, writes_only: bool) {
+    pub(crate) fn begin(&self, time: Duration, writes_only: bool) {
         let paused = if writes_only { WRITES } else { ALL };
         let mut until = self.until.lock();
         self.end_past(&mut until);
@@ -64,7 +64,7 @@ impl Pause {
 
     /// Waits until the requests that the connections `all` are running now have finished, or the pause is over. Later requests see the
     /// pause.
-    pub async fn settled(&self, all: impl IntoIterator<Item = Arc<Runs>>) {
+    pub(crate) async fn settled(&self, all: impl IntoIterator<Item = Arc<Runs>>) {
         let under_way = |runs: Arc<Runs>| runs.under_way().map(|count| (runs, count));
         let mut left: Vec<_> = all.into_iter().filter_map(under_way).collect();
         loop {
@@ -83,11 +83,11 @@ impl Pause {
     }
 
     /// Ends the pause if its time is over. Must be called regularly, since requests run one by one while [`Pause::is_on`].
-    pub fn end_if_over(&self) {
+    pub(crate) fn end_if_over(&self) {
         self.end_past(&mut self.until.lock());
     }
 
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.end_now(&mut self.until.lock());
     }
 
@@ -106,13 +106,13 @@ impl Pause {
 
     /// Whether anything is paused. Costs one atomic load.
     #[must_use]
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.paused.load(Ordering::SeqCst) != NONE
     }
 
     /// Whether a command has to wait. `may_write` says which kind it is.
     #[must_use]
-    pub fn holds(&self, may_write: bool) -> bool {
+    pub(crate) fn holds(&self, may_write: bool) -> bool {
         match self.paused.load(Ordering::SeqCst) {
             NONE => false,
             WRITES => may_write,
@@ -121,7 +121,7 @@ impl Pause {
     }
 
     /// Waits until a command may run. `may_write` has the same meaning as in [`Pause::holds`].
-    pub async fn pass(&self, may_write: bool) {
+    pub(crate) async fn pass(&self, may_write: bool) {
         loop {
             let over = self.over.notified();
             tokio::pin!(over);

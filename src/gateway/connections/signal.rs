@@ -2,7 +2,7 @@
 
 /// A signal from another task to a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Signal {
+pub(crate) enum Signal {
     Kill,
     /// End the connection as soon as the running commands are answered, because the node stops.
     Leave,
@@ -17,7 +17,7 @@ pub enum Signal {
 impl Signal {
     /// Whether the connection ends by it. Such a signal stays.
     #[must_use]
-    pub fn is_last(self) -> bool {
+    pub(crate) fn is_last(self) -> bool {
         matches!(self, Signal::Kill | Signal::Leave)
     }
 }

@@ -14,7 +14,7 @@ use quorate_machine::{Command, Touches};
 
 /// The keys for which a client gets invalidation messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// All keys that it has read.
     #[default]
     Read,
@@ -28,7 +28,7 @@ pub enum Mode {
 
 /// The options of a connection that tracks keys.
 #[derive(Debug, Clone, Default)]
-pub struct On {
+pub(crate) struct On {
     /// The connection that gets the messages; 0 for this one.
     pub redirect: u64,
     pub mode: Mode,
@@ -40,7 +40,7 @@ pub struct On {
 
 /// The keys to track because of commands that are about to run.
 #[derive(Debug, Default)]
-pub struct ToRemember {
+pub(crate) struct ToRemember {
     pub keys: Vec<Bytes>,
     /// Whether there are scripts, which may read further keys.
     pub reads: bool,
@@ -60,7 +60,7 @@ impl On {
 
 impl ToRemember {
     /// Adds the keys of a command if the client tracks them. As in Redis, only read-only commands and scripts count.
-    pub fn add(&mut self, on: Option<&On>, name: &str, command: &Command) {
+    pub(crate) fn add(&mut self, on: Option<&On>, name: &str, command: &Command) {
         if !on.is_some_and(On::remembers) {
             return;
         }
@@ -75,13 +75,13 @@ impl ToRemember {
     }
 }
 
-pub fn error(text: &str) -> Reply {
+pub(crate) fn error(text: &str) -> Reply {
     Reply::err(format!("ERR {text}"))
 }
 
 /// The parsed options of `CLIENT TRACKING`.
 #[derive(Default)]
-pub struct Options {
+pub(crate) struct Options {
     pub redirect: Option<(u64, Arc<Inbox>)>,
     pub no_loop: bool,
     modes: Vec<Mode>,
@@ -92,7 +92,7 @@ pub struct Options {
 ///
 /// # Errors
 /// One is unknown or has a wrong value.
-pub fn parse(clients: &Clients, args: &[Bytes]) -> Result<Options, Reply> {
+pub(crate) fn parse(clients: &Clients, args: &[Bytes]) -> Result<Options, Reply> {
     let mut options = Options::default();
     let mut args = args.iter();
     while let Some(arg) = args.next() {
@@ -125,7 +125,7 @@ pub fn parse(clients: &Clients, args: &[Bytes]) -> Result<Options, Reply> {
 ///
 /// # Errors
 /// They are not compatible.
-pub fn check(options: &Options, before: Option<&On>) -> Result<Mode, Reply> {
+pub(crate) fn check(options: &Options, before: Option<&On>) -> Result<Mode, Reply> {
     const ANEW: &str =
         "before disabling tracking for this client, and then re-enabling it with a different mode.";
     let Options { modes, prefixes, .. } = options;

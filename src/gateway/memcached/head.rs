@@ -7,7 +7,7 @@ use quorate_machine::commands::memcached::{Memcached, Mode, Store};
 
 /// The beginning of a request, which may be all of it.
 #[derive(Debug)]
-pub enum Start {
+pub(crate) enum Start {
     Request(Request),
     /// Data follows.
     Head(Box<Head>),
@@ -17,7 +17,7 @@ pub enum Start {
 
 /// A command whose data follows.
 #[derive(Debug)]
-pub struct Head {
+pub(crate) struct Head {
     /// The size of the data in bytes, without a line end.
     pub length: usize,
     /// The command, without its value yet.
@@ -31,7 +31,7 @@ pub struct Head {
 
 impl Head {
     /// Completes the command with its data. `ends` says whether the data ends as the protocol requires.
-    pub fn with(self, value: Bytes, ends: bool) -> Request {
+    pub(crate) fn with(self, value: Bytes, ends: bool) -> Request {
         let Head {
             store,
             meta,
@@ -54,13 +54,13 @@ impl Head {
             .framed(frame)
     }
 
-    pub fn start(self) -> Start {
+    pub(crate) fn start(self) -> Start {
         Start::Head(Box::new(self))
     }
 
     /// The request to run instead if the data is too large. As in memcached, `set` and `ms` then delete the old item, so that clients don't
     /// go on reading it.
-    pub fn too_large(&self) -> Request {
+    pub(crate) fn too_large(&self) -> Request {
         let Head {
             store, meta, quiet, ..
         } = self;

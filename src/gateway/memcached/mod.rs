@@ -25,11 +25,11 @@ mod text;
 
 use bytes::BytesMut;
 
-pub use session::Session;
-pub use stats::Stats;
+pub(crate) use session::Session;
+pub(crate) use stats::Stats;
 
 /// An error for a connection that is closed before its first request is read. `begun` is what has arrived of that, and shows the protocol.
-pub fn refusal(begun: &[u8], line: &str) -> BytesMut {
+pub(crate) fn refusal(begun: &[u8], line: &str) -> BytesMut {
     let mut out = BytesMut::new();
     match binary::frame(begun) {
         Some(frame) => binary::refuse(&mut out, frame, line),

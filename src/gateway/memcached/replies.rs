@@ -8,7 +8,7 @@ use quorate_base::Reply;
 use quorate_machine::commands::memcached::Word;
 
 /// An item from a reply.
-pub struct Found<'a> {
+pub(crate) struct Found<'a> {
     pub data: &'a Bytes,
     pub flags: i64,
     pub cas: i64,
@@ -23,7 +23,7 @@ impl<'a> Found<'a> {
     ///
     /// # Errors
     /// The line to send if the reply is an error.
-    pub fn of(reply: &'a Reply) -> Result<Option<Found<'a>>, String> {
+    pub(crate) fn of(reply: &'a Reply) -> Result<Option<Found<'a>>, String> {
         let whole = |data, flags, cas, ttl, marks| {
             Ok(Some(Found {
                 data,
@@ -62,7 +62,7 @@ impl<'a> Found<'a> {
 }
 
 /// The line to send for a reply that is an error or is unexpected.
-pub fn wrong(reply: &Reply) -> String {
+pub(crate) fn wrong(reply: &Reply) -> String {
     match reply {
         Reply::Error(text) => {
             let text = text.replace(['\r', '\n'], " ");
@@ -82,7 +82,7 @@ pub fn wrong(reply: &Reply) -> String {
 
 /// `gat` touches each key by itself. If any key fails, the client gets a single error instead of all values. An unknown outcome takes
 /// precedence over errors that say that nothing happened.
-pub fn failed_touch(replies: &[Reply]) -> Result<(), String> {
+pub(crate) fn failed_touch(replies: &[Reply]) -> Result<(), String> {
     let unknown = |text: &str| text.starts_with("UNKNOWN ");
     let errors = replies.iter().filter_map(|reply| match reply {
         Reply::Error(text) => Some((unknown(text), reply)),
@@ -105,20 +105,20 @@ pub fn failed_touch(replies: &[Reply]) -> Result<(), String> {
 ///
 /// # Errors
 /// The line to send if the reply is none.
-pub fn word(reply: &Reply) -> Result<Word, String> {
+pub(crate) fn word(reply: &Reply) -> Result<Word, String> {
     Word::of(reply).ok_or_else(|| wrong(reply))
 }
 
 /// The counters of a kind of command that reads items: for all, hits and misses.
 type Reads = [Counter; 3];
-pub const GET: Reads = [Counter::CmdGet, Counter::GetHits, Counter::GetMisses];
-pub const TOUCH: Reads = [Counter::CmdTouch, Counter::TouchHits, Counter::TouchMisses];
+pub(crate) const GET: Reads = [Counter::CmdGet, Counter::GetHits, Counter::GetMisses];
+pub(crate) const TOUCH: Reads = [Counter::CmdTouch, Counter::TouchHits, Counter::TouchMisses];
 
 /// The item in a reply, which is counted.
 ///
 /// # Errors
 /// Those of [`Found::of`].
-pub fn item<'a>(
+pub(crate) fn item<'a>(
     stats: &Stats,
     reply: &'a Reply,
     [all, hits, misses]: Reads,
@@ -130,7 +130,7 @@ pub fn item<'a>(
 }
 
 /// Counts the outcome of a command.
-pub fn tally(stats: &Stats, counted: Counted, word: Word) {
+pub(crate) fn tally(stats: &Stats, counted: Counted, word: Word) {
     let found = word != Word::NotFound;
     match counted {
         Counted::Set => stats.count(Counter::CmdSet),
@@ -151,7 +151,7 @@ pub fn tally(stats: &Stats, counted: Counted, word: Word) {
 }
 
 /// A number after `incr` or `decr`.
-pub struct Number<'a> {
+pub(crate) struct Number<'a> {
     pub text: &'a Bytes,
     pub cas: i64,
     /// Seconds to live before and after the command, or -1 without an expiry.
@@ -162,7 +162,11 @@ pub struct Number<'a> {
 ///
 /// # Errors
 /// The line to send if the reply is neither.
-pub fn number<'a>(stats: &Stats, reply: &'a Reply, decr: bool) -> Result<Result<Number<'a>, Word>, String> {
+pub(crate) fn number<'a>(
+    stats: &Stats,
+    reply: &'a Reply,
+    decr: bool,
+) -> Result<Result<Number<'a>, Word>, String> {
     let (hits, misses) = if decr {
         (Counter::DecrHits, Counter::DecrMisses)
     } else {

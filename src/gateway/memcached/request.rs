@@ -5,23 +5,24 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use quorate_machine::Command;
-pub use quorate_machine::commands::memcached::TOO_LARGE;
+pub(crate) use quorate_machine::commands::memcached::TOO_LARGE;
 use quorate_machine::commands::memcached::{Delete, Delta, Look, Memcached};
 
 /// The version of memcached that clients see.
-pub const VERSION: &str = "1.6.18";
+pub(crate) const VERSION: &str = "1.6.18";
 
 /// Errors as the text protocol words them. `binary/encode.rs` knows their statuses.
-pub const UNKNOWN_COMMAND: &str = "ERROR";
-pub const AUTH_FAILURE: &str = "CLIENT_ERROR authentication failure";
-pub const UNAUTHENTICATED: &str = "CLIENT_ERROR unauthenticated";
-pub const BAD_FORMAT: &str = "CLIENT_ERROR bad command line format";
-pub const OUT_OF_MEMORY: &str = "SERVER_ERROR out of memory storing object";
-pub const DELAYED_FLUSH: &str = "SERVER_ERROR flush_all with a delay is not supported: nothing was flushed";
+pub(crate) const UNKNOWN_COMMAND: &str = "ERROR";
+pub(crate) const AUTH_FAILURE: &str = "CLIENT_ERROR authentication failure";
+pub(crate) const UNAUTHENTICATED: &str = "CLIENT_ERROR unauthenticated";
+pub(crate) const BAD_FORMAT: &str = "CLIENT_ERROR bad command line format";
+pub(crate) const OUT_OF_MEMORY: &str = "SERVER_ERROR out of memory storing object";
+pub(crate) const DELAYED_FLUSH: &str =
+    "SERVER_ERROR flush_all with a delay is not supported: nothing was flushed";
 
 /// A parsed request: the commands to run, and how to format their replies.
 #[derive(Debug)]
-pub struct Request {
+pub(crate) struct Request {
     pub commands: Vec<Command>,
     pub form: Form,
     /// `noreply`, `q` in a meta command, or a quiet command of the binary protocol.
@@ -32,18 +33,18 @@ pub struct Request {
 
 /// The parts of a request's frame that its answer repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Frame {
+pub(crate) struct Frame {
     pub opcode: u8,
     /// Chosen by the client, to recognise the answer.
     pub opaque: u32,
 }
 
 /// Statistics: names and values.
-pub type Listed = Vec<(&'static str, String)>;
+pub(crate) type Listed = Vec<(&'static str, String)>;
 
 /// How to answer a request.
 #[derive(Debug)]
-pub enum Form {
+pub(crate) enum Form {
     /// This line. In the binary protocol it is always an error.
     Text(Cow<'static, str>),
     /// This error, if any. Then the connection is closed.
@@ -86,7 +87,7 @@ pub enum Form {
 
 /// How to answer a meta command.
 #[derive(Debug)]
-pub struct Meta {
+pub(crate) struct Meta {
     pub kind: Kind,
     pub key: Bytes,
     /// Whether the key is in base64, both in the request and in the reply.
@@ -97,7 +98,7 @@ pub struct Meta {
 }
 
 #[derive(Debug)]
-pub enum Kind {
+pub(crate) enum Kind {
     Get(Look),
     Set,
     Delete,
@@ -106,7 +107,7 @@ pub enum Kind {
 
 /// A flag that the reply contains after its code.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Echo {
+pub(crate) enum Echo {
     Opaque(Bytes),
     Key,
     Cas,
@@ -123,7 +124,7 @@ pub enum Echo {
 
 /// The statistics that a word counts for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Counted {
+pub(crate) enum Counted {
     Set,
     Cas,
     Delete,
@@ -131,7 +132,7 @@ pub enum Counted {
 }
 
 impl Request {
-    pub fn new(commands: Vec<Command>, form: Form) -> Request {
+    pub(crate) fn new(commands: Vec<Command>, form: Form) -> Request {
         Request {
             commands,
             form,
@@ -140,28 +141,28 @@ impl Request {
         }
     }
 
-    pub fn one(command: Memcached, form: Form) -> Request {
+    pub(crate) fn one(command: Memcached, form: Form) -> Request {
         Request::new(vec![run(command)], form)
     }
 
-    pub fn text(text: impl Into<Cow<'static, str>>) -> Request {
+    pub(crate) fn text(text: impl Into<Cow<'static, str>>) -> Request {
         Request::new(Vec::new(), Form::Text(text.into()))
     }
 
     /// The last request of a connection, with an error if `why` is given.
-    pub fn close(why: Option<&'static str>) -> Request {
+    pub(crate) fn close(why: Option<&'static str>) -> Request {
         Request::new(Vec::new(), Form::Close(why))
     }
 
-    pub fn quiet(self, quiet: bool) -> Request {
+    pub(crate) fn quiet(self, quiet: bool) -> Request {
         Request { quiet, ..self }
     }
 
-    pub fn framed(self, frame: Option<Frame>) -> Request {
+    pub(crate) fn framed(self, frame: Option<Frame>) -> Request {
         Request { frame, ..self }
     }
 
-    pub fn get(keys: Vec<Bytes>, cas: bool) -> Request {
+    pub(crate) fn get(keys: Vec<Bytes>, cas: bool) -> Request {
         let form = Form::Values {
             keys: keys.clone(),
             cas,
@@ -170,7 +171,7 @@ impl Request {
     }
 
     /// Reads items and gives them a new expiry, one after another.
-    pub fn get_and_touch(keys: Vec<Bytes>, exptime: i64, cas: bool) -> Request {
+    pub(crate) fn get_and_touch(keys: Vec<Bytes>, exptime: i64, cas: bool) -> Request {
         let look = |key: &Bytes| Look {
             key: key.clone(),
             touch: Some(exptime),
@@ -184,7 +185,7 @@ impl Request {
         Request::new(looks.collect(), Form::Touched { keys, cas })
     }
 
-    pub fn delete(key: Bytes, cas: Option<u64>) -> Request {
+    pub(crate) fn delete(key: Bytes, cas: Option<u64>) -> Request {
         let delete = Delete {
             key,
             cas,
@@ -194,13 +195,13 @@ impl Request {
         Request::one(Memcached::Delete(delete), Form::Word(Counted::Delete))
     }
 
-    pub fn count(delta: Delta) -> Request {
+    pub(crate) fn count(delta: Delta) -> Request {
         let decr = delta.decr;
         Request::one(Memcached::Delta(delta), Form::Number { decr })
     }
 
     /// `delay`: in seconds.
-    pub fn flush(delay: i64) -> Request {
+    pub(crate) fn flush(delay: i64) -> Request {
         if delay > 0 {
             return Request::text(DELAYED_FLUSH);
         }
@@ -209,16 +210,16 @@ impl Request {
 }
 
 /// Parses a number, or returns `None` if it is invalid.
-pub fn number<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
+pub(crate) fn number<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
     std::str::from_utf8(word).ok()?.parse().ok()
 }
 
-pub fn run(command: Memcached) -> Command {
+pub(crate) fn run(command: Memcached) -> Command {
     Command::Memcached(Box::new(command))
 }
 
 /// The command for a `mg` that has to write, as its read has shown.
-pub fn writing(look: &Look) -> Command {
+pub(crate) fn writing(look: &Look) -> Command {
     run(Memcached::Look(Look {
         writes: true,
         ..look.clone()

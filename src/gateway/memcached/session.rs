@@ -28,7 +28,7 @@ use quorate_machine::{Command, Touches, are_long};
 /// The usual size of the input buffer.
 const BUFFER_BYTES: usize = 16 << 10;
 
-pub struct Session {
+pub(crate) struct Session {
     pub(super) node: Node,
     pub(super) shared: Arc<Shared>,
     counters: Arc<Stats>,
@@ -91,7 +91,7 @@ impl Request {
 
 impl Session {
     #[must_use]
-    pub fn new(node: Node, shared: Arc<Shared>, counters: Arc<Stats>, client: Arc<Client>) -> Session {
+    pub(crate) fn new(node: Node, shared: Arc<Shared>, counters: Arc<Stats>, client: Arc<Client>) -> Session {
         client.note(|seen| seen.library.0 = Bytes::from_static(b"memcached"));
         let item_max = node.config().limits.memcached_item_bytes;
         let item_max = usize::try_from(item_max).unwrap_or(usize::MAX);
@@ -119,7 +119,7 @@ impl Session {
     ///
     /// # Errors
     /// Those of the socket.
-    pub async fn serve(self, mut stream: Stream) -> io::Result<()> {
+    pub(crate) async fn serve(self, mut stream: Stream) -> io::Result<()> {
         let counters = Arc::clone(&self.counters);
         counters.entered();
         let ended = self.serve_on(&mut stream).await;

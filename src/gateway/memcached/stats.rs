@@ -48,7 +48,7 @@ counters! {
 
 /// A node's counters.
 #[derive(Debug, Default)]
-pub struct Stats {
+pub(crate) struct Stats {
     counts: [AtomicU64; NAMES.len()],
     connections: AtomicU64,
     total: AtomicU64,

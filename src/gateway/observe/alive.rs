@@ -16,7 +16,7 @@ const BACK_AFTER: Duration = Duration::from_secs(5);
 
 /// The other nodes that were ever linked.
 #[derive(Debug, Default)]
-pub struct Alive {
+pub(crate) struct Alive {
     state: Mutex<State>,
 }
 
@@ -37,7 +37,7 @@ struct Seen {
 
 impl Alive {
     /// Notes which nodes are linked now, and returns those that are alive. To be called several times a second.
-    pub fn look(&self, linked: &[NodeId], now: Instant) -> BTreeSet<NodeId> {
+    pub(crate) fn look(&self, linked: &[NodeId], now: Instant) -> BTreeSet<NodeId> {
         let mut state = self.state.lock();
         let begun = *state.begun.get_or_insert(now);
         // A node that starts gets its links one after another.
@@ -66,7 +66,7 @@ impl Alive {
 
     /// Those of the linked nodes that are alive.
     #[must_use]
-    pub fn among(&self, linked: &[NodeId]) -> BTreeSet<NodeId> {
+    pub(crate) fn among(&self, linked: &[NodeId]) -> BTreeSet<NodeId> {
         let state = self.state.lock();
         let is_alive = |node: &NodeId| state.others.get(node).is_some_and(|seen| seen.is_alive);
         linked.iter().copied().filter(is_alive).collect()
@@ -74,7 +74,7 @@ impl Alive {
 
     /// How long ago a node's link was made or broke. Zero if there was none yet.
     #[must_use]
-    pub fn unchanged_for(&self, node: NodeId, now: Instant) -> Duration {
+    pub(crate) fn unchanged_for(&self, node: NodeId, now: Instant) -> Duration {
         let state = self.state.lock();
         let seen = state.others.get(&node);
         seen.map_or(Duration::ZERO, |seen| now - seen.since)

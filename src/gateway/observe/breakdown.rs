@@ -17,7 +17,7 @@ const BLUR_MS: u64 = 10;
 
 /// A step of a slow command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
+pub(crate) struct Part {
     pub name: String,
     pub node: NodeId,
     /// `None` for what happened at the command's gateway.
@@ -50,12 +50,12 @@ impl Part {
     }
 }
 
-pub fn int(number: u64) -> Reply {
+pub(crate) fn int(number: u64) -> Reply {
     Reply::Int(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
 /// What all nodes have told, by what it is about.
-pub struct Told<'a> {
+pub(crate) struct Told<'a> {
     me: NodeId,
     txns: BTreeMap<TxnId, Vec<&'a (NodeId, SlowStep)>>,
     reads: BTreeMap<GroupId, Vec<&'a (NodeId, SlowStep)>>,
@@ -63,7 +63,7 @@ pub struct Told<'a> {
 
 impl<'a> Told<'a> {
     /// `me` is the commands' gateway.
-    pub fn new(me: NodeId, steps: &'a [(NodeId, SlowStep)]) -> Told<'a> {
+    pub(crate) fn new(me: NodeId, steps: &'a [(NodeId, SlowStep)]) -> Told<'a> {
         let mut told = Told {
             me,
             txns: BTreeMap::new(),
@@ -79,7 +79,7 @@ impl<'a> Told<'a> {
     }
 
     /// The steps of a command that `took` so long and has ended `ago`, the longest first.
-    pub fn parts(&self, sent: &[Sent], took: Duration, ago: Duration) -> Vec<Part> {
+    pub(crate) fn parts(&self, sent: &[Sent], took: Duration, ago: Duration) -> Vec<Part> {
         let (mut parts, mut groups) = (Vec::new(), BTreeSet::new());
         for sent in sent {
             match sent {
@@ -118,7 +118,7 @@ impl<'a> Told<'a> {
 
 /// The longest steps in words.
 #[must_use]
-pub fn summary(parts: &[Part]) -> String {
+pub(crate) fn summary(parts: &[Part]) -> String {
     if parts.is_empty() {
         return "no slow step: the time was spent queued at the gateway or between nodes".into();
     }
@@ -134,7 +134,7 @@ pub fn summary(parts: &[Part]) -> String {
 
 /// The steps as an array of maps.
 #[must_use]
-pub fn listed(parts: &[Part]) -> Reply {
+pub(crate) fn listed(parts: &[Part]) -> Reply {
     Reply::Array(parts.iter().map(Part::fields).collect())
 }
 

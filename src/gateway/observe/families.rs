@@ -7,7 +7,7 @@ use quorate_base::measures::{Buckets, Count, nanos};
 
 /// The commands of one group.
 #[derive(Debug)]
-pub struct Family {
+pub(crate) struct Family {
     pub name: &'static str,
     /// How long clients have waited for each command. The number of these times is that of the calls.
     pub times: Buckets,
@@ -16,7 +16,7 @@ pub struct Family {
 }
 
 #[derive(Debug, Default)]
-pub struct Families {
+pub(crate) struct Families {
     /// For each command, the position of its family in `all`.
     of: Vec<usize>,
     all: Vec<Family>,
@@ -24,7 +24,7 @@ pub struct Families {
 
 impl Families {
     /// `groups`: the group of each command.
-    pub fn new(groups: impl Iterator<Item = &'static str>) -> Families {
+    pub(crate) fn new(groups: impl Iterator<Item = &'static str>) -> Families {
         let mut families = Families::default();
         for name in groups {
             let known = families.all.iter().position(|family| family.name == name);
@@ -41,7 +41,7 @@ impl Families {
     }
 
     /// Counts `calls` of the command at this place, each of which took `took`.
-    pub fn add(&self, place: usize, (calls, failed): (u64, u64), took: Duration) {
+    pub(crate) fn add(&self, place: usize, (calls, failed): (u64, u64), took: Duration) {
         let family = self.of.get(place).and_then(|&at| self.all.get(at));
         if let Some(family) = family {
             family.times.add(nanos(took), calls);
@@ -49,11 +49,11 @@ impl Families {
         }
     }
 
-    pub fn each(&self) -> impl Iterator<Item = &Family> {
+    pub(crate) fn each(&self) -> impl Iterator<Item = &Family> {
         self.all.iter()
     }
 
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         for family in &self.all {
             family.times.reset();
             family.failed.reset();

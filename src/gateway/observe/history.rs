@@ -23,7 +23,7 @@ const MICROS_MAX: u64 = 60_000_000;
 
 /// The figures of one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Point {
+pub(crate) struct Point {
     /// When the step ended, by the node's clock.
     pub at: Millis,
     /// Commands and error replies a second.
@@ -37,7 +37,7 @@ pub struct Point {
 }
 
 #[derive(Debug, Default)]
-pub struct History {
+pub(crate) struct History {
     /// Latencies since the last step ended. Created at the first command.
     recent: Mutex<Option<Histogram<u64>>>,
     steps: Mutex<Steps>,
@@ -52,7 +52,7 @@ struct Steps {
 
 impl History {
     /// Notes data commands that ran together and took so long.
-    pub fn took(&self, took: Duration, commands: usize) {
+    pub(crate) fn took(&self, took: Duration, commands: usize) {
         // If another thread is noting some, these are left out, which changes no percentile by much.
         let Some(mut recent) = self.recent.try_lock() else {
             return;
@@ -67,7 +67,7 @@ impl History {
     }
 
     /// Ends the step if it is time. To be called several times a second.
-    pub fn sample(&self, stats: &Stats, clients: &AtomicUsize, at: Millis) {
+    pub(crate) fn sample(&self, stats: &Stats, clients: &AtomicUsize, at: Millis) {
         let now = Instant::now();
         let mut steps = self.steps.lock();
         let due = steps.begun.is_none_or(|(begun, _)| now - begun >= STEP);
@@ -109,13 +109,13 @@ impl History {
 
     /// The last complete step.
     #[must_use]
-    pub fn last(&self) -> Option<Point> {
+    pub(crate) fn last(&self) -> Option<Point> {
         self.steps.lock().points.back().copied()
     }
 
     /// The steps of the last hour.
     #[must_use]
-    pub fn hour(&self) -> Vec<Point> {
+    pub(crate) fn hour(&self) -> Vec<Point> {
         self.steps.lock().points.iter().copied().collect()
     }
 }

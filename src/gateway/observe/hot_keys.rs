@@ -28,7 +28,7 @@ const SHOWN_MAX: usize = 10;
 
 /// A key that many commands use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct HotKey {
+pub(crate) struct HotKey {
     pub key: String,
     /// Percentage of this node's data commands that use it, and of those the percentage that may write it.
     pub share: u64,
@@ -36,7 +36,7 @@ pub struct HotKey {
 }
 
 #[derive(Debug, Default)]
-pub struct HotKeys {
+pub(crate) struct HotKeys {
     /// Commands so far.
     commands: AtomicU64,
     sketch: Mutex<Sketch>,
@@ -67,7 +67,7 @@ impl Counter {
 
 impl HotKeys {
     /// Looks at some of the commands that run together. `command` gives the one with an index, unless it was refused.
-    pub fn look<'a>(&self, count: usize, command: impl Fn(usize) -> Option<&'a Command>) {
+    pub(crate) fn look<'a>(&self, count: usize, command: impl Fn(usize) -> Option<&'a Command>) {
         let before = self.commands.fetch_add(count as u64, Ordering::Relaxed);
         let first = ONE_OF - 1 - (before % ONE_OF as u64) as usize;
         for at in (first..count).step_by(ONE_OF) {
@@ -81,13 +81,13 @@ impl HotKeys {
     }
 
     /// As [`HotKeys::look`], for commands of which none was refused.
-    pub fn look_at(&self, commands: &[Command]) {
+    pub(crate) fn look_at(&self, commands: &[Command]) {
         self.look(commands.len(), |at| commands.get(at));
     }
 
     /// The hot keys, the hottest first.
     #[must_use]
-    pub fn hottest(&self) -> Vec<HotKey> {
+    pub(crate) fn hottest(&self) -> Vec<HotKey> {
         self.sketch.lock().hottest(Instant::now())
     }
 }

@@ -15,7 +15,7 @@ use quorate_base::limits::LATENCY_SAMPLES_MAX;
 use quorate_base::{Millis, Reply};
 
 /// The event of a slow command.
-pub const COMMAND: &str = "command";
+pub(crate) const COMMAND: &str = "command";
 /// The event of a slow `fdatasync` on the journal, and that of a log entry that a majority took long to store.
 const SYNC: &str = "journal-sync";
 const COMMIT: &str = "commit";
@@ -29,7 +29,7 @@ struct Event {
 }
 
 #[derive(Debug, Default)]
-pub struct Latency {
+pub(crate) struct Latency {
     events: Mutex<BTreeMap<&'static str, Event>>,
 }
 
@@ -43,7 +43,7 @@ fn int(n: u64) -> Reply {
 
 impl Latency {
     /// Records that an event took long.
-    pub fn note(&self, event: &'static str, took: Duration, at: Millis) {
+    pub(crate) fn note(&self, event: &'static str, took: Duration, at: Millis) {
         let (second, millis) = (at / 1000, took.as_millis() as u64);
         let mut events = self.events.lock();
         let event = events.entry(event).or_default();
@@ -58,7 +58,7 @@ impl Latency {
     }
 
     /// Records the longest sync and the longest commit of a short time, if they took at least `threshold`.
-    pub fn note_log(&self, (sync, commit): (Duration, Duration), threshold: Duration, at: Millis) {
+    pub(crate) fn note_log(&self, (sync, commit): (Duration, Duration), threshold: Duration, at: Millis) {
         for (event, took) in [(SYNC, sync), (COMMIT, commit)] {
             if took >= threshold {
                 self.note(event, took, at);
@@ -153,7 +153,7 @@ impl Latency {
     }
 
     /// `LATENCY DOCTOR | GRAPH event | HISTORY event | LATEST | RESET [event …] | HISTOGRAM [command …] | HELP`.
-    pub fn command(&self, args: &[Bytes], stats: &Stats, threshold: Option<u64>) -> Reply {
+    pub(crate) fn command(&self, args: &[Bytes], stats: &Stats, threshold: Option<u64>) -> Reply {
         let sub = args[0].to_ascii_lowercase();
         match (sub.as_slice(), &args[1..]) {
             (b"help", []) => help::reply("latency"),

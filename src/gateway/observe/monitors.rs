@@ -22,7 +22,7 @@ const UNSEEN: &[&str] = &[
 ];
 
 #[derive(Default)]
-pub struct Monitors {
+pub(crate) struct Monitors {
     hub: PubSub,
     watching: AtomicUsize,
 }
@@ -30,28 +30,28 @@ pub struct Monitors {
 impl Monitors {
     /// Whether any client is monitoring. Costs one atomic load.
     #[must_use]
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.watching.load(Ordering::Relaxed) > 0
     }
 
-    pub fn begin(&self, id: u64) -> Listener {
+    pub(crate) fn begin(&self, id: u64) -> Listener {
         let mut listener = self.hub.listen(id);
         listener.subscribe(Kind::Channel, &Bytes::from_static(LINES));
         self.watching.fetch_add(1, Ordering::Relaxed);
         listener
     }
 
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.watching.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Shows nothing more to the clients that `may` refuses. Returns their ids; their connections have to be closed.
-    pub fn revoke(&self, may: impl Fn(u64) -> bool) -> BTreeSet<u64> {
+    pub(crate) fn revoke(&self, may: impl Fn(u64) -> bool) -> BTreeSet<u64> {
         self.hub.revoke(|id, _, _| may(id))
     }
 
     /// Sends a request to all monitoring clients.
-    pub fn tell(&self, now: Millis, (database, address): (u16, &str), request: &[Bytes]) {
+    pub(crate) fn tell(&self, now: Millis, (database, address): (u16, &str), request: &[Bytes]) {
         let unseen = |name: &Bytes| {
             UNSEEN
                 .iter()

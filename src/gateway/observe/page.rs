@@ -5,16 +5,16 @@ use std::fmt::{Display, Write};
 use quorate_base::measures::Counted;
 
 /// Its content type.
-pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 const NANOS: f64 = 1e9;
 
 /// The labels of a sample, as [`labels`] writes them. Empty: none.
-pub type Labels = String;
+pub(crate) type Labels = String;
 
 /// Writes labels, each with its value.
 #[must_use]
-pub fn labels(all: &[(&str, &str)]) -> Labels {
+pub(crate) fn labels(all: &[(&str, &str)]) -> Labels {
     let mut text = Labels::new();
     for (name, value) in all {
         let gap = if text.is_empty() { "" } else { "," };
@@ -30,7 +30,7 @@ pub fn labels(all: &[(&str, &str)]) -> Labels {
 
 /// The unit of a histogram's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unit {
+pub(crate) enum Unit {
     /// Numbers of things.
     Things,
     /// Nanoseconds, which are shown as seconds.
@@ -48,22 +48,22 @@ impl Unit {
 
 /// A page of metrics. Each name may be used once.
 #[derive(Debug, Default)]
-pub struct Page {
+pub(crate) struct Page {
     text: String,
 }
 
 impl Page {
     #[must_use]
-    pub fn into_text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         self.text
     }
 
     /// A value that goes up and down.
-    pub fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
+    pub(crate) fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
         self.gauges(name, help, [(Labels::new(), value)]);
     }
 
-    pub fn gauges<V: Display>(
+    pub(crate) fn gauges<V: Display>(
         &mut self,
         name: &str,
         help: &str,
@@ -73,11 +73,11 @@ impl Page {
     }
 
     /// A value that only goes up while the node runs. Its name ends in `_total`.
-    pub fn counter(&mut self, name: &str, help: &str, value: impl Display) {
+    pub(crate) fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         self.counters(name, help, [(Labels::new(), value)]);
     }
 
-    pub fn counters<V: Display>(
+    pub(crate) fn counters<V: Display>(
         &mut self,
         name: &str,
         help: &str,
@@ -87,11 +87,11 @@ impl Page {
         self.family(name, help, "counter", samples);
     }
 
-    pub fn histogram(&mut self, name: &str, help: &str, unit: Unit, counted: Counted) {
+    pub(crate) fn histogram(&mut self, name: &str, help: &str, unit: Unit, counted: Counted) {
         self.histograms(name, help, unit, [(Labels::new(), counted)]);
     }
 
-    pub fn histograms(
+    pub(crate) fn histograms(
         &mut self,
         name: &str,
         help: &str,

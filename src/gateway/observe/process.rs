@@ -12,7 +12,7 @@ const _: () = assert!(WORK_BYTES > 2 * JOURNAL_MEMORY_BYTES as u64);
 
 /// Sizes in bytes.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Memory {
+pub(crate) struct Memory {
     pub resident: u64,
     /// The largest resident size so far.
     pub peak: u64,
@@ -33,7 +33,7 @@ fn kilobytes(text: &str, name: &str) -> u64 {
 
 /// The memory of the process and the machine; zeros on systems without `/proc`.
 #[must_use]
-pub fn memory() -> Memory {
+pub(crate) fn memory() -> Memory {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     Memory {
@@ -48,7 +48,7 @@ pub fn memory() -> Memory {
 static AT_START: AtomicU64 = AtomicU64::new(0);
 
 /// Called when a node starts. Only the first call counts.
-pub fn starts() {
+pub(crate) fn starts() {
     let (now, order) = (memory().resident, Ordering::Relaxed);
     // Fails if another node has started before.
     let _ = AT_START.compare_exchange(0, now, order, order);
@@ -57,7 +57,7 @@ pub fn starts() {
 /// How much of the memory of the process is explained. mimalloc doesn't tell how much it has given out, so this is what the nodes know of:
 /// the program itself, keys, and [`WORK_BYTES`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Explained {
+pub(crate) struct Explained {
     /// The resident size before there was data.
     pub start: u64,
     /// With `start`. At most the memory that the process has.
@@ -68,7 +68,7 @@ pub struct Explained {
 impl Explained {
     /// `keys`: memory of the keys of each of the `nodes` in this process.
     #[must_use]
-    pub fn new(memory: Memory, keys: u64, nodes: u64) -> Explained {
+    pub(crate) fn new(memory: Memory, keys: u64, nodes: u64) -> Explained {
         Explained::since(AT_START.load(Ordering::Relaxed), memory, keys, nodes)
     }
 
@@ -85,7 +85,7 @@ impl Explained {
 
     /// Resident memory for each explained byte. Less than 1 only if the kernel has swapped some of it out.
     #[must_use]
-    pub fn ratio(&self) -> f64 {
+    pub(crate) fn ratio(&self) -> f64 {
         if self.bytes == 0 {
             return 1.0;
         }
@@ -94,14 +94,14 @@ impl Explained {
 
     /// Resident memory that isn't explained. Negative if some is swapped out.
     #[must_use]
-    pub fn rest(&self) -> i64 {
+    pub(crate) fn rest(&self) -> i64 {
         self.resident.cast_signed() - self.bytes.cast_signed()
     }
 }
 
 /// Processor time in seconds: spent in the kernel, and in the program.
 #[must_use]
-pub fn cpu() -> (f64, f64) {
+pub(crate) fn cpu() -> (f64, f64) {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The program's name stands in parentheses and may contain spaces.
     let rest = stat.rsplit(')').next().unwrap_or_default();
@@ -115,7 +115,7 @@ pub fn cpu() -> (f64, f64) {
 
 /// Formats a size as Redis does: `1.50M`.
 #[must_use]
-pub fn human(bytes: u64) -> String {
+pub(crate) fn human(bytes: u64) -> String {
     let units = ["B", "K", "M", "G", "T", "P"];
     let (mut size, mut unit) = (bytes as f64, 0);
     while size >= 1024.0 && unit + 1 < units.len() {

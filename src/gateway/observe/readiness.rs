@@ -3,7 +3,7 @@
 use quorate_cluster::Readiness;
 
 /// Formats in one line what keeps a node from being ready.
-pub fn in_words(readiness: &Readiness) -> String {
+pub(crate) fn in_words(readiness: &Readiness) -> String {
     let all = readiness.to_string();
     let all: Vec<&str> = all.lines().collect();
     if all.is_empty() {

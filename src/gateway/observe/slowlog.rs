@@ -36,7 +36,7 @@ struct Entry {
 }
 
 /// A slow request that has ended now.
-pub struct Slow<'a> {
+pub(crate) struct Slow<'a> {
     pub request: &'a [Bytes],
     /// How many others ran with it.
     pub others: usize,
@@ -49,7 +49,7 @@ pub struct Slow<'a> {
 }
 
 #[derive(Debug, Default)]
-pub struct Slowlog {
+pub(crate) struct Slowlog {
     inner: Mutex<Inner>,
 }
 
@@ -123,7 +123,7 @@ fn kept(request: &[Bytes], others: usize) -> Vec<Bytes> {
 ///
 /// # Errors
 /// The reply to anything else.
-pub fn count(args: &[Bytes]) -> Result<usize, Reply> {
+pub(crate) fn count(args: &[Bytes]) -> Result<usize, Reply> {
     let Some(count) = args.first() else {
         return Ok(10);
     };
@@ -136,7 +136,7 @@ pub fn count(args: &[Bytes]) -> Result<usize, Reply> {
 
 impl Slowlog {
     /// Adds an entry for a slow request, and keeps the newest `most` entries.
-    pub fn note(&self, slow: Slow<'_>, most: usize) {
+    pub(crate) fn note(&self, slow: Slow<'_>, most: usize) {
         let most = most.min(SLOWLOG_LEN_MAX);
         let mut inner = self.inner.lock();
         let entry = Entry {
@@ -156,7 +156,7 @@ impl Slowlog {
     }
 
     /// `SLOWLOG GET count`.
-    pub fn get(&self, count: usize) -> Reply {
+    pub(crate) fn get(&self, count: usize) -> Reply {
         let shown = |entry: &Entry| {
             Reply::Array(vec![
                 int(entry.id),
@@ -172,7 +172,7 @@ impl Slowlog {
     }
 
     /// `QUORATE SLOWLOG count`: a map for each entry, with at most so many `words` of its command.
-    pub fn explained(&self, count: usize, words: usize) -> Reply {
+    pub(crate) fn explained(&self, count: usize, words: usize) -> Reply {
         let shown = |entry: &Entry| {
             let summary = entry.parts.as_deref().map(breakdown::summary);
             let field = |name: &'static str, value| (Reply::bulk(name), value);
@@ -198,7 +198,7 @@ impl Slowlog {
     }
 
     /// What to ask the nodes for, and the id of the newest entry that it is for. `None` if there are no new entries.
-    pub fn unexplained(&self) -> Option<(u64, SlowRequests)> {
+    pub(crate) fn unexplained(&self) -> Option<(u64, SlowRequests)> {
         let inner = self.inner.lock();
         let newest = inner.entries.front().filter(|entry| entry.parts.is_none())?.id;
         let mut requests = SlowRequests::default();
@@ -217,7 +217,7 @@ impl Slowlog {
     }
 
     /// Stores what the nodes have told about the entries up to `newest`, and logs it. `me` is this node.
-    pub fn explain(&self, me: NodeId, newest: u64, steps: &[(NodeId, SlowStep)]) {
+    pub(crate) fn explain(&self, me: NodeId, newest: u64, steps: &[(NodeId, SlowStep)]) {
         let told = Told::new(me, steps);
         let mut inner = self.inner.lock();
         let asked = inner.entries.iter_mut().skip_while(|entry| entry.id > newest);
@@ -233,7 +233,7 @@ impl Slowlog {
     }
 
     /// `SLOWLOG GET [count] | LEN | RESET | HELP`.
-    pub fn command(&self, args: &[Bytes]) -> Reply {
+    pub(crate) fn command(&self, args: &[Bytes]) -> Reply {
         match (args[0].to_ascii_lowercase().as_slice(), &args[1..]) {
             (b"help", []) => help::reply("slowlog"),
             (b"reset", []) => {

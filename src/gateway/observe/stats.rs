@@ -21,7 +21,7 @@ use quorate_machine::commands::{self, COMMANDS, Spec};
 
 /// Samples of the counters from which [`Stats::rates`] are computed, and the time between two samples.
 const SAMPLES: usize = 16;
-pub const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+pub(crate) const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 
 /// Range of the latency histograms, in nanoseconds.
 const NANOS_MIN: u64 = 1_000;
@@ -29,17 +29,17 @@ const NANOS_MAX: u64 = 1_000_000_000;
 
 /// The index of a command's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StatsSlot(u16);
+pub(crate) struct StatsSlot(u16);
 
 impl StatsSlot {
     #[must_use]
-    pub fn of(spec: &'static Spec) -> StatsSlot {
+    pub(crate) fn of(spec: &'static Spec) -> StatsSlot {
         StatsSlot(commands::place(spec) as u16)
     }
 
     /// The place of a command that the gateway answers itself. Subcommands have their own places.
     #[must_use]
-    pub fn of_own(name: &'static str, args: &[Bytes]) -> StatsSlot {
+    pub(crate) fn of_own(name: &'static str, args: &[Bytes]) -> StatsSlot {
         if let Some(at) = table::subcommand(name, args.first()) {
             return StatsSlot((COMMANDS.len() + GATEWAY_COMMANDS.len() + at) as u16);
         }
@@ -52,7 +52,7 @@ impl StatsSlot {
 
     /// The place of a command without its subcommand.
     #[must_use]
-    pub fn named(name: &'static str) -> StatsSlot {
+    pub(crate) fn named(name: &'static str) -> StatsSlot {
         commands::find(name.as_bytes()).map_or_else(|| StatsSlot::of_own(name, &[]), StatsSlot::of)
     }
 
@@ -76,7 +76,7 @@ impl StatsSlot {
 
 /// Counters of one command.
 #[derive(Debug, Default)]
-pub struct Calls {
+pub(crate) struct Calls {
     count: AtomicU64,
     micros: AtomicU64,
     rejected: AtomicU64,
@@ -121,7 +121,7 @@ impl Calls {
 
 /// A copy of one command's counters.
 #[derive(Debug, Clone)]
-pub struct Shown {
+pub(crate) struct Shown {
     pub name: String,
     pub calls: u64,
     pub micros: u64,
@@ -131,7 +131,7 @@ pub struct Shown {
 
 /// All counters of a node. They only grow, until [`Stats::reset`].
 #[derive(Debug, Default)]
-pub struct Stats {
+pub(crate) struct Stats {
     by_command: Vec<Calls>,
     pub families: Families,
     errors: Mutex<BTreeMap<String, u64>>,
@@ -149,22 +149,22 @@ pub struct Stats {
 
 /// A counter.
 #[derive(Debug, Default)]
-pub struct Total(AtomicU64);
+pub(crate) struct Total(AtomicU64);
 
 impl Total {
-    pub fn add(&self, more: usize) {
+    pub(crate) fn add(&self, more: usize) {
         self.0.fetch_add(more as u64, Ordering::Relaxed);
     }
 
     #[must_use]
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 impl Stats {
     #[must_use]
-    pub fn new() -> Stats {
+    pub(crate) fn new() -> Stats {
         Stats {
             by_command: StatsSlot::all().map(|_| Calls::default()).collect(),
             families: Families::new(StatsSlot::groups()),
@@ -174,7 +174,7 @@ impl Stats {
 
     /// Counts commands that ran together, with their replies. `took` is the time for all of them. It is recorded as the latency of each
     /// command if `spread` is set, since the client waited that long, and divided among them as their execution time.
-    pub fn ran(&self, places: &[Option<StatsSlot>], replies: &[Reply], took: Duration, spread: bool) {
+    pub(crate) fn ran(&self, places: &[Option<StatsSlot>], replies: &[Reply], took: Duration, spread: bool) {
         let share = took.as_micros() as u64 / (places.len().max(1) as u64);
         let (mut at, count) = (0, places.len().min(replies.len()));
         while at < count {
@@ -196,14 +196,14 @@ impl Stats {
     }
 
     /// Counts a command that was refused before it could run.
-    pub fn rejected(&self, place: StatsSlot) {
+    pub(crate) fn rejected(&self, place: StatsSlot) {
         if let Some(of) = self.by_command.get(usize::from(place.0)) {
             of.rejected.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Counts an error reply by its code.
-    pub fn error(&self, text: &str) {
+    pub(crate) fn error(&self, text: &str) {
         self.error_replies.add(1);
         // The error of a script may begin with any text.
         let kind = text
@@ -220,13 +220,13 @@ impl Stats {
     }
 
     #[must_use]
-    pub fn errors(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn errors(&self) -> BTreeMap<String, u64> {
         self.errors.lock().clone()
     }
 
     /// The commands that have been called or refused.
     #[must_use]
-    pub fn commands(&self) -> Vec<Shown> {
+    pub(crate) fn commands(&self) -> Vec<Shown> {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let all = StatsSlot::all().zip(&self.by_command);
         let shown = all.map(|((_, name), of)| Shown {
@@ -240,7 +240,7 @@ impl Stats {
     }
 
     /// Applies `look` to the latencies, in nanoseconds, of each command that has any.
-    pub fn spreads<T>(&self, look: impl Fn(&Histogram<u32>) -> T) -> Vec<(String, T)> {
+    pub(crate) fn spreads<T>(&self, look: impl Fn(&Histogram<u32>) -> T) -> Vec<(String, T)> {
         let all = StatsSlot::all().zip(&self.by_command);
         let known = all.filter_map(|((_, name), of)| {
             let spread = of.spread.get()?.lock();
@@ -250,7 +250,7 @@ impl Stats {
     }
 
     /// Takes a sample of the counters. Called every [`SAMPLE_EVERY`].
-    pub fn sample(&self) {
+    pub(crate) fn sample(&self) {
         let mut samples = self.samples.lock();
         let now = [self.commands.get(), self.bytes_in.get(), self.bytes_out.get()];
         if samples.len() >= SAMPLES {
@@ -261,7 +261,7 @@ impl Stats {
 
     /// Recent commands, bytes received and bytes sent per second.
     #[must_use]
-    pub fn rates(&self) -> [u64; 3] {
+    pub(crate) fn rates(&self) -> [u64; 3] {
         let samples = self.samples.lock();
         let (Some((first, before)), Some((last, after))) = (samples.front(), samples.back()) else {
             return [0; 3];
@@ -271,7 +271,7 @@ impl Stats {
     }
 
     /// `CONFIG RESETSTAT`.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         // The lock prevents a sample while only some counters are reset.
         let mut samples = self.samples.lock();
         self.by_command.iter().for_each(Calls::reset);

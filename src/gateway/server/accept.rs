@@ -24,7 +24,7 @@ use quorate_host::{Listener, Stream};
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
-pub struct Accepting {
+pub(crate) struct Accepting {
     pub starting: Starting,
     pub shared: Arc<Shared>,
     /// The counters of all memcached clients.
@@ -34,7 +34,7 @@ pub struct Accepting {
 
 impl Accepting {
     /// Accepts connections until the node stops. Then it closes the port. `here` is the listener's address.
-    pub async fn accept(self, listener: Listener, here: SocketAddr, protocol: ClientProtocol) {
+    pub(crate) async fn accept(self, listener: Listener, here: SocketAddr, protocol: ClientProtocol) {
         let here = here.to_string();
         let mut failing = false;
         loop {

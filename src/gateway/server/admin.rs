@@ -223,7 +223,7 @@ impl Connected<IncomingStream<'_, Port>> for Visitor {
 }
 
 /// Serves the admin port until the runtime ends.
-pub async fn serve(listener: Listener, address: SocketAddr, starting: Starting, shared: Arc<Shared>) {
+pub(crate) async fn serve(listener: Listener, address: SocketAddr, starting: Starting, shared: Arc<Shared>) {
     let port = Port {
         listener,
         address,

@@ -20,7 +20,7 @@ under [peers], until all nodes have these lines:
   allow_unproven = true";
 
 /// Logs the warning, if there is one. The node must know the cluster's users.
-pub fn warn(node: &Node) {
+pub(crate) fn warn(node: &Node) {
     let asks = Accounts::of(&node.users().get()).ask_for_login();
     let config = node.config();
     let section = config.node(node.id()).ok();

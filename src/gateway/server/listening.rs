@@ -13,7 +13,7 @@ use quorate_host::look_up;
 ///
 /// # Errors
 /// A name has no IP address.
-pub async fn with_ip_addresses(config: Arc<Config>, id: NodeId) -> Result<Arc<Config>, ServerError> {
+pub(crate) async fn with_ip_addresses(config: Arc<Config>, id: NodeId) -> Result<Arc<Config>, ServerError> {
     let mut changed = Config::clone(&config);
     let Some(section) = changed.nodes.iter_mut().find(|node| node.id == id) else {
         return Ok(config);
@@ -43,7 +43,7 @@ fn is_hidden(name: &str, address: SocketAddr) -> bool {
 }
 
 /// The address in an error about listening, with a space before it. Empty if no IP address was found.
-pub fn shown(address: &SocketAddr, source: &io::Error) -> String {
+pub(crate) fn shown(address: &SocketAddr, source: &io::Error) -> String {
     if source.kind() == io::ErrorKind::NotFound {
         return String::new();
     }

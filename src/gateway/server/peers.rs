@@ -54,7 +54,7 @@ impl Away {
 }
 
 /// Logs changes until the runtime ends.
-pub async fn watch(node: Node) {
+pub(crate) async fn watch(node: Node) {
     let mut away = Away::default();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;

@@ -12,7 +12,7 @@ use quorate_cluster::Node;
 const BEAT: Duration = Duration::from_secs(1);
 
 /// Adds 1 to `pulse` about every second. Runs until the runtime ends.
-pub async fn run(node: Node, pulse: watch::Sender<u64>) {
+pub(crate) async fn run(node: Node, pulse: watch::Sender<u64>) {
     loop {
         for group in node.local_groups() {
             group.wait_until_free().await;

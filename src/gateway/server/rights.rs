@@ -12,7 +12,7 @@ use crate::shared::Shared;
 use quorate_cluster::{Kind, Node};
 
 /// Follows the users until the runtime ends. A change of them isn't acknowledged before this has seen it.
-pub async fn enforce(node: Node, shared: Arc<Shared>) {
+pub(crate) async fn enforce(node: Node, shared: Arc<Shared>) {
     let mut newer = node.users().watch();
     loop {
         let accounts = shared.doors.accounts(node.users());

@@ -40,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The protocol of a port's clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ClientProtocol {
+pub(crate) enum ClientProtocol {
     Redis,
     /// Redis's, for clients in cluster mode.
     RedisCluster,
@@ -49,7 +49,7 @@ pub enum ClientProtocol {
 
 /// The progress of a node's start. Cheap to clone.
 #[derive(Clone)]
-pub struct Starting {
+pub(crate) struct Starting {
     inner: Arc<Inner>,
 }
 
@@ -64,7 +64,7 @@ struct Inner {
 }
 
 impl Starting {
-    pub fn new() -> Starting {
+    pub(crate) fn new() -> Starting {
         let inner = Inner {
             begun: Instant::now(),
             links: Arc::default(),
@@ -78,47 +78,47 @@ impl Starting {
     }
 
     /// The node puts its links here while it joins, so that missing peers can be named.
-    pub fn joining(&self) -> Arc<OnceLock<Links>> {
+    pub(crate) fn joining(&self) -> Arc<OnceLock<Links>> {
         Arc::clone(&self.inner.links)
     }
 
     /// Called when the node has joined its cluster.
-    pub fn joined(&self, node: Node) {
+    pub(crate) fn joined(&self, node: Node) {
         // Can't fail: this is called once.
         let _ = self.inner.node.set(node);
     }
 
-    pub fn node(&self) -> Option<&Node> {
+    pub(crate) fn node(&self) -> Option<&Node> {
         self.inner.node.get()
     }
 
     /// Lets clients in. They stay served even if the cluster loses its quorum later.
-    pub fn open(&self) {
+    pub(crate) fn open(&self) {
         self.inner.open.send_replace(true);
     }
 
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         *self.inner.open.borrow()
     }
 
     /// Called when the node has caught up with all of its groups.
-    pub fn caught_up(&self) {
+    pub(crate) fn caught_up(&self) {
         self.inner.has_caught_up.store(true, Ordering::Relaxed);
     }
 
-    pub fn has_caught_up(&self) -> bool {
+    pub(crate) fn has_caught_up(&self) -> bool {
         self.inner.has_caught_up.load(Ordering::Relaxed)
     }
 
     /// Waits until the node is able to serve clients.
-    pub async fn ready(&self) {
+    pub(crate) async fn ready(&self) {
         while !self.node().is_some_and(|node| node.readiness().is_ready) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
     /// Whether the node can't serve clients before others have started.
-    pub fn needs_others(&self) -> bool {
+    pub(crate) fn needs_others(&self) -> bool {
         let is_missing_some = |links: &Links| !links.missing().is_empty();
         !self.is_open()
             && self.inner.begun.elapsed() >= SETTLED
@@ -129,7 +129,7 @@ impl Starting {
     }
 
     /// What the start waits for, in one line.
-    pub fn waits_for(&self) -> String {
+    pub(crate) fn waits_for(&self) -> String {
         if let Some(what) = self.node().and_then(Node::repair_waits_for) {
             return format!("after `quorate recover`, the node waits for {what}");
         }
@@ -153,7 +153,7 @@ impl Starting {
     }
 
     /// Logs what the start waits for whenever that changes, until clients are served. From then on, logs lost peers.
-    pub async fn log_progress(self) {
+    pub(crate) async fn log_progress(self) {
         let (mut told, mut open) = (String::new(), self.inner.open.subscribe());
         let mut next = HOLD_TIME;
         loop {
@@ -185,7 +185,11 @@ impl Starting {
     ///
     /// # Errors
     /// Those of the socket.
-    pub async fn admit(&self, stream: &mut Stream, protocol: ClientProtocol) -> io::Result<Option<Node>> {
+    pub(crate) async fn admit(
+        &self,
+        stream: &mut Stream,
+        protocol: ClientProtocol,
+    ) -> io::Result<Option<Node>> {
         let mut open = self.inner.open.subscribe();
         // Requests stay in the socket's buffer meanwhile.
         let held = open.wait_for(|&open| open);

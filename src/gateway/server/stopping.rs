@@ -24,7 +24,7 @@ const REPLICAS: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Stops a node that others outlive.
-pub async fn leave(starting: &Starting, shared: &Shared, node: &Node) {
+pub(crate) async fn leave(starting: &Starting, shared: &Shared, node: &Node) {
     shared.stopping.cancel();
     hand_over(node).await;
     // Before that, connections wait for the start and not for signals.
@@ -60,7 +60,7 @@ async fn hand_over(node: &Node) {
 
 /// Stops a node together with all others of its process. Clients stay connected until the runtime ends, so that requests in progress can
 /// still be answered.
-pub async fn stop(shared: &Shared, node: &Node) {
+pub(crate) async fn stop(shared: &Shared, node: &Node) {
     shared.stopping.cancel();
     let _ = timeout(REPLICAS, node.stop()).await;
 }

@@ -13,7 +13,7 @@ use quorate_config::NodeSection;
 
 /// Stack of each thread of a node's runtime, sized for scripts: Lua allows 200 nested calls through C functions such as `string.gsub`, of some
 /// 10 KiB each, and `cjson` handles tables that are nested 1,000 deep. Only the part that is used takes memory.
-pub const STACK_BYTES: usize = 16 << 20;
+pub(crate) const STACK_BYTES: usize = 16 << 20;
 
 thread_local! {
     /// The node that a thread of a runtime works for.
@@ -21,12 +21,12 @@ thread_local! {
 }
 
 /// The span that names a node in the log. It has the highest level, so that no filter by level hides it.
-pub fn speaker(node: NodeId) -> Span {
+pub(crate) fn speaker(node: NodeId) -> Span {
     tracing::error_span!("node", id = node)
 }
 
 /// The runtime for all of the node's tasks.
-pub fn runtime(options: &ServerOptions, speaker: &Span) -> io::Result<Runtime> {
+pub(crate) fn runtime(options: &ServerOptions, speaker: &Span) -> io::Result<Runtime> {
     // The start reports a node that is missing in the config.
     let threads = options.config.node(options.node).map_or(1, NodeSection::threads);
     let mut builder = if threads > 1 {

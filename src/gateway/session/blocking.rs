@@ -12,7 +12,7 @@ use quorate_machine::commands::{Need, Spec, Waits};
 use quorate_machine::{Command, Condition};
 
 /// A blocking command, and the keys that it waits for.
-pub struct Blocking {
+pub(crate) struct Blocking {
     pub place: StatsSlot,
     pub command: Command,
     pub waits: Waits,
@@ -23,7 +23,7 @@ pub struct Blocking {
 }
 
 impl Blocking {
-    pub fn of(spec: &'static Spec, command: &Command) -> Option<Blocking> {
+    pub(crate) fn of(spec: &'static Spec, command: &Command) -> Option<Blocking> {
         Some(Blocking {
             place: StatsSlot::of(spec),
             waits: command.waits()?,

@@ -28,7 +28,7 @@ const LONG: Duration = Duration::from_millis(100);
 impl Session {
     /// The session of a client at the port for cluster mode.
     #[must_use]
-    pub fn in_cluster_mode(mut self) -> Session {
+    pub(crate) fn in_cluster_mode(mut self) -> Session {
         self.state.in_cluster_mode = true;
         self.order.is_by_shard = true;
         self

@@ -13,7 +13,7 @@ use quorate_machine::commands::{Where, parse_i64};
 
 /// What a connection remembers between commands, except for `MULTI`.
 #[derive(Debug, Clone, Default)]
-pub struct ClientState {
+pub(crate) struct ClientState {
     pub id: u64,
     pub name: Bytes,
     pub library: (Bytes, Bytes),
@@ -31,7 +31,7 @@ pub struct ClientState {
 }
 
 /// The error for each command on data while [`ClientState::no_database`] is set.
-pub const NO_DATABASE: &str = "ERR this connection has no database, since its last SELECT was refused. Nothing was read or written. \
+pub(crate) const NO_DATABASE: &str = "ERR this connection has no database, since its last SELECT was refused. Nothing was read or written. \
                                Select a database that exists: the key `databases` of the config file tells how many there are";
 
 /// The reply to `HELLO` of a client that has to authenticate first.
@@ -49,7 +49,7 @@ fn kept(text: &Bytes) -> Result<Bytes, usize> {
 
 impl ClientState {
     /// Resets the state for `RESET`.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.name = Bytes::new();
         self.protocol = Protocol::Resp2;
         self.database = 0;
@@ -59,12 +59,12 @@ impl ClientState {
 
     /// How many databases the client can select, on a server with so many.
     #[must_use]
-    pub fn databases(&self, all: u16) -> u16 {
+    pub(crate) fn databases(&self, all: u16) -> u16 {
         if self.in_cluster_mode { 1 } else { all }
     }
 
     /// `SELECT index`, on a server with so many databases.
-    pub fn select(&mut self, index: &Bytes, databases: u16) -> Reply {
+    pub(crate) fn select(&mut self, index: &Bytes, databases: u16) -> Reply {
         let at = Where {
             database: self.database,
             databases: self.databases(databases),
@@ -96,7 +96,7 @@ impl ClientState {
     }
 
     /// `CLIENT ID | GETNAME | SETNAME name | SETINFO attribute value`. The caller has checked the number of arguments.
-    pub fn client(&mut self, args: &[Bytes]) -> Reply {
+    pub(crate) fn client(&mut self, args: &[Bytes]) -> Reply {
         match args[0].to_ascii_lowercase().as_slice() {
             b"id" => Reply::Int(i64::try_from(self.id).unwrap_or(i64::MAX)),
             b"getname" if self.name.is_empty() => Reply::Nil,
@@ -134,7 +134,7 @@ impl ClientState {
     }
 
     /// `HELLO [version [AUTH user password] [SETNAME name]]`. `log_in` gets the user and the password.
-    pub fn hello(
+    pub(crate) fn hello(
         &mut self,
         args: &[Bytes],
         log_in: impl Fn(&Bytes, &Bytes) -> Result<Login, Reply>,
@@ -194,7 +194,7 @@ impl ClientState {
 }
 
 /// Parses `ON` or `OFF`.
-pub fn switch(word: &[u8]) -> Option<bool> {
+pub(crate) fn switch(word: &[u8]) -> Option<bool> {
     let on = word.eq_ignore_ascii_case(b"on");
     (on || word.eq_ignore_ascii_case(b"off")).then_some(on)
 }

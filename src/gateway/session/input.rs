@@ -32,7 +32,7 @@ pub(super) struct Input {
 }
 
 impl Input {
-    pub fn new() -> Input {
+    pub(crate) fn new() -> Input {
         Input {
             reader: RequestReader::default(),
             buffer: BytesMut::with_capacity(BUFFER_BYTES),
@@ -45,7 +45,7 @@ impl Input {
 
     /// Makes room for the next read. Commands that were sent together and are cut at the end of the buffer would take two rounds to the
     /// disks instead of one.
-    pub fn make_room(&mut self) {
+    pub(crate) fn make_room(&mut self) {
         // A large request that has begun needs the room.
         if self.is_flooded && self.reader.missing(&self.buffer) + self.buffer.len() <= FLOOD_BYTES {
             self.is_flooded = false;
@@ -55,19 +55,19 @@ impl Input {
         self.buffer.reserve(room.max(self.reader.missing(&self.buffer)));
     }
 
-    pub fn note_read(&mut self, bytes: usize) {
+    pub(crate) fn note_read(&mut self, bytes: usize) {
         self.room = (2 * bytes).max(self.room - self.room / 4).min(BUFFER_BYTES);
     }
 
     /// Replaces the buffer by one of the usual size, so that a connection that waits takes little memory.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         let mut usual = BytesMut::with_capacity(BUFFER_BYTES.max(self.buffer.len()));
         usual.extend_from_slice(&self.buffer);
         self.buffer = usual;
     }
 
     /// After a read of `last` bytes, reads what else has arrived, without waiting. Returns the number of bytes.
-    pub fn read_rest(&mut self, stream: &mut (impl AsyncRead + Unpin), last: usize) -> usize {
+    pub(crate) fn read_rest(&mut self, stream: &mut (impl AsyncRead + Unpin), last: usize) -> usize {
         let before = self.buffer.len();
         if last < BUFFER_BYTES / 2 || before >= FLOOD_BYTES {
             return 0;
@@ -86,7 +86,7 @@ impl Input {
     }
 
     /// Moves complete requests to `requests`, up to the size of a burst. Returns the error if the next one is malformed.
-    pub fn take(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<String> {
+    pub(crate) fn take(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<String> {
         requests.shrink_to(REQUESTS_KEPT);
         let mut taken = 0;
         while requests.len() < BURST_COMMANDS_MAX && taken < BURST_BYTES_MAX {

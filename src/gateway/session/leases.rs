@@ -11,14 +11,14 @@ use quorate_machine::Command;
 use quorate_machine::commands::Spec;
 
 /// Dropping it releases the locks.
-pub struct Leases {
+pub(crate) struct Leases {
     node: Node,
     /// The commands that release the locks, the oldest first.
     releases: VecDeque<Command>,
 }
 
 impl Leases {
-    pub fn new(node: &Node) -> Leases {
+    pub(crate) fn new(node: &Node) -> Leases {
         Leases {
             node: node.clone(),
             releases: VecDeque::new(),
@@ -27,7 +27,7 @@ impl Leases {
 
     /// Notes a command that the connection is about to run, or to queue in `MULTI`. Whether it will get the lock doesn't matter: a release
     /// leaves other owners alone. Beyond the limits, the oldest locks are left to their leases.
-    pub fn note(&mut self, spec: &Spec, command: &Command) {
+    pub(crate) fn note(&mut self, spec: &Spec, command: &Command) {
         if spec.group != "lock" {
             return;
         }

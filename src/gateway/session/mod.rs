@@ -30,4 +30,4 @@ mod subscriptions;
 mod tracking;
 mod watch;
 
-pub use requests::Session;
+pub(crate) use requests::Session;

@@ -13,7 +13,7 @@ use quorate_machine::commands::{Flag, Spec, Where};
 
 /// A queued command.
 #[derive(Debug)]
-pub enum Queued {
+pub(crate) enum Queued {
     Data(Command),
     /// Couldn't be parsed. `EXEC` runs the other commands and replies this error, as in Redis.
     Failed(Reply),
@@ -24,7 +24,7 @@ pub enum Queued {
 /// The commands between `MULTI` and `EXEC`.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub struct Multi {
+pub(crate) struct Multi {
     /// With the commands' names.
     pub queue: Vec<(&'static str, Queued)>,
     /// `MULTI STRICT`: any error rolls everything back.
@@ -47,7 +47,7 @@ pub struct Multi {
 
 impl Multi {
     #[must_use]
-    pub fn new(strict: bool, state: &ClientState, large: Large) -> Multi {
+    pub(crate) fn new(strict: bool, state: &ClientState, large: Large) -> Multi {
         Multi {
             strict,
             database: state.database,
@@ -62,7 +62,12 @@ impl Multi {
     ///
     /// # Errors
     /// The queue is too large. This invalidates the transaction.
-    pub fn push(&mut self, name: &'static str, queued: Queued, request: &[Bytes]) -> Result<(), Reply> {
+    pub(crate) fn push(
+        &mut self,
+        name: &'static str,
+        queued: Queued,
+        request: &[Bytes],
+    ) -> Result<(), Reply> {
         self.bytes += match &queued {
             Queued::Data(command) => command.weight(),
             Queued::Failed(_) => 64,
@@ -92,7 +97,7 @@ impl Multi {
     ///
     /// # Errors
     /// As for [`Multi::push`]; also if the transaction would do something else here than in Redis.
-    pub fn push_data(
+    pub(crate) fn push_data(
         &mut self,
         spec: &'static Spec,
         command: Result<Command, Reply>,
@@ -119,12 +124,12 @@ impl Multi {
 
     /// The database that the next queued command will use.
     #[must_use]
-    pub fn database(&self) -> u16 {
+    pub(crate) fn database(&self) -> u16 {
         self.database
     }
 
     /// Notes a queued `SELECT`.
-    pub fn selects(&mut self, index: &[u8], databases: u16) {
+    pub(crate) fn selects(&mut self, index: &[u8], databases: u16) {
         let at = Where {
             database: self.database,
             databases,
@@ -136,7 +141,7 @@ impl Multi {
 
     /// Whether a queued command may write data, change functions or publish messages.
     #[must_use]
-    pub fn may_write(&self) -> bool {
+    pub(crate) fn may_write(&self) -> bool {
         self.queue.iter().any(|(name, queued)| match queued {
             Queued::Data(command) => command.is_write(),
             Queued::Own(request) if *name == "function" => !functions::only_looks(&request[1..]),
@@ -147,13 +152,13 @@ impl Multi {
 
     /// The estimated memory of the queue, in bytes.
     #[must_use]
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.bytes + self.queue.len() * TXN_COMMAND_BYTES
     }
 
     /// The number of queued commands.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }
 
@@ -161,7 +166,7 @@ impl Multi {
     ///
     /// # Errors
     /// There are arguments other than `STRICT`.
-    pub fn check(args: &[Bytes]) -> Result<(), Reply> {
+    pub(crate) fn check(args: &[Bytes]) -> Result<(), Reply> {
         match args {
             [] => Ok(()),
             [word] if word.eq_ignore_ascii_case(b"strict") => Ok(()),
@@ -170,7 +175,7 @@ impl Multi {
     }
 
     /// Invalidates the transaction, since a command was refused: `EXEC` will run nothing.
-    pub fn spoil(&mut self) {
+    pub(crate) fn spoil(&mut self) {
         self.spoilt = true;
         self.queue.clear();
         self.room = None;
@@ -182,12 +187,12 @@ impl Multi {
     }
 
     /// The node's memory that is reserved for the queue. The caller keeps it until the commands have run.
-    pub fn take_room(&mut self) -> Option<Room> {
+    pub(crate) fn take_room(&mut self) -> Option<Room> {
         self.room.take()
     }
 
     #[must_use]
-    pub fn is_spoilt(&self) -> bool {
+    pub(crate) fn is_spoilt(&self) -> bool {
         self.spoilt
     }
 }

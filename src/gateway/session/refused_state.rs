@@ -28,7 +28,7 @@ const NO_NUMBER: &str = "ERR the QUORATE ONCE before this command was refused. N
 /// Which commands were refused. That of `SELECT` is part of the [`ClientState`](super::client_state::ClientState), which a strict
 /// transaction rolls back.
 #[derive(Debug, Default)]
-pub struct RefusedState {
+pub(crate) struct RefusedState {
     login: bool,
     multi: bool,
     number: bool,
@@ -38,7 +38,7 @@ pub struct RefusedState {
 
 impl RefusedState {
     /// Whether commands on data may be refused.
-    pub fn holds_up_data(&self) -> bool {
+    pub(crate) fn holds_up_data(&self) -> bool {
         self.login || self.multi || self.number
     }
 }

@@ -37,7 +37,7 @@ const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// What a client wants from `SYNC`.
 #[derive(Debug, Clone, Default)]
-pub struct Replica {
+pub(crate) struct Replica {
     /// The client finds the end of the file by a mark, and needn't know its length.
     finds_mark: bool,
     /// The connection ends after the file.

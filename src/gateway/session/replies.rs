@@ -9,7 +9,7 @@ use quorate_base::Reply;
 use quorate_base::resp::{encode, header};
 
 /// All replies are suppressed (`CLIENT REPLY OFF`).
-pub const ALWAYS: u8 = u8::MAX;
+pub(crate) const ALWAYS: u8 = u8::MAX;
 
 impl Session {
     pub(super) async fn reply_to_all(&mut self, replies: Vec<Reply>) {

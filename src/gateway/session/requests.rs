@@ -24,7 +24,7 @@ use quorate_base::{Reply, RequestId};
 use quorate_cluster::{Listener, Node};
 use quorate_machine::{Command, Condition, commands};
 
-pub struct Session {
+pub(crate) struct Session {
     pub(super) node: Node,
     pub(super) shared: Arc<Shared>,
     /// The part of the state that other tasks see.
@@ -63,7 +63,7 @@ const NOT_IN_MULTI: &[&str] = &["psync", "save", "shutdown", "sync"];
 
 impl Session {
     #[must_use]
-    pub fn new(node: Node, shared: Arc<Shared>, id: u64, client: Arc<Client>) -> Session {
+    pub(crate) fn new(node: Node, shared: Arc<Shared>, id: u64, client: Arc<Client>) -> Session {
         let state = ClientState {
             id,
             login: Session::first_login(&node, &shared, &client),

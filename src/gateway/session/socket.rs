@@ -37,7 +37,7 @@ const AHEAD_BYTES: usize = 64 << 10;
 type Requests = VecDeque<Vec<Bytes>>;
 
 /// Why no further requests are run for now.
-pub enum Stop {
+pub(crate) enum Stop {
     /// The last request is a blocking command.
     Waits(Box<Blocking>),
     /// The next request must wait until `CLIENT PAUSE` is over.
@@ -58,7 +58,7 @@ impl Session {
     ///
     /// # Errors
     /// Errors of the socket.
-    pub async fn serve(mut self, mut stream: Stream) -> io::Result<()> {
+    pub(crate) async fn serve(mut self, mut stream: Stream) -> io::Result<()> {
         let mut input = Input::new();
         let mut requests = VecDeque::new();
         loop {

@@ -17,12 +17,12 @@ fn counted(kind: Kind) -> &'static [Kind] {
     if kind == Kind::ShardChannel { SHARD } else { PLAIN }
 }
 
-pub fn push(word: &'static str, parts: impl IntoIterator<Item = Reply>) -> Reply {
+pub(crate) fn push(word: &'static str, parts: impl IntoIterator<Item = Reply>) -> Reply {
     Reply::Push(std::iter::once(Reply::bulk(word)).chain(parts).collect())
 }
 
 /// The push message that a subscriber gets.
-pub fn shown(message: Message) -> Reply {
+pub(crate) fn shown(message: Message) -> Reply {
     let (channel, text) = (Reply::Bulk(message.channel), Reply::Bulk(message.message));
     match (message.pattern, message.kind) {
         (Some(pattern), _) => push("pmessage", [Reply::Bulk(pattern), channel, text]),

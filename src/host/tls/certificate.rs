@@ -33,7 +33,7 @@ impl From<ASN1Time> for Moment {
 
 impl Certificate {
     /// Reads a certificate in its binary form (DER). `None` if it is damaged.
-    pub fn read(der: &[u8]) -> Option<Certificate> {
+    pub(crate) fn read(der: &[u8]) -> Option<Certificate> {
         let (_, certificate) = parse_x509_certificate(der).ok()?;
         let name = certificate.subject().iter_common_name().next();
         let name = name.and_then(|name| name.as_str().ok()).map(String::from);

@@ -5,6 +5,7 @@ use std::io;
 use rustls::{AlertDescription, CertificateError, Error};
 
 /// Part of the texts about expired certificates, by which others recognise them.
+#[cfg_attr(not(feature = "server"), allow(unreachable_pub))]
 pub const EXPIRED: &str = "certificate has expired";
 
 /// The same error with a text for people, where the reason is a common one.

@@ -63,7 +63,7 @@ impl Own {
     ///
     /// # Errors
     /// One of them can't be used, or they don't belong together.
-    pub fn parse(file: &Path, text: &[u8], key_file: &Path, key: &[u8]) -> Result<Own, FileError> {
+    pub(crate) fn parse(file: &Path, text: &[u8], key_file: &Path, key: &[u8]) -> Result<Own, FileError> {
         let chain = certificates(file, text)?;
         #[cfg(feature = "server")]
         let certificate =

@@ -18,7 +18,7 @@ pub(super) struct OnlyNodes {
 }
 
 impl OnlyNodes {
-    pub fn new(chain: Arc<dyn ClientCertVerifier>, name: ServerName<'static>) -> OnlyNodes {
+    pub(crate) fn new(chain: Arc<dyn ClientCertVerifier>, name: ServerName<'static>) -> OnlyNodes {
         OnlyNodes { chain, name }
     }
 }

@@ -6,12 +6,12 @@ use crate::import::job::{Check, Existing, Failed, Job};
 use crate::import::source::{Size, Source};
 
 /// For each database, the keys of the source and their number in the cluster.
-pub struct Counts(BTreeMap<u16, (Size, u64)>);
+pub(crate) struct Counts(BTreeMap<u16, (Size, u64)>);
 
 impl Counts {
     /// Counts while the import's mark is in the cluster. `before` are the source's sizes at a moment whose changes are all in the cluster;
     /// since then, it may only have deleted keys. `written` are the databases that the import has written to.
-    pub async fn take(
+    pub(crate) async fn take(
         before: BTreeMap<u16, Size>,
         written: impl IntoIterator<Item = u16>,
         source: &mut Source,
@@ -38,7 +38,7 @@ impl Counts {
 
     /// # Errors
     /// The cluster has more keys or fewer than it can have.
-    pub fn check(&self, job: &Job<'_>) -> Result<(), Failed> {
+    pub(crate) fn check(&self, job: &Job<'_>) -> Result<(), Failed> {
         // A change that was left out may have made a key, or deleted one.
         if job.how.check == Check::None || job.lacks() {
             return Ok(());
@@ -56,7 +56,7 @@ impl Counts {
     }
 
     /// Says how many keys the databases have, and why the old server may have more.
-    pub fn tell(&self, job: &Job<'_>) {
+    pub(crate) fn tell(&self, job: &Job<'_>) {
         for (database, (Size { keys, .. }, here)) in &self.0 {
             let text = format!("database {database}: {here} keys in the cluster, {keys} at the old server");
             job.show.say(&text);

@@ -18,11 +18,11 @@ use super::rdb::{Dump, Entry, Item};
 use super::source::{Source, Walk};
 use super::target::{bytes, command, number};
 use crate::client::Frame;
-pub use counts::Counts;
+pub(crate) use counts::Counts;
 use values::{Answer, Held, ROUNDED_MS, are_same, is_hash};
 
 /// Keys in a sample, more or less.
-pub const SAMPLE: u64 = 10_000;
+pub(crate) const SAMPLE: u64 = 10_000;
 /// Keys that are asked for together.
 const PAGE_KEYS: usize = 100;
 const PAGE_BYTES: usize = 4 << 20;
@@ -31,13 +31,13 @@ const NAMED: usize = 20;
 
 /// Chooses the keys to compare: one of so many.
 #[derive(Debug, Clone, Copy)]
-pub struct Choice(u64);
+pub(crate) struct Choice(u64);
 
 impl Choice {
-    pub const ALL: Choice = Choice(1);
+    pub(crate) const ALL: Choice = Choice(1);
 
     /// `None`: the user wants no comparison.
-    pub fn of(keys: u64, job: &Job<'_>) -> Option<Choice> {
+    pub(crate) fn of(keys: u64, job: &Job<'_>) -> Option<Choice> {
         match job.how.check {
             Check::None => None,
             Check::Sample => Some(Choice(keys / SAMPLE + 1)),
@@ -45,20 +45,20 @@ impl Choice {
         }
     }
 
-    pub fn has(self, key: &[u8]) -> bool {
+    pub(crate) fn has(self, key: &[u8]) -> bool {
         xxh3_64(key).is_multiple_of(self.0)
     }
 }
 
 /// A key that isn't the same on both sides.
-pub struct Difference {
+pub(crate) struct Difference {
     pub name: (u16, Bytes),
     /// Whether it is a hash at a running source.
     pub is_hash: bool,
 }
 
 /// A comparison under way.
-pub struct Sample {
+pub(crate) struct Sample {
     choice: Choice,
     /// Keys that the source has listed.
     seen: u64,
@@ -69,7 +69,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    pub fn new(choice: Choice) -> Sample {
+    pub(crate) fn new(choice: Choice) -> Sample {
         Sample {
             choice,
             seen: 0,
@@ -106,7 +106,7 @@ impl Sample {
     }
 
     /// Compares the chosen ones among the source's next keys. Returns false if there are no more.
-    pub async fn compare_page(
+    pub(crate) async fn compare_page(
         &mut self,
         walk: &mut Walk,
         source: &mut Source,
@@ -123,7 +123,7 @@ impl Sample {
     }
 
     /// Compares keys with those of the source.
-    pub async fn compare_keys(
+    pub(crate) async fn compare_keys(
         &mut self,
         keys: impl IntoIterator<Item = (u16, Bytes)>,
         source: &mut Source,
@@ -166,7 +166,7 @@ impl Sample {
     }
 
     /// Takes back the comparison of differing keys for which there is a reason.
-    pub fn excuse(&mut self, mut has_reason: impl FnMut(&Difference) -> bool) {
+    pub(crate) fn excuse(&mut self, mut has_reason: impl FnMut(&Difference) -> bool) {
         let before = self.differ.len();
         self.differ.retain(|difference| !has_reason(difference));
         self.compared -= (before - self.differ.len()) as u64;
@@ -176,7 +176,7 @@ impl Sample {
     ///
     /// # Errors
     /// Keys differ, other than those that were left out.
-    pub fn tell(&self, whole: u64, job: &Job<'_>) -> Result<(), Failed> {
+    pub(crate) fn tell(&self, whole: u64, job: &Job<'_>) -> Result<(), Failed> {
         let left_out = job.left_out().told;
         let names = self
             .differ
@@ -247,7 +247,7 @@ impl Page {
 }
 
 /// Compares the cluster with the dumps that were imported, which have these sizes, and `whole` keys together.
-pub async fn with_files(files: &[(&Path, u64)], whole: u64, job: &Job<'_>) -> Result<(), Failed> {
+pub(crate) async fn with_files(files: &[(&Path, u64)], whole: u64, job: &Job<'_>) -> Result<(), Failed> {
     let Some(mut sample) = Sample::of(whole, job) else {
         return Ok(());
     };
@@ -293,7 +293,7 @@ async fn compare(entries: &[Entry], sample: &mut Sample, job: &Job<'_>) -> Resul
 }
 
 /// Compares the cluster with a source that nobody writes to.
-pub async fn with_source(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
+pub(crate) async fn with_source(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
     let mut walk = Walk::new(source).await?;
     let Some(mut sample) = Sample::of(walk.whole, job) else {
         return Ok(());
@@ -304,7 +304,11 @@ pub async fn with_source(source: &mut Source, job: &Job<'_>) -> Result<(), Faile
 }
 
 /// Says how many keys the databases have, here and `there`. Returns those that have fewer here.
-pub async fn sizes(job: &Job<'_>, databases: Vec<(u16, u64)>, there: &str) -> Result<Vec<u16>, Failed> {
+pub(crate) async fn sizes(
+    job: &Job<'_>,
+    databases: Vec<(u16, u64)>,
+    there: &str,
+) -> Result<Vec<u16>, Failed> {
     let mut fewer = Vec::new();
     for (database, imported) in databases {
         let here = job.target.size(database).await?;

@@ -10,21 +10,21 @@ use crate::machine::values::stream::{self, Id, Stream};
 use crate::machine::values::{Kind, hash, set, zset};
 
 /// By how much expiries may differ if the old server tells how much time is left, and not until when.
-pub const ROUNDED_MS: Millis = 2000;
+pub(crate) const ROUNDED_MS: Millis = 2000;
 
 /// What one side has replied for a key: the payload, empty if there is no such key, and when it expires; 0: never.
-pub type Answer = (Bytes, Millis);
+pub(crate) type Answer = (Bytes, Millis);
 
 /// What a key holds, and when it expires; 0: never.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Held {
+pub(crate) struct Held {
     items: Vec<Vec<u8>>,
     expires: Millis,
 }
 
 impl Held {
     /// Leaves out fields of hashes that expire about `now`: one side may have removed them already. Both sides need the same `now`.
-    pub fn new((payload, expires): &Answer, now: Millis) -> Held {
+    pub(crate) fn new((payload, expires): &Answer, now: Millis) -> Held {
         let items = match &payload[..] {
             [] => Vec::new(),
             payload => items(payload, now + ROUNDED_MS),
@@ -44,7 +44,7 @@ impl Held {
 }
 
 /// Whether both sides hold the same. A key that expires about `now` may be gone on one of them.
-pub fn are_same(one: &Answer, other: &Answer, now: Millis) -> bool {
+pub(crate) fn are_same(one: &Answer, other: &Answer, now: Millis) -> bool {
     let is_gone =
         |(payload, expires): &Answer| payload.is_empty() || (1..=now + ROUNDED_MS).contains(expires);
     let (held, other_held) = (Held::new(one, now), Held::new(other, now));
@@ -52,7 +52,7 @@ pub fn are_same(one: &Answer, other: &Answer, now: Millis) -> bool {
         || (is_gone(one) || held.items.is_empty()) && (is_gone(other) || other_held.items.is_empty())
 }
 
-pub fn is_hash(payload: &[u8]) -> bool {
+pub(crate) fn is_hash(payload: &[u8]) -> bool {
     rdb::load(payload).is_ok_and(|value| value.kind() == Some(Kind::Hash))
 }
 

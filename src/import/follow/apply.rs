@@ -74,9 +74,9 @@ impl Follower<'_> {
             return Err(Failed::Again(SLOTS_MOVE));
         } else if self.feeds.len() > 1 && deletes_all {
             return Err(Failed::Again(EMPTIED));
-        } else if self.job.how.existing == Existing::Keep && deletes_all {
+        } else if self.job.how.existing == Existing::Keep && changes().any(reaches_everything) {
             return Ok(Some(
-                "it would also delete keys that were in the cluster before".into(),
+                "it would also delete or move what was in the cluster before".into(),
             ));
         }
         for change in changes().filter(|change| change.is("FUNCTION")) {
@@ -90,13 +90,15 @@ impl Follower<'_> {
         }
         let databases: BTreeSet<u16> = changes().flat_map(Change::databases).collect();
         let room = self.make_room(&databases).await?;
-        let commands = self.commands(room.iter().chain(changes()));
+        let databases = &self.masters.databases | &databases;
+        let commands = self.commands(room.iter().chain(changes()), &databases);
         if !commands.is_empty() {
             let place = |&(offset, database)| Progress::Changes { offset, database };
             let masters = Masters {
                 each: applied.iter().map(place).collect(),
-                databases: &self.masters.databases | &databases,
-                prolongs_fields: self.masters.prolongs_fields || changes().any(prolongs_fields),
+                databases,
+                has_expiring_fields: self.masters.has_expiring_fields
+                    || changes().any(Change::lets_fields_expire),
             };
             let mark = Mark {
                 place: Progress::Masters(masters.clone()),
@@ -147,11 +149,23 @@ impl Follower<'_> {
         Ok(flushes)
     }
 
-    /// The commands of a transaction, which ends in database 0, where the mark is.
-    fn commands<'c>(&self, changes: impl Iterator<Item = &'c Change>) -> Vec<Vec<Bytes>> {
+    /// The commands of a transaction, which ends in database 0, where the mark is. `imported` are the databases that the source uses.
+    fn commands<'c>(
+        &self,
+        changes: impl Iterator<Item = &'c Change>,
+        imported: &BTreeSet<u16>,
+    ) -> Vec<Vec<Bytes>> {
         let select = |database: u16| command(&["SELECT", &database.to_string()]);
         let (mut all, mut selected) = (Vec::new(), 0);
         for change in changes.filter(|change| !change.is("FUNCTION")) {
+            if change.is("FLUSHALL") {
+                // The cluster's other databases stay.
+                for &database in imported {
+                    all.extend([select(database), command(&["FLUSHDB"])]);
+                    selected = database;
+                }
+                continue;
+            }
             if change.is("SWAPDB") {
                 // The mark must not go to the other database.
                 all.extend([select(0), command(&["DEL", mark::NAME])]);
@@ -260,16 +274,22 @@ fn named(change: &Change) -> String {
         .command
         .first()
         .map(|name| String::from_utf8_lossy(name).into_owned());
-    let key = change.command.get(1).map_or(&b""[..], |key| &key[..]);
+    let key = change
+        .keys()
+        .first()
+        .map(|&(_, key)| key)
+        .or(change.command.get(1));
+    let key = key.map_or(&b""[..], |key| &key[..]);
     format!("{} ({})", name.unwrap_or_default(), shown(change.database, key))
 }
-/// Whether a change may let a field of a hash live longer, and needs it to exist for that.
-fn prolongs_fields(change: &Change) -> bool {
-    let is_conditional = || {
+
+/// Whether a change deletes or moves more than the source has written.
+fn reaches_everything(change: &Change) -> bool {
+    let flushes = || {
         change
             .command
             .iter()
-            .any(|word| word.eq_ignore_ascii_case(b"FXX"))
+            .any(|word| word.eq_ignore_ascii_case(b"FLUSH"))
     };
-    change.is_any(&["HPEXPIREAT", "HPERSIST"]) || change.is("HSETEX") && is_conditional()
+    change.is_any(&["FLUSHALL", "FLUSHDB", "SWAPDB"]) || change.is("FUNCTION") && flushes()
 }

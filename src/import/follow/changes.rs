@@ -2,29 +2,37 @@
 
 use bytes::{Bytes, BytesMut};
 
+use crate::import::rdb::EXPIRING_HASHES;
 use crate::machine::commands::{check_arity, find, key_places};
 use crate::resp::{ProtocolError, RequestReader};
 
 /// A command for a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub(crate) struct Change {
     pub database: u16,
     pub command: Vec<Bytes>,
 }
 
 impl Change {
-    pub fn is(&self, name: &str) -> bool {
+    pub(crate) fn is(&self, name: &str) -> bool {
         self.command
             .first()
             .is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()))
     }
 
-    pub fn is_any(&self, names: &[&str]) -> bool {
+    pub(crate) fn is_any(&self, names: &[&str]) -> bool {
         names.iter().any(|name| self.is(name))
     }
 
+    /// Whether it may give fields of a hash an expiry.
+    pub(crate) fn lets_fields_expire(&self) -> bool {
+        let form = self.command.get(3).and_then(|payload| payload.first());
+        self.is_any(&["HPEXPIREAT", "HSETEX", "HGETEX"])
+            || self.is("RESTORE") && form.is_some_and(|form| EXPIRING_HASHES.contains(form))
+    }
+
     /// The databases that it writes to.
-    pub fn databases(&self) -> Vec<u16> {
+    pub(crate) fn databases(&self) -> Vec<u16> {
         let at = |place: usize| -> Option<u16> {
             std::str::from_utf8(self.command.get(place)?).ok()?.parse().ok()
         };
@@ -45,7 +53,7 @@ impl Change {
     }
 
     /// The keys that it names, in each of its databases.
-    pub fn keys(&self) -> Vec<(u16, &Bytes)> {
+    pub(crate) fn keys(&self) -> Vec<(u16, &Bytes)> {
         let Some((name, args)) = self.command.split_first() else {
             return Vec::new();
         };
@@ -59,7 +67,7 @@ impl Change {
 
 /// Changes that belong together: a transaction, or a single command. Empty for what changes nothing, such as `PING`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unit {
+pub(crate) struct Unit {
     pub changes: Vec<Change>,
     /// The server's offset after it, and the database that is selected there.
     pub end: u64,
@@ -67,14 +75,14 @@ pub struct Unit {
 }
 
 impl Unit {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let words = self.changes.iter().flat_map(|change| &change.command);
         words.map(Bytes::len).sum()
     }
 }
 
 #[derive(Default)]
-pub struct Changes {
+pub(crate) struct Changes {
     parser: RequestReader,
     buffer: BytesMut,
     /// The offset after all that was taken in.
@@ -86,7 +94,7 @@ pub struct Changes {
 
 impl Changes {
     /// Begins at an offset, where this database is selected.
-    pub fn new(offset: u64, database: u16) -> Changes {
+    pub(crate) fn new(offset: u64, database: u16) -> Changes {
         Changes {
             taken: offset,
             database,
@@ -95,17 +103,17 @@ impl Changes {
     }
 
     /// The offset of the bytes that are needed next.
-    pub fn taken(&self) -> u64 {
+    pub(crate) fn taken(&self) -> u64 {
         self.taken
     }
 
-    pub fn take(&mut self, bytes: &[u8]) {
+    pub(crate) fn take(&mut self, bytes: &[u8]) {
         self.taken += bytes.len() as u64;
         self.buffer.extend_from_slice(bytes);
     }
 
     /// The next complete unit.
-    pub fn unit(&mut self) -> Result<Option<Unit>, ProtocolError> {
+    pub(crate) fn unit(&mut self) -> Result<Option<Unit>, ProtocolError> {
         while let Some(command) = self.parser.next(&mut self.buffer)? {
             let change = Change {
                 database: self.database,

@@ -12,7 +12,7 @@ use crate::import::spool::Spool;
 /// Bytes that are read from the spool at once.
 const PART_BYTES: usize = 1 << 20;
 
-pub struct Feed<'a> {
+pub(crate) struct Feed<'a> {
     pub spool: &'a Spool,
     pub news: watch::Receiver<News>,
     changes: Changes,
@@ -21,7 +21,11 @@ pub struct Feed<'a> {
 }
 
 impl<'a> Feed<'a> {
-    pub fn new(spool: &'a Spool, news: watch::Receiver<News>, place: &Progress) -> Result<Feed<'a>, Failed> {
+    pub(crate) fn new(
+        spool: &'a Spool,
+        news: watch::Receiver<News>,
+        place: &Progress,
+    ) -> Result<Feed<'a>, Failed> {
         let &Progress::Changes { offset, database } = place else {
             return Err(Failed::told("the dump is not in the cluster yet"));
         };
@@ -34,7 +38,7 @@ impl<'a> Feed<'a> {
     }
 
     /// Whether all changes up to there are in the cluster. A server that has restarted counts in another history.
-    pub fn has_reached(&self, goal: &Position) -> bool {
+    pub(crate) fn has_reached(&self, goal: &Position) -> bool {
         let is_known = self
             .spool
             .received()
@@ -43,7 +47,7 @@ impl<'a> Feed<'a> {
     }
 
     /// The next changes, until they have so many commands or bytes.
-    pub fn units(&mut self, most_commands: usize, most_bytes: usize) -> Result<Vec<Unit>, Failed> {
+    pub(crate) fn units(&mut self, most_commands: usize, most_bytes: usize) -> Result<Vec<Unit>, Failed> {
         let (mut units, mut commands, mut bytes) = (Vec::new(), 0, 0);
         while commands < most_commands && bytes < most_bytes {
             let unit = self.changes.unit();

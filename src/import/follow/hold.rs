@@ -15,15 +15,17 @@ use crate::import::source::Source;
 use crate::import::target::{bytes, command, no_such_database, number};
 
 /// How far away the hold is: much longer than an import follows a server.
-pub const HELD_MS: Millis = 365 * 24 * 3_600_000;
+pub(crate) const HELD_MS: Millis = 365 * 24 * 3_600_000;
 /// Keys that are looked at together.
 const PAGE: &str = "1000";
 /// Rounds over all keys. A key can escape a round if the server renames it meanwhile.
 const ROUNDS: u32 = 5;
+/// What `PTTL` replies for a key that is absent or has expired.
+const NO_KEY: i64 = -2;
 
 /// Replaces the expiry that a command sets if it is before the hold. Servers before Redis 7 send times that count from now on; those are
 /// always replaced, since it isn't known when now was.
-pub fn hold(words: &mut Vec<Bytes>, held: Millis) {
+pub(crate) fn hold(words: &mut Vec<Bytes>, held: Millis) {
     let until = || Bytes::from(held.to_string());
     let is_early = |text: &Bytes, factor: Millis| {
         let at: Option<Millis> = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
@@ -92,7 +94,7 @@ fn scanned(page: &Frame) -> Option<(&Bytes, Vec<&Bytes>)> {
 }
 
 /// Gives keys their true expiry, page by page.
-pub struct Release {
+pub(crate) struct Release {
     held: Millis,
     database: u16,
     cursor: Bytes,
@@ -102,7 +104,7 @@ pub struct Release {
 }
 
 impl Release {
-    pub fn new(held: Millis) -> Release {
+    pub(crate) fn new(held: Millis) -> Release {
         Release {
             held,
             database: 0,
@@ -113,7 +115,7 @@ impl Release {
     }
 
     /// Looks at the next keys. Returns true when no key has the hold's expiry any more.
-    pub async fn page(
+    pub(crate) async fn page(
         &mut self,
         job: &Job<'_>,
         source: &mut Source,
@@ -131,7 +133,8 @@ impl Release {
         let page = client.command(&scan, false).await?;
         let (cursor, keys) =
             scanned(&page).ok_or_else(|| Failed::told("the cluster's reply to SCAN isn't a page of keys"))?;
-        let held = self.held_among(&keys, job).await?;
+        let mut held = self.held_among(&keys, job).await?;
+        held.retain(|name| !lapses.late.contains(name));
         self.found += held.len();
         release(held, job, source, lapses).await?;
         self.cursor = cursor.clone();
@@ -169,8 +172,10 @@ async fn release(
         let times = old.times_to_live(database, &batch.keys).await?;
         let now = job.now();
         for (key, left) in batch.keys.iter().zip(times) {
-            // A key without expiry or without a value there gets the change that made it so.
-            if let Ok(left) = u64::try_from(left) {
+            // A key without expiry there gets the change that made it so. For an expired one, a paused master or a replica sends none.
+            if left == NO_KEY {
+                lapses.late.insert((database, key.clone()));
+            } else if let Ok(left) = u64::try_from(left) {
                 lapses.expires(database, key, now + left, now);
                 set.push(command(&[
                     &b"PEXPIREAT"[..],

@@ -1,7 +1,7 @@
 //! Notices keys that may have expired in the cluster before a change for them arrived.
 //!
 //! Once keys have their true expiry, the cluster expires them by its own clock, while changes come with a delay. A session that is prolonged
-//! in its last moment would be lost. Such keys are copied anew at the switch.
+//! in its last moment would be lost. Such keys are copied again at the switch.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -17,7 +17,7 @@ const HORIZON_MS: Millis = 3_600_000;
 const SKEW_MS: Millis = 1000;
 
 #[derive(Default)]
-pub struct Lapses {
+pub(crate) struct Lapses {
     /// When keys expire in the cluster, by a hash of database and name.
     due: HashMap<u64, Millis>,
     /// Keys that may be wrong.
@@ -29,7 +29,7 @@ fn hash(database: u16, key: &[u8]) -> u64 {
 }
 
 impl Lapses {
-    pub fn expires(&mut self, database: u16, key: &[u8], at: Millis, now: Millis) {
+    pub(crate) fn expires(&mut self, database: u16, key: &[u8], at: Millis, now: Millis) {
         if at < now + HORIZON_MS {
             self.due.insert(hash(database, key), at);
         } else {
@@ -38,7 +38,7 @@ impl Lapses {
     }
 
     /// Notes a change that was applied no later than `now`.
-    pub fn applied(&mut self, change: &Change, now: Millis) {
+    pub(crate) fn applied(&mut self, change: &Change, now: Millis) {
         let keys = change.keys();
         if change.is_any(&["DEL", "UNLINK"]) {
             for (database, key) in keys {

@@ -22,7 +22,7 @@ use super::source::Source;
 use super::spool::Spool;
 use crate::client::Client;
 use feed::Feed;
-pub use hold::HELD_MS;
+pub(crate) use hold::HELD_MS;
 use lapses::Lapses;
 use switch::Changed;
 
@@ -31,7 +31,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// How long to wait for a master whose changes are needed. A failover takes 15 to 30 s with Redis's defaults.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-pub struct Follower<'a> {
+pub(crate) struct Follower<'a> {
     job: &'a Job<'a>,
     source: &'a mut Source,
     /// One for each master.
@@ -46,7 +46,7 @@ pub struct Follower<'a> {
 
 impl<'a> Follower<'a> {
     /// Goes on at the mark, which is at a place in the changes of each master.
-    pub async fn new(
+    pub(crate) async fn new(
         job: &'a Job<'_>,
         source: &'a mut Source,
         spools: impl Iterator<Item = (&'a Spool, watch::Receiver<News>)>,
@@ -71,7 +71,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Catches up, follows further if the user wants so, and completes the import.
-    pub async fn run(&mut self) -> Result<(), Failed> {
+    pub(crate) async fn run(&mut self) -> Result<(), Failed> {
         let job = self.job;
         job.unless_stopped(Box::pin(self.catch_up())).await?;
         if job.how.follow == Follow::UntilStopped {

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::changes::Change;
 use super::hold::Release;
 use super::{Follower, TICK, TIMEOUT};
-use crate::import::compare::{Choice, Counts, SAMPLE, Sample};
-use crate::import::job::{Check, Failed, Follow, Unit};
+use crate::import::compare::{Choice, Counts, Difference, SAMPLE, Sample};
+use crate::import::job::{Check, Existing, Failed, Follow, Unit};
 use crate::import::mark::Mark;
 use crate::import::source::Walk;
 use crate::import::{begin, scan};
@@ -25,7 +25,7 @@ const STILL_WRITTEN: &str = "clients still write to the old server";
 
 /// What has changed since the comparison began.
 #[derive(Default)]
-pub struct Changed {
+pub(crate) struct Changed {
     /// `None`: nothing is compared.
     choice: Option<Choice>,
     /// Chosen keys that were changed.
@@ -39,9 +39,12 @@ pub struct Changed {
 }
 
 impl Changed {
-    pub fn note(&mut self, change: &Change) {
+    pub(crate) fn note(&mut self, change: &Change) {
         self.writes += u64::from(!change.is_any(&["DEL", "UNLINK", "HDEL", "PUBLISH", "SPUBLISH"]));
         self.has_all |= change.is_any(&["FLUSHALL", "FLUSHDB", "SWAPDB"]);
+        if change.lets_fields_expire() {
+            (self.choice, self.most) = (Some(Choice::ALL), None);
+        }
         let has_room = self.most.is_none_or(|most| self.keys.len() < most);
         if let Some(choice) = self.choice.filter(|_| has_room) {
             let chosen = change.keys().into_iter().filter(|(_, key)| choice.has(key));
@@ -51,7 +54,33 @@ impl Changed {
     }
 }
 
+/// Keys that may be wrong although all changes were applied. All keys are then compared, and those of them that differ are copied again.
+#[derive(Clone, Copy)]
+struct Suspects {
+    /// Fields may have expired here before a change for their hash came.
+    hashes: bool,
+    /// With `--merge`, a change that creates a key at the source may have found one of the cluster's own.
+    all: bool,
+}
+
+impl Suspects {
+    fn any(self) -> bool {
+        self.hashes || self.all
+    }
+
+    fn include(self, difference: &Difference) -> bool {
+        self.all || self.hashes && difference.is_hash
+    }
+}
+
 impl Follower<'_> {
+    fn suspects(&self) -> Suspects {
+        Suspects {
+            hashes: self.masters.has_expiring_fields,
+            all: self.job.how.existing == Existing::Keep,
+        }
+    }
+
     /// Gives the keys their true expiry, and compares them.
     pub(super) async fn prepare(&mut self) -> Result<(), Failed> {
         // An import that fails before this can go on.
@@ -75,14 +104,14 @@ impl Follower<'_> {
     async fn compare(&mut self) -> Result<(), Failed> {
         let job = self.job;
         let mut walk = Walk::new(self.source).await?;
-        let Some(mut choice) = Choice::of(walk.whole, job) else {
+        let suspects = self.suspects();
+        let Some(choice) = suspects
+            .any()
+            .then_some(Choice::ALL)
+            .or(Choice::of(walk.whole, job))
+        else {
             return Ok(());
         };
-        // Fields have no hold, so any hash may have lost one.
-        let may_lack_fields = self.masters.prolongs_fields;
-        if may_lack_fields {
-            choice = Choice::ALL;
-        }
         self.catch_up().await?;
         (self.changed.choice, self.changed.has_all) = (Some(choice), false);
         let mut sample = Sample::new(choice);
@@ -91,10 +120,11 @@ impl Follower<'_> {
             self.keep_up().await?;
         }
         self.catch_up().await?;
+        let suspects = self.suspects();
         let (changed, late) = (&mut self.changed, &mut self.lapses.late);
         sample.excuse(|difference| {
             let name = &difference.name;
-            if may_lack_fields && difference.is_hash {
+            if suspects.include(difference) {
                 late.insert(name.clone());
             } else if changed.has_all {
                 changed.keys.insert(name.clone());
@@ -102,7 +132,7 @@ impl Follower<'_> {
             late.contains(name) || changed.keys.contains(name)
         });
         // Clients wait while the changed keys are compared.
-        changed.most = (job.how.check != Check::All).then_some(SAMPLE as usize);
+        changed.most = (job.how.check != Check::All && !suspects.any()).then_some(SAMPLE as usize);
         sample.tell(walk.whole, job)
     }
 
@@ -138,13 +168,20 @@ impl Follower<'_> {
         if self.changed.writes != writes {
             return Ok(None);
         }
-        let late = self.lapses.late.clone();
-        scan::copy(late.iter().cloned(), self.source, job).await?;
         let keys = std::mem::take(&mut self.changed.keys);
         let mut sample = Sample::new(Choice::ALL);
         sample
             .compare_keys(keys.iter().cloned(), self.source, job)
             .await?;
+        let (suspects, late) = (self.suspects(), &mut self.lapses.late);
+        sample.excuse(|difference| {
+            if suspects.include(difference) {
+                late.insert(difference.name.clone());
+            }
+            late.contains(&difference.name)
+        });
+        let copied = late.len();
+        scan::copy(late.iter().cloned(), self.source, job).await?;
         self.catch_up().await?;
         let written = self.masters.databases.clone();
         let counts = Counts::take(sizes?, written, self.source, job).await?;
@@ -154,12 +191,10 @@ impl Follower<'_> {
             self.changed.keys.extend(keys);
             return Ok(None);
         }
-        if !late.is_empty() {
-            let text = format!(
-                "copied {} keys anew that were changed close to an expiry",
-                late.len()
-            );
-            job.show.say(&text);
+        if copied > 0 {
+            job.show.say(&format!(
+                "copied {copied} keys again that the changes alone may have left wrong"
+            ));
         }
         if !keys.is_empty() {
             sample.excuse(|difference| self.changed.keys.contains(&difference.name));

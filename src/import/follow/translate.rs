@@ -10,7 +10,7 @@ use crate::machine::commands::message_id;
 type Words = Vec<Bytes>;
 
 /// The commands that have the effect of a change in the cluster.
-pub fn translated(change: &Change) -> Vec<Words> {
+pub(crate) fn translated(change: &Change) -> Vec<Words> {
     let mut words = change.command.clone();
     if change.is("XADD") {
         return add(&words).unwrap_or_else(|| vec![words]);

@@ -17,7 +17,7 @@ const EARLIEST: [u8; 8] = 1_u64.to_le_bytes();
 const LONG_NUMBER: u8 = 0x81;
 
 /// Why the cluster has no values of this type, if so.
-pub fn lacking(form: u8) -> Option<&'static str> {
+pub(crate) fn lacking(form: u8) -> Option<&'static str> {
     match form {
         MODULE => Some("a module of the old server has made it"),
         ARRAY => Some("it is an array, and the cluster has none"),
@@ -26,7 +26,7 @@ pub fn lacking(form: u8) -> Option<&'static str> {
 }
 
 /// The payload for a value that the cluster takes only in another form.
-pub fn converted(form: u8, stored: &[u8], is_valkey: bool) -> Option<Bytes> {
+pub(crate) fn converted(form: u8, stored: &[u8], is_valkey: bool) -> Option<Bytes> {
     let (form, stored) = match form {
         VALKEY_HASH if is_valkey => (form::HASH_METADATA, of_valkey_hash(stored)?),
         _ if is_valkey => return None,

@@ -10,7 +10,7 @@ use crate::machine::rdb::{self, trailer};
 pub(super) const BUFFER_BYTES: usize = 1 << 20;
 
 /// Most reads are of a few bytes. So they only move a place in the buffer, and the bytes before it are summed up and kept later.
-pub struct Input<R> {
+pub(crate) struct Input<R> {
     from: R,
     buffer: Vec<u8>,
     /// The place of the next byte in the buffer.
@@ -24,7 +24,7 @@ pub struct Input<R> {
 }
 
 /// An error that says what is wrong with the file.
-pub fn damaged(what: &str) -> io::Error {
+pub(crate) fn damaged(what: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, what)
 }
 
@@ -35,7 +35,7 @@ enum Prefix {
 }
 
 impl<R: Read> Input<R> {
-    pub fn new(from: R) -> Input<R> {
+    pub(crate) fn new(from: R) -> Input<R> {
         Input {
             from,
             buffer: Vec::new(),
@@ -47,17 +47,17 @@ impl<R: Read> Input<R> {
     }
 
     /// The position of the next byte.
-    pub fn position(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
         self.start + self.next as u64
     }
 
     /// The checksum of all bytes that were read. `None` after [`Input::stop_summing`].
-    pub fn sum(&self) -> Option<u64> {
+    pub(crate) fn sum(&self) -> Option<u64> {
         let (sum, summed) = self.sum?;
         Some(trailer::checksum(sum, &self.buffer[summed..self.next]))
     }
 
-    pub fn stop_summing(&mut self) {
+    pub(crate) fn stop_summing(&mut self) {
         self.sum = None;
     }
 
@@ -82,7 +82,7 @@ impl<R: Read> Input<R> {
         Ok(())
     }
 
-    pub fn skip(&mut self, mut count: u64) -> io::Result<()> {
+    pub(crate) fn skip(&mut self, mut count: u64) -> io::Result<()> {
         loop {
             let there = self.buffer.len() - self.next;
             let skipped = there.min(usize::try_from(count).unwrap_or(usize::MAX));
@@ -95,7 +95,7 @@ impl<R: Read> Input<R> {
         }
     }
 
-    pub fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+    pub(crate) fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         let mut all = [0; N];
         for byte in &mut all {
             *byte = self.byte()?;
@@ -103,7 +103,7 @@ impl<R: Read> Input<R> {
         Ok(all)
     }
 
-    pub fn byte(&mut self) -> io::Result<u8> {
+    pub(crate) fn byte(&mut self) -> io::Result<u8> {
         if self.next == self.buffer.len() {
             self.fill()?;
         }
@@ -112,7 +112,7 @@ impl<R: Read> Input<R> {
     }
 
     /// Reads up to `most` bytes; fewer if the file ends before.
-    pub fn rest(&mut self, most: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn rest(&mut self, most: usize) -> io::Result<Vec<u8>> {
         let mut rest = Vec::new();
         while rest.len() < most {
             match self.byte() {
@@ -139,14 +139,14 @@ impl<R: Read> Input<R> {
         })
     }
 
-    pub fn number(&mut self) -> io::Result<u64> {
+    pub(crate) fn number(&mut self) -> io::Result<u64> {
         match self.prefix()? {
             Prefix::Length(number) => Ok(number),
             Prefix::Special(_) => Err(damaged("there is a string where a number should be")),
         }
     }
 
-    pub fn skip_string(&mut self) -> io::Result<()> {
+    pub(crate) fn skip_string(&mut self) -> io::Result<()> {
         let length = match self.prefix()? {
             Prefix::Length(length) => length,
             Prefix::Special(0) => 1,
@@ -163,12 +163,12 @@ impl<R: Read> Input<R> {
     }
 
     /// Keeps what is read from now on.
-    pub fn keep(&mut self) {
+    pub(crate) fn keep(&mut self) {
         self.kept = Some((Vec::new(), self.next));
     }
 
     /// What was read since [`Input::keep`]. Beyond [`IMPORTED_BYTES_MAX`], parts are missing.
-    pub fn kept(&mut self) -> Cow<'_, [u8]> {
+    pub(crate) fn kept(&mut self) -> Cow<'_, [u8]> {
         let (mut earlier, from) = self.kept.take().unwrap_or((Vec::new(), self.next));
         let rest = &self.buffer[from..self.next];
         if earlier.is_empty() {
@@ -179,7 +179,7 @@ impl<R: Read> Input<R> {
     }
 
     /// Reads the name of a key in place of the last one.
-    pub fn name(&mut self, name: &mut Vec<u8>) -> io::Result<()> {
+    pub(crate) fn name(&mut self, name: &mut Vec<u8>) -> io::Result<()> {
         name.clear();
         // Nearly all names have a length of one byte.
         if let Some((&length, rest)) = self.buffer[self.next..].split_first()
@@ -203,7 +203,7 @@ impl<R: Read> Input<R> {
 
 impl<R: Read + Seek> Input<R> {
     /// Goes to a position that an earlier run has reached. There is no checksum from then on.
-    pub fn seek(&mut self, position: u64) -> io::Result<()> {
+    pub(crate) fn seek(&mut self, position: u64) -> io::Result<()> {
         self.from.seek(SeekFrom::Start(position))?;
         self.buffer.clear();
         (self.start, self.next, self.sum) = (position, 0, None);

@@ -13,6 +13,7 @@ mod values;
 
 use std::borrow::Cow;
 use std::io::{self, Read, Seek};
+pub(crate) use values::EXPIRING_HASHES;
 
 use bytes::Bytes;
 
@@ -28,18 +29,18 @@ const LENGTH_BYTES: u64 = 5;
 /// Codes in place of a value's type.
 mod code {
     /// In Valkey: slots that the server is taking over.
-    pub const ATTACHED: u8 = 243;
-    pub const SLOT_INFO: u8 = 244;
-    pub const LIBRARY: u8 = 245;
-    pub const MODULE_FACTS: u8 = 247;
-    pub const IDLE: u8 = 248;
-    pub const FREQUENCY: u8 = 249;
-    pub const FACT: u8 = 250;
-    pub const SIZES: u8 = 251;
-    pub const EXPIRES_MS: u8 = 252;
-    pub const EXPIRES: u8 = 253;
-    pub const DATABASE: u8 = 254;
-    pub const END: u8 = 255;
+    pub(crate) const ATTACHED: u8 = 243;
+    pub(crate) const SLOT_INFO: u8 = 244;
+    pub(crate) const LIBRARY: u8 = 245;
+    pub(crate) const MODULE_FACTS: u8 = 247;
+    pub(crate) const IDLE: u8 = 248;
+    pub(crate) const FREQUENCY: u8 = 249;
+    pub(crate) const FACT: u8 = 250;
+    pub(crate) const SIZES: u8 = 251;
+    pub(crate) const EXPIRES_MS: u8 = 252;
+    pub(crate) const EXPIRES: u8 = 253;
+    pub(crate) const DATABASE: u8 = 254;
+    pub(crate) const END: u8 = 255;
 }
 
 /// The first version of the format that ends with a checksum.
@@ -60,6 +61,8 @@ pub struct Facts {
     pub is_base: bool,
     /// A node of a Redis Cluster has written it. Those before Redis 7.4 and Valkey 8 don't say so.
     pub is_of_cluster: bool,
+    /// A hash has fields that expire.
+    pub has_expiring_fields: bool,
 }
 
 /// A key of a server that is imported.
@@ -262,6 +265,7 @@ impl<R: Read + Seek> Dump<R> {
                 }
                 code::END => return self.end().map(|()| Item::End),
                 form => {
+                    self.facts.has_expiring_fields |= EXPIRING_HASHES.contains(&form);
                     input.name(&mut self.name)?;
                     let begin = input.position();
                     if wanted(&self.name) {

@@ -7,15 +7,17 @@ use crate::machine::rdb::form;
 
 /// A value of a module, in a form that only the module can read.
 const MODULE_1: u8 = 6;
-pub const MODULE: u8 = 7;
+pub(crate) const MODULE: u8 = 7;
 const HASH_ZIPMAP: u8 = 9;
 /// Valkey's form for hashes with fields that expire.
-pub const VALKEY_HASH: u8 = 22;
+pub(crate) const VALKEY_HASH: u8 = 22;
 /// The forms for those in the release candidates of Redis 7.4.
-pub const EARLY_HASH_METADATA: u8 = 22;
-pub const EARLY_HASH_LISTPACK_EX: u8 = 23;
+pub(crate) const EARLY_HASH_METADATA: u8 = 22;
+pub(crate) const EARLY_HASH_LISTPACK_EX: u8 = 23;
+/// All forms of hashes with fields that expire.
+pub(crate) const EXPIRING_HASHES: std::ops::RangeInclusive<u8> = VALKEY_HASH..=form::HASH_LISTPACK_EX;
 /// An array of Redis 8.8.
-pub const ARRAY: u8 = 28;
+pub(crate) const ARRAY: u8 = 28;
 
 /// Scores that are stored in place of the length of a score's text.
 const SPECIAL_SCORES: u8 = 253;
@@ -49,7 +51,7 @@ fn strings<R: Read>(input: &mut Input<R>, count: usize) -> io::Result<()> {
 }
 
 /// Reads over a value, whose type code was read before.
-pub fn skip<R: Read>(input: &mut Input<R>, code: u8, is_valkey: bool) -> io::Result<()> {
+pub(crate) fn skip<R: Read>(input: &mut Input<R>, code: u8, is_valkey: bool) -> io::Result<()> {
     match code {
         form::STRING
         | form::LIST_ZIPLIST
@@ -130,7 +132,7 @@ fn array<R: Read>(input: &mut Input<R>) -> io::Result<()> {
 }
 
 /// What modules have attached to a key: for each, 4 bytes that name it, and its data.
-pub fn attached<R: Read>(input: &mut Input<R>) -> io::Result<()> {
+pub(crate) fn attached<R: Read>(input: &mut Input<R>) -> io::Result<()> {
     repeat(input, |input| {
         input.skip(4)?;
         module_data(input)
@@ -144,7 +146,7 @@ fn expiring_field<R: Read>(input: &mut Input<R>) -> io::Result<()> {
 }
 
 /// What a module has stored: the module's id, and then numbers and strings, each after a code for its type.
-pub fn module<R: Read>(input: &mut Input<R>) -> io::Result<()> {
+pub(crate) fn module<R: Read>(input: &mut Input<R>) -> io::Result<()> {
     input.number()?;
     module_data(input)
 }

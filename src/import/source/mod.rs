@@ -13,13 +13,14 @@ use redis_protocol::resp2::types::BytesFrame as Reply;
 use super::job::Failed;
 use super::target::command;
 use nodes::Node;
-pub use nodes::Slots;
+pub(crate) use nodes::Slots;
 use old::Info;
-pub use old::{Link, Old, Position, SILENCE, Server, Size};
-pub use walk::Walk;
+pub use old::Server;
+pub(crate) use old::{Link, Old, Position, SILENCE, Size};
+pub(crate) use walk::Walk;
 
 /// A key that moves is deleted at one master and made at another, and their changes don't tell which came first.
-pub const SLOTS_MOVE: &str = "slots of the Redis Cluster move, or have moved";
+pub(crate) const SLOTS_MOVE: &str = "slots of the Redis Cluster move, or have moved";
 
 /// Keys whose values are read together.
 const READ_KEYS: usize = 100;
@@ -34,21 +35,21 @@ enum Kind {
     Cluster(Vec<String>),
 }
 
-pub struct Master {
+pub(crate) struct Master {
     /// Its address changes with a failover.
     pub server: Server,
     pub old: Old,
     pub slots: Slots,
 }
 
-pub struct Source {
+pub(crate) struct Source {
     kind: Kind,
     /// In the order of their first slots.
     pub masters: Vec<Master>,
 }
 
 /// Keys that are read from one master together.
-pub struct Batch {
+pub(crate) struct Batch {
     pub master: usize,
     pub database: u16,
     pub keys: Vec<Bytes>,
@@ -63,7 +64,7 @@ impl Master {
 
 impl Source {
     /// Asks the server that the user has named. `master` chooses among those of a Sentinel.
-    pub async fn find(named: &Server, master: Option<&str>) -> Result<Source, Failed> {
+    pub(crate) async fn find(named: &Server, master: Option<&str>) -> Result<Source, Failed> {
         let (mut old, info) = greet(named).await?;
         let is_quorate = info.get("quorate_version").is_some();
         let (kind, masters) = match mode(&info) {
@@ -101,7 +102,7 @@ impl Source {
     }
 
     /// What the user is told about it, unless it is just the server that was named.
-    pub fn description(&self) -> Option<String> {
+    pub(crate) fn description(&self) -> Option<String> {
         let addresses: Vec<String> = self
             .masters
             .iter()
@@ -115,12 +116,12 @@ impl Source {
         }
     }
 
-    pub fn sends_changes(&self) -> bool {
+    pub(crate) fn sends_changes(&self) -> bool {
         !matches!(self.kind, Kind::Quorate)
     }
 
     /// Whether another server may take the place of a master that has ended.
-    pub fn fails_over(&self) -> bool {
+    pub(crate) fn fails_over(&self) -> bool {
         matches!(self.kind, Kind::Watched(..) | Kind::Cluster(_))
     }
 
@@ -128,7 +129,7 @@ impl Source {
     ///
     /// # Errors
     /// [`Failed::Again`] if slots move. Other errors may pass: not all masters have confirmed their slots.
-    pub async fn look_again(&mut self) -> Result<(), Failed> {
+    pub(crate) async fn look_again(&mut self) -> Result<(), Failed> {
         match &mut self.kind {
             Kind::Single | Kind::Quorate => Ok(()),
             Kind::Watched(sentinel, name) => {
@@ -140,7 +141,7 @@ impl Source {
     }
 
     /// The sizes of the databases that have keys, over all masters.
-    pub async fn sizes(&mut self) -> Result<BTreeMap<u16, Size>, Failed> {
+    pub(crate) async fn sizes(&mut self) -> Result<BTreeMap<u16, Size>, Failed> {
         let mut all: BTreeMap<u16, Size> = BTreeMap::new();
         for master in &mut self.masters {
             for (database, size) in master.old.sizes().await? {
@@ -153,7 +154,7 @@ impl Source {
     }
 
     /// Sorts keys by their masters and databases.
-    pub fn batches(&self, keys: impl IntoIterator<Item = (u16, Bytes)>) -> Vec<Batch> {
+    pub(crate) fn batches(&self, keys: impl IntoIterator<Item = (u16, Bytes)>) -> Vec<Batch> {
         let mut sorted: BTreeMap<(usize, u16), Vec<Bytes>> = BTreeMap::new();
         for (database, key) in keys {
             let master = self.masters.iter().position(|master| master.slots.has_key(&key));

@@ -4,10 +4,10 @@ use crate::base::slot::{SLOTS, slot_of_name};
 
 /// Ranges of slots with their first and last one, in order. None of them touches the next.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Slots(Vec<(u16, u16)>);
+pub(crate) struct Slots(Vec<(u16, u16)>);
 
 impl Slots {
-    pub fn all() -> Slots {
+    pub(crate) fn all() -> Slots {
         Slots(vec![(0, SLOTS - 1)])
     }
 
@@ -24,7 +24,7 @@ impl Slots {
     }
 
     /// Whether each slot is in exactly one of these.
-    pub fn are_complete<'a>(each: impl Iterator<Item = &'a Slots>) -> bool {
+    pub(crate) fn are_complete<'a>(each: impl Iterator<Item = &'a Slots>) -> bool {
         Slots::of(each.flat_map(|slots| slots.0.clone()).collect()).are_all()
     }
 
@@ -32,23 +32,23 @@ impl Slots {
         self.0 == [(0, SLOTS - 1)]
     }
 
-    pub fn first(&self) -> Option<u16> {
+    pub(crate) fn first(&self) -> Option<u16> {
         self.0.first().map(|range| range.0)
     }
 
-    pub fn has(&self, slot: u16) -> bool {
+    pub(crate) fn has(&self, slot: u16) -> bool {
         let at = self.0.partition_point(|range| range.1 < slot);
         self.0.get(at).is_some_and(|range| range.0 <= slot)
     }
 
-    pub fn has_key(&self, name: &[u8]) -> bool {
+    pub(crate) fn has_key(&self, name: &[u8]) -> bool {
         self.are_all() || self.has(slot_of_name(name))
     }
 }
 
 /// A node as some node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Node {
+pub(crate) struct Node {
     pub id: String,
     pub address: String,
     /// It is the one that has replied.
@@ -62,7 +62,7 @@ pub struct Node {
 }
 
 /// `asked` is the address that has replied. With `by_name`, a node's host name is preferred, since certificates usually have that.
-pub fn parse(text: &str, asked: &str, by_name: bool) -> Option<Vec<Node>> {
+pub(crate) fn parse(text: &str, asked: &str, by_name: bool) -> Option<Vec<Node>> {
     let lines = text.lines().filter(|line| !line.trim().is_empty());
     lines.map(|line| node(line, asked, by_name)).collect()
 }
@@ -110,7 +110,7 @@ fn node(line: &str, asked: &str, by_name: bool) -> Option<Node> {
 }
 
 /// `host:port`.
-pub fn joined(host: &str, port: &str) -> String {
+pub(crate) fn joined(host: &str, port: &str) -> String {
     if host.contains(':') {
         format!("[{host}]:{port}")
     } else {

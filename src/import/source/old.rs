@@ -23,7 +23,7 @@ const PORT: u16 = 6379;
 /// Time for a connection, and for replies.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// After this time without a byte a connection counts as broken, as for Redis's replicas. A server sends a PING every 10 s.
-pub const SILENCE: Duration = Duration::from_secs(60);
+pub(crate) const SILENCE: Duration = Duration::from_secs(60);
 
 /// Where the old server is, and how to log in there.
 #[derive(Clone)]
@@ -154,7 +154,7 @@ impl Server {
 }
 
 /// A connection.
-pub struct Link {
+pub(crate) struct Link {
     stream: Stream,
     address: String,
     /// What was received and not yet used.
@@ -162,7 +162,7 @@ pub struct Link {
 }
 
 impl Link {
-    pub async fn send(&mut self, requests: &[Vec<Bytes>]) -> io::Result<()> {
+    pub(crate) async fn send(&mut self, requests: &[Vec<Bytes>]) -> io::Result<()> {
         let mut out = Vec::new();
         for request in requests {
             out.extend_from_slice(format!("*{}\r\n", request.len()).as_bytes());
@@ -176,7 +176,7 @@ impl Link {
     }
 
     /// Waits for more input.
-    pub async fn receive(&mut self) -> io::Result<()> {
+    pub(crate) async fn receive(&mut self) -> io::Result<()> {
         self.input.reserve(64 << 10);
         match tokio::time::timeout(SILENCE, self.stream.read_buf(&mut self.input)).await?? {
             0 => Err(io::Error::new(
@@ -188,7 +188,7 @@ impl Link {
     }
 
     /// Sends requests together, and returns all replies.
-    pub async fn ask(&mut self, requests: &[Vec<Bytes>]) -> io::Result<Vec<Reply>> {
+    pub(crate) async fn ask(&mut self, requests: &[Vec<Bytes>]) -> io::Result<Vec<Reply>> {
         self.send(requests).await?;
         let mut replies = Vec::with_capacity(requests.len());
         while replies.len() < requests.len() {
@@ -202,7 +202,7 @@ impl Link {
     }
 
     /// The next line that isn't empty. A server sends empty ones while it prepares its dump.
-    pub async fn line(&mut self) -> io::Result<String> {
+    pub(crate) async fn line(&mut self) -> io::Result<String> {
         loop {
             let Some(end) = self.input.iter().position(|&byte| byte == b'\n') else {
                 self.receive().await?;
@@ -218,20 +218,20 @@ impl Link {
 }
 
 /// A connection for questions, which is opened again when it breaks.
-pub struct Old {
+pub(crate) struct Old {
     server: Server,
     link: Option<Link>,
 }
 
 impl Old {
-    pub fn new(server: &Server) -> Old {
+    pub(crate) fn new(server: &Server) -> Old {
         Old {
             server: server.clone(),
             link: None,
         }
     }
 
-    pub fn server(&self) -> &Server {
+    pub(crate) fn server(&self) -> &Server {
         &self.server
     }
 
@@ -248,7 +248,7 @@ impl Old {
     }
 
     /// Asks questions, which change nothing.
-    pub async fn ask(&mut self, requests: &[Vec<Bytes>]) -> io::Result<Vec<Reply>> {
+    pub(crate) async fn ask(&mut self, requests: &[Vec<Bytes>]) -> io::Result<Vec<Reply>> {
         let is_new = self.link.is_none();
         match self.try_to_ask(requests).await {
             Err(_) if !is_new => self.try_to_ask(requests).await,
@@ -257,7 +257,7 @@ impl Old {
     }
 
     /// Reads keys, with their expiry by the clock `now`. The payload of one that doesn't exist is empty.
-    pub async fn entries(
+    pub(crate) async fn entries(
         &mut self,
         database: u16,
         keys: &[Bytes],
@@ -294,7 +294,11 @@ impl Old {
     }
 
     /// Asks questions about a database.
-    pub async fn ask_in(&mut self, database: u16, requests: &[Vec<Bytes>]) -> Result<Vec<Reply>, Failed> {
+    pub(crate) async fn ask_in(
+        &mut self,
+        database: u16,
+        requests: &[Vec<Bytes>],
+    ) -> Result<Vec<Reply>, Failed> {
         let mut all = vec![command(&["SELECT", &database.to_string()])];
         all.extend_from_slice(requests);
         let mut replies = self.ask(&all).await?;
@@ -323,7 +327,7 @@ impl Old {
     }
 
     /// An id of the server's process. Cursors of `SCAN` mean nothing to another one.
-    pub async fn run(&mut self) -> io::Result<String> {
+    pub(crate) async fn run(&mut self) -> io::Result<String> {
         Ok(self
             .info("server")
             .await?
@@ -336,7 +340,7 @@ impl Old {
     ///
     /// # Errors
     /// Also if it is a replica that may lack changes of its master.
-    pub async fn position(&mut self) -> io::Result<Position> {
+    pub(crate) async fn position(&mut self) -> io::Result<Position> {
         let info = self.info("replication").await?;
         if info.get("master_link_status").is_some_and(|link| link != "up") {
             let why = "it is a replica without a connection to its master, so it may lack changes. Import from the master";
@@ -352,12 +356,12 @@ impl Old {
     }
 
     /// The databases that have keys.
-    pub async fn sizes(&mut self) -> io::Result<Vec<(u16, Size)>> {
+    pub(crate) async fn sizes(&mut self) -> io::Result<Vec<(u16, Size)>> {
         Ok(self.info("keyspace").await?.0.lines().filter_map(size).collect())
     }
 
     /// Whether a dump for a replica would stay on the disk of a server that otherwise saves nothing. False if the server doesn't tell.
-    pub async fn would_keep_dump(&mut self) -> io::Result<bool> {
+    pub(crate) async fn would_keep_dump(&mut self) -> io::Result<bool> {
         let names = ["repl-diskless-sync", "appendonly", "save", "rdb-del-sync-files"];
         let replies = self
             .ask(&names.map(|name| command(&["CONFIG", "GET", name])))
@@ -368,7 +372,7 @@ impl Old {
     }
 
     /// The milliseconds after which keys expire. Negative for keys that never do, or don't exist.
-    pub async fn times_to_live(&mut self, database: u16, keys: &[Bytes]) -> Result<Vec<i64>, Failed> {
+    pub(crate) async fn times_to_live(&mut self, database: u16, keys: &[Bytes]) -> Result<Vec<i64>, Failed> {
         let ask = |key: &Bytes| command(&[&b"PTTL"[..], &key[..]]);
         let asked: Vec<_> = keys.iter().map(ask).collect();
         let replies = self.ask_in(database, &asked).await?;
@@ -380,7 +384,7 @@ impl Old {
 pub(super) struct Info(String);
 
 impl Info {
-    pub fn get(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
         let mut lines = self.0.lines();
         lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
     }
@@ -388,7 +392,7 @@ impl Info {
 
 /// A place in a server's history. Servers before Redis 4 tell no ids, and some managed services nothing.
 #[derive(Debug, Clone)]
-pub struct Position {
+pub(crate) struct Position {
     id: Option<String>,
     /// The history's id before the last failover.
     earlier: Option<String>,
@@ -397,12 +401,12 @@ pub struct Position {
 
 impl Position {
     /// Whether the offset counts in this history.
-    pub fn is_in(&self, history: &str) -> bool {
+    pub(crate) fn is_in(&self, history: &str) -> bool {
         self.id.as_ref().is_none_or(|id| id == history)
     }
 
     /// Whether the server is known to have had this history.
-    pub fn continues(&self, history: &str) -> bool {
+    pub(crate) fn continues(&self, history: &str) -> bool {
         [&self.id, &self.earlier]
             .into_iter()
             .flatten()
@@ -412,7 +416,7 @@ impl Position {
 
 /// The keys of a database.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Size {
+pub(crate) struct Size {
     /// With those that have expired and aren't deleted yet.
     pub keys: u64,
     /// At least so many of them don't expire, neither as a whole nor field by field.

@@ -14,7 +14,7 @@ const PAGE: &str = "1000";
 /// The cursor of the first page. After the last one, it comes again.
 const FIRST: &str = "0";
 
-pub struct Walk {
+pub(crate) struct Walk {
     /// The masters and databases that aren't done.
     left: VecDeque<(usize, u16)>,
     cursor: String,
@@ -23,7 +23,7 @@ pub struct Walk {
 }
 
 impl Walk {
-    pub async fn new(source: &mut Source) -> Result<Walk, Failed> {
+    pub(crate) async fn new(source: &mut Source) -> Result<Walk, Failed> {
         let (mut left, mut whole) = (VecDeque::new(), 0);
         for (number, master) in source.masters.iter_mut().enumerate() {
             for (database, size) in master.old.sizes().await? {
@@ -36,7 +36,7 @@ impl Walk {
     }
 
     /// The databases that aren't done.
-    pub fn databases(&self) -> Vec<u16> {
+    pub(crate) fn databases(&self) -> Vec<u16> {
         let mut all: Vec<u16> = self.left.iter().map(|(_, database)| *database).collect();
         all.sort_unstable();
         all.dedup();
@@ -44,7 +44,7 @@ impl Walk {
     }
 
     /// Where the next page begins. `None` at the end.
-    pub fn place(&self) -> Option<Progress> {
+    pub(crate) fn place(&self) -> Option<Progress> {
         self.left.front().map(|&(master, database)| Progress::Scan {
             master,
             database,
@@ -53,7 +53,7 @@ impl Walk {
     }
 
     /// Goes to the place of an earlier walk over the same processes.
-    pub fn go_to(&mut self, place: &Progress) {
+    pub(crate) fn go_to(&mut self, place: &Progress) {
         if let Progress::Scan {
             master,
             database,
@@ -68,7 +68,7 @@ impl Walk {
     }
 
     /// The next keys, with their databases. `None` at the end.
-    pub async fn page(&mut self, source: &mut Source) -> Result<Option<Vec<(u16, Bytes)>>, Failed> {
+    pub(crate) async fn page(&mut self, source: &mut Source) -> Result<Option<Vec<(u16, Bytes)>>, Failed> {
         let Some(&(master, database)) = self.left.front() else {
             return Ok(None);
         };

@@ -28,7 +28,7 @@ impl<'a> Args<'a> {
 
     /// Makes scans use the cursors of the first release.
     #[must_use]
-    pub fn with_long_cursors(mut self) -> Args<'a> {
+    pub(crate) fn with_long_cursors(mut self) -> Args<'a> {
         self.cursors = Cursor::Long;
         self
     }
@@ -85,7 +85,7 @@ impl<'a> Args<'a> {
     }
 }
 
-pub fn wrong_arity(name: &str) -> Reply {
+pub(crate) fn wrong_arity(name: &str) -> Reply {
     Reply::err(format!("ERR wrong number of arguments for '{name}' command"))
 }
 
@@ -103,7 +103,7 @@ pub fn shown(name: &[u8]) -> Cow<'_, str> {
 
 /// Reads the name of a subcommand and checks its number of arguments. `known` has names and arities. Returns the name
 /// in lower case and as it was given.
-pub fn subcommand(a: &mut Args<'_>, known: &[(&str, i64)]) -> Result<(String, Bytes), Reply> {
+pub(crate) fn subcommand(a: &mut Args<'_>, known: &[(&str, i64)]) -> Result<(String, Bytes), Reply> {
     let given = a.next()?.clone();
     let word = String::from_utf8_lossy(&given).to_ascii_lowercase();
     let Some((_, arity)) = known.iter().find(|(name, _)| *name == word) else {

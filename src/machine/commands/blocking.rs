@@ -68,7 +68,7 @@ impl Need {
     /// How many commands with this need could now run one after another, each of which would pop at least one element
     /// or get an error.
     #[must_use]
-    pub fn served_by(&self, value: Option<&Value>, now: Millis) -> usize {
+    pub(crate) fn served_by(&self, value: Option<&Value>, now: Millis) -> usize {
         match self {
             Need::Turn => 1,
             Need::Lock(_) => usize::from(value.is_none()),
@@ -110,7 +110,7 @@ pub struct Waits {
 }
 
 /// Determines what a command would wait for, from its arguments. `None` if it doesn't block with these, or they are wrong.
-pub type Waiting = fn(&[Bytes]) -> Option<Waits>;
+pub(crate) type Waiting = fn(&[Bytes]) -> Option<Waits>;
 
 impl Command {
     /// What the command waits for if it finds nothing; `None` if it doesn't block.
@@ -207,19 +207,19 @@ fn waits_for(keys: &[Bytes], need: &Need, timeout_text: &[u8]) -> Option<Waits> 
 }
 
 /// `key [key …] timeout`
-pub fn lists_then_timeout(args: &[Bytes]) -> Option<Waits> {
+pub(crate) fn lists_then_timeout(args: &[Bytes]) -> Option<Waits> {
     let (timeout, keys) = args.split_last()?;
     waits_for(keys, &Need::List, timeout)
 }
 
 /// `key [key …] timeout`
-pub fn sorted_sets_then_timeout(args: &[Bytes]) -> Option<Waits> {
+pub(crate) fn sorted_sets_then_timeout(args: &[Bytes]) -> Option<Waits> {
     let (timeout, keys) = args.split_last()?;
     waits_for(keys, &Need::SortedSet, timeout)
 }
 
 /// `source destination … timeout`; only the source is waited for.
-pub fn source_then_timeout(args: &[Bytes]) -> Option<Waits> {
+pub(crate) fn source_then_timeout(args: &[Bytes]) -> Option<Waits> {
     waits_for(args.get(..1)?, &Need::List, args.last()?)
 }
 
@@ -231,12 +231,12 @@ fn counted_keys(args: &[Bytes], need: &Need) -> Option<Waits> {
 }
 
 /// `timeout numkeys key [key …] …`
-pub fn timeout_then_lists(args: &[Bytes]) -> Option<Waits> {
+pub(crate) fn timeout_then_lists(args: &[Bytes]) -> Option<Waits> {
     counted_keys(args, &Need::List)
 }
 
 /// `timeout numkeys key [key …] …`
-pub fn timeout_then_sorted_sets(args: &[Bytes]) -> Option<Waits> {
+pub(crate) fn timeout_then_sorted_sets(args: &[Bytes]) -> Option<Waits> {
     counted_keys(args, &Need::SortedSet)
 }
 
@@ -261,27 +261,27 @@ fn pop_first(view: View<'_, '_>, a: &mut Args<'_>, end: lists::End) -> Done {
     Ok(Reply::NilArray)
 }
 
-pub fn blpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn blpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop_first(view, a, lists::End::Left)
 }
 
-pub fn brpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn brpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop_first(view, a, lists::End::Right)
 }
 
-pub fn blmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn blmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (until, wanted) = (a.next()?, lists::popping(a)?);
     timeout(until)?;
     lists::pop_first(view, wanted)
 }
 
-pub fn blmove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn blmove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (from, to, out, into) = (a.key()?, a.key()?, lists::end(a)?, lists::end(a)?);
     timeout(a.next()?)?;
     lists::shift(view, &from, &to, out, into)
 }
 
-pub fn brpoplpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn brpoplpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (from, to) = (a.key()?, a.key()?);
     timeout(a.next()?)?;
     lists::shift(view, &from, &to, lists::End::Right, lists::End::Left)
@@ -297,15 +297,15 @@ fn pop_score(view: View<'_, '_>, a: &mut Args<'_>, from_top: bool) -> Done {
     Ok(Reply::NilArray)
 }
 
-pub fn bzpopmin(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn bzpopmin(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop_score(view, a, false)
 }
 
-pub fn bzpopmax(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn bzpopmax(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop_score(view, a, true)
 }
 
-pub fn bzmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn bzmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (until, wanted) = (a.next()?, zsets::popping(a)?);
     timeout(until)?;
     zsets::pop_first(view, wanted)

@@ -19,7 +19,7 @@ use quorate_base::Reply;
 use quorate_base::database::split;
 
 /// The function that executes a command of the table.
-pub type Run = fn(&mut Overlay<'_>, &mut Args<'_>) -> Done;
+pub(crate) type Run = fn(&mut Overlay<'_>, &mut Args<'_>) -> Done;
 
 #[derive(Debug, Clone)]
 pub struct Call {
@@ -49,7 +49,7 @@ impl Call {
 
     /// The key with this name, as replies have it.
     #[must_use]
-    pub fn key_named(&self, name: &[u8]) -> Option<&Bytes> {
+    pub(crate) fn key_named(&self, name: &[u8]) -> Option<&Bytes> {
         self.keys().into_iter().find(|key| split(key).1 == name)
     }
 

@@ -22,7 +22,7 @@ struct Options {
     absolute: bool,
 }
 
-pub fn dump(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn dump(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let Some((value, _)) = view.get(&key) else {
         return Ok(Reply::Nil);
@@ -30,7 +30,7 @@ pub fn dump(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     rdb::dump(value).map(Reply::bulk).map_err(refusal)
 }
 
-pub fn restore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn restore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, ttl, payload) = (a.key()?, a.next()?, a.next()?);
     let options = options(a)?;
     if !options.replace && view.contains(&key) {
@@ -48,7 +48,7 @@ pub fn restore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `MRESTORE key unix-time-milliseconds payload [key …]`: as `RESTORE … REPLACE ABSTTL` for each key. After an error, none is written.
-pub fn mrestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn mrestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if !a.remaining().is_multiple_of(3) {
         return Err(wrong_arity(a.name()));
     }

@@ -30,7 +30,7 @@ impl SlotScan {
     }
 }
 
-pub fn scan_slots(view: &Overlay<'_>, scan: &SlotScan) -> Reply {
+pub(crate) fn scan_slots(view: &Overlay<'_>, scan: &SlotScan) -> Reply {
     let shards = u64::from(scan.shards.max(1));
     let slots = u64::from(SLOTS);
     let mut found = Vec::new();
@@ -61,7 +61,7 @@ pub fn scan_slots(view: &Overlay<'_>, scan: &SlotScan) -> Reply {
 }
 
 /// `RANDOMKEY` of the first release: a random key of the first slot that has any, from a random slot on.
-pub fn first_key(view: &Overlay<'_>) -> Reply {
+pub(crate) fn first_key(view: &Overlay<'_>) -> Reply {
     let start = (view.seed % u64::from(SLOTS)) as u16;
     let slots = (start..SLOTS).chain(0..start);
     for slot in slots {

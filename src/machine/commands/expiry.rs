@@ -60,7 +60,12 @@ impl ExpireWhen {
     ///
     /// # Errors
     /// Those of `parse`, and for zero and negative times.
-    pub fn parse_positive(text: &[u8], seconds: bool, absolute: bool, command: &str) -> Result<Self, Reply> {
+    pub(crate) fn parse_positive(
+        text: &[u8],
+        seconds: bool,
+        absolute: bool,
+        command: &str,
+    ) -> Result<Self, Reply> {
         if parse_i64(text).is_some_and(|value| value <= 0) {
             return Err(invalid(command));
         }
@@ -70,7 +75,7 @@ impl ExpireWhen {
 
 /// An expiry option and its argument, which is parsed later: Redis checks all options before it parses any time.
 #[derive(Debug, Clone, Copy)]
-pub enum ExpiryOption<'a> {
+pub(crate) enum ExpiryOption<'a> {
     Keep,
     Persist,
     Time { unit: &'static str, text: &'a Bytes },
@@ -81,7 +86,7 @@ impl<'a> ExpiryOption<'a> {
     ///
     /// # Errors
     /// The argument is missing.
-    pub fn take(word: &str, args: &mut Args<'a>) -> Result<Option<Self>, Reply> {
+    pub(crate) fn take(word: &str, args: &mut Args<'a>) -> Result<Option<Self>, Reply> {
         let unit = match word {
             "EX" => "EX",
             "PX" => "PX",
@@ -97,7 +102,7 @@ impl<'a> ExpiryOption<'a> {
 
     /// Whether both are the same option. If so, the later one counts; different ones are a syntax error.
     #[must_use]
-    pub fn same(&self, other: &Self) -> bool {
+    pub(crate) fn same(&self, other: &Self) -> bool {
         use ExpiryOption as O;
         match (self, other) {
             (O::Keep, O::Keep) | (O::Persist, O::Persist) => true,
@@ -110,7 +115,7 @@ impl<'a> ExpiryOption<'a> {
     ///
     /// # Errors
     /// The time is not an integer, not positive, or too large.
-    pub fn expiry(&self, command: &str) -> Result<Expiry, Reply> {
+    pub(crate) fn expiry(&self, command: &str) -> Result<Expiry, Reply> {
         match self {
             ExpiryOption::Keep => Ok(Expiry::Keep),
             ExpiryOption::Persist => Ok(Expiry::Never),

@@ -6,16 +6,16 @@ use super::args::parse_f64;
 use crate::values::zset::Score;
 use quorate_base::Reply;
 
-pub fn not_a_float() -> Reply {
+pub(crate) fn not_a_float() -> Reply {
     Reply::err("ERR value is not a valid float")
 }
 
-pub fn not_finite() -> Reply {
+pub(crate) fn not_finite() -> Reply {
     Reply::err("ERR increment would produce NaN or Infinity")
 }
 
 /// Parses a number as a double. Like in Redis, one that overflows to infinity or underflows to zero is invalid.
-pub fn double(text: &[u8]) -> Option<f64> {
+pub(crate) fn double(text: &[u8]) -> Option<f64> {
     let number = parse_f64(text)?;
     let is_word = text.iter().any(|byte| matches!(byte, b'i' | b'I' | b'x' | b'X'));
     let mut mantissa = text.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
@@ -25,7 +25,7 @@ pub fn double(text: &[u8]) -> Option<f64> {
 
 /// # Errors
 /// The text is not a valid score.
-pub fn score(text: &[u8]) -> Result<Score, Reply> {
+pub(crate) fn score(text: &[u8]) -> Result<Score, Reply> {
     let number = double(text).ok_or_else(not_a_float)?;
     Score::new(number).map_err(|_| not_a_float())
 }
@@ -33,7 +33,7 @@ pub fn score(text: &[u8]) -> Result<Score, Reply> {
 /// Adds two numbers that are given as text. Uses decimal arithmetic where that is exact, which prints the same as
 /// Redis's 80-bit floats, and doubles otherwise. Returns an empty string if the sum is not finite, and `None` if one of
 /// the texts is not a number.
-pub fn add(a: &[u8], b: &[u8]) -> Option<String> {
+pub(crate) fn add(a: &[u8], b: &[u8]) -> Option<String> {
     let (x, y) = (parse_f64(a)?, parse_f64(b)?);
     let decimal = |text: &[u8]| {
         let text = std::str::from_utf8(text).ok()?;

@@ -1,6 +1,6 @@
 //! The hash commands: `HSET`, `HGETALL`, `HINCRBY` and so on. Those on the expiry of fields are in `hashes/expiring.rs`.
 
-pub mod expiring;
+pub(crate) mod expiring;
 
 use bytes::Bytes;
 
@@ -38,15 +38,15 @@ fn set_all(view: View<'_, '_>, a: &mut Args<'_>) -> Result<usize, Reply> {
     })
 }
 
-pub fn hset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     set_all(view, a).map(Reply::count)
 }
 
-pub fn hmset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hmset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     set_all(view, a).map(|_| Reply::ok())
 }
 
-pub fn hsetnx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hsetnx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field, new) = (a.key()?, a.key()?, a.key()?);
     let added = view.edit_or_new(&key, Kind::Hash, |value| {
         let absent = hash::get(value, &field).is_none();
@@ -56,19 +56,19 @@ pub fn hsetnx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(i64::from(added)))
 }
 
-pub fn hget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field) = (a.key()?, a.key()?);
     Ok(bulk(read(view, &key)?.and_then(|value| hash::get(value, &field))))
 }
 
-pub fn hmget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hmget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = read(view, &key)?;
     let one = |field: Bytes| bulk(value.and_then(|value| hash::get(value, &field)));
     Ok(Reply::Array(a.all().into_iter().map(one).collect()))
 }
 
-pub fn hdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, fields) = (a.key()?, a.all());
     let removed = view.edit(&key, Kind::Hash, |value| {
         let removed = fields.iter().filter(|field| hash::remove(value, field)).count();
@@ -77,17 +77,17 @@ pub fn hdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(removed.unwrap_or(0)))
 }
 
-pub fn hlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(read(view, &a.key()?)?.map_or(0, Value::len)))
 }
 
-pub fn hstrlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hstrlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field) = (a.key()?, a.key()?);
     let value = read(view, &key)?.and_then(|value| hash::get(value, &field));
     Ok(Reply::count(value.map_or(0, |value| value.len())))
 }
 
-pub fn hexists(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hexists(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field) = (a.key()?, a.key()?);
     let there = read(view, &key)?.is_some_and(|value| hash::get(value, &field).is_some());
     Ok(Reply::Int(i64::from(there)))
@@ -100,21 +100,21 @@ fn pairs(view: &Overlay<'_>, key: &Bytes) -> Result<Vec<(Reply, Reply)>, Reply> 
         .collect())
 }
 
-pub fn hgetall(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hgetall(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pairs(view, &a.key()?).map(Reply::Map)
 }
 
-pub fn hkeys(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hkeys(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let pairs = pairs(view, &a.key()?)?;
     Ok(Reply::Array(pairs.into_iter().map(|(field, _)| field).collect()))
 }
 
-pub fn hvals(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hvals(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let pairs = pairs(view, &a.key()?)?;
     Ok(Reply::Array(pairs.into_iter().map(|(_, value)| value).collect()))
 }
 
-pub fn hincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field, by) = (a.key()?, a.key()?, a.int()?);
     let old = match read(view, &key)?.and_then(|value| hash::get(value, &field)) {
         None => 0,
@@ -128,7 +128,7 @@ pub fn hincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(new))
 }
 
-pub fn hincrbyfloat(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hincrbyfloat(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field, by) = (a.key()?, a.key()?, a.next()?);
     match parse_f64(by) {
         None => return Err(super::float::not_a_float()),
@@ -147,7 +147,7 @@ pub fn hincrbyfloat(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::bulk(sum))
 }
 
-pub fn hrandfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hrandfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let draw = Draw::parse(a, "WITHVALUES")?;
     let mut numbers = random::Numbers::of(view);
@@ -167,7 +167,7 @@ pub fn hrandfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     }
 }
 
-pub fn hscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     scan(a, read(view, &key), |value, cursor, count| {
         let pair = |field: Item<'_>, value: Item<'_>| (field.to_bytes(), Some(Reply::Bulk(value.to_bytes())));

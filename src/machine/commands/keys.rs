@@ -27,7 +27,7 @@ pub struct ExpireCommand {
 impl ExpireCommand {
     /// Whether the effect depends on the time at which the command runs.
     #[must_use]
-    pub fn compares_with_now(&self) -> bool {
+    pub(crate) fn compares_with_now(&self) -> bool {
         self.gt || self.lt || matches!(self.when, ExpireWhen::At(_))
     }
 }
@@ -47,7 +47,7 @@ pub struct CopyCommand {
     pub replace: bool,
 }
 
-pub fn parse_expire(args: &mut Args<'_>, seconds: bool, absolute: bool) -> Result<Command, Reply> {
+pub(crate) fn parse_expire(args: &mut Args<'_>, seconds: bool, absolute: bool) -> Result<Command, Reply> {
     let key = args.key()?;
     let time = args.next()?;
     let name = args.name();
@@ -85,7 +85,7 @@ pub fn parse_expire(args: &mut Args<'_>, seconds: bool, absolute: bool) -> Resul
     }))
 }
 
-pub fn parse_copy(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_copy(args: &mut Args<'_>) -> Result<Command, Reply> {
     let (from, mut to) = (args.key()?, args.key()?);
     let mut replace = false;
     while let Some(word) = args.word() {
@@ -123,7 +123,7 @@ pub fn no_such_database() -> Reply {
 }
 
 /// `MOVE key database`.
-pub fn parse_move(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_move(args: &mut Args<'_>) -> Result<Command, Reply> {
     let from = args.key()?;
     let to = key_in(database(args.next()?)?, &name_of(&from));
     if from == to {
@@ -132,7 +132,7 @@ pub fn parse_move(args: &mut Args<'_>) -> Result<Command, Reply> {
     Ok(Command::Move { from, to })
 }
 
-pub fn parse_swap(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_swap(args: &mut Args<'_>) -> Result<Command, Reply> {
     let mut index = |which: &str| {
         let number = parse_i64(args.next()?).and_then(|number| i32::try_from(number).ok());
         let number = number.ok_or_else(|| Reply::err(format!("ERR invalid {which} DB index")))?;
@@ -148,7 +148,7 @@ pub fn parse_swap(args: &mut Args<'_>) -> Result<Command, Reply> {
     }
 }
 
-pub fn parse_flush(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_flush(args: &mut Args<'_>) -> Result<Command, Reply> {
     match args.word().as_deref() {
         None => Ok(Command::Flush),
         Some("SYNC" | "ASYNC") if args.remaining() == 0 => Ok(Command::Flush),
@@ -156,7 +156,7 @@ pub fn parse_flush(args: &mut Args<'_>) -> Result<Command, Reply> {
     }
 }
 
-pub fn expire(view: &mut Overlay<'_>, expire: &ExpireCommand) -> Reply {
+pub(crate) fn expire(view: &mut Overlay<'_>, expire: &ExpireCommand) -> Reply {
     let Some((value, old)) = view.get(&expire.key) else {
         return Reply::Int(0);
     };
@@ -174,7 +174,7 @@ pub fn expire(view: &mut Overlay<'_>, expire: &ExpireCommand) -> Reply {
     Reply::Int(1)
 }
 
-pub fn ttl(view: &Overlay<'_>, key: &Bytes, kind: TtlKind) -> Reply {
+pub(crate) fn ttl(view: &Overlay<'_>, key: &Bytes, kind: TtlKind) -> Reply {
     let Some((_, expires)) = view.get(key) else {
         return Reply::Int(-2);
     };
@@ -189,7 +189,7 @@ pub fn ttl(view: &Overlay<'_>, key: &Bytes, kind: TtlKind) -> Reply {
     Reply::Int(i64::try_from(value).unwrap_or(i64::MAX))
 }
 
-pub fn persist(view: &mut Overlay<'_>, key: &Bytes) -> Reply {
+pub(crate) fn persist(view: &mut Overlay<'_>, key: &Bytes) -> Reply {
     match view.get(key) {
         Some((value, Some(_))) => {
             let value = value.clone();
@@ -200,7 +200,7 @@ pub fn persist(view: &mut Overlay<'_>, key: &Bytes) -> Reply {
     }
 }
 
-pub fn rename(view: &mut Overlay<'_>, from: &Bytes, to: &Bytes, only_new: bool) -> Reply {
+pub(crate) fn rename(view: &mut Overlay<'_>, from: &Bytes, to: &Bytes, only_new: bool) -> Reply {
     let Some((value, expires)) = view.get(from) else {
         return Reply::err("ERR no such key");
     };
@@ -216,7 +216,7 @@ pub fn rename(view: &mut Overlay<'_>, from: &Bytes, to: &Bytes, only_new: bool) 
 }
 
 /// Moves a key to another database, unless it exists there.
-pub fn move_key(view: &mut Overlay<'_>, from: &Bytes, to: &Bytes) -> Reply {
+pub(crate) fn move_key(view: &mut Overlay<'_>, from: &Bytes, to: &Bytes) -> Reply {
     let Some((value, expires)) = view.get(from) else {
         return Reply::Int(0);
     };
@@ -229,7 +229,7 @@ pub fn move_key(view: &mut Overlay<'_>, from: &Bytes, to: &Bytes) -> Reply {
     Reply::Int(1)
 }
 
-pub fn copy(view: &mut Overlay<'_>, copy: &CopyCommand) -> Reply {
+pub(crate) fn copy(view: &mut Overlay<'_>, copy: &CopyCommand) -> Reply {
     let Some((value, expires)) = view.get(&copy.from) else {
         return Reply::Int(0);
     };
@@ -241,7 +241,7 @@ pub fn copy(view: &mut Overlay<'_>, copy: &CopyCommand) -> Reply {
     Reply::Int(1)
 }
 
-pub fn keys(view: &Overlay<'_>, pattern: &Bytes) -> Reply {
+pub(crate) fn keys(view: &Overlay<'_>, pattern: &Bytes) -> Reply {
     let keys = view
         .all_keys()
         .map(|(key, _)| key)
@@ -251,7 +251,7 @@ pub fn keys(view: &Overlay<'_>, pattern: &Bytes) -> Reply {
 
 /// Draws a key, each with the same probability. The reply has what [`choose_random_key`] needs to choose between shards: the number
 /// of keys, a random number, and the key.
-pub fn random_key(view: &mut Overlay<'_>) -> Reply {
+pub(crate) fn random_key(view: &mut Overlay<'_>) -> Reply {
     let random = (view.random() >> 1).cast_signed();
     let key = view.random_key().map_or(Reply::Nil, Reply::Bulk);
     Reply::Array(vec![Reply::count(view.len()), Reply::Int(random), key])

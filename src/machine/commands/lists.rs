@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Done;
 use super::args::{Args, parse_i64};
 use crate::overlay::Overlay;
-pub use crate::values::list::End;
+pub(crate) use crate::values::list::End;
 use crate::values::{Item, Kind, Value, list};
 use quorate_base::Reply;
 use quorate_base::database::name_of;
@@ -30,24 +30,24 @@ fn push(view: View<'_, '_>, a: &mut Args<'_>, end: End, only_existing: bool) -> 
     Ok(Reply::count(len))
 }
 
-pub fn lpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     push(view, a, End::Left, false)
 }
 
-pub fn rpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn rpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     push(view, a, End::Right, false)
 }
 
-pub fn lpushx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lpushx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     push(view, a, End::Left, true)
 }
 
-pub fn rpushx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn rpushx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     push(view, a, End::Right, true)
 }
 
 /// Parses a count, which may be zero.
-pub fn positive(text: &[u8]) -> Result<usize, Reply> {
+pub(crate) fn positive(text: &[u8]) -> Result<usize, Reply> {
     let count = parse_i64(text).and_then(|count| usize::try_from(count).ok());
     count.ok_or_else(|| Reply::err("ERR value is out of range, must be positive"))
 }
@@ -56,7 +56,12 @@ fn bulks(elements: Vec<Bytes>) -> Reply {
     Reply::Array(elements.into_iter().map(Reply::Bulk).collect())
 }
 
-pub fn take(view: View<'_, '_>, key: &Bytes, end: End, count: usize) -> Result<Option<Vec<Bytes>>, Reply> {
+pub(crate) fn take(
+    view: View<'_, '_>,
+    key: &Bytes,
+    end: End,
+    count: usize,
+) -> Result<Option<Vec<Bytes>>, Reply> {
     view.edit(key, Kind::List, |value| (list::pop(value, end, count), count > 0))
 }
 
@@ -73,19 +78,19 @@ fn pop(view: View<'_, '_>, a: &mut Args<'_>, end: End) -> Done {
     Ok(take(view, &key, end, count)?.map_or(Reply::NilArray, bulks))
 }
 
-pub fn lpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop(view, a, End::Left)
 }
 
-pub fn rpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn rpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop(view, a, End::Right)
 }
 
-pub fn llen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn llen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(read(view, &a.key()?)?.map_or(0, Value::len)))
 }
 
-pub fn lindex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lindex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, at) = (a.key()?, a.next()?);
     let Some(value) = read(view, &key)? else {
         return Ok(Reply::Nil);
@@ -95,7 +100,7 @@ pub fn lindex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(found.map_or(Reply::Nil, |item| Reply::Bulk(item.to_bytes())))
 }
 
-pub fn lrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, start, stop) = (a.key()?, a.int()?, a.int()?);
     let Some(value) = read(view, &key)? else {
         return Ok(Reply::Array(Vec::new()));
@@ -104,7 +109,7 @@ pub fn lrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(bulks(found.into_iter().map(Item::to_bytes).collect()))
 }
 
-pub fn ltrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn ltrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, start, stop) = (a.key()?, a.int()?, a.int()?);
     view.edit(&key, Kind::List, |value| {
         let kept = list::span(value.len(), start, stop);
@@ -115,7 +120,7 @@ pub fn ltrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::ok())
 }
 
-pub fn lset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, at, element) = (a.key()?, a.next()?, a.key()?);
     let Some(len) = read(view, &key)?.map(Value::len) else {
         return Err(Reply::err("ERR no such key"));
@@ -127,7 +132,7 @@ pub fn lset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::ok())
 }
 
-pub fn linsert(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn linsert(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, word) = (a.key()?, a.word());
     let after = match word.as_deref() {
         Some("AFTER") => 1,
@@ -148,7 +153,7 @@ pub fn linsert(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(len.unwrap_or(Reply::Int(0)))
 }
 
-pub fn lrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, count, element) = (a.key()?, a.int()?, a.key()?);
     let end = if count < 0 { End::Right } else { End::Left };
     let most = match count {
@@ -167,7 +172,7 @@ fn not_negative(text: &[u8], name: &str) -> Result<usize, Reply> {
     number.ok_or_else(|| Reply::err(format!("ERR {name} can't be negative")))
 }
 
-pub fn lpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, element) = (a.key()?, a.key()?);
     let (mut rank, mut count, mut most) = (1, None, 0);
     while let Some(word) = a.word() {
@@ -204,7 +209,7 @@ pub fn lpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     })
 }
 
-pub fn end(a: &mut Args<'_>) -> Result<End, Reply> {
+pub(crate) fn end(a: &mut Args<'_>) -> Result<End, Reply> {
     match a.word().as_deref() {
         Some("LEFT") => Ok(End::Left),
         Some("RIGHT") => Ok(End::Right),
@@ -212,7 +217,7 @@ pub fn end(a: &mut Args<'_>) -> Result<End, Reply> {
     }
 }
 
-pub fn shift(view: View<'_, '_>, from: &Bytes, to: &Bytes, out: End, into: End) -> Done {
+pub(crate) fn shift(view: View<'_, '_>, from: &Bytes, to: &Bytes, out: End, into: End) -> Done {
     if read(view, from)?.is_none() {
         return Ok(Reply::Nil);
     }
@@ -236,18 +241,18 @@ pub fn shift(view: View<'_, '_>, from: &Bytes, to: &Bytes, out: End, into: End) 
     Ok(Reply::Bulk(element))
 }
 
-pub fn lmove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lmove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (from, to, out, into) = (a.key()?, a.key()?, end(a)?, end(a)?);
     shift(view, &from, &to, out, into)
 }
 
-pub fn rpoplpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn rpoplpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (from, to) = (a.key()?, a.key()?);
     shift(view, &from, &to, End::Right, End::Left)
 }
 
 /// Reads `numkeys key [key …]`.
-pub fn counted_keys(a: &mut Args<'_>) -> Result<Vec<Bytes>, Reply> {
+pub(crate) fn counted_keys(a: &mut Args<'_>) -> Result<Vec<Bytes>, Reply> {
     let few = || Reply::err("ERR numkeys should be greater than 0");
     let count = parse_i64(a.next()?).filter(|count| *count > 0).ok_or_else(few)?;
     let count = usize::try_from(count).unwrap_or(usize::MAX);
@@ -258,7 +263,7 @@ pub fn counted_keys(a: &mut Args<'_>) -> Result<Vec<Bytes>, Reply> {
 }
 
 /// Reads `[COUNT count]`, after which there must be nothing. Without it the count is 1.
-pub fn counted(a: &mut Args<'_>) -> Result<usize, Reply> {
+pub(crate) fn counted(a: &mut Args<'_>) -> Result<usize, Reply> {
     let count = match a.word().as_deref() {
         None => 1,
         Some("COUNT") => {
@@ -275,17 +280,17 @@ pub fn counted(a: &mut Args<'_>) -> Result<usize, Reply> {
 type Pop = (Vec<Bytes>, End, usize);
 
 /// Reads `numkeys key [key …] LEFT|RIGHT [COUNT count]`.
-pub fn popping(a: &mut Args<'_>) -> Result<Pop, Reply> {
+pub(crate) fn popping(a: &mut Args<'_>) -> Result<Pop, Reply> {
     Ok((counted_keys(a)?, end(a)?, counted(a)?))
 }
 
-pub fn lmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let wanted = popping(a)?;
     pop_first(view, wanted)
 }
 
 /// Pops from the first list that has elements.
-pub fn pop_first(view: View<'_, '_>, (keys, end, count): Pop) -> Done {
+pub(crate) fn pop_first(view: View<'_, '_>, (keys, end, count): Pop) -> Done {
     for key in keys {
         if let Some(popped) = take(view, &key, end, count)? {
             return Ok(Reply::Array(vec![Reply::Bulk(name_of(&key)), bulks(popped)]));

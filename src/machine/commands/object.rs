@@ -13,7 +13,7 @@ use quorate_base::database::split;
 /// Redis stores strings up to this length in one allocation with their header.
 const EMBEDDED_BYTES_MAX: usize = 44;
 
-pub const OBJECT: Subcommands = &[
+pub(crate) const OBJECT: Subcommands = &[
     ("encoding", 3),
     ("refcount", 3),
     ("idletime", 3),
@@ -58,7 +58,7 @@ fn encoding(value: &Value) -> &'static str {
     }
 }
 
-pub fn object(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn object(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (word, _) = subcommand(a, OBJECT)?;
     if word == "help" {
         return Ok(help());
@@ -81,7 +81,7 @@ pub fn object(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `MEMORY USAGE key [SAMPLES count]`. `count` is ignored, because the size of a collection is known without sampling.
-pub fn memory_usage(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn memory_usage(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     for pair in a.all().chunks(2) {
         match pair {

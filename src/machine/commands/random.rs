@@ -8,14 +8,14 @@ use quorate_base::limits::REPLIES_BYTES_MAX;
 
 /// Random numbers, generated from the log entry's seed.
 #[derive(Debug)]
-pub struct Numbers(u64);
+pub(crate) struct Numbers(u64);
 
 impl Numbers {
-    pub fn of(view: &mut Overlay<'_>) -> Numbers {
+    pub(crate) fn of(view: &mut Overlay<'_>) -> Numbers {
         Numbers(view.random())
     }
 
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         // SplitMix64, like `Overlay::random`.
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -24,7 +24,7 @@ impl Numbers {
     }
 
     /// A number in `0..len`.
-    pub fn below(&mut self, len: usize) -> usize {
+    pub(crate) fn below(&mut self, len: usize) -> usize {
         // The high half of a product: Lemire, "Fast random integer generation in an interval", 2019. His rejection step
         // is left out, which changes no probability by more than len / 2^64.
         usize::try_from((u128::from(self.next()) * len as u128) >> 64).unwrap_or(0)
@@ -33,7 +33,7 @@ impl Numbers {
 
 /// How many members are drawn, and how they are replied.
 #[derive(Debug, Clone, Copy)]
-pub struct Draw {
+pub(crate) struct Draw {
     /// `None`: one member, not in an array. Negative: this many members, among which there may be duplicates.
     count: Option<i64>,
     with: bool,
@@ -46,7 +46,7 @@ impl Draw {
     ///
     /// # Errors
     /// The count is invalid, or there are other arguments.
-    pub fn parse(args: &mut Args<'_>, with: &str) -> Result<Draw, Reply> {
+    pub(crate) fn parse(args: &mut Args<'_>, with: &str) -> Result<Draw, Reply> {
         let count = match args.remaining() {
             0 => None,
             _ => Some(parse_i64(args.next()?).ok_or_else(Reply::not_an_integer)?),
@@ -72,7 +72,7 @@ impl Draw {
 
     /// The reply for a key that doesn't exist.
     #[must_use]
-    pub fn nothing(&self) -> Reply {
+    pub(crate) fn nothing(&self) -> Reply {
         match self.count {
             None => Reply::Nil,
             Some(_) => self.reply(Vec::new()),
@@ -91,7 +91,7 @@ impl Draw {
     }
 
     /// Draws from a collection whose members are all given.
-    pub fn of_few(self, mut all: Vec<Pair>, numbers: &mut Numbers) -> Done {
+    pub(crate) fn of_few(self, mut all: Vec<Pair>, numbers: &mut Numbers) -> Done {
         let Some(count) = self.count.filter(|count| *count >= 0) else {
             let len = all.len();
             return self.with_duplicates(|numbers| Some(all[numbers.below(len)].clone()), numbers);
@@ -107,7 +107,7 @@ impl Draw {
     }
 
     /// Draws from a large collection of `len` members: `all` iterates over them, and `one` returns a random one.
-    pub fn of_many<I: Iterator<Item = Pair>>(
+    pub(crate) fn of_many<I: Iterator<Item = Pair>>(
         self,
         len: usize,
         all: impl FnOnce() -> I,

@@ -13,7 +13,7 @@
 //!
 //! The submodule `members` has `HSCAN`, `SSCAN` and `ZSCAN`.
 
-pub mod members;
+pub(crate) mod members;
 mod spread;
 
 use std::sync::Arc;
@@ -121,7 +121,7 @@ impl ScanCommand {
     }
 }
 
-pub fn parse_scan(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_scan(args: &mut Args<'_>) -> Result<Command, Reply> {
     let cursor = std::str::from_utf8(args.next()?)
         .ok()
         .and_then(|text| text.parse().ok());
@@ -154,7 +154,7 @@ pub fn parse_scan(args: &mut Args<'_>) -> Result<Command, Reply> {
     Ok(Command::Scan(scan))
 }
 
-pub fn scan(view: &Overlay<'_>, scan: &ScanCommand) -> Reply {
+pub(crate) fn scan(view: &Overlay<'_>, scan: &ScanCommand) -> Reply {
     let (pattern, kind) = (scan.pattern.as_ref(), scan.kind.as_ref());
     let (mut found, mut bytes, mut seen) = (Vec::new(), 0, 0);
     let mut next = scan.behind;

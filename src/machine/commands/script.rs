@@ -94,7 +94,7 @@ impl Eval {
 }
 
 /// `EVAL body numkeys [key …] [arg …]`, `EVALSHA`, and their read-only variants.
-pub fn parse_eval(a: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_eval(a: &mut Args<'_>) -> Result<Command, Reply> {
     let named = a.name().starts_with("evalsha");
     let (script, count) = (a.key()?, a.next()?);
     let count = parse_i64(count).ok_or_else(Reply::not_an_integer)?;
@@ -124,7 +124,7 @@ pub fn parse_eval(a: &mut Args<'_>) -> Result<Command, Reply> {
 
 /// `FCALL function numkeys [key …] [arg …]` and its read-only variant. As in Redis, a wrong `numkeys` is reported only
 /// if the function exists.
-pub fn parse_fcall(a: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_fcall(a: &mut Args<'_>) -> Result<Command, Reply> {
     let (function, count) = (a.key()?, a.next()?);
     let counted = match parse_i64(count) {
         None => Err("ERR Bad number of keys provided"),

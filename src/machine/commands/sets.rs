@@ -21,7 +21,7 @@ fn bulk(item: Item<'_>) -> Reply {
     Reply::Bulk(item.to_bytes())
 }
 
-pub fn sadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, members) = (a.key()?, a.all());
     let added = view.edit_or_new(&key, Kind::Set, |value| {
         let added = members.iter().filter(|member| set::insert(value, member)).count();
@@ -30,7 +30,7 @@ pub fn sadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(added))
 }
 
-pub fn srem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn srem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, members) = (a.key()?, a.all());
     let removed = view.edit(&key, Kind::Set, |value| {
         let removed = members.iter().filter(|member| set::remove(value, member)).count();
@@ -39,7 +39,7 @@ pub fn srem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(removed.unwrap_or(0)))
 }
 
-pub fn smove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn smove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (from, to, member) = (a.key()?, a.key()?, a.key()?);
     let Some(source) = read(view, &from)? else {
         return Ok(Reply::Int(0));
@@ -57,13 +57,13 @@ pub fn smove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(1))
 }
 
-pub fn sismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, member) = (a.key()?, a.key()?);
     let there = read(view, &key)?.is_some_and(|value| set::contains(value, &member));
     Ok(Reply::Int(i64::from(there)))
 }
 
-pub fn smismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn smismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = read(view, &key)?;
     let one = |member: Bytes| {
@@ -74,11 +74,11 @@ pub fn smismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Array(a.all().into_iter().map(one).collect()))
 }
 
-pub fn scard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn scard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(read(view, &a.key()?)?.map_or(0, Value::len)))
 }
 
-pub fn smembers(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn smembers(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let all = read(view, &a.key()?)?.into_iter().flat_map(set::iter);
     Ok(Reply::Set(all.map(bulk).collect()))
 }
@@ -106,7 +106,7 @@ fn take(value: &mut Value, count: usize, numbers: &mut Numbers) -> Vec<Bytes> {
     taken
 }
 
-pub fn spop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn spop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let alone = a.remaining() == 0;
     if a.remaining() > 1 {
@@ -125,7 +125,7 @@ pub fn spop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     })
 }
 
-pub fn srandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn srandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     if a.remaining() > 1 {
         return Err(Reply::syntax());
@@ -209,7 +209,7 @@ fn store(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
 }
 
 /// Stores the result of a command, whatever the key holds, and replies its number of elements. An empty result removes the key.
-pub fn replace(view: View<'_, '_>, to: &Bytes, result: Value) -> Reply {
+pub(crate) fn replace(view: View<'_, '_>, to: &Bytes, result: Value) -> Reply {
     let len = result.len();
     if len == 0 {
         view.remove(to);
@@ -219,27 +219,27 @@ pub fn replace(view: View<'_, '_>, to: &Bytes, result: Value) -> Reply {
     Reply::count(len)
 }
 
-pub fn sinter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sinter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Inter)
 }
 
-pub fn sunion(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sunion(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Union)
 }
 
-pub fn sdiff(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sdiff(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Diff)
 }
 
-pub fn sinterstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sinterstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Inter)
 }
 
-pub fn sunionstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sunionstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Union)
 }
 
-pub fn sdiffstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sdiffstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Diff)
 }
 
@@ -267,7 +267,7 @@ fn cardinality_args(a: &mut Args<'_>, approximates: bool) -> Result<(Vec<Bytes>,
 }
 
 /// Parses the limit of `SINTERCARD` and `ZINTERCARD`; 0 means that there is none.
-pub fn limit(text: &[u8]) -> Result<usize, Reply> {
+pub(crate) fn limit(text: &[u8]) -> Result<usize, Reply> {
     let given = parse_i64(text).and_then(|limit| usize::try_from(limit).ok());
     let given = given.ok_or_else(|| Reply::err("ERR LIMIT can't be negative"))?;
     Ok(if given == 0 { usize::MAX } else { given })
@@ -280,19 +280,19 @@ fn cardinality(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     ))
 }
 
-pub fn sintercard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sintercard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     cardinality(view, a, Algebra::Inter)
 }
 
-pub fn sdiffcard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sdiffcard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     cardinality(view, a, Algebra::Diff)
 }
 
-pub fn sunioncard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sunioncard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     cardinality(view, a, Algebra::Union)
 }
 
-pub fn sscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     scan(a, read(view, &key), |value, cursor, count| {
         match set::large(value) {

@@ -212,7 +212,7 @@ fn numbers(weighed: Vec<(Option<Bytes>, Bytes)>) -> Result<Vec<Weighed>, Reply> 
     all.ok_or_else(|| Reply::err("ERR One or more scores can't be converted into double"))
 }
 
-pub fn sort(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn sort(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Sort::parse(a)?.run(view)
 }
 
@@ -235,12 +235,12 @@ fn stored(args: &[Bytes]) -> Option<&Bytes> {
 }
 
 /// The key to sort, and the destination key if there is one.
-pub fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
+pub(crate) fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
     args.first().into_iter().chain(stored(args)).collect()
 }
 
 /// The positions of the patterns that refer to keys.
-pub fn patterns(args: &[Bytes]) -> Vec<usize> {
+pub(crate) fn patterns(args: &[Bytes]) -> Vec<usize> {
     let mut at = 1;
     let mut places = Vec::new();
     while let Some(word) = args.get(at) {
@@ -261,12 +261,12 @@ pub fn patterns(args: &[Bytes]) -> Vec<usize> {
     places
 }
 
-pub fn writes(args: &[Bytes]) -> bool {
+pub(crate) fn writes(args: &[Bytes]) -> bool {
     stored(args).is_some()
 }
 
 /// A script that does the same, if there are patterns that refer to keys.
-pub fn as_script(name: &'static str, args: &[Bytes]) -> Option<Command> {
+pub(crate) fn as_script(name: &'static str, args: &[Bytes]) -> Option<Command> {
     let sort = Sort::parse(&mut Args::new(name, args)).ok()?;
     sort.patterns()
         .find(|pattern| matches!(pattern, Pattern::Key { .. }))?;

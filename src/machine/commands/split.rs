@@ -50,7 +50,7 @@ enum Shape {
 }
 
 /// The reply of a command, and the commands on single keys that perform it.
-pub type Moves = (Reply, Vec<Command>);
+pub(crate) type Moves = (Reply, Vec<Command>);
 
 fn command(name: &str, args: &[&[u8]]) -> Option<Command> {
     let spec = table::find(name.as_bytes())?;

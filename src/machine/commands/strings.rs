@@ -4,14 +4,14 @@
 //! like), `lcs` (`LCS`), `compare` (`DELEX`, `DIGEST`, the conditions of `SET`), `increx` (`INCREX`), `msetex` (`MSETEX`) and `lock`
 //! (`LOCK` and its like).
 
-pub mod bitfield;
-pub mod bits;
-pub mod compare;
-pub mod hll;
-pub mod increx;
-pub mod lcs;
-pub mod lock;
-pub mod msetex;
+pub(crate) mod bitfield;
+pub(crate) mod bits;
+pub(crate) mod compare;
+pub(crate) mod hll;
+pub(crate) mod increx;
+pub(crate) mod lcs;
+pub(crate) mod lock;
+pub(crate) mod msetex;
 mod told;
 
 use std::mem::discriminant;
@@ -67,7 +67,7 @@ pub struct SetCommand {
     pub reply: SetReply,
 }
 
-pub fn parse_set(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_set(args: &mut Args<'_>) -> Result<Command, Reply> {
     let (key, value) = (args.key()?, args.key()?);
     let mut set = plain(key, value);
     let mut condition: Option<SetCondition> = None;
@@ -108,7 +108,7 @@ fn plain(key: Bytes, value: Bytes) -> SetCommand {
     }
 }
 
-pub fn parse_set_nx(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_set_nx(args: &mut Args<'_>) -> Result<Command, Reply> {
     let set = plain(args.key()?, args.key()?);
     Ok(Command::Set(SetCommand {
         condition: SetCondition::IfAbsent,
@@ -117,7 +117,7 @@ pub fn parse_set_nx(args: &mut Args<'_>) -> Result<Command, Reply> {
     }))
 }
 
-pub fn parse_set_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_set_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
     let key = args.key()?;
     let name = args.name();
     let when = ExpireWhen::parse_positive(args.next()?, name == "setex", false, name)?;
@@ -127,7 +127,7 @@ pub fn parse_set_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
     }))
 }
 
-pub fn parse_get_set(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_get_set(args: &mut Args<'_>) -> Result<Command, Reply> {
     let set = plain(args.key()?, args.key()?);
     Ok(Command::Set(SetCommand {
         reply: SetReply::Old,
@@ -135,7 +135,7 @@ pub fn parse_get_set(args: &mut Args<'_>) -> Result<Command, Reply> {
     }))
 }
 
-pub fn parse_get_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_get_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
     let key = args.key()?;
     let mut expiry: Option<ExpiryOption<'_>> = None;
     while let Some(word) = args.word() {
@@ -165,7 +165,7 @@ pub fn parse_get_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
     )
 }
 
-pub fn parse_pairs(args: &mut Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Reply> {
+pub(crate) fn parse_pairs(args: &mut Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Reply> {
     if !args.remaining().is_multiple_of(2) {
         return Err(wrong_arity(args.name()));
     }
@@ -176,13 +176,13 @@ pub fn parse_pairs(args: &mut Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Reply> {
     Ok(pairs)
 }
 
-pub fn parse_incr_by_float(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_incr_by_float(args: &mut Args<'_>) -> Result<Command, Reply> {
     // Whether `by` is a number is checked when the command runs, because Redis first checks the type of the key's value.
     let (key, by) = (args.key()?, args.key()?);
     Ok(Command::IncrByFloat { key, by })
 }
 
-pub fn parse_decr_by(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_decr_by(args: &mut Args<'_>) -> Result<Command, Reply> {
     let (key, by) = (args.key()?, args.int()?);
     let by = by
         .checked_neg()
@@ -190,7 +190,7 @@ pub fn parse_decr_by(args: &mut Args<'_>) -> Result<Command, Reply> {
     Ok(Command::IncrBy { key, by })
 }
 
-pub fn parse_set_range(args: &mut Args<'_>) -> Result<Command, Reply> {
+pub(crate) fn parse_set_range(args: &mut Args<'_>) -> Result<Command, Reply> {
     let (key, offset, value) = (args.key()?, args.int()?, args.key()?);
     let offset = u64::try_from(offset).map_err(|_| Reply::err("ERR offset is out of range"))?;
     Ok(Command::SetRange { key, offset, value })
@@ -200,23 +200,23 @@ pub(super) fn too_long() -> Reply {
     Reply::err("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
 }
 
-pub fn get(view: &Overlay<'_>, key: &Bytes) -> Done {
+pub(crate) fn get(view: &Overlay<'_>, key: &Bytes) -> Done {
     let value = view.get_str(key)?;
     Ok(value.map_or(Reply::Nil, |value| Reply::Bulk(value.to_bytes())))
 }
 
 /// Keys that don't hold strings count as absent.
-pub fn mget(view: &Overlay<'_>, keys: &[Bytes]) -> Reply {
+pub(crate) fn mget(view: &Overlay<'_>, keys: &[Bytes]) -> Reply {
     let one = |key| get(view, key).unwrap_or(Reply::Nil);
     Reply::Array(keys.iter().map(one).collect())
 }
 
-pub fn str_len(view: &Overlay<'_>, key: &Bytes) -> Done {
+pub(crate) fn str_len(view: &Overlay<'_>, key: &Bytes) -> Done {
     let value = view.get_str(key)?;
     Ok(Reply::count(value.map_or(0, |value| value.len())))
 }
 
-pub fn set(view: &mut Overlay<'_>, set: &SetCommand) -> Done {
+pub(crate) fn set(view: &mut Overlay<'_>, set: &SetCommand) -> Done {
     let looks = set.condition != SetCondition::Always || set.expiry == Expiry::Keep;
     let old = if looks { view.get(&set.key) } else { None };
     let old_expiry = old.and_then(|(_, expires)| expires);
@@ -246,13 +246,13 @@ fn absolute(expiry: Expiry, old: Option<Millis>, now: Millis) -> Option<Millis> 
     }
 }
 
-pub fn get_del(view: &mut Overlay<'_>, key: &Bytes) -> Done {
+pub(crate) fn get_del(view: &mut Overlay<'_>, key: &Bytes) -> Done {
     let old = get(view, key)?;
     view.remove(key);
     Ok(old)
 }
 
-pub fn get_ex(view: &mut Overlay<'_>, key: &Bytes, expiry: Expiry, refuse: Option<&String>) -> Done {
+pub(crate) fn get_ex(view: &mut Overlay<'_>, key: &Bytes, expiry: Expiry, refuse: Option<&String>) -> Done {
     let reply = get(view, key)?;
     let Some((value, expires)) = view.get(key) else {
         return Ok(Reply::Nil);
@@ -269,14 +269,14 @@ pub fn get_ex(view: &mut Overlay<'_>, key: &Bytes, expiry: Expiry, refuse: Optio
     Ok(reply)
 }
 
-pub fn mset(view: &mut Overlay<'_>, pairs: &[(Bytes, Bytes)]) -> Reply {
+pub(crate) fn mset(view: &mut Overlay<'_>, pairs: &[(Bytes, Bytes)]) -> Reply {
     for (key, value) in pairs {
         view.put_str(key, value, None);
     }
     Reply::ok()
 }
 
-pub fn mset_nx(view: &mut Overlay<'_>, pairs: &[(Bytes, Bytes)]) -> Reply {
+pub(crate) fn mset_nx(view: &mut Overlay<'_>, pairs: &[(Bytes, Bytes)]) -> Reply {
     if pairs.iter().any(|(key, _)| view.contains(key)) {
         return Reply::Int(0);
     }
@@ -291,7 +291,7 @@ pub(super) fn current(view: &Overlay<'_>, key: &Bytes) -> Result<(Vec<u8>, Optio
     Ok((value.map(|v| v.to_vec()).unwrap_or_default(), expires))
 }
 
-pub fn append(view: &mut Overlay<'_>, key: &Bytes, value: &Bytes) -> Done {
+pub(crate) fn append(view: &mut Overlay<'_>, key: &Bytes, value: &Bytes) -> Done {
     let (mut bytes, expires) = current(view, key)?;
     if bytes.len() + value.len() > BULK_BYTES_MAX {
         return Ok(too_long());
@@ -301,7 +301,7 @@ pub fn append(view: &mut Overlay<'_>, key: &Bytes, value: &Bytes) -> Done {
     Ok(Reply::count(bytes.len()))
 }
 
-pub fn incr_by(view: &mut Overlay<'_>, key: &Bytes, by: i64) -> Done {
+pub(crate) fn incr_by(view: &mut Overlay<'_>, key: &Bytes, by: i64) -> Done {
     let (bytes, expires) = current(view, key)?;
     let there = view.contains(key);
     let Some(old) = (if there { parse_i64(&bytes) } else { Some(0) }) else {
@@ -314,7 +314,7 @@ pub fn incr_by(view: &mut Overlay<'_>, key: &Bytes, by: i64) -> Done {
     Ok(Reply::Int(new))
 }
 
-pub fn incr_by_float(view: &mut Overlay<'_>, key: &Bytes, by: &Bytes) -> Done {
+pub(crate) fn incr_by_float(view: &mut Overlay<'_>, key: &Bytes, by: &Bytes) -> Done {
     let (bytes, expires) = current(view, key)?;
     let old = if view.contains(key) { &bytes[..] } else { b"0" };
     let Some(sum) = add(old, by) else {
@@ -327,7 +327,7 @@ pub fn incr_by_float(view: &mut Overlay<'_>, key: &Bytes, by: &Bytes) -> Done {
     Ok(Reply::bulk(sum))
 }
 
-pub fn get_range(view: &Overlay<'_>, key: &Bytes, start: i64, end: i64) -> Done {
+pub(crate) fn get_range(view: &Overlay<'_>, key: &Bytes, start: i64, end: i64) -> Done {
     let Some(value) = view.get_str(key)? else {
         return Ok(Reply::bulk(Bytes::new()));
     };
@@ -350,7 +350,7 @@ pub fn get_range(view: &Overlay<'_>, key: &Bytes, start: i64, end: i64) -> Done 
     Ok(Reply::Bulk(value.to_bytes().slice(range)))
 }
 
-pub fn set_range(view: &mut Overlay<'_>, key: &Bytes, offset: u64, value: &Bytes) -> Done {
+pub(crate) fn set_range(view: &mut Overlay<'_>, key: &Bytes, offset: u64, value: &Bytes) -> Done {
     let (mut bytes, expires) = current(view, key)?;
     if value.is_empty() {
         return Ok(Reply::count(bytes.len()));

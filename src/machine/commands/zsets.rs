@@ -3,8 +3,8 @@
 //! Submodules have the other ones: `ranges` those on ranges of ranks, scores or names (`ZRANGE`), `aggregates` those that combine several
 //! sorted sets (`ZUNION`).
 
-pub mod aggregates;
-pub mod ranges;
+pub(crate) mod aggregates;
+pub(crate) mod ranges;
 
 use bytes::Bytes;
 
@@ -22,15 +22,15 @@ use quorate_base::database::name_of;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
-pub fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<&'a Value>, Reply> {
+pub(crate) fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<&'a Value>, Reply> {
     view.collection(key, Kind::Zset)
 }
 
-pub fn double(score: Score) -> Reply {
+pub(crate) fn double(score: Score) -> Reply {
     Reply::Double(score.into_inner())
 }
 
-pub fn pair((item, score): (Item<'_>, Score)) -> (Reply, Reply) {
+pub(crate) fn pair((item, score): (Item<'_>, Score)) -> (Reply, Reply) {
     (Reply::Bulk(item.to_bytes()), double(score))
 }
 
@@ -162,7 +162,7 @@ fn add(view: View<'_, '_>, key: &Bytes, options: Options, pairs: &[(Score, Bytes
     Ok(Reply::count(all.iter().filter(counts).count()))
 }
 
-pub fn zadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let mut options = Options::default();
     let first = options.parse(a)?;
@@ -179,7 +179,7 @@ pub fn zadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     add(view, &key, options, &pairs)
 }
 
-pub fn zincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, by, member) = (a.key()?, a.next()?, a.key()?);
     let options = Options {
         increment: true,
@@ -188,7 +188,7 @@ pub fn zincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     add(view, &key, options, &[(float::score(by)?, member)])
 }
 
-pub fn zrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, members) = (a.key()?, a.all());
     let removed = view.edit(&key, Kind::Zset, |value| {
         let removed = members
@@ -200,7 +200,7 @@ pub fn zrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(removed.unwrap_or(0)))
 }
 
-pub fn zcard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zcard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(read(view, &a.key()?)?.map_or(0, Value::len)))
 }
 
@@ -209,12 +209,12 @@ fn score_of(value: Option<&Value>, member: &Bytes) -> Reply {
     score.map_or(Reply::Nil, double)
 }
 
-pub fn zscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, member) = (a.key()?, a.key()?);
     Ok(score_of(read(view, &key)?, &member))
 }
 
-pub fn zmscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zmscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = read(view, &key)?;
     Ok(Reply::Array(
@@ -246,16 +246,16 @@ fn rank(view: View<'_, '_>, a: &mut Args<'_>, from_top: bool) -> Done {
     })
 }
 
-pub fn zrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     rank(view, a, false)
 }
 
-pub fn zrevrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zrevrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     rank(view, a, true)
 }
 
 /// Removes up to `count` members from one end, and returns them with their scores.
-pub fn take(
+pub(crate) fn take(
     view: View<'_, '_>,
     key: &Bytes,
     from_top: bool,
@@ -304,11 +304,11 @@ fn pop(view: View<'_, '_>, a: &mut Args<'_>, from_top: bool) -> Done {
     })
 }
 
-pub fn zpopmin(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zpopmin(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop(view, a, false)
 }
 
-pub fn zpopmax(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zpopmax(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop(view, a, true)
 }
 
@@ -316,7 +316,7 @@ pub fn zpopmax(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 type Pop = (Vec<Bytes>, bool, usize);
 
 /// Reads `numkeys key [key …] MIN|MAX [COUNT count]`.
-pub fn popping(a: &mut Args<'_>) -> Result<Pop, Reply> {
+pub(crate) fn popping(a: &mut Args<'_>) -> Result<Pop, Reply> {
     let keys = counted_keys(a)?;
     let from_top = match a.word().as_deref() {
         Some("MIN") => false,
@@ -326,13 +326,13 @@ pub fn popping(a: &mut Args<'_>) -> Result<Pop, Reply> {
     Ok((keys, from_top, counted(a)?))
 }
 
-pub fn zmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let wanted = popping(a)?;
     pop_first(view, wanted)
 }
 
 /// Pops from the first sorted set that has members.
-pub fn pop_first(view: View<'_, '_>, (keys, from_top, count): Pop) -> Done {
+pub(crate) fn pop_first(view: View<'_, '_>, (keys, from_top, count): Pop) -> Done {
     for key in keys {
         if let Some(taken) = take(view, &key, from_top, count)? {
             let pairs = taken
@@ -347,7 +347,7 @@ pub fn pop_first(view: View<'_, '_>, (keys, from_top, count): Pop) -> Done {
     Ok(Reply::NilArray)
 }
 
-pub fn zrandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zrandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let draw = Draw::parse(a, "WITHSCORES")?;
     let mut numbers = Numbers::of(view);
@@ -367,7 +367,7 @@ pub fn zrandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     }
 }
 
-pub fn zscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     // Scans reply scores as text even in RESP3.
     let text = |score: Score| Some(Reply::bulk(quorate_base::float::general(score.into_inner())));

@@ -11,7 +11,7 @@ pub(super) const ARRIVING: u16 = 1 << 15;
 
 /// The part of a database's keys in the digest of moving slots.
 #[must_use]
-pub fn digest_in(number: u16, keys: u64) -> u64 {
+pub(crate) fn digest_in(number: u16, keys: u64) -> u64 {
     // Odd, so that equal keys in different databases count differently.
     keys.wrapping_mul(u64::from(number) * 2 + 1)
 }
@@ -49,7 +49,7 @@ impl Keyspace {
     }
 
     /// Adds a further piece to the value of an arriving key. One that doesn't fit shows in the digest.
-    pub fn arrive_more(&mut self, key: &[u8], piece: Value) {
+    pub(crate) fn arrive_more(&mut self, key: &[u8], piece: Value) {
         let (number, name) = split(key);
         if let Some(database) = self.arriving.get_mut(&number) {
             let version = database.get(name).map_or(0, Object::version);
@@ -58,7 +58,7 @@ impl Keyspace {
     }
 
     /// Removes an arriving key.
-    pub fn arrive_not(&mut self, key: &[u8]) {
+    pub(crate) fn arrive_not(&mut self, key: &[u8]) {
         let (number, name) = split(key);
         let database = self.arriving.get_mut(&number);
         let removed = database.and_then(|database| database.remove(name));
@@ -67,21 +67,21 @@ impl Keyspace {
 
     /// The digest of all arriving keys, see [`digest_in`].
     #[must_use]
-    pub fn arriving_digest(&self) -> u64 {
+    pub(crate) fn arriving_digest(&self) -> u64 {
         let databases = self.arriving.iter();
         let digests = databases.map(|(&number, database)| digest_in(number, database.digest));
         digests.fold(0, u64::wrapping_add)
     }
 
     /// Drops all arriving keys.
-    pub fn drop_arriving(&mut self) {
+    pub(crate) fn drop_arriving(&mut self) {
         for database in std::mem::take(&mut self.arriving).into_values() {
             self.garbage.add_database(database);
         }
     }
 
     /// Drops the arriving keys of all other slots.
-    pub fn keep_arriving(&mut self, slots: &SlotSet) {
+    pub(crate) fn keep_arriving(&mut self, slots: &SlotSet) {
         let others = SlotSet::all().subtract(slots);
         for database in self.arriving.values_mut() {
             self.garbage
@@ -101,7 +101,7 @@ impl Keyspace {
     }
 
     /// Removes all keys of these slots, which another shard has now.
-    pub fn drop_slots(&mut self, slots: &SlotSet) {
+    pub(crate) fn drop_slots(&mut self, slots: &SlotSet) {
         for database in std::iter::once(&mut self.first).chain(self.others.values_mut()) {
             let dropped = slots.iter().map(|slot| database.take_slot(slot));
             self.garbage.add_slots(dropped);

@@ -99,7 +99,7 @@ impl Database {
 
     /// As [`Database::get`], for callers that know the key's slot.
     #[must_use]
-    pub fn get_in(&self, slot: u16, name: &[u8]) -> Option<&Object> {
+    pub(crate) fn get_in(&self, slot: u16, name: &[u8]) -> Option<&Object> {
         self.slots[usize::from(slot)].as_ref()?.get(name)
     }
 
@@ -202,7 +202,7 @@ impl Database {
     }
 
     /// The keys of one slot after this one, or all for `None`. The order is stable as long as the slot doesn't change.
-    pub fn slot_behind<'a>(
+    pub(crate) fn slot_behind<'a>(
         &'a self,
         slot: u16,
         after: Option<&[u8]>,
@@ -218,7 +218,7 @@ impl Database {
 
     /// See [`Slot::page`].
     #[must_use]
-    pub fn slot_page(&self, slot: u16, from: u64, count: usize) -> Option<SlotPage<'_>> {
+    pub(crate) fn slot_page(&self, slot: u16, from: u64, count: usize) -> Option<SlotPage<'_>> {
         let slot = self.slots[usize::from(slot)].as_ref()?;
         Some(slot.page(from, count))
     }
@@ -240,7 +240,7 @@ impl Database {
 
     /// The number of keys in a slot.
     #[must_use]
-    pub fn slot_len(&self, slot: u16) -> usize {
+    pub(crate) fn slot_len(&self, slot: u16) -> usize {
         self.slots[usize::from(slot)]
             .as_ref()
             .map_or(0, |slot| slot.len())
@@ -248,7 +248,7 @@ impl Database {
 
     /// See [`Slot::any`].
     #[must_use]
-    pub fn any_of_slot(&self, slot: u16) -> Option<&Object> {
+    pub(crate) fn any_of_slot(&self, slot: u16) -> Option<&Object> {
         self.slots[usize::from(slot)].as_ref()?.any()
     }
 
@@ -343,7 +343,7 @@ impl Database {
 
     /// The keys of a slot. Later writes don't change them.
     #[must_use]
-    pub fn frozen_slot(&self, slot: u16) -> Option<Arc<Slot>> {
+    pub(crate) fn frozen_slot(&self, slot: u16) -> Option<Arc<Slot>> {
         self.slots[usize::from(slot)].clone()
     }
 

@@ -49,7 +49,7 @@ impl WriteWatch {
     }
 
     /// To be called when any key may have been written.
-    pub fn note_all(&mut self) {
+    pub(crate) fn note_all(&mut self) {
         self.written.clone_from(&self.wanted);
         self.tracked.note_all();
     }

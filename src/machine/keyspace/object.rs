@@ -16,7 +16,7 @@ pub struct Object {
 }
 
 /// Bits for the last use of a key. `access.rs` defines their meaning.
-pub const USES_BITS: u32 = 24;
+pub(crate) const USES_BITS: u32 = 24;
 const USES: u64 = (1 << USES_BITS) - 1;
 /// Upper limit of versions.
 pub const VERSIONS: u64 = 1 << (u64::BITS - USES_BITS);
@@ -32,7 +32,7 @@ const _: () = assert!(size_of::<Object>() == 24);
 
 /// Loads the beginnings of values into the processor's cache, for a caller that is about to use all of them. In a loop that does nothing
 /// else, the cache misses overlap.
-pub fn warm_values<'a>(objects: impl Iterator<Item = &'a Object>) {
+pub(crate) fn warm_values<'a>(objects: impl Iterator<Item = &'a Object>) {
     for object in objects {
         std::hint::black_box(object.value().hash());
     }
@@ -40,7 +40,7 @@ pub fn warm_values<'a>(objects: impl Iterator<Item = &'a Object>) {
 
 /// As [`warm_values`], for a caller that is about to copy the bytes: loads both ends of each string, since its length is at the
 /// beginning.
-pub fn warm_strings<'a>(objects: impl Iterator<Item = &'a Object>) {
+pub(crate) fn warm_strings<'a>(objects: impl Iterator<Item = &'a Object>) {
     for object in objects {
         if let Value::Str(blob) = object.value() {
             std::hint::black_box(blob.last().copied());
@@ -185,9 +185,9 @@ impl<'de> Deserialize<'de> for Object {
 }
 
 /// Memory of a key besides its own bytes and its value's: tree entry, value header, and a share of the tree's unused space.
-pub const KEY_COST: u64 = 96;
+pub(crate) const KEY_COST: u64 = 96;
 /// Memory of an expiry besides a second copy of the key: the time, which is stored twice, and an entry in the expiry index.
-pub const EXPIRY_COST: u64 = 96;
+pub(crate) const EXPIRY_COST: u64 = 96;
 
 /// The memory that a key and its object take, in bytes. An estimate that is the same on every replica.
 #[must_use]
@@ -197,7 +197,7 @@ pub fn cost(key: &[u8], object: &Object) -> u64 {
 
 /// As [`cost`], for an object that doesn't exist yet.
 #[must_use]
-pub fn cost_of(key: &[u8], value: &Value, expires: Option<Millis>) -> u64 {
+pub(crate) fn cost_of(key: &[u8], value: &Value, expires: Option<Millis>) -> u64 {
     let expiry = expires.map_or(0, |_| EXPIRY_COST + key.len() as u64);
     KEY_COST + expiry + (key.len() + value.weight()) as u64
 }

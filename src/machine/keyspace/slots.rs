@@ -30,7 +30,7 @@ use quorate_base::limits::SCAN_PAGE_BYTES_MAX;
 /// Upper limit of places. A cursor of `SCAN` consists of a slot and a place, which together take 53 bits.
 pub const PLACES: u64 = 1 << 39;
 /// The first place. Smaller numbers are cursors of the first release, which consist of a shard and a slot in 24 bits.
-pub const PLACE_FIRST: u64 = 1 << 24;
+pub(crate) const PLACE_FIRST: u64 = 1 << 24;
 /// A tree with more keys is split.
 const TREE_KEYS_MAX: usize = 1024;
 /// A tree with fewer keys is merged with a neighbour.

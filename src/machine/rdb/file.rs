@@ -20,12 +20,12 @@ const HEADER: &[u8] = b"REDIS0010";
 
 /// Codes that stand where a key's type could be, and tell what follows.
 mod mark {
-    pub const LIBRARY: u8 = 0xf5;
-    pub const FACT: u8 = 0xfa;
-    pub const SIZE: u8 = 0xfb;
-    pub const EXPIRY: u8 = 0xfc;
-    pub const DATABASE: u8 = 0xfe;
-    pub const END: u8 = 0xff;
+    pub(crate) const LIBRARY: u8 = 0xf5;
+    pub(crate) const FACT: u8 = 0xfa;
+    pub(crate) const SIZE: u8 = 0xfb;
+    pub(crate) const EXPIRY: u8 = 0xfc;
+    pub(crate) const DATABASE: u8 = 0xfe;
+    pub(crate) const END: u8 = 0xff;
 }
 
 /// Writes one file.
@@ -76,7 +76,7 @@ impl FileWriter {
 
     /// The number of bytes that were written since the last [`FileWriter::take`].
     #[must_use]
-    pub fn untaken(&self) -> usize {
+    pub(crate) fn untaken(&self) -> usize {
         self.new.untaken().len()
     }
 

@@ -62,7 +62,7 @@ fn pair<'a, P: Packing>(
     Ok(Some([field, field_value]))
 }
 
-pub fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
+pub(crate) fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
     let mut value = Value::empty(Kind::Hash);
     if form == form::HASH {
         for _ in 0..r.number()? {
@@ -85,7 +85,7 @@ fn expire(value: &mut Value, field: &[u8], at: Millis) -> Result<(), Refused> {
     done.then_some(()).ok_or(Refused::Format)
 }
 
-pub fn load_expiring(r: &mut Reader<'_>) -> Result<Value, Refused> {
+pub(crate) fn load_expiring(r: &mut Reader<'_>) -> Result<Value, Refused> {
     let mut value = Value::empty(Kind::Hash);
     let earliest = u64::from_le_bytes(r.array()?);
     for _ in 0..r.number()? {
@@ -100,7 +100,7 @@ pub fn load_expiring(r: &mut Reader<'_>) -> Result<Value, Refused> {
     Ok(value)
 }
 
-pub fn load_packed_expiring(r: &mut Reader<'_>) -> Result<Value, Refused> {
+pub(crate) fn load_packed_expiring(r: &mut Reader<'_>) -> Result<Value, Refused> {
     let mut value = Value::empty(Kind::Hash);
     // The earliest time, which is that of the first field.
     r.bytes(size_of::<Millis>())?;
@@ -118,7 +118,7 @@ pub fn load_packed_expiring(r: &mut Reader<'_>) -> Result<Value, Refused> {
 }
 
 /// Whether Redis would store the hash in one packed blob.
-pub fn is_packed(value: &Value) -> bool {
+pub(crate) fn is_packed(value: &Value) -> bool {
     let short = |item: &[u8]| item.len() <= PACKED_ITEM_BYTES_MAX;
     value.len() <= PACKED_FIELDS_MAX
         && hash::iter(value).all(|(field, field_value)| short(&field) && short(&field_value))
@@ -151,7 +151,7 @@ fn save_expiring(w: &mut Writer, value: &Value, earliest: Millis) -> Result<(), 
     Ok(())
 }
 
-pub fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
     if let Some(earliest) = value.next_expiry() {
         return save_expiring(w, value, earliest);
     }

@@ -7,7 +7,7 @@ const HEAD_BYTES: usize = 8;
 
 /// # Errors
 /// The blob is not a valid intset.
-pub fn read(blob: &[u8]) -> Result<impl Iterator<Item = i64> + '_, Refused> {
+pub(crate) fn read(blob: &[u8]) -> Result<impl Iterator<Item = i64> + '_, Refused> {
     let (width, rest) = blob.split_first_chunk::<4>().ok_or(Refused::Format)?;
     let (count, rest) = rest.split_first_chunk::<4>().ok_or(Refused::Format)?;
     let width = u32::from_le_bytes(*width) as usize;
@@ -24,7 +24,7 @@ pub fn read(blob: &[u8]) -> Result<impl Iterator<Item = i64> + '_, Refused> {
 }
 
 /// `numbers` must be in ascending order.
-pub fn write(numbers: &[i64]) -> Vec<u8> {
+pub(crate) fn write(numbers: &[i64]) -> Vec<u8> {
     let within = |low: i64, high: i64| numbers.iter().all(|n| (low..=high).contains(n));
     let width: u8 = if within(i16::MIN.into(), i16::MAX.into()) {
         2

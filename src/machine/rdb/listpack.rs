@@ -31,11 +31,11 @@ fn backward(len: usize) -> SmallVec<[u8; 5]> {
 
 /// The [`Packing`] of listpacks.
 #[derive(Debug)]
-pub struct Listpack;
+pub(crate) struct Listpack;
 
 /// # Errors
 /// The header or the end byte is wrong.
-pub fn items(blob: &[u8]) -> Result<Items<'_, Listpack>, Refused> {
+pub(crate) fn items(blob: &[u8]) -> Result<Items<'_, Listpack>, Refused> {
     let (size, rest) = blob.split_first_chunk::<4>().ok_or(Refused::Format)?;
     let (count, rest) = rest.split_first_chunk::<2>().ok_or(Refused::Format)?;
     Items::new(blob, *size, *count, rest, Listpack)
@@ -73,30 +73,30 @@ impl Packing for Listpack {
 
 /// Builds a listpack by appending elements.
 #[derive(Debug)]
-pub struct Builder {
+pub(crate) struct Builder {
     bytes: Vec<u8>,
     count: usize,
 }
 
 impl Builder {
-    pub fn new() -> Builder {
+    pub(crate) fn new() -> Builder {
         Builder {
             bytes: vec![0; HEAD_BYTES],
             count: 0,
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// Size of the finished blob.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len() + 1
     }
 
     /// Appends an element, as an integer if its text is one.
-    pub fn push(&mut self, element: &[u8]) {
+    pub(crate) fn push(&mut self, element: &[u8]) {
         if let Some(number) = parse_i64(element) {
             return self.push_int(number);
         }
@@ -113,7 +113,7 @@ impl Builder {
         self.end(start);
     }
 
-    pub fn push_int(&mut self, number: i64) {
+    pub(crate) fn push_int(&mut self, number: i64) {
         let start = self.bytes.len();
         let wide = number.to_le_bytes();
         match number {
@@ -140,11 +140,11 @@ impl Builder {
     }
 
     /// Overwrites the first element, which must be an integer below 128, with another such integer.
-    pub fn set_first(&mut self, number: u8) {
+    pub(crate) fn set_first(&mut self, number: u8) {
         self.bytes[HEAD_BYTES] = number & 0x7f;
     }
 
-    pub fn finish(mut self) -> Vec<u8> {
+    pub(crate) fn finish(mut self) -> Vec<u8> {
         self.bytes.push(END);
         let size = u32::try_from(self.bytes.len()).unwrap_or(u32::MAX);
         let count = u16::try_from(self.count).unwrap_or(COUNTED_MAX);

@@ -15,7 +15,7 @@ const ELEMENT_BYTES: usize = 8;
 const PLAIN: u64 = 1;
 const PACKED: u64 = 2;
 
-pub fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
+pub(crate) fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
     let mut value = Value::empty(Kind::List);
     let nodes = if form == form::LIST_ZIPLIST {
         1
@@ -46,7 +46,7 @@ pub fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
     Ok(value)
 }
 
-pub fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
     w.form(form::LIST_QUICKLIST_2);
     let mut nodes = Vec::new();
     let mut node = Builder::new();

@@ -103,7 +103,7 @@ impl Budget {
 
 /// Whether Redis would store the collection in one packed blob (listpack or intset), which depends on its size and items.
 #[must_use]
-pub fn is_packed(value: &Value) -> bool {
+pub(crate) fn is_packed(value: &Value) -> bool {
     match value.kind() {
         Some(Kind::Set) => sets::is_packed(value),
         Some(Kind::Hash) => hashes::is_packed(value),
@@ -139,7 +139,7 @@ fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
 
 /// Whether a payload states a later version than Redis 7.2 writes. The first version of the machine's rules refuses those.
 #[must_use]
-pub fn is_later_than_redis_7_2(payload: &[u8]) -> bool {
+pub(crate) fn is_later_than_redis_7_2(payload: &[u8]) -> bool {
     const REDIS_7_2: u16 = 11;
     trailer::version(payload) > REDIS_7_2
 }
@@ -151,7 +151,7 @@ fn is_expiring_hash(form: u8) -> bool {
 
 /// Whether a valid payload has a value in a form that Redis 7.2 doesn't know. Earlier versions of the machine's rules refuse those.
 #[must_use]
-pub fn is_of_redis_8(payload: &[u8]) -> bool {
+pub(crate) fn is_of_redis_8(payload: &[u8]) -> bool {
     let form = trailer::open(payload).and_then(|body| body.first());
     let is_newer = |form: &u8| matches!(*form, form::STREAM_LISTPACKS_4 | form::STREAM_LISTPACKS_5);
     form.is_some_and(|form| is_expiring_hash(*form) || is_newer(form))

@@ -4,19 +4,19 @@ use std::borrow::Cow;
 
 use super::Refused;
 
-pub const END: u8 = 0xff;
+pub(crate) const END: u8 = 0xff;
 /// This count in a header means that there may be more elements, and only the end byte tells where they end.
-pub const COUNTED_MAX: u16 = u16::MAX;
+pub(crate) const COUNTED_MAX: u16 = u16::MAX;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Element<'a> {
+pub(crate) enum Element<'a> {
     Int(i64),
     Bytes(&'a [u8]),
 }
 
 impl<'a> Element<'a> {
     /// The element as a string: integers in decimal.
-    pub fn text(self) -> Cow<'a, [u8]> {
+    pub(crate) fn text(self) -> Cow<'a, [u8]> {
         match self {
             Element::Int(number) => Cow::Owned(number.to_string().into_bytes()),
             Element::Bytes(bytes) => Cow::Borrowed(bytes),
@@ -25,14 +25,14 @@ impl<'a> Element<'a> {
 }
 
 /// How a format encodes its elements.
-pub trait Packing {
+pub(crate) trait Packing {
     /// Splits the first element off `rest`. `None` if it is malformed.
     fn element<'a>(&mut self, rest: &'a [u8]) -> Option<(Element<'a>, &'a [u8])>;
 }
 
 /// Iterates over the elements of a blob, and ends after the first error.
 #[derive(Debug)]
-pub struct Items<'a, P> {
+pub(crate) struct Items<'a, P> {
     rest: &'a [u8],
     /// Elements left according to the header; `None` if it doesn't say.
     left: Option<u16>,
@@ -44,7 +44,7 @@ impl<'a, P: Packing> Items<'a, P> {
     ///
     /// # Errors
     /// `size` is not that of the blob, or the end byte is missing.
-    pub fn new(
+    pub(crate) fn new(
         blob: &[u8],
         size: [u8; 4],
         count: [u8; 2],
@@ -63,12 +63,12 @@ impl<'a, P: Packing> Items<'a, P> {
     }
 
     /// The next element; an error if there is none.
-    pub fn want(&mut self) -> Result<Element<'a>, Refused> {
+    pub(crate) fn want(&mut self) -> Result<Element<'a>, Refused> {
         self.next().unwrap_or(Err(Refused::Format))
     }
 
     /// The next element; an error if there is none or it isn't an integer.
-    pub fn want_int(&mut self) -> Result<i64, Refused> {
+    pub(crate) fn want_int(&mut self) -> Result<i64, Refused> {
         match self.want()? {
             Element::Int(number) => Ok(number),
             Element::Bytes(_) => Err(Refused::Format),
@@ -100,19 +100,19 @@ impl<'a, P: Packing> Iterator for Items<'a, P> {
 }
 
 /// Splits a string of `len` bytes off `rest`.
-pub fn sized(rest: &[u8], len: usize) -> Option<(Element<'_>, &[u8])> {
+pub(crate) fn sized(rest: &[u8], len: usize) -> Option<(Element<'_>, &[u8])> {
     let (bytes, rest) = rest.split_at_checked(len)?;
     Some((Element::Bytes(bytes), rest))
 }
 
 /// Splits a little-endian signed integer of `width` bytes (at most 8) off `rest`.
-pub fn integer(rest: &[u8], width: usize) -> Option<(Element<'_>, &[u8])> {
+pub(crate) fn integer(rest: &[u8], width: usize) -> Option<(Element<'_>, &[u8])> {
     let (bytes, rest) = rest.split_at_checked(width)?;
     Some((Element::Int(widened(bytes)), rest))
 }
 
 /// Decodes a little-endian signed integer of at most 8 bytes.
-pub fn widened(bytes: &[u8]) -> i64 {
+pub(crate) fn widened(bytes: &[u8]) -> i64 {
     let mut wide = [0; 8];
     let unused = 8 - bytes.len();
     wide[unused..].copy_from_slice(bytes);

@@ -10,7 +10,7 @@ use quorate_base::limits::BULK_BYTES_MAX;
 const LZF_EXPANSION_MAX: usize = 264 / 3;
 
 #[derive(Debug)]
-pub struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     pub budget: Budget,
 }
@@ -22,30 +22,30 @@ enum Prefix {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(body: &'a [u8]) -> Reader<'a> {
+    pub(crate) fn new(body: &'a [u8]) -> Reader<'a> {
         Reader {
             rest: body,
             budget: Budget::new(),
         }
     }
 
-    pub fn is_at_end(&self) -> bool {
+    pub(crate) fn is_at_end(&self) -> bool {
         self.rest.is_empty()
     }
 
-    pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], Refused> {
+    pub(crate) fn bytes(&mut self, count: usize) -> Result<&'a [u8], Refused> {
         let (bytes, rest) = self.rest.split_at_checked(count).ok_or(Refused::Format)?;
         self.rest = rest;
         Ok(bytes)
     }
 
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Refused> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Refused> {
         let (bytes, rest) = self.rest.split_first_chunk().ok_or(Refused::Format)?;
         self.rest = rest;
         Ok(*bytes)
     }
 
-    pub fn byte(&mut self) -> Result<u8, Refused> {
+    pub(crate) fn byte(&mut self) -> Result<u8, Refused> {
         let [byte] = self.array()?;
         Ok(byte)
     }
@@ -66,7 +66,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A length-encoded number: a count of bytes or elements, or any other number that isn't negative.
-    pub fn number(&mut self) -> Result<u64, Refused> {
+    pub(crate) fn number(&mut self) -> Result<u64, Refused> {
         match self.prefix()? {
             Prefix::Length(number) => Ok(number),
             Prefix::Special(_) => Err(Refused::Format),
@@ -79,7 +79,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A string, which may be stored as plain bytes, as an integer or compressed.
-    pub fn string(&mut self) -> Result<Cow<'a, [u8]>, Refused> {
+    pub(crate) fn string(&mut self) -> Result<Cow<'a, [u8]>, Refused> {
         let number = match self.prefix()? {
             Prefix::Length(len) => {
                 let len = usize::try_from(len).map_err(|_| Refused::Format)?;
@@ -96,14 +96,14 @@ impl<'a> Reader<'a> {
 
     /// A string that is an element of a collection. Its size is taken from the [`Budget`], which limits the memory that a small payload can
     /// expand to.
-    pub fn element(&mut self) -> Result<Cow<'a, [u8]>, Refused> {
+    pub(crate) fn element(&mut self) -> Result<Cow<'a, [u8]>, Refused> {
         let element = self.string()?;
         self.budget.take(element.len())?;
         Ok(element)
     }
 
     /// Calls `take` with each element of a listpack, ziplist or the like, after taking its size from the [`Budget`].
-    pub fn each<P: Packing>(
+    pub(crate) fn each<P: Packing>(
         &mut self,
         items: Items<'_, P>,
         take: &mut impl FnMut(&[u8]) -> Result<(), Refused>,

@@ -10,7 +10,7 @@ use crate::values::{Kind, Value, set};
 /// The most members of an intset in Redis.
 const NUMBERS_MAX: usize = 512;
 
-pub fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
+pub(crate) fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
     let mut value = Value::empty(Kind::Set);
     let mut insert = |member: &[u8]| {
         let new = set::insert(&mut value, member);
@@ -51,11 +51,11 @@ fn numbers(value: &Value) -> Option<Vec<i64>> {
 }
 
 /// Whether Redis would store the set as an intset.
-pub fn is_packed(value: &Value) -> bool {
+pub(crate) fn is_packed(value: &Value) -> bool {
     numbers(value).is_some()
 }
 
-pub fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
     if let Some(numbers) = numbers(value) {
         w.form(form::SET_INTSET);
         return w.string(&intset::write(&numbers));

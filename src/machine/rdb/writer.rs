@@ -15,7 +15,7 @@ const PLAIN_ELEMENT_BYTES_MAX: usize = 4 << 10;
 const SAVED_BYTES_MIN: usize = 4;
 
 #[derive(Debug)]
-pub struct Writer {
+pub(crate) struct Writer {
     out: Vec<u8>,
     /// The most bytes that may be written.
     most: usize,
@@ -25,7 +25,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn new() -> Writer {
+    pub(crate) fn new() -> Writer {
         Writer {
             out: Vec::new(),
             most: BULK_BYTES_MAX,
@@ -35,7 +35,7 @@ impl Writer {
     }
 
     /// For files, which also have values that are too large for a payload.
-    pub fn without_limit() -> Writer {
+    pub(crate) fn without_limit() -> Writer {
         Writer {
             out: Vec::new(),
             most: usize::MAX,
@@ -45,11 +45,11 @@ impl Writer {
     }
 
     /// Writes the type code.
-    pub fn form(&mut self, form: u8) {
+    pub(crate) fn form(&mut self, form: u8) {
         self.out.push(form);
     }
 
-    pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Refused> {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), Refused> {
         self.append(bytes);
         if self.out.len() > self.most {
             return Err(Refused::TooLarge(self.most));
@@ -58,30 +58,30 @@ impl Writer {
     }
 
     /// As [`Writer::bytes`], for writers without a limit.
-    pub fn append(&mut self, bytes: &[u8]) {
+    pub(crate) fn append(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
 
-    pub fn reserve(&mut self, bytes: usize) {
+    pub(crate) fn reserve(&mut self, bytes: usize) {
         self.out.reserve(bytes);
     }
 
     /// What was written since the last [`Writer::take`].
-    pub fn untaken(&self) -> &[u8] {
+    pub(crate) fn untaken(&self) -> &[u8] {
         &self.out
     }
 
     /// Forgets what was written, and keeps its memory.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.out.clear();
     }
 
     /// Returns what was written since the last call.
-    pub fn take(&mut self) -> Vec<u8> {
+    pub(crate) fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
     }
 
-    pub fn number(&mut self, number: u64) {
+    pub(crate) fn number(&mut self, number: u64) {
         let out = &mut self.out;
         match (u8::try_from(number), u16::try_from(number), u32::try_from(number)) {
             (Ok(small), ..) if small < 1 << 6 => out.push(small),
@@ -97,17 +97,17 @@ impl Writer {
         }
     }
 
-    pub fn count(&mut self, count: usize) {
+    pub(crate) fn count(&mut self, count: usize) {
         self.number(count as u64);
     }
 
     /// Writes a string value, or a packed blob.
-    pub fn string(&mut self, bytes: &[u8]) -> Result<(), Refused> {
+    pub(crate) fn string(&mut self, bytes: &[u8]) -> Result<(), Refused> {
         self.string_plain_up_to(bytes, self.plain)
     }
 
     /// Writes an element of a collection, and charges it to the budget.
-    pub fn element(&mut self, bytes: &[u8]) -> Result<(), Refused> {
+    pub(crate) fn element(&mut self, bytes: &[u8]) -> Result<(), Refused> {
         self.budget.take(bytes.len())?;
         self.string_plain_up_to(bytes, PLAIN_ELEMENT_BYTES_MAX)
     }
@@ -143,7 +143,7 @@ impl Writer {
         }
     }
 
-    pub fn finish(self) -> Result<Vec<u8>, Refused> {
+    pub(crate) fn finish(self) -> Result<Vec<u8>, Refused> {
         let payload = trailer::seal(self.out);
         if payload.len() > BULK_BYTES_MAX {
             return Err(Refused::TooLarge(BULK_BYTES_MAX));

@@ -8,14 +8,14 @@ const LONG: u8 = 0xfe;
 
 /// The [`Packing`] of ziplists.
 #[derive(Debug, Default)]
-pub struct Ziplist {
+pub(crate) struct Ziplist {
     /// Length of the previous element, which the next one has to repeat.
     before: usize,
 }
 
 /// # Errors
 /// The header or the end byte is wrong.
-pub fn items(blob: &[u8]) -> Result<Items<'_, Ziplist>, Refused> {
+pub(crate) fn items(blob: &[u8]) -> Result<Items<'_, Ziplist>, Refused> {
     let (size, rest) = blob.split_first_chunk::<4>().ok_or(Refused::Format)?;
     let (_tail, rest) = rest.split_first_chunk::<4>().ok_or(Refused::Format)?;
     let (count, rest) = rest.split_first_chunk::<2>().ok_or(Refused::Format)?;

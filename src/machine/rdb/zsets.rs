@@ -53,7 +53,7 @@ fn pairs<P: Packing>(r: &mut Reader<'_>, mut items: Items<'_, P>, value: &mut Va
     Ok(())
 }
 
-pub fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
+pub(crate) fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
     let mut value = Value::empty(Kind::Zset);
     match form {
         form::ZSET | form::ZSET_2 => {
@@ -86,12 +86,12 @@ pub fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
 }
 
 /// Whether Redis would store the sorted set in one packed blob.
-pub fn is_packed(value: &Value) -> bool {
+pub(crate) fn is_packed(value: &Value) -> bool {
     value.len() <= PACKED_MEMBERS_MAX
         && zset::iter(value).all(|(member, _)| member.len() <= PACKED_ITEM_BYTES_MAX)
 }
 
-pub fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
     if is_packed(value) {
         w.form(form::ZSET_LISTPACK);
         let mut all = Builder::new();

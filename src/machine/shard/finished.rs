@@ -22,7 +22,7 @@ struct AttemptInSession {
 
 /// The attempts that are over; see the module.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Finished {
+pub(crate) struct Finished {
     /// For each attempt, whether it was committed. No queue is empty.
     by_session: BTreeMap<SessionId, Ascending<AttemptInSession, bool>>,
     /// Attempts by deadline. The lists are sorted, and none is empty.
@@ -53,13 +53,13 @@ impl AttemptInSession {
 impl Finished {
     /// Whether the attempt was committed. `None` if it isn't over, or was forgotten.
     #[must_use]
-    pub fn get(&self, attempt: AttemptId) -> Option<bool> {
+    pub(crate) fn get(&self, attempt: AttemptId) -> Option<bool> {
         let queue = self.by_session.get(&attempt.txn.session)?;
         queue.get(AttemptInSession::of(attempt)).copied()
     }
 
     /// Remembers the attempt's end until after `deadline`.
-    pub fn insert(&mut self, attempt: AttemptId, deadline: Millis, committed: bool) {
+    pub(crate) fn insert(&mut self, attempt: AttemptId, deadline: Millis, committed: bool) {
         self.note(attempt, committed);
         let list = self.until.entry(deadline).or_default();
         if let Err(at) = list.binary_search(&attempt) {
@@ -73,7 +73,7 @@ impl Finished {
     }
 
     /// Forgets and returns the attempts with a deadline before `time`.
-    pub fn forget_before(&mut self, time: Millis) -> Vec<AttemptId> {
+    pub(crate) fn forget_before(&mut self, time: Millis) -> Vec<AttemptId> {
         let mut gone = Vec::new();
         while let Some(first) = self.until.first_entry().filter(|first| *first.key() < time) {
             gone.extend(first.remove());
@@ -96,7 +96,7 @@ impl Finished {
     }
 
     /// All attempts in the order of their ids, and whether each was committed.
-    pub fn iter(&self) -> impl Iterator<Item = (AttemptId, bool)> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (AttemptId, bool)> + '_ {
         self.by_session.iter().flat_map(|(&session, queue)| {
             queue
                 .iter()

@@ -21,7 +21,7 @@ pub(crate) struct Parked {
 
 impl Parked {
     /// Answers the request and its copies.
-    pub fn answer(&self, ticket: Ticket, response: &Response, out: &mut Vec<(Ticket, Response)>) {
+    pub(crate) fn answer(&self, ticket: Ticket, response: &Response, out: &mut Vec<(Ticket, Response)>) {
         out.push((ticket, response.clone()));
         out.extend(self.also.iter().map(|&copy| (copy, response.clone())));
     }
@@ -36,12 +36,18 @@ pub(crate) struct ParkedTable {
 }
 
 impl ParkedTable {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.parked.len()
     }
 
     /// Parks a request. `prepare` is its body, if it is a prepare.
-    pub fn insert(&mut self, ticket: Ticket, mut request: Request, scope: Scope, prepare: Option<&Prepare>) {
+    pub(crate) fn insert(
+        &mut self,
+        ticket: Ticket,
+        mut request: Request,
+        scope: Scope,
+        prepare: Option<&Prepare>,
+    ) {
         request.detach();
         let deadline = prepare.map_or(request.deadline, |p| p.deadline);
         let attempt = prepare.map(|p| p.attempt);
@@ -59,15 +65,15 @@ impl ParkedTable {
         );
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Parked> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Parked> {
         self.parked.values()
     }
 
-    pub fn get(&self, ticket: Ticket) -> Option<&Parked> {
+    pub(crate) fn get(&self, ticket: Ticket) -> Option<&Parked> {
         self.parked.get(&ticket)
     }
 
-    pub fn remove(&mut self, ticket: Ticket) -> Option<Parked> {
+    pub(crate) fn remove(&mut self, ticket: Ticket) -> Option<Parked> {
         let parked = self.parked.remove(&ticket)?;
         self.deadlines.remove(&(parked.deadline, ticket));
         if let Some(attempt) = parked.attempt {
@@ -77,19 +83,19 @@ impl ParkedTable {
     }
 
     /// Adds a copy of a parked request, which waits for the same answer.
-    pub fn join(&mut self, ticket: Ticket, copy: Ticket) {
+    pub(crate) fn join(&mut self, ticket: Ticket, copy: Ticket) {
         if let Some(parked) = self.parked.get_mut(&ticket) {
             parked.also.push(copy);
         }
     }
 
     /// The parked prepare of an attempt.
-    pub fn of_attempt(&self, attempt: AttemptId) -> Option<Ticket> {
+    pub(crate) fn of_attempt(&self, attempt: AttemptId) -> Option<Ticket> {
         self.attempts.get(&attempt).copied()
     }
 
     /// The request with the earliest deadline, if that is before `now`.
-    pub fn overdue(&self, now: Millis) -> Option<Ticket> {
+    pub(crate) fn overdue(&self, now: Millis) -> Option<Ticket> {
         self.deadlines
             .first()
             .filter(|(deadline, _)| *deadline < now)

@@ -14,7 +14,7 @@ const BUCKETS: u64 = 4096;
 /// The group of keys whose removals are recorded together with this one's. Under older rules it is the slot, so that all keys with the
 /// same hash tag are in one.
 #[must_use]
-pub fn bucket_of(key: &[u8], rules: Rules) -> u16 {
+pub(crate) fn bucket_of(key: &[u8], rules: Rules) -> u16 {
     if rules < Rules::REMOVALS_BY_HASH {
         return slot_of(key);
     }
@@ -23,7 +23,7 @@ pub fn bucket_of(key: &[u8], rules: Rules) -> u16 {
 
 /// The version of the last removal in each [bucket](bucket_of). Not kept by key, so that it has a bounded size.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Removals {
+pub(crate) struct Removals {
     /// Version of the last log entry that may have removed any key, for example with its whole database.
     all: u64,
     buckets: BTreeMap<u16, u64>,
@@ -31,14 +31,14 @@ pub struct Removals {
 
 impl Removals {
     /// Records the removals among the writes of the log entry `version`.
-    pub fn note(&mut self, writes: &Writes, version: u64, rules: Rules) {
+    pub(crate) fn note(&mut self, writes: &Writes, version: u64, rules: Rules) {
         let gone = writes.keys.iter().filter(|(_, write)| write.is_none());
         let buckets = gone.map(|(key, _)| bucket_of(key, rules));
         self.note_buckets(!writes.databases.is_unchanged(), buckets, version);
     }
 
     /// Records that keys of these buckets were removed. `any`: before that, keys of all buckets may have been.
-    pub fn note_buckets(&mut self, any: bool, buckets: impl IntoIterator<Item = u16>, version: u64) {
+    pub(crate) fn note_buckets(&mut self, any: bool, buckets: impl IntoIterator<Item = u16>, version: u64) {
         if any {
             self.all = version;
             self.buckets.clear();
@@ -48,7 +48,7 @@ impl Removals {
     }
 
     /// Records that any key of these slots may have been removed.
-    pub fn note_slots(&mut self, slots: impl IntoIterator<Item = u16>, version: u64, rules: Rules) {
+    pub(crate) fn note_slots(&mut self, slots: impl IntoIterator<Item = u16>, version: u64, rules: Rules) {
         if rules < Rules::REMOVALS_BY_HASH {
             return self.note_buckets(false, slots, version);
         }
@@ -57,7 +57,7 @@ impl Removals {
 
     /// The version of the last removal in a key's bucket. 0: there was none.
     #[must_use]
-    pub fn last(&self, key: &[u8], rules: Rules) -> u64 {
+    pub(crate) fn last(&self, key: &[u8], rules: Rules) -> u64 {
         self.buckets
             .get(&bucket_of(key, rules))
             .copied()

@@ -197,7 +197,7 @@ pub fn expire(hash: &mut Value, field: &[u8], at: Millis) -> bool {
 }
 
 /// As [`expire`] for each of many fields; returns which of them exist.
-pub fn expire_all(hash: &mut Value, fields: &[Bytes], at: Millis) -> Vec<bool> {
+pub(crate) fn expire_all(hash: &mut Value, fields: &[Bytes], at: Millis) -> Vec<bool> {
     if let Some(there) = change_expiring(hash, |expiring| expiring.expire_all(fields, at)) {
         return there;
     }

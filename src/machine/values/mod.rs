@@ -127,7 +127,7 @@ impl Value {
 
     /// A copy for another key. A lock becomes a plain string, because tokens rise only among those of the same key.
     #[must_use]
-    pub fn for_other_key(&self) -> Value {
+    pub(crate) fn for_other_key(&self) -> Value {
         match self {
             Value::Locked(locked) => Value::Str(locked.owner.clone()),
             other => other.clone(),
@@ -187,7 +187,7 @@ impl Value {
 
     /// As [`Value::next_expiry`], for the fields that expire later than at `time`.
     #[must_use]
-    pub fn next_expiry_after(&self, time: Millis) -> Option<Millis> {
+    pub(crate) fn next_expiry_after(&self, time: Millis) -> Option<Millis> {
         hash::next_expiry_after(self, time)
     }
 
@@ -253,7 +253,7 @@ impl Value {
 impl Kind {
     /// Number of packed items for each element.
     #[must_use]
-    pub fn stride(self) -> usize {
+    pub(crate) fn stride(self) -> usize {
         match self {
             Kind::List | Kind::Set | Kind::Stream => 1,
             Kind::Zset | Kind::Hash => 2,

@@ -14,7 +14,7 @@ use super::zset::Score;
 
 const RUN_MAX: usize = 512;
 
-pub type Entry = (Score, Blob);
+pub(crate) type Entry = (Score, Blob);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Run {
@@ -37,7 +37,7 @@ impl Run {
 
 /// Entries in order. No run is empty.
 #[derive(Debug, Clone, Default)]
-pub struct Ranked {
+pub(crate) struct Ranked {
     runs: Vector<Run>,
     len: usize,
 }
@@ -57,7 +57,7 @@ fn key(entry: &Entry) -> (Score, &[u8]) {
 
 impl Ranked {
     /// Number of entries before the first one for which `before` is false. It must be false for all later ones, too.
-    pub fn partition_point(&self, before: impl Fn(&Entry) -> bool) -> usize {
+    pub(crate) fn partition_point(&self, before: impl Fn(&Entry) -> bool) -> usize {
         let (run, at) = self.place(before);
         self.ahead(run) + at
     }
@@ -96,7 +96,7 @@ impl Ranked {
     }
 
     /// Adds an entry, which must be new.
-    pub fn insert(&mut self, entry: Entry) {
+    pub(crate) fn insert(&mut self, entry: Entry) {
         self.len += 1;
         let (run, at) = self.place(|other| key(other) < key(&entry));
         // An entry after all others is added to the last run.
@@ -121,7 +121,7 @@ impl Ranked {
     }
 
     /// Removes an entry, which must be there.
-    pub fn remove(&mut self, entry: &Entry) {
+    pub(crate) fn remove(&mut self, entry: &Entry) {
         let (run, at) = self.place(|other| key(other) < key(entry));
         let Some(found) = self.runs.get_mut(run) else {
             return;
@@ -148,7 +148,7 @@ impl Ranked {
     }
 
     /// The entries at these ranks, which must lie within the set.
-    pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = &Entry> {
+    pub(crate) fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = &Entry> {
         let (first, from) = self.find(range.start);
         let (last, to) = self.find(range.end.max(range.start));
         (first..=last).flat_map(move |run| {

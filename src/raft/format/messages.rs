@@ -11,7 +11,7 @@ use crate::{Entry, LogId, TypeConfig, Vote};
 use quorate_base::NodeId;
 
 #[derive(Serialize, Deserialize)]
-pub struct Append {
+pub(crate) struct Append {
     vote: Of<Vote>,
     previous: Of<Option<LogId>>,
     entries: Vec<Of<Entry>>,
@@ -41,7 +41,7 @@ impl Formatted for AppendEntriesRequest<TypeConfig> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum Appended {
+pub(crate) enum Appended {
     All,
     UpTo(Of<Option<LogId>>),
     Conflict,
@@ -71,7 +71,7 @@ impl Formatted for AppendEntriesResponse<TypeConfig> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Candidacy {
+pub(crate) struct Candidacy {
     vote: Of<Vote>,
     last: Of<Option<LogId>>,
     /// Whether a leader has handed over to the candidate.
@@ -99,7 +99,7 @@ impl Formatted for VoteRequest<TypeConfig> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Ballot {
+pub(crate) struct Ballot {
     vote: Of<Vote>,
     granted: bool,
     last: Of<Option<LogId>>,
@@ -126,7 +126,7 @@ impl Formatted for VoteResponse<TypeConfig> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Transfer {
+pub(crate) struct Transfer {
     from: Of<Vote>,
     to: NodeId,
     last: Of<Option<LogId>>,
@@ -151,7 +151,7 @@ impl Formatted for TransferLeaderRequest<TypeConfig> {
 
 /// Why a transfer was refused: what the leader had expected, and what the peer has.
 #[derive(Serialize, Deserialize)]
-pub enum NotTransferred {
+pub(crate) enum NotTransferred {
     Vote(Of<Vote>, Of<Vote>),
     Log(Of<Option<LogId>>, Of<Option<LogId>>),
 }

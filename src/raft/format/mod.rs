@@ -16,7 +16,7 @@ use super::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
 use quorate_base::{NodeId, codec};
 
 /// A value that is encoded as another one.
-pub trait Formatted: Sized {
+pub(crate) trait Formatted: Sized {
     type Format: Serialize + DeserializeOwned;
 
     fn to_format(&self) -> Self::Format;
@@ -25,24 +25,24 @@ pub trait Formatted: Sized {
 }
 
 /// The format of a type.
-pub type Of<T> = <T as Formatted>::Format;
+pub(crate) type Of<T> = <T as Formatted>::Format;
 
-pub fn encode<T: Formatted>(value: &T) -> io::Result<Bytes> {
+pub(crate) fn encode<T: Formatted>(value: &T) -> io::Result<Bytes> {
     let encoded = codec::encode(&value.to_format());
     encoded.map(Bytes::from).map_err(io::Error::other)
 }
 
-pub fn decode<T: Formatted>(bytes: &Bytes) -> io::Result<T> {
+pub(crate) fn decode<T: Formatted>(bytes: &Bytes) -> io::Result<T> {
     codec::decode(bytes).map(T::from_format).map_err(io::Error::other)
 }
 
 /// For `#[serde(with = "format")]`.
-pub fn serialize<T: Formatted, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn serialize<T: Formatted, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
     value.to_format().serialize(serializer)
 }
 
 /// For `#[serde(with = "format")]`.
-pub fn deserialize<'de, T: Formatted, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
+pub(crate) fn deserialize<'de, T: Formatted, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
     T::Format::deserialize(deserializer).map(T::from_format)
 }
 
@@ -71,7 +71,7 @@ impl<A: Formatted, B: Formatted> Formatted for (A, B) {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct VoteFormat {
+pub(crate) struct VoteFormat {
     term: u64,
     node: NodeId,
     committed: bool,
@@ -98,7 +98,7 @@ impl Formatted for Vote {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct LogIdFormat {
+pub(crate) struct LogIdFormat {
     term: u64,
     leader: NodeId,
     index: u64,
@@ -121,7 +121,7 @@ impl Formatted for LogId {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct MembershipFormat {
+pub(crate) struct MembershipFormat {
     /// One set, or two in a joint configuration.
     voters: Vec<BTreeSet<NodeId>>,
     /// Voters and learners.
@@ -144,7 +144,7 @@ impl Formatted for Membership {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct SnapshotMetaFormat {
+pub(crate) struct SnapshotMetaFormat {
     last: Of<Option<LogId>>,
     /// The entry with the members.
     members_since: Of<Option<LogId>>,
@@ -175,7 +175,7 @@ impl Formatted for SnapshotMeta {
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum ContentFormat {
+pub(crate) enum ContentFormat {
     Blank,
     Normal(Payload),
     Membership(MembershipFormat),
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
     use crate::{TypeConfig, entry};
 
-    pub fn id(index: u64) -> LogId {
+    pub(crate) fn id(index: u64) -> LogId {
         log_id::<TypeConfig>(7, 2, index)
     }
 
@@ -228,7 +228,7 @@ mod tests {
 
     /// Checks that a value and these bytes stand for each other.
     #[track_caller]
-    pub fn check<T: Formatted + Debug>(value: &T, bytes: &[u8]) {
+    pub(crate) fn check<T: Formatted + Debug>(value: &T, bytes: &[u8]) {
         assert_eq!(encode(value).expect("it can be encoded"), bytes);
         let decoded: T = decode(&Bytes::copy_from_slice(bytes)).expect("it can be decoded");
         assert_eq!(format!("{decoded:?}"), format!("{value:?}"));

@@ -13,7 +13,7 @@ const COMMIT_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// Drops an append without entries if another append follows within [`COMMIT_DELAY_MAX`]. No client waits for it: followers only apply
 /// entries a little later.
-pub fn with_fewer_bare_commits<S>(input: S) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>>
+pub(crate) fn with_fewer_bare_commits<S>(input: S) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {

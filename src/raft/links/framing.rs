@@ -56,7 +56,7 @@ pub(crate) struct Outgoing {
 }
 
 impl Outgoing {
-    pub fn new(piece_bytes: usize) -> Outgoing {
+    pub(crate) fn new(piece_bytes: usize) -> Outgoing {
         Outgoing {
             piece_bytes: piece_bytes.min(FRAGMENT_BYTES),
             long: VecDeque::new(),
@@ -64,7 +64,7 @@ impl Outgoing {
     }
 
     /// Whether no long message waits for [`Outgoing::put_piece`].
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.long.is_empty()
     }
 
@@ -72,7 +72,7 @@ impl Outgoing {
     ///
     /// # Errors
     /// None in practice: a length beyond `u32`.
-    pub fn put(&mut self, message: Bytes, out: &mut BytesMut) -> io::Result<()> {
+    pub(crate) fn put(&mut self, message: Bytes, out: &mut BytesMut) -> io::Result<()> {
         if message.len() > self.piece_bytes {
             self.long.push_back(message);
             return Ok(());
@@ -84,7 +84,7 @@ impl Outgoing {
     ///
     /// # Errors
     /// As for [`Outgoing::put`].
-    pub fn put_piece(&mut self, out: &mut BytesMut) -> io::Result<()> {
+    pub(crate) fn put_piece(&mut self, out: &mut BytesMut) -> io::Result<()> {
         let Some(message) = self.long.front_mut() else {
             return Ok(());
         };
@@ -97,7 +97,7 @@ impl Outgoing {
     }
 
     /// Writes an empty frame, so that the peer knows that this side is alive.
-    pub fn put_beat(out: &mut BytesMut) {
+    pub(crate) fn put_beat(out: &mut BytesMut) {
         out.put_u32(0);
     }
 }
@@ -113,7 +113,7 @@ impl Incoming {
     ///
     /// # Errors
     /// An unknown kind of frame, or a message of more than [`FRAME_BYTES_MAX`].
-    pub fn take(&mut self, mut frame: BytesMut) -> io::Result<Option<Bytes>> {
+    pub(crate) fn take(&mut self, mut frame: BytesMut) -> io::Result<Option<Bytes>> {
         if frame.is_empty() {
             return Ok(None);
         }

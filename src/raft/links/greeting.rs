@@ -23,20 +23,20 @@ const FIRST_WITH_OFFER: u32 = 16;
 
 /// What a node tells about itself at the start of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Greeting {
+pub(crate) struct Greeting {
     pub hello: Hello,
     pub offer: Offer,
 }
 
 impl Greeting {
     /// The wire versions that the node speaks.
-    pub fn speaks(&self) -> RangeInclusive<u32> {
+    pub(crate) fn speaks(&self) -> RangeInclusive<u32> {
         self.offer.oldest..=self.hello.version
     }
 }
 
 /// Sends this node's greeting, and returns the peer's. Instead of a peer it may be a newcomer: see [`newcomers::is_newcomer`].
-pub async fn greet(stream: &mut Stream, mine: &Greeting) -> io::Result<Greeting> {
+pub(crate) async fn greet(stream: &mut Stream, mine: &Greeting) -> io::Result<Greeting> {
     send(stream, &mine.hello).await?;
     let hello: Hello = receive(stream).await?;
     if hello.version < FIRST_WITH_OFFER {
@@ -88,7 +88,7 @@ pub(super) fn wants(first: usize) -> Option<&'static str> {
 ///
 /// # Errors
 /// This node speaks none of them.
-pub fn agree(node: NodeId, theirs: &RangeInclusive<u32>) -> io::Result<u32> {
+pub(crate) fn agree(node: NodeId, theirs: &RangeInclusive<u32>) -> io::Result<u32> {
     let mine = wire::versions();
     highest_common(&mine, theirs).ok_or_else(|| {
         let why = format!(
@@ -116,7 +116,7 @@ fn shown(versions: &RangeInclusive<u32>) -> String {
 ///
 /// # Errors
 /// The first difference, in words.
-pub fn compare(mine: &Hello, theirs: &Hello) -> Result<(), String> {
+pub(crate) fn compare(mine: &Hello, theirs: &Hello) -> Result<(), String> {
     let node = theirs.node;
     if theirs.layout != mine.layout {
         return Err(format!(

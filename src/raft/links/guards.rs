@@ -11,7 +11,7 @@ use quorate_base::NodeId;
 ///
 /// openraft checks that a stream's leader still leads, and then reads the commit index. If the thread pauses in between while the node is
 /// elected again, the index is that of the new term. A follower of the old term would apply entries that have been replaced since.
-pub fn has_later_commit(append: &AppendEntriesRequest<TypeConfig>) -> bool {
+pub(crate) fn has_later_commit(append: &AppendEntriesRequest<TypeConfig>) -> bool {
     append
         .leader_commit
         .is_some_and(|commit| commit.leader_id > append.vote.leader_id)
@@ -22,7 +22,7 @@ pub fn has_later_commit(append: &AppendEntriesRequest<TypeConfig>) -> bool {
 /// openraft lets a request that is marked as a transfer override any lease, also that of a leader which was elected while the request was
 /// under way. So the mark is removed, and the one lease is ended beforehand. Looking at the replica's vote and passing the mark on would
 /// not do, since the first heartbeat of a later leader may come in between.
-pub async fn vote(
+pub(crate) async fn vote(
     raft: &Raft,
     me: NodeId,
     mut request: VoteRequest<TypeConfig>,

@@ -27,7 +27,7 @@ const SILENCE: Duration = Duration::from_secs(30);
 const REST: Duration = Duration::from_secs(5);
 
 /// The transfers to this node; see the module.
-pub struct Incoming {
+pub(crate) struct Incoming {
     snapshots: Snapshots,
     transfers: Mutex<BTreeMap<(NodeId, GroupId), Transfer>>,
     /// Groups whose snapshot has arrived and is being read back.
@@ -48,7 +48,7 @@ struct Transfer {
 
 /// The result of a part that was received.
 #[derive(Debug)]
-pub enum Taken {
+pub(crate) enum Taken {
     /// More parts have to follow.
     Part,
     /// It was the last one: the caller installs this snapshot.
@@ -66,7 +66,7 @@ impl Drop for Reading<'_> {
 
 impl Incoming {
     #[must_use]
-    pub fn new(snapshots: Snapshots) -> Incoming {
+    pub(crate) fn new(snapshots: Snapshots) -> Incoming {
         Incoming {
             snapshots,
             transfers: Mutex::default(),
@@ -79,7 +79,7 @@ impl Incoming {
     ///
     /// # Errors
     /// Errors of the disk, or the reason why no transfer can begin. What was written is deleted, and the leader has to start again.
-    pub async fn take(&self, from: NodeId, group: GroupId, part: SnapshotPart) -> io::Result<Taken> {
+    pub(crate) async fn take(&self, from: NodeId, group: GroupId, part: SnapshotPart) -> io::Result<Taken> {
         let current = self.transfers.lock().remove(&(from, group));
         let follows = |transfer: &Transfer| transfer.number == part.transfer && transfer.next == part.seq;
         let transfer = if let Some(transfer) = current.filter(follows) {
@@ -167,12 +167,12 @@ impl Incoming {
     }
 
     /// Lets a snapshot be deleted that has arrived but was not installed.
-    pub fn discard(&self, name: &str) {
+    pub(crate) fn discard(&self, name: &str) {
         self.snapshots.discard(name);
     }
 
     /// Deletes abandoned transfers and old snapshots. To be called every few seconds.
-    pub async fn tidy(&self) {
+    pub(crate) async fn tidy(&self) {
         self.transfers
             .lock()
             .retain(|_, transfer| transfer.heard.elapsed() < SILENCE);

@@ -9,17 +9,17 @@
 //! `newcomers` serves nodes that want to join the cluster. `incoming` receives snapshots. `bare_commits` delays commit indexes, so that they
 //! travel with log entries. `guards` keeps stale calls from doing harm.
 
-pub mod bare_commits;
+pub(crate) mod bare_commits;
 mod dial;
-pub mod framing;
+pub(crate) mod framing;
 mod greeting;
-pub mod guards;
-pub mod incoming;
-pub mod link;
-pub mod network;
-pub mod newcomers;
+pub(crate) mod guards;
+pub(crate) mod incoming;
+pub(crate) mod link;
+pub(crate) mod network;
+pub(crate) mod newcomers;
 mod peers;
 mod whereabouts;
-pub mod wire;
+pub(crate) mod wire;
 
 pub use dial::Missing;

@@ -37,7 +37,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Creates openraft's clients for the replicas of one group.
-pub struct Factory {
+pub(crate) struct Factory {
     pub group: GroupId,
     pub links: Links,
     pub purged_reads: PurgedReads,
@@ -46,7 +46,7 @@ pub struct Factory {
 
 /// A group's client for one peer. Each follower is sent each entry at once. Sending to a quorum first, and to the others every 5 ms,
 /// would save a tenth of the messages but gain no throughput.
-pub struct Network {
+pub(crate) struct Network {
     group: GroupId,
     target: NodeId,
     links: Links,

@@ -33,7 +33,7 @@ struct Changed {
 }
 
 impl Peers {
-    pub fn new(addresses: &BTreeMap<NodeId, String>) -> Peers {
+    pub(crate) fn new(addresses: &BTreeMap<NodeId, String>) -> Peers {
         let mut peers = Peers {
             all: BTreeMap::new(),
             next: 0,
@@ -63,7 +63,7 @@ impl Peers {
         changed
     }
 
-    pub fn all(&self) -> impl Iterator<Item = (NodeId, &str)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.all.iter().map(|(&node, peer)| (node, peer.address.as_str()))
     }
 }

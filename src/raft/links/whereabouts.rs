@@ -24,7 +24,7 @@ pub(super) struct Whereabouts {
 }
 
 impl Whereabouts {
-    pub fn new(address: String) -> Whereabouts {
+    pub(crate) fn new(address: String) -> Whereabouts {
         Whereabouts {
             known: address.parse().into_iter().collect(),
             address,
@@ -38,7 +38,7 @@ impl Whereabouts {
     ///
     /// # Errors
     /// The name was never found.
-    pub async fn find(&mut self) -> io::Result<&[SocketAddr]> {
+    pub(crate) async fn find(&mut self) -> io::Result<&[SocketAddr]> {
         if self.address.parse::<SocketAddr>().is_ok() {
             return Ok(&self.known);
         }

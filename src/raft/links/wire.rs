@@ -14,13 +14,13 @@ use crate::{SnapshotMeta, TypeConfig, Vote, format};
 use quorate_base::{GroupId, NodeId, codec, version};
 
 /// The newest version of the messages between nodes that this program speaks. `src/ARCHITECTURE.md` tells how to change them.
-pub const WIRE_VERSION: u32 = 18;
+pub(crate) const WIRE_VERSION: u32 = 18;
 /// The oldest version that it speaks: that of the release before. Nodes without a common version refuse each other.
-pub const WIRE_VERSION_OLDEST: u32 = 16;
+pub(crate) const WIRE_VERSION_OLDEST: u32 = 16;
 
 /// The versions that this program speaks, or pretends to.
 #[must_use]
-pub fn versions() -> RangeInclusive<u32> {
+pub(crate) fn versions() -> RangeInclusive<u32> {
     WIRE_VERSION_OLDEST..=newest_wire_version()
 }
 
@@ -33,7 +33,7 @@ pub fn newest_wire_version() -> u32 {
 /// The first message in both directions. It never changes, because nodes of wire version 15 and earlier must be able to decode it: they
 /// name its version when they refuse the link. New fields belong into [`Offer`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hello {
+pub(crate) struct Hello {
     /// The newest wire version that the node speaks.
     pub version: u32,
     pub node: NodeId,
@@ -49,7 +49,7 @@ pub struct Hello {
 
 /// The second message in both directions. Later versions may append fields, which earlier ones ignore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offer {
+pub(crate) struct Offer {
     /// The oldest wire version that the node speaks.
     pub oldest: u32,
     /// Whether the node knows that its cluster has data, even if it has none of it yet itself.
@@ -57,13 +57,13 @@ pub struct Offer {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Frame {
+pub(crate) enum Frame {
     Request { id: u64, body: Call },
     Response { id: u64, body: Return },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Call {
+pub(crate) enum Call {
     Append(
         GroupId,
         #[serde(with = "format")] AppendEntriesRequest<TypeConfig>,
@@ -86,7 +86,7 @@ pub enum Call {
 impl Call {
     /// The wire version that the call came with. Older peers don't get it.
     #[must_use]
-    pub fn since(&self) -> u32 {
+    pub(crate) fn since(&self) -> u32 {
         match self {
             Call::Append(..)
             | Call::Vote(..)
@@ -102,7 +102,7 @@ impl Call {
 
 /// A part of a snapshot. The parts of a transfer are sent one after another.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct SnapshotPart {
+pub(crate) struct SnapshotPart {
     /// A random number for this transfer.
     pub transfer: u64,
     /// Number of the part, from 0.
@@ -114,7 +114,7 @@ pub struct SnapshotPart {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Return {
+pub(crate) enum Return {
     Append(#[serde(with = "format")] AppendEntriesResponse<TypeConfig>),
     Vote(#[serde(with = "format")] VoteResponse<TypeConfig>),
     TransferLeader(#[serde(with = "format")] TransferLeaderResponse<TypeConfig>),

@@ -27,7 +27,7 @@ use quorate_base::{Mutant, mutant};
 
 /// The members of a group, as far as this replica's log tells.
 #[derive(Debug, Default)]
-pub struct KnownMembers(Mutex<Known>);
+pub(crate) struct KnownMembers(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -57,12 +57,12 @@ fn dated(stored: &StoredMembership) -> (u64, Arc<Members>) {
 }
 
 impl KnownMembers {
-    pub fn now(&self) -> Arc<Members> {
+    pub(crate) fn now(&self) -> Arc<Members> {
         Arc::clone(&self.0.lock().now)
     }
 
     /// Sets what openraft has found in the log and the snapshot at a start.
-    pub fn begin(&self, committed: &StoredMembership, effective: &StoredMembership) {
+    pub(crate) fn begin(&self, committed: &StoredMembership, effective: &StoredMembership) {
         let mut known = self.0.lock();
         let (committed, effective) = (dated(committed), dated(effective));
         // While nothing is committed, `committed` is empty and has index 0, as the group's first members do. These must count.
@@ -72,7 +72,7 @@ impl KnownMembers {
     }
 
     /// Records an entry that changes the members. Must be called before the entry is appended to the log.
-    pub fn append(&self, index: u64, membership: &Membership) {
+    pub(crate) fn append(&self, index: u64, membership: &Membership) {
         let mut known = self.0.lock();
         if mutant::is(Mutant::OldQuorumCounted) && !known.now.is_unknown() {
             return;
@@ -85,14 +85,14 @@ impl KnownMembers {
     }
 
     /// Forgets the entries from index `from`, which are removed from the log.
-    pub fn truncate(&self, from: u64) {
+    pub(crate) fn truncate(&self, from: u64) {
         let mut known = self.0.lock();
         known.logged.retain(|(at, _)| *at < from);
         known.refresh();
     }
 
     /// Records the members in a snapshot that replaces the log up to `upto`.
-    pub fn install(&self, upto: u64, membership: &StoredMembership) {
+    pub(crate) fn install(&self, upto: u64, membership: &StoredMembership) {
         let mut known = self.0.lock();
         known.logged.retain(|(at, _)| *at > upto);
         known.logged.insert(0, dated(membership));
@@ -100,14 +100,14 @@ impl KnownMembers {
     }
 
     /// Forgets all members. From then on, nobody is a quorum.
-    pub fn forget(&self) {
+    pub(crate) fn forget(&self) {
         let mut known = self.0.lock();
         known.logged.clear();
         known.refresh();
     }
 
     /// Whether the voters are not being changed, and have been the same for longer than `age`.
-    pub fn are_steady(&self, age: Duration) -> bool {
+    pub(crate) fn are_steady(&self, age: Duration) -> bool {
         let known = self.0.lock();
         !known.now.is_joint() && known.changed.is_some_and(|at| at.elapsed() > age)
     }

@@ -14,7 +14,7 @@ use crate::LogId;
 
 /// What a replica had before it was removed from this node.
 #[derive(Debug, Default)]
-pub struct Past {
+pub(crate) struct Past {
     /// The last entry that it had.
     had: Mutex<Option<LogId>>,
     lacks: AtomicBool,
@@ -26,33 +26,33 @@ pub struct Past {
 
 impl Past {
     /// `had`: the last entry that the replica had, if it lacks that now.
-    pub fn begin(&self, had: Option<LogId>) {
+    pub(crate) fn begin(&self, had: Option<LogId>) {
         *self.had.lock() = had;
         self.lacks.store(had.is_some(), Ordering::Release);
     }
 
-    pub fn set_lacks_term(&self, lacks: bool) {
+    pub(crate) fn set_lacks_term(&self, lacks: bool) {
         self.lacks_term.store(lacks, Ordering::Release);
     }
 
     /// Whether the replica may have forgotten its votes: see `term.rs`.
-    pub fn lacks_term(&self) -> bool {
+    pub(crate) fn lacks_term(&self) -> bool {
         self.lacks_term.load(Ordering::Acquire)
     }
 
     /// Whether the replica has less log than it once had.
-    pub fn is_lacking(&self) -> bool {
+    pub(crate) fn is_lacking(&self) -> bool {
         self.lacks.load(Ordering::Acquire)
     }
 
     /// Whether the replica lacks entries that it once had, and a log that ends with `last` does, too.
-    pub fn is_lacking_like(&self, last: Option<LogId>) -> bool {
+    pub(crate) fn is_lacking_like(&self, last: Option<LogId>) -> bool {
         self.is_lacking() && last < *self.had.lock()
     }
 
     /// To be called when the log gets a new last entry. Returns whether the replica has with it, for the first time, as much as it once
     /// had.
-    pub fn reach(&self, last: LogId) -> bool {
+    pub(crate) fn reach(&self, last: LogId) -> bool {
         if !self.is_lacking() || self.had.lock().is_some_and(|had| last < had) {
             return false;
         }
@@ -62,7 +62,7 @@ impl Past {
     }
 
     /// Whether the replica may stand for election now and could not at the last call.
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.ended.swap(false, Ordering::AcqRel)
     }
 }

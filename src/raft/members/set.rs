@@ -17,7 +17,7 @@ pub struct Members {
 
 impl Members {
     /// Whether the nodes that `counts` accepts are a quorum: a majority of each set of voters.
-    pub fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+    pub(crate) fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         let has_majority = |voters: &BTreeSet<NodeId>| {
             let accepted = voters.iter().filter(|&&node| counts(node));
             2 * accepted.count() > voters.len()
@@ -42,7 +42,7 @@ impl Members {
     }
 
     /// The voters when the change under way has ended.
-    pub fn next_voters(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn next_voters(&self) -> BTreeSet<NodeId> {
         self.voters.last().cloned().unwrap_or_default()
     }
 
@@ -50,12 +50,12 @@ impl Members {
         &self.learners
     }
 
-    pub fn is_voter(&self, node: NodeId) -> bool {
+    pub(crate) fn is_voter(&self, node: NodeId) -> bool {
         self.voters.iter().any(|voters| voters.contains(&node))
     }
 
     /// Whether the voters are being changed.
-    pub fn is_joint(&self) -> bool {
+    pub(crate) fn is_joint(&self) -> bool {
         self.voters.len() > 1
     }
 

@@ -7,10 +7,10 @@
 //!
 //! `saving` has the methods of `Group` that write a snapshot on request, `figures` those for operators. `slow` tells where time went.
 
-pub mod figures;
-pub mod pace;
-pub mod saving;
-pub mod shared;
-pub mod slow;
-pub mod snapshot;
-pub mod state_machine;
+pub(crate) mod figures;
+pub(crate) mod pace;
+pub(crate) mod saving;
+pub(crate) mod shared;
+pub(crate) mod slow;
+pub(crate) mod snapshot;
+pub(crate) mod state_machine;

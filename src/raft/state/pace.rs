@@ -29,17 +29,17 @@ const STEP_MAX: Duration = Duration::from_millis(25);
 
 /// Counts the batches of requests that a group's leader has taken.
 #[derive(Debug, Default)]
-pub struct Pace {
+pub(crate) struct Pace {
     uses: AtomicU64,
 }
 
 impl Pace {
-    pub fn note_use(&self) {
+    pub(crate) fn note_use(&self) {
         self.uses.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Runs one step of a copy, and then pauses if the group was used meanwhile.
-    pub async fn step<T>(&self, copying: Copying, step: impl Future<Output = T>) -> T {
+    pub(crate) async fn step<T>(&self, copying: Copying, step: impl Future<Output = T>) -> T {
         let (uses, begun) = (self.uses.load(Ordering::Relaxed), Instant::now());
         let result = step.await;
         if self.uses.load(Ordering::Relaxed) != uses {

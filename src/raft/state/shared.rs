@@ -58,7 +58,7 @@ impl Latest {
 }
 
 /// The state of one replica. Its state machine, proposer and readers share it.
-pub struct Shared {
+pub(crate) struct Shared {
     pub group: GroupId,
     pub node: NodeId,
     state: Mutex<State>,
@@ -93,7 +93,7 @@ pub struct Shared {
     is_retired: watch::Sender<bool>,
 }
 
-pub struct State {
+pub(crate) struct State {
     pub machine: Machine,
     pub applied: Option<LogId>,
     pub membership: StoredMembership,
@@ -159,7 +159,7 @@ impl State {
 
 /// When to write the next snapshot after a failure.
 #[derive(Debug)]
-pub struct Retry {
+pub(crate) struct Retry {
     /// Number of failures in a row.
     pub failures: u32,
     /// The next attempt.
@@ -167,7 +167,7 @@ pub struct Retry {
 }
 
 /// A batch that was proposed and isn't applied yet.
-pub struct Proposed {
+pub(crate) struct Proposed {
     pub waiters: Vec<Waiter<Applied>>,
     /// The batch itself, if this replica may apply it without decoding the entry.
     pub batch: Option<Batch>,
@@ -177,7 +177,11 @@ pub struct Proposed {
 
 impl Proposed {
     /// A batch that is proposed now.
-    pub fn new(waiters: Vec<Waiter<Applied>>, batch: Option<Batch>, present: Option<Presence>) -> Proposed {
+    pub(crate) fn new(
+        waiters: Vec<Waiter<Applied>>,
+        batch: Option<Batch>,
+        present: Option<Presence>,
+    ) -> Proposed {
         Proposed {
             waiters,
             batch,
@@ -188,7 +192,7 @@ impl Proposed {
 }
 
 /// A decoded entry that is about to be applied.
-pub struct Opened {
+pub(crate) struct Opened {
     id: LogId,
     /// Size of the entry in the log.
     bytes: u64,
@@ -199,7 +203,7 @@ pub struct Opened {
 
 /// Digests of this replica's state, at the log entries that asked for them. They are compared with the other replicas' digests.
 #[derive(Default)]
-pub struct Digests {
+pub(crate) struct Digests {
     /// The last [`DIGESTS_KEPT`] digests, with their log indexes.
     pub noted: VecDeque<(u64, Digest)>,
     /// Whether anything was applied since the last digest.
@@ -237,7 +241,7 @@ impl Heard {
 
 impl Shared {
     #[must_use]
-    pub fn new(group: GroupId, node: NodeId, used: Used, latest: Latest) -> Shared {
+    pub(crate) fn new(group: GroupId, node: NodeId, used: Used, latest: Latest) -> Shared {
         let state = State {
             machine: Machine::at_start_of_log(group),
             applied: None,
@@ -287,40 +291,40 @@ impl Shared {
         }
     }
 
-    pub fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
+    pub(crate) fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         f(&mut self.state.lock())
     }
 
     /// The time that a new log entry would get: the later of `clock` and replicated time.
-    pub fn now(&self, clock: Millis) -> Millis {
+    pub(crate) fn now(&self, clock: Millis) -> Millis {
         let replicated = self.state.lock().machine.time();
         self.advancing.now(clock, replicated)
     }
 
     /// Registers a batch that is about to be proposed.
-    pub fn expect(&self, nonce: u64, proposed: Proposed) {
+    pub(crate) fn expect(&self, nonce: u64, proposed: Proposed) {
         self.state.lock().proposed.insert(nonce, proposed);
     }
 
     /// Removes a batch whose proposal has failed, and returns its waiters.
-    pub fn give_up(&self, nonce: u64) -> Vec<Waiter<Applied>> {
+    pub(crate) fn give_up(&self, nonce: u64) -> Vec<Waiter<Applied>> {
         let proposed = self.state.lock().proposed.remove(&nonce);
         proposed.map(|proposed| proposed.waiters).unwrap_or_default()
     }
 
     /// Index of the last applied entry. Changes a moment after the state.
     #[must_use]
-    pub fn applied(&self) -> u64 {
+    pub(crate) fn applied(&self) -> u64 {
         *self.applied.borrow()
     }
 
     #[must_use]
-    pub fn watch_applied(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
     /// Whether any entry may take long to apply: see [`Machine::has_long_work`].
-    pub fn has_long_work(&self) -> bool {
+    pub(crate) fn has_long_work(&self) -> bool {
         self.has_long_work.load(Ordering::Relaxed)
     }
 
@@ -333,7 +337,7 @@ impl Shared {
     ///
     /// # Errors
     /// A committed entry cannot be decoded, so the replica must stop.
-    pub fn open(&self, id: LogId, payload: &Bytes) -> io::Result<Opened> {
+    pub(crate) fn open(&self, id: LogId, payload: &Bytes) -> io::Result<Opened> {
         let damaged = |e| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -367,7 +371,7 @@ impl Shared {
     ///
     /// # Errors
     /// This program cannot apply the entry, so the replica must stop.
-    pub fn apply(&self, opened: Opened) -> io::Result<()> {
+    pub(crate) fn apply(&self, opened: Opened) -> io::Result<()> {
         let Opened {
             id,
             bytes,
@@ -438,7 +442,7 @@ impl Shared {
     }
 
     /// Records an entry that has no requests.
-    pub fn skip(&self, id: LogId, membership: Option<StoredMembership>) {
+    pub(crate) fn skip(&self, id: LogId, membership: Option<StoredMembership>) {
         let mut state = self.state.lock();
         state.applied = Some(id);
         if let Some(membership) = membership {
@@ -449,7 +453,7 @@ impl Shared {
     }
 
     /// Replaces the state by a snapshot's. The callers of parked requests time out and repeat them.
-    pub fn install(&self, mut machine: Machine, applied: Option<LogId>, membership: StoredMembership) {
+    pub(crate) fn install(&self, mut machine: Machine, applied: Option<LogId>, membership: StoredMembership) {
         let mut state = self.state.lock();
         let interest = state.machine.interest().map(std::mem::take);
         let mut heard = None;

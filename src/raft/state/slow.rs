@@ -24,11 +24,11 @@ const SYNCS_KEPT: usize = 16;
 
 /// When this node's disk had the newest entries of a group's log.
 #[derive(Debug, Default)]
-pub struct Syncs(Mutex<VecDeque<(u64, Instant)>>);
+pub(crate) struct Syncs(Mutex<VecDeque<(u64, Instant)>>);
 
 impl Syncs {
     /// Records that the disk has the log up to this index now.
-    pub fn note(&self, index: u64) {
+    pub(crate) fn note(&self, index: u64) {
         let mut syncs = self.0.lock();
         if syncs.len() == SYNCS_KEPT {
             syncs.pop_front();
@@ -45,7 +45,7 @@ impl Syncs {
 
 /// When a log entry was proposed and executed, and where the time in between went.
 #[derive(Debug, Clone, Copy)]
-pub struct Timed {
+pub(crate) struct Timed {
     proposed: Instant,
     executed: Instant,
     spent: Spent,
@@ -53,7 +53,7 @@ pub struct Timed {
 
 impl Timed {
     /// Of an entry that is executed now. Its execution has begun at `began`, after that of `earlier`.
-    pub fn executed(
+    pub(crate) fn executed(
         index: u64,
         proposed: Instant,
         syncs: &Syncs,
@@ -89,7 +89,7 @@ impl Timed {
     }
 
     /// The answer to a request of the entry that needed no lock.
-    pub fn answer(self, response: Response) -> Applied {
+    pub(crate) fn answer(self, response: Response) -> Applied {
         Applied {
             response,
             proposed: self.proposed,
@@ -98,7 +98,7 @@ impl Timed {
     }
 
     /// The answer to a request that has waited for locks since the entry was executed.
-    pub fn answer_parked(mut self, response: Response) -> Applied {
+    pub(crate) fn answer_parked(mut self, response: Response) -> Applied {
         self.spent.locks = micros(self.executed.elapsed());
         self.answer(response)
     }

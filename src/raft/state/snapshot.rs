@@ -11,7 +11,7 @@ use quorate_storage::{Claim, SnapshotWriter, Snapshots};
 const READ_BYTES: usize = 256 << 10;
 
 /// A finished snapshot on this node's disk. It isn't deleted while the handle exists.
-pub struct SnapshotHandle {
+pub(crate) struct SnapshotHandle {
     pub claim: Claim,
     /// The decoded state, if the snapshot was already read.
     pub thawed: Option<Thawed>,
@@ -24,7 +24,7 @@ impl fmt::Debug for SnapshotHandle {
 }
 
 /// The state from a snapshot, decoded.
-pub struct Thawed {
+pub(crate) struct Thawed {
     pub machine: Machine,
     /// Size of the snapshot.
     pub bytes: u64,
@@ -32,26 +32,26 @@ pub struct Thawed {
 
 /// A snapshot that this node has written. It was the group's current one at that time.
 #[derive(Debug)]
-pub struct Written {
+pub(crate) struct Written {
     pub name: String,
     pub meta: SnapshotMeta,
 }
 
 /// Creates a unique name for a snapshot's directory.
-pub fn snapshot_name(group: u32, index: u64) -> String {
+pub(crate) fn snapshot_name(group: u32, index: u64) -> String {
     let unique = random_u64();
     format!("{group:06x}-{index:016x}-{unique:016x}")
 }
 
 /// Writes a state as a new snapshot, and returns the snapshot's size in bytes.
-pub fn write(snapshots: &Snapshots, name: &str, frozen: &Frozen) -> io::Result<u64> {
+pub(crate) fn write(snapshots: &Snapshots, name: &str, frozen: &Frozen) -> io::Result<u64> {
     let mut writer = snapshots.create(name)?;
     encode(frozen, |bytes| writer.write(bytes))?;
     writer.finish()
 }
 
 /// Passes the bytes of a snapshot to `put`, section by section.
-pub fn encode(frozen: &Frozen, mut put: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+pub(crate) fn encode(frozen: &Frozen, mut put: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
     let written = frozen.sections(|bytes| put(bytes).map_err(WriteError::Io));
     written.map_err(|e| match e {
         WriteError::Io(e) => e,
@@ -71,7 +71,7 @@ impl From<CodecError> for WriteError {
 }
 
 /// Reads a whole snapshot into memory. With a writer, also copies it there.
-pub fn thaw(claim: &Claim, mut copy: Option<&mut SnapshotWriter>) -> io::Result<Thawed> {
+pub(crate) fn thaw(claim: &Claim, mut copy: Option<&mut SnapshotWriter>) -> io::Result<Thawed> {
     let mut reader = claim.read()?;
     let mut thaw = Thaw::default();
     let bad = |e| {

@@ -33,7 +33,7 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// One replica's state machine. Clones share it.
 #[derive(Clone)]
-pub struct StateMachine {
+pub(crate) struct StateMachine {
     shared: Arc<Shared>,
     journal: Journal,
     snapshots: Snapshots,
@@ -45,7 +45,7 @@ pub struct StateMachine {
 }
 
 /// A frozen state that is to be written as a snapshot.
-pub struct Cut {
+pub(crate) struct Cut {
     frozen: Frozen,
     meta: SnapshotMeta,
     begin: Instant,
@@ -74,7 +74,7 @@ impl Drop for Writing {
 }
 
 /// Gives openraft a snapshot.
-pub enum Builder {
+pub(crate) enum Builder {
     /// A finished snapshot.
     Written(StateMachine, Option<Written>),
     /// Writes a snapshot. openraft needs that only if it starts with a purged log and no snapshot.
@@ -83,7 +83,7 @@ pub enum Builder {
 
 impl StateMachine {
     #[must_use]
-    pub fn new(shared: Arc<Shared>, journal: Journal, snapshots: Snapshots) -> StateMachine {
+    pub(crate) fn new(shared: Arc<Shared>, journal: Journal, snapshots: Snapshots) -> StateMachine {
         StateMachine {
             shared,
             journal,
@@ -95,7 +95,7 @@ impl StateMachine {
 
     /// Why openraft could not install a snapshot, if it has failed to.
     #[must_use]
-    pub fn unreadable(&self) -> Option<&str> {
+    pub(crate) fn unreadable(&self) -> Option<&str> {
         self.unreadable.get().map(String::as_str)
     }
 
@@ -146,7 +146,7 @@ impl StateMachine {
     }
 
     /// Freezes the current state.
-    pub fn cut(&self) -> Cut {
+    pub(crate) fn cut(&self) -> Cut {
         let begin = Instant::now();
         let (frozen, meta, since) = self.shared.with(|state| {
             state.writes_snapshot = true;
@@ -174,7 +174,7 @@ impl StateMachine {
     ///
     /// # Errors
     /// The disk's. The previous snapshot stays the current one, and the replica continues.
-    pub async fn write(&self, cut: Cut) -> io::Result<Written> {
+    pub(crate) async fn write(&self, cut: Cut) -> io::Result<Written> {
         let written = self.try_to_write(cut).await;
         self.shared.occupation.over().await;
         match &written {
@@ -241,7 +241,7 @@ impl StateMachine {
     }
 
     /// Keeps a finished snapshot until openraft asks for one.
-    pub fn offer(&self, written: Written) {
+    pub(crate) fn offer(&self, written: Written) {
         self.shared.with(|state| state.snapshot_offered = Some(written));
     }
 
@@ -294,7 +294,7 @@ impl StateMachine {
     }
 
     /// Deletes the replica's log and its snapshots, also one that is still being written. openraft has ended.
-    pub async fn retire(&self) -> io::Result<()> {
+    pub(crate) async fn retire(&self) -> io::Result<()> {
         let mut is_removed = self.publishing.lock().await;
         *is_removed = true;
         delete_replica(self.shared.group, &self.journal, &self.snapshots).await

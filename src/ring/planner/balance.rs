@@ -31,7 +31,7 @@ impl Plan {
     ///
     /// If it takes a way over other nodes, its last move comes first. That one may only swap the loads of two nodes, which is called a
     /// detour here: afterwards the way is shorter. So that nothing takes it back, a detour begins only while nothing else moves.
-    pub fn balance_replicas(&mut self) {
+    pub(crate) fn balance_replicas(&mut self) {
         let nodes = 0..self.sketch.nodes.len();
         let is_closed = |at: At| {
             let node = &self.sketch.nodes[at];
@@ -81,7 +81,7 @@ impl Plan {
 
     /// Changes the order of voters until the nodes' shares of preferred leaders differ by one at the most. Nodes that are away keep theirs,
     /// or each restart would change leaders.
-    pub fn balance_leaders(&mut self) {
+    pub(crate) fn balance_leaders(&mut self) {
         let Plan { sketch, changes, .. } = self;
         let nodes = 0..sketch.nodes.len();
         let mut leads = sketch.leads();

@@ -10,7 +10,7 @@ use quorate_machine::map::{ClusterMap, MapChange, Why};
 const CREATES_MAX: usize = 64;
 
 impl Plan {
-    pub fn create(&mut self, map: &ClusterMap) {
+    pub(crate) fn create(&mut self, map: &ClusterMap) {
         let wanted = (0..map.slots.wanted).map(GroupId::Shard);
         let missing = wanted.filter(|group| !map.groups.contains_key(group));
         let missing: Vec<GroupId> = missing.take(CREATES_MAX).collect();

@@ -60,7 +60,7 @@ impl Sizes {
 
 impl Plan {
     /// Begins the best exchange between two nodes, if there is nothing else to do and the sizes of all shards are known.
-    pub fn balance_data(&mut self, sizes: &Sizes) {
+    pub(crate) fn balance_data(&mut self, sizes: &Sizes) {
         if self.moving || self.steps > 0 || !self.stuck.is_empty() {
             return;
         }

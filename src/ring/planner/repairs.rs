@@ -23,7 +23,7 @@ enum Need {
 }
 
 impl Plan {
-    pub fn repair(&mut self) {
+    pub(crate) fn repair(&mut self) {
         let groups = 0..self.sketch.groups.len();
         let needs = groups.filter_map(|group| Some((self.sketch.need(group)?, group)));
         let mut needs: Vec<(Need, usize)> = needs.collect();
@@ -124,7 +124,7 @@ impl Sketch {
 
     /// The node for a group's new replica: in a zone that the group doesn't use, if there is one, and with the fewest replicas. If it is
     /// `urgent`, a node that can begin at once comes first.
-    pub fn best_node(&self, voters: &[At], from: Option<At>, urgent: bool) -> Option<At> {
+    pub(crate) fn best_node(&self, voters: &[At], from: Option<At>, urgent: bool) -> Option<At> {
         let others = self.open.iter().copied().filter(|at| !voters.contains(at));
         others.min_by_key(|&at| {
             let node = &self.nodes[at];

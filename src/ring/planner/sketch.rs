@@ -9,10 +9,10 @@ use quorate_base::{GroupId, NodeId};
 use quorate_machine::map::ClusterMap;
 
 /// A node's place in [`Sketch::nodes`].
-pub type At = usize;
+pub(crate) type At = usize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub(crate) enum Standing {
     Stays,
     Leaves,
     /// Away for so long that its replicas are replaced, or unknown to the map.
@@ -20,7 +20,7 @@ pub enum Standing {
 }
 
 #[derive(Debug)]
-pub struct Node {
+pub(crate) struct Node {
     pub id: NodeId,
     /// The same for all nodes of a zone. A node without a zone has a number of its own.
     pub zone: usize,
@@ -55,7 +55,7 @@ impl Node {
 }
 
 #[derive(Debug)]
-pub struct Group {
+pub(crate) struct Group {
     pub id: GroupId,
     /// Those after its move, if it has one that has begun or begins now. The first one is the preferred leader.
     pub voters: Vec<At>,
@@ -66,7 +66,7 @@ pub struct Group {
 }
 
 #[derive(Debug)]
-pub struct Sketch {
+pub(crate) struct Sketch {
     /// Replicas that a group should have.
     pub replication: usize,
     pub nodes: Vec<Node>,
@@ -80,7 +80,7 @@ pub struct Sketch {
 }
 
 impl Sketch {
-    pub fn new(map: &ClusterMap, seen: &Seen) -> Sketch {
+    pub(crate) fn new(map: &ClusterMap, seen: &Seen) -> Sketch {
         let mut sketch = Sketch {
             replication: usize::from(map.replication).max(1),
             nodes: nodes(map, seen),
@@ -150,7 +150,7 @@ impl Sketch {
     }
 
     /// For how many groups each node is the preferred leader.
-    pub fn leads(&self) -> Vec<usize> {
+    pub(crate) fn leads(&self) -> Vec<usize> {
         let mut leads = vec![0; self.nodes.len()];
         for first in self.groups.iter().filter_map(|group| group.voters.first()) {
             leads[*first] += 1;
@@ -159,13 +159,13 @@ impl Sketch {
     }
 
     /// Whether a group with these voters can change them: a majority has to agree.
-    pub fn has_quorum(&self, voters: &[At]) -> bool {
+    pub(crate) fn has_quorum(&self, voters: &[At]) -> bool {
         let present = voters.iter().filter(|&&at| !self.nodes[at].away);
         present.count() * 2 > voters.len()
     }
 
     /// Whether no other node can take any of this node's replicas now.
-    pub fn is_irreplaceable(&self, at: At) -> bool {
+    pub(crate) fn is_irreplaceable(&self, at: At) -> bool {
         let can_move = |group: &Group| {
             let mut open = self.open.iter();
             self.has_quorum(&group.voters) && open.any(|node| !group.voters.contains(node))
@@ -175,19 +175,19 @@ impl Sketch {
         held.peek().is_some() && !held.any(can_move)
     }
 
-    pub fn are_all_present(&self, voters: &[At]) -> bool {
+    pub(crate) fn are_all_present(&self, voters: &[At]) -> bool {
         voters.iter().all(|&at| !self.nodes[at].away)
     }
 
     /// Whether another one of the voters than `but` is in this zone.
-    pub fn uses_zone(&self, voters: &[At], zone: usize, but: Option<At>) -> bool {
+    pub(crate) fn uses_zone(&self, voters: &[At], zone: usize, but: Option<At>) -> bool {
         voters
             .iter()
             .any(|&at| Some(at) != but && self.nodes[at].zone == zone)
     }
 
     /// Whether a voter shares its zone with another one.
-    pub fn shares_zone(&self, voters: &[At], at: At) -> bool {
+    pub(crate) fn shares_zone(&self, voters: &[At], at: At) -> bool {
         self.uses_zone(voters, self.nodes[at].zone, Some(at))
     }
 }
@@ -214,7 +214,7 @@ fn nodes(map: &ClusterMap, seen: &Seen) -> Vec<Node> {
 }
 
 /// Changes a group's voters as a move does.
-pub fn exchange<T: Copy + PartialEq>(voters: &mut Vec<T>, to: Option<T>, from: Option<T>) {
+pub(crate) fn exchange<T: Copy + PartialEq>(voters: &mut Vec<T>, to: Option<T>, from: Option<T>) {
     let to = to.filter(|to| !voters.contains(to));
     let place = from.and_then(|from| voters.iter().position(|&voter| voter == from));
     match (place, to) {

@@ -54,7 +54,7 @@ struct Decoder<'a> {
     depth: i32,
 }
 
-pub fn decode(lua: &Lua, settings: Settings, text: &[u8]) -> mlua::Result<Value> {
+pub(crate) fn decode(lua: &Lua, settings: Settings, text: &[u8]) -> mlua::Result<Value> {
     if text.len() >= 2 && text[..2].contains(&0) {
         return Err(located(lua, "JSON parser does not support UTF-16 or UTF-32"));
     }

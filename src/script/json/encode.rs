@@ -15,7 +15,7 @@ struct Encoder<'a> {
     bytes_max: usize,
 }
 
-pub fn encode(lua: &Lua, settings: Settings, value: &Value) -> mlua::Result<Vec<u8>> {
+pub(crate) fn encode(lua: &Lua, settings: Settings, value: &Value) -> mlua::Result<Vec<u8>> {
     let mut encoder = Encoder {
         lua,
         settings,

@@ -11,13 +11,13 @@ use mlua::{Error, Lua, MultiValue, Table, Value};
 
 use super::convert::{argument, located};
 use super::memory::converting;
-pub use settings::Settings;
+pub(crate) use settings::Settings;
 
 /// Maximum nesting, whatever depth a script sets. Encoder and decoder are recursive, so a deeper value could overflow the thread's stack.
 const DEPTH_MAX: i32 = 1000;
 
 /// Creates the library's table. Its functions use and change `settings`.
-pub fn library(lua: &Lua, settings: &Rc<RefCell<Settings>>) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua, settings: &Rc<RefCell<Settings>>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let own = Rc::clone(settings);
     let encode = lua.create_function(move |lua, args: MultiValue| {

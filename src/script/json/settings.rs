@@ -11,7 +11,7 @@ use crate::convert::{argument, number};
 
 /// The settings of one run of a script, or of one `cjson.new()`.
 #[derive(Debug, Clone, Copy)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// True: sparse arrays become objects. False: they raise an error.
     pub sparse_convert: bool,
     /// An array is sparse if its largest index is greater than `sparse_safe` and than `sparse_ratio` times its number of items. With a
@@ -31,7 +31,7 @@ pub struct Settings {
 
 /// How `encode` treats NaN and infinities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Invalid {
+pub(crate) enum Invalid {
     /// It raises an error.
     Refused,
     /// It writes them as `nan` and `inf`, which isn't JSON.
@@ -118,7 +118,7 @@ impl Args<'_> {
 }
 
 /// Adds the functions to the library, one for each setting.
-pub fn functions(lua: &Lua, library: &Table, settings: &Rc<RefCell<Settings>>) -> mlua::Result<()> {
+pub(crate) fn functions(lua: &Lua, library: &Table, settings: &Rc<RefCell<Settings>>) -> mlua::Result<()> {
     type Set = fn(&Args<'_>, &mut Settings, &Lua) -> mlua::Result<MultiValue>;
     let add = |name: &'static str, most: usize, set: Set| {
         let settings = Rc::clone(settings);

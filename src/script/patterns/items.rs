@@ -3,7 +3,7 @@
 use super::steps::Fault;
 
 /// Returns where the item that begins at `item` ends. `repeated` characters after it are not part of it.
-pub fn end_of_item(pattern: &[u8], item: usize) -> Result<usize, Fault> {
+pub(crate) fn end_of_item(pattern: &[u8], item: usize) -> Result<usize, Fault> {
     let mut end = item + 1;
     match pattern[item] {
         b'%' if end == pattern.len() => return Err(Fault::Wrong("malformed pattern (ends with '%')")),
@@ -26,7 +26,7 @@ pub fn end_of_item(pattern: &[u8], item: usize) -> Result<usize, Fault> {
 
 /// Whether the item stands for the byte.
 #[inline]
-pub fn stands_for(item: &[u8], byte: u8) -> bool {
+pub(crate) fn stands_for(item: &[u8], byte: u8) -> bool {
     match item[0] {
         b'.' => true,
         b'%' => is_in_class(byte, item[1]),
@@ -54,7 +54,7 @@ fn is_in_class(byte: u8, letter: u8) -> bool {
 }
 
 /// Whether a set, given with its brackets, has the byte.
-pub fn is_in_set(byte: u8, set: &[u8]) -> bool {
+pub(crate) fn is_in_set(byte: u8, set: &[u8]) -> bool {
     let last = set.len() - 1;
     let negated = set[1] == b'^';
     let mut at = 1 + usize::from(negated);

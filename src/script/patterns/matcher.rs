@@ -24,7 +24,7 @@ enum Capture {
 
 /// What a match has captured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Captured<'a> {
+pub(crate) enum Captured<'a> {
     /// A position in the text. The first byte is at 1.
     Position(usize),
     Text(&'a [u8]),
@@ -47,7 +47,7 @@ enum Choice {
 }
 
 /// A text and a pattern to find in it.
-pub struct Matcher<'a> {
+pub(crate) struct Matcher<'a> {
     pub text: &'a [u8],
     pattern: &'a [u8],
     /// Matches begin only where the search begins.
@@ -63,7 +63,7 @@ pub struct Matcher<'a> {
 
 impl<'a> Matcher<'a> {
     /// With `anchors`, a `^` at the beginning of the pattern is an anchor.
-    pub fn new(text: &'a [u8], pattern: &'a [u8], anchors: bool, steps: Steps<'a>) -> Matcher<'a> {
+    pub(crate) fn new(text: &'a [u8], pattern: &'a [u8], anchors: bool, steps: Steps<'a>) -> Matcher<'a> {
         let pattern = terminated(pattern);
         let anchored = pattern.strip_prefix(b"^").filter(|_| anchors);
         let pattern = anchored.unwrap_or(pattern);
@@ -80,7 +80,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Finds the first match that begins at `from` or later.
-    pub fn find(&mut self, mut from: usize) -> Result<Option<Range<usize>>, Fault> {
+    pub(crate) fn find(&mut self, mut from: usize) -> Result<Option<Range<usize>>, Fault> {
         while from <= self.text.len() {
             if !self.text[from..].starts_with(self.beginning) {
                 if self.anchored {
@@ -104,7 +104,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// A capture of the last match, `found`. In a pattern without captures, the first one is the whole match.
-    pub fn capture(&self, index: usize, found: &Range<usize>) -> Result<Captured<'a>, Fault> {
+    pub(crate) fn capture(&self, index: usize, found: &Range<usize>) -> Result<Captured<'a>, Fault> {
         match self.captures[..self.captured].get(index) {
             None if index == 0 => Ok(Captured::Text(&self.text[found.clone()])),
             None => Err(Fault::Wrong("invalid capture index")),
@@ -313,7 +313,7 @@ fn terminated(pattern: &[u8]) -> &[u8] {
 }
 
 /// True if `string.find` searches for the pattern as plain text.
-pub fn is_plain(pattern: &[u8]) -> bool {
+pub(crate) fn is_plain(pattern: &[u8]) -> bool {
     !terminated(pattern).iter().any(|byte| SPECIALS.contains(byte))
 }
 

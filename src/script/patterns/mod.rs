@@ -18,10 +18,10 @@ use super::convert::located;
 use quorate_base::limits::SCRIPT_MEMORY_BYTES_MAX;
 
 /// A function that tells whether the current run has to stop. `Engine::watch` sets it for each run.
-pub type Stop = Rc<RefCell<Box<dyn Fn() -> bool>>>;
+pub(crate) type Stop = Rc<RefCell<Box<dyn Fn() -> bool>>>;
 
 /// Replaces the functions in the table `string`.
-pub fn functions(lua: &Lua, string: &Table, stop: &Stop) -> mlua::Result<()> {
+pub(crate) fn functions(lua: &Lua, string: &Table, stop: &Stop) -> mlua::Result<()> {
     for (name, with_positions) in [("find", true), ("match", false)] {
         let stop = Rc::clone(stop);
         let function = lua.create_function(move |lua, args| {

@@ -10,7 +10,7 @@ use super::steps::{BYTES_A_STEP, Fault, Steps};
 ///
 /// # Errors
 /// [`Fault::TooLong`] if the new text has more than `len_max` bytes.
-pub fn replace(
+pub(crate) fn replace(
     matcher: &mut Matcher<'_>,
     by: &[u8],
     most: usize,

@@ -3,11 +3,11 @@
 /// Steps between two checks whether to stop.
 const LOOK_EVERY: usize = 10_000;
 /// Bytes that are searched, compared or copied in one step.
-pub const BYTES_A_STEP: usize = 64;
+pub(crate) const BYTES_A_STEP: usize = 64;
 
 /// Why there is no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// The function passed to [`Steps::new`] returned true.
     Stopped,
     /// The result would be too long.
@@ -17,13 +17,13 @@ pub enum Fault {
 }
 
 /// Counts steps, and asks at times whether to stop.
-pub struct Steps<'a> {
+pub(crate) struct Steps<'a> {
     left: usize,
     stop: &'a dyn Fn() -> bool,
 }
 
 impl<'a> Steps<'a> {
-    pub fn new(stop: &'a dyn Fn() -> bool) -> Steps<'a> {
+    pub(crate) fn new(stop: &'a dyn Fn() -> bool) -> Steps<'a> {
         Steps {
             left: LOOK_EVERY,
             stop,
@@ -31,7 +31,7 @@ impl<'a> Steps<'a> {
     }
 
     #[inline]
-    pub fn take(&mut self, steps: usize) -> Result<(), Fault> {
+    pub(crate) fn take(&mut self, steps: usize) -> Result<(), Fault> {
         if steps < self.left {
             self.left -= steps;
             return Ok(());
@@ -50,7 +50,7 @@ impl<'a> Steps<'a> {
     }
 
     /// Finds the first occurrence of `wanted` that begins at `from` or later.
-    pub fn search(&mut self, text: &[u8], wanted: &[u8], from: usize) -> Result<Option<usize>, Fault> {
+    pub(crate) fn search(&mut self, text: &[u8], wanted: &[u8], from: usize) -> Result<Option<usize>, Fault> {
         let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else {
             return Ok(Some(from));
         };

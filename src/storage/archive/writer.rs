@@ -71,7 +71,7 @@ impl Open {
 
 impl Writer {
     /// Runs until nobody can send entries any more.
-    pub fn run(mut self, queue: &Receiver<Item>) {
+    pub(crate) fn run(mut self, queue: &Receiver<Item>) {
         loop {
             match queue.recv_timeout(Duration::from_millis(SYNC_MS)) {
                 Ok(Item::Ends(ends)) => self.add_ends(ends),

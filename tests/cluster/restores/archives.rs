@@ -209,7 +209,7 @@ fn change(nodes: &mut Nodes, rng: &mut StdRng, archives: &[PathBuf]) -> String {
         .filter(|_| rng.random_bool(0.5))
         .cloned()
         .unwrap_or_default();
-    let line = format!("archive = {dir:?}\n");
+    let line = format!("archive = \"{}\"\n", dir.display());
     match rng.random_range(0..5) {
         0 if nodes.members().len() < 5 => format!("node {} joins", join(nodes, "")),
         1 if nodes.members().len() < 5 => format!("node {} joins with {line}", join(nodes, &line)),

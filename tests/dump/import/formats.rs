@@ -187,6 +187,7 @@ fn expiring_fields_come_from_a_running_valkey_in_every_way() {
         ],
     );
     let prolong: &[&[u8]] = &[b"HPEXPIREAT", b"h", b"4398046511104", b"FIELDS", b"1", b"a"];
+    let other: &[&[u8]] = &[b"HSET", b"h", b"c", b"d"];
     for (server, flag) in [
         (Recorded::start(with_hash.clone(), &[]), "--skip"),
         (Recorded::start(with_hash, &[]), "--scan"),
@@ -194,10 +195,15 @@ fn expiring_fields_come_from_a_running_valkey_in_every_way() {
             Recorded::start(empty, &[&[b"RESTORE", b"h", b"0", &payload]]),
             "--until-caught-up",
         ),
-        (Recorded::start(expired, &[prolong]), "--until-caught-up"),
+        (Recorded::start(expired.clone(), &[prolong]), "--until-caught-up"),
+        (
+            Recorded::start(expired, &[other]),
+            "--until-caught-up --compare none",
+        ),
     ] {
         target.ask("FLUSHALL");
-        target.import(&server.url(), &[flag]).ends(0, "all are equal");
+        let flags: Vec<&str> = flag.split(' ').collect();
+        target.import(&server.url(), &flags).ends(0, "all are equal");
         assert_eq!(target.ask("HPEXPIRETIME h FIELDS 2 a c"), EXPIRIES);
     }
 }

@@ -85,10 +85,10 @@ fn assert_equal(redis: &mut Connection, quorate: &mut Connection) {
 
 #[test]
 fn a_redis_that_is_written_to_moves_without_a_lost_or_doubled_change() {
+    const ALL: [&str; 2] = ["--compare", "all"];
     if !Redis::is_installed() {
         return;
     }
-    const ALL: [&str; 2] = ["--compare", "all"];
     let (mut redis, mut target) = (Redis::start(""), Target::start(3, 2));
     fill(&mut redis.connection);
 

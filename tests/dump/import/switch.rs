@@ -142,3 +142,93 @@ fn a_database_that_the_server_begins_to_use_must_be_empty_too() {
     import.ends(0, "going on with it");
     assert_eq!(target.ask("LRANGE list 0 -1"), r#"["imported"]"#);
 }
+
+#[test]
+fn keys_that_have_expired_at_a_paused_server_dont_live_on() {
+    if !Redis::is_installed() {
+        return;
+    }
+    let (mut redis, mut target) = (Redis::start("enable-debug-command yes"), Target::start(1, 1));
+    redis.run(&["DEBUG SET-ACTIVE-EXPIRE 0", "SET first 1"]);
+    let mut import = target.follow(&redis.url(), &[]);
+    redis.run(&[
+        "MULTI",
+        "SET session secret PX 200",
+        "CLIENT PAUSE 600000 WRITE",
+        "EXEC",
+    ]);
+    target.wait_for("GET session", "\"secret\"");
+    redis.wait_for("PTTL session", "-2");
+    import.prepare();
+    import.switch().ends(0, "database 0");
+    assert_eq!(target.ask("KEYS *"), r#"["first"]"#);
+}
+
+#[test]
+fn the_import_is_no_replica_to_wait_for_or_to_fail_over_to() {
+    if !Redis::is_installed() {
+        return;
+    }
+    let (mut redis, mut target, _import) = following(&[]);
+    redis.run(&["SET later 1"]);
+    target.wait_for("GET later", "\"1\"");
+    assert_eq!(redis.ask("WAIT 1 2500"), "(integer) 0");
+}
+
+#[test]
+fn flushall_empties_only_the_imported_databases() {
+    if !Redis::is_installed() {
+        return;
+    }
+    let (mut redis, mut target, mut import) = following(&[]);
+    target.ask("SELECT 5");
+    target.ask("SET own 1");
+    redis.run(&["SELECT 2", "SET gone 1", "FLUSHALL", "SET later 1"]);
+    import.prepare();
+    import.switch().ends(0, "database 2: 1 keys in the cluster");
+    assert_eq!(target.ask("GET own"), "\"1\"");
+    target.ask("SELECT 0");
+    assert_eq!(target.ask("DBSIZE"), "(integer) 0");
+}
+
+#[test]
+fn a_merge_refuses_changes_that_reach_the_clusters_own_data() {
+    if !Redis::is_installed() {
+        return;
+    }
+    for line in ["SWAPDB 0 1", "FUNCTION FLUSH"] {
+        let (mut redis, _target, import) = following(&["--merge"]);
+        redis.run(&[line]);
+        import.ends(1, "what was in the cluster before");
+    }
+}
+
+#[test]
+fn a_merge_replaces_keys_that_the_server_creates_later() {
+    if !Redis::is_installed() {
+        return;
+    }
+    let (mut redis, mut target, mut import) = following(&["--merge", "--compare", "none"]);
+    target.ask("MSET before 100 after 100 own 100");
+    redis.run(&["INCR before"]);
+    import.prepare();
+    redis.run(&["INCR after"]);
+    import.switch().ends(0, "database 0");
+    assert_eq!(target.ask("MGET before after own"), r#"["1", "1", "100"]"#);
+}
+
+#[test]
+fn keys_without_their_true_expiry_are_not_merged_into_another_import() {
+    if !Redis::is_installed() {
+        return;
+    }
+    let (mut redis, target, import) = following(&[]);
+    drop(import);
+    std::fs::remove_dir_all(target.spool()).expect("the import has left it");
+    redis.run(&["SET later 1"]);
+    for flags in [&["--follow"][..], &["--follow", "--merge"]] {
+        target
+            .import(&redis.url(), flags)
+            .ends(1, "don't have their true expiry");
+    }
+}

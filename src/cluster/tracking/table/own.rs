@@ -12,7 +12,7 @@ use quorate_base::{GroupId, RequestId};
 
 /// What a request may have written in one shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Written {
+pub(crate) enum Written {
     Keys(Vec<Bytes>),
     Everything,
 }
@@ -20,7 +20,7 @@ pub enum Written {
 impl Table {
     /// The client's request was executed: invalidates the keys that the client may have cached. Their entries
     /// stay for other clients, until the source reports the write.
-    pub fn wrote(&mut self, id: u64, request: RequestId, group: GroupId, written: Written) {
+    pub(crate) fn wrote(&mut self, id: u64, request: RequestId, group: GroupId, written: Written) {
         let Some(client) = self.clients.get_mut(&id).filter(|client| !client.request.not_own) else {
             return;
         };
@@ -56,7 +56,7 @@ impl Table {
 
     /// Records a request, so that its client gets no second invalidation (or none at all, with `NOLOOP`) when
     /// the source reports the write.
-    pub fn writes(&mut self, id: u64, request: RequestId) {
+    pub(crate) fn writes(&mut self, id: u64, request: RequestId) {
         self.moment += 1;
         if self.writes.insert(request, (id, self.moment)).is_none() {
             self.writes_in_order.push_back(request);

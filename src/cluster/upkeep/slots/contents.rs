@@ -14,7 +14,7 @@ const ITEMS_MAX: usize = 1000;
 const BYTES_MAX: usize = 1 << 20;
 
 /// Puts items together, up to [`ITEMS_MAX`] or little more than [`BYTES_MAX`]. A large value comes in several items.
-pub fn chunks(items: impl Iterator<Item = Arrival>) -> impl Iterator<Item = Vec<Arrival>> {
+pub(crate) fn chunks(items: impl Iterator<Item = Arrival>) -> impl Iterator<Item = Vec<Arrival>> {
     let mut items = items.peekable();
     std::iter::from_fn(move || {
         items.peek()?;
@@ -31,7 +31,7 @@ pub fn chunks(items: impl Iterator<Item = Arrival>) -> impl Iterator<Item = Vec<
 }
 
 /// The differences between two copies, found by another thread. That goes on only when a chunk is taken, so few are in memory.
-pub fn changes(before: Arc<SlotsCopy>, now: Arc<SlotsCopy>) -> mpsc::Receiver<Vec<Arrival>> {
+pub(crate) fn changes(before: Arc<SlotsCopy>, now: Arc<SlotsCopy>) -> mpsc::Receiver<Vec<Arrival>> {
     if is_simulated() {
         // In a simulation there is no other thread.
         let all: Vec<_> = chunks(now.changes_since(&before)).collect();
@@ -62,14 +62,14 @@ pub fn changes(before: Arc<SlotsCopy>, now: Arc<SlotsCopy>) -> mpsc::Receiver<Ve
 
 /// The recorded replies that were sent, so that each is sent once.
 #[derive(Debug, Default)]
-pub struct SentReplies {
+pub(crate) struct SentReplies {
     /// By session: its watermark, and the numbers above it.
     sessions: BTreeMap<SessionId, (u64, BTreeSet<u64>)>,
 }
 
 impl SentReplies {
     /// Whether this has to be sent. Notes that it is.
-    pub fn is_news(&mut self, item: &Arrival) -> bool {
+    pub(crate) fn is_news(&mut self, item: &Arrival) -> bool {
         match item {
             Arrival::Reply { id, .. } => self.sessions.entry(id.session).or_default().1.insert(id.seq),
             Arrival::Finished { session, below } => {

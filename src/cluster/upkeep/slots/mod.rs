@@ -28,7 +28,7 @@ use quorate_raft::Group;
 /// How often to look for moves whose shard has got its leader here.
 const EVERY: Duration = Duration::from_millis(100);
 
-pub struct SlotMoving {
+pub(crate) struct SlotMoving {
     pub router: Router,
     /// How far the moves are, by the shard that gives.
     pub progress: Progress,
@@ -37,7 +37,7 @@ pub struct SlotMoving {
 
 impl SlotMoving {
     /// Runs until the node stops.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut maps = self.router.map().watch();
         let mut movers: BTreeMap<u16, JoinHandle<()>> = BTreeMap::new();
         while !self.stopping.load(Ordering::Relaxed) {

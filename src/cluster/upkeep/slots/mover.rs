@@ -40,7 +40,7 @@ const DRAIN: Duration = Duration::from_millis(50);
 const REOPENED_MIN: Duration = Duration::from_millis(100);
 const REOPENED_MAX: Duration = Duration::from_secs(5);
 
-pub struct Mover {
+pub(crate) struct Mover {
     pub router: Router,
     pub progress: Progress,
     /// The shard that gives the slots.
@@ -70,7 +70,7 @@ struct Sent {
 }
 
 impl Mover {
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let (from, id, to) = (self.from, self.step.id, self.step.to);
         let ended = match self.carry_out().await {
             Err(Halt::Impossible(why)) => {

@@ -13,12 +13,12 @@ use quorate_machine::commands::{self, Where, cursor_at, parse_i64, slot_at};
 const PAGE: usize = 1000;
 
 /// `CLUSTER KEYSLOT key`.
-pub fn slot(key: &[u8]) -> Reply {
+pub(crate) fn slot(key: &[u8]) -> Reply {
     Reply::Int(slot_of_name(key).into())
 }
 
 /// `CLUSTER COUNTKEYSINSLOT slot`.
-pub async fn count(node: &Node, slot: &[u8]) -> Reply {
+pub(crate) async fn count(node: &Node, slot: &[u8]) -> Reply {
     let Some(slot) = parse_i64(slot) else {
         return Reply::not_an_integer();
     };
@@ -32,7 +32,7 @@ pub async fn count(node: &Node, slot: &[u8]) -> Reply {
 }
 
 /// `CLUSTER GETKEYSINSLOT slot count`.
-pub async fn names(node: &Node, slot: &[u8], most: &[u8]) -> Reply {
+pub(crate) async fn names(node: &Node, slot: &[u8], most: &[u8]) -> Reply {
     let (Some(slot), Some(most)) = (parse_i64(slot), parse_i64(most)) else {
         return Reply::not_an_integer();
     };

@@ -17,13 +17,13 @@ use crate::shared::Shared;
 use quorate_base::{GroupId, Reply};
 use quorate_cluster::Node;
 use replies::Shown;
-pub use share::confined;
+pub(crate) use share::confined;
 
 /// Checks the arguments of `CLUSTER`. Here it also knows `MYSHARDID`, which came with Redis 7.2.
 ///
 /// # Errors
 /// As for [`table::check`].
-pub fn check(own: &'static GatewayCommand, args: &[Bytes]) -> Result<(), Reply> {
+pub(crate) fn check(own: &'static GatewayCommand, args: &[Bytes]) -> Result<(), Reply> {
     match args {
         [sub] if sub.eq_ignore_ascii_case(b"myshardid") => Ok(()),
         _ => table::check(own, args),
@@ -31,7 +31,7 @@ pub fn check(own: &'static GatewayCommand, args: &[Bytes]) -> Result<(), Reply> 
 }
 
 /// Runs a command of the gateway, if it answers otherwise at this port.
-pub async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[Bytes]) -> Option<Reply> {
+pub(crate) async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[Bytes]) -> Option<Reply> {
     match name {
         "cluster" => Some(cluster(node, shared, args).await),
         "info" => Some(info::info(node, shared, args, Some(&node.topology())).await),

@@ -11,7 +11,7 @@ use quorate_base::{Millis, NodeId, Reply};
 use quorate_cluster::{ShownNode, Topology};
 
 /// The cluster as a node shows it.
-pub struct Shown {
+pub(crate) struct Shown {
     /// The cluster's id.
     pub cluster: u128,
     pub me: NodeId,
@@ -32,12 +32,12 @@ impl Shown {
         format!("{:032x}{node:08x}", self.cluster)
     }
 
-    pub fn my_id(&self) -> String {
+    pub(crate) fn my_id(&self) -> String {
         self.id(self.me)
     }
 
     /// A master and its replicas are a shard, so it has the master's id.
-    pub fn my_shard_id(&self) -> String {
+    pub(crate) fn my_shard_id(&self) -> String {
         let master = self.topology.node(self.me).and_then(|me| me.master);
         self.id(master.unwrap_or(self.me))
     }
@@ -55,7 +55,7 @@ impl Shown {
     }
 
     /// `CLUSTER SLOTS`.
-    pub fn slots(&self) -> Reply {
+    pub(crate) fn slots(&self) -> Reply {
         let endpoint = |node: &ShownNode| {
             Reply::Array(vec![
                 word(&node.host),
@@ -79,7 +79,7 @@ impl Shown {
     }
 
     /// `CLUSTER SHARDS`.
-    pub fn shards(&self) -> Reply {
+    pub(crate) fn shards(&self) -> Reply {
         let shard = |master: &ShownNode| {
             let slots = self.topology.slots_of(master.id);
             let slots = slots.flat_map(|(first, last)| [first, last]);
@@ -120,7 +120,7 @@ impl Shown {
     }
 
     /// `CLUSTER NODES`.
-    pub fn nodes(&self) -> Reply {
+    pub(crate) fn nodes(&self) -> Reply {
         let lines = self.topology.nodes.iter().map(|node| self.line(node) + "\n");
         Reply::Verbatim(lines.collect::<String>().into())
     }
@@ -155,7 +155,7 @@ impl Shown {
     }
 
     /// `CLUSTER REPLICAS id`.
-    pub fn replicas(&self, id: &[u8]) -> Reply {
+    pub(crate) fn replicas(&self, id: &[u8]) -> Reply {
         match self.find(id) {
             Ok(node) if node.master.is_some() => Reply::err("ERR The specified node is not a master"),
             Ok(node) => {
@@ -167,13 +167,13 @@ impl Shown {
     }
 
     /// `CLUSTER COUNT-FAILURE-REPORTS id`: only this node's own report is known.
-    pub fn failure_reports(&self, id: &[u8]) -> Reply {
+    pub(crate) fn failure_reports(&self, id: &[u8]) -> Reply {
         self.find(id)
             .map_or_else(|error| error, |node| Reply::Int(i64::from(!node.is_linked)))
     }
 
     /// `CLUSTER LINKS`: one to each linked node and one from it, as in Redis. Links carry no date, so all have that of the node's start.
-    pub fn links(&self, started_at: Millis) -> Reply {
+    pub(crate) fn links(&self, started_at: Millis) -> Reply {
         let others = self.topology.nodes.iter();
         let linked = others.filter(|node| node.is_linked && node.id != self.me);
         let since = i64::try_from(started_at).unwrap_or(i64::MAX);
@@ -192,7 +192,7 @@ impl Shown {
     }
 
     /// `CLUSTER INFO`. `lost` slots have no leader.
-    pub fn info(&self, is_ready: bool, lost: usize) -> Reply {
+    pub(crate) fn info(&self, is_ready: bool, lost: usize) -> Reply {
         let state = if is_ready { "ok" } else { "fail" };
         let (all, epoch) = (usize::from(SLOTS), self.topology.epoch);
         let (known, masters) = (self.topology.nodes.len(), self.masters().count());
@@ -215,7 +215,7 @@ impl Shown {
     }
 
     /// `ROLE`.
-    pub fn role(&self) -> Reply {
+    pub(crate) fn role(&self) -> Reply {
         let me = self.topology.node(self.me);
         let master = me.and_then(|me| self.topology.node(me.master?));
         if let Some(master) = master {

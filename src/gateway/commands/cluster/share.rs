@@ -9,7 +9,7 @@ use quorate_cluster::Node;
 use quorate_machine::{Command, SlotSet};
 
 /// The command, confined to this node's share if it reads all keys.
-pub fn confined(node: &Node, shared: &Shared, mut command: Command) -> Item {
+pub(crate) fn confined(node: &Node, shared: &Shared, mut command: Command) -> Item {
     if let Command::Scan(scan) = &mut command {
         let own = || node.topology().slots_at(node.id());
         let slots = slots_to_scan(&mut shared.scanned.lock(), scan.begins(), own);

@@ -3,7 +3,7 @@
 use super::{Line, Source};
 use crate::observe::stats::Shown;
 
-pub fn commandstats(source: &Source<'_>) -> Vec<Line> {
+pub(crate) fn commandstats(source: &Source<'_>) -> Vec<Line> {
     let commands = source.shared.stats.commands();
     let row = |shown: Shown| {
         let each = shown.micros as f64 / (shown.calls.max(1) as f64);
@@ -16,13 +16,13 @@ pub fn commandstats(source: &Source<'_>) -> Vec<Line> {
     commands.into_iter().map(row).collect()
 }
 
-pub fn errorstats(source: &Source<'_>) -> Vec<Line> {
+pub(crate) fn errorstats(source: &Source<'_>) -> Vec<Line> {
     let errors = source.shared.stats.errors();
     let row = |(kind, count)| (format!("errorstat_{kind}"), format!("count={count}"));
     errors.into_iter().map(row).collect()
 }
 
-pub fn latencystats(source: &Source<'_>) -> Vec<Line> {
+pub(crate) fn latencystats(source: &Source<'_>) -> Vec<Line> {
     let micros = |nanos: u64| nanos as f64 / 1000.0;
     let spreads = source.shared.stats.spreads(|spread| {
         let at = |quantile| micros(spread.value_at_quantile(quantile));

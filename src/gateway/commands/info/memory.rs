@@ -5,7 +5,7 @@ use crate::observe::process::{self, Explained, human};
 use quorate_cluster::Node;
 
 /// The memory of keys is this node's. The other values are for the process, which has several nodes in `quorate dev`.
-pub fn memory(source: &Source<'_>) -> Vec<Line> {
+pub(crate) fn memory(source: &Source<'_>) -> Vec<Line> {
     let memory = process::memory();
     let (used, settings) = (source.node.memory_used(), source.node.settings());
     let (resident, peak) = (memory.resident, source.node.memory_peak());

@@ -86,7 +86,12 @@ impl Section {
 }
 
 /// `INFO [section …]`. Clients in cluster mode give the cluster as they see it.
-pub async fn info(node: &Node, shared: &Shared, wanted: &[Bytes], topology: Option<&Topology>) -> Reply {
+pub(crate) async fn info(
+    node: &Node,
+    shared: &Shared,
+    wanted: &[Bytes],
+    topology: Option<&Topology>,
+) -> Reply {
     let sections = SECTIONS.iter().filter(|section| section.is_wanted(wanted));
     let sections: Vec<&Section> = sections.collect();
     let counts_keys = sections.iter().any(|section| section.name == "Keyspace");

@@ -7,7 +7,7 @@ use crate::observe::readiness::in_words;
 use quorate_base::REDIS_VERSION;
 use quorate_cluster::{Kind, Setting, Size};
 
-pub fn server(source: &Source<'_>) -> Vec<Line> {
+pub(crate) fn server(source: &Source<'_>) -> Vec<Line> {
     let (node, counts) = (source.node, source.shared.counts());
     let section = node.config().node(node.id());
     let (mode, port) = match source.topology {
@@ -38,7 +38,7 @@ pub fn server(source: &Source<'_>) -> Vec<Line> {
     ]
 }
 
-pub fn clients(source: &Source<'_>) -> Vec<Line> {
+pub(crate) fn clients(source: &Source<'_>) -> Vec<Line> {
     let counts = source.shared.counts();
     vec![
         line("connected_clients", counts.connections),
@@ -49,7 +49,7 @@ pub fn clients(source: &Source<'_>) -> Vec<Line> {
     ]
 }
 
-pub fn persistence(source: &Source<'_>) -> Vec<Line> {
+pub(crate) fn persistence(source: &Source<'_>) -> Vec<Line> {
     let (node, saved) = (source.node, source.node.saved());
     let save = source.shared.save_asked_for();
     let disk = node.disk_level();
@@ -81,7 +81,7 @@ pub fn persistence(source: &Source<'_>) -> Vec<Line> {
     ]
 }
 
-pub fn stats(source: &Source<'_>) -> Vec<Line> {
+pub(crate) fn stats(source: &Source<'_>) -> Vec<Line> {
     let (node, stats) = (source.node, &source.shared.stats);
     let tallies = node.tallies();
     let sum = |count: fn(&quorate_machine::Tally) -> u64| tallies.iter().map(|t| count(t)).sum::<u64>();
@@ -148,7 +148,7 @@ fn role(source: &Source<'_>) -> Vec<Line> {
 }
 
 /// Other fields of a primary, because clients can't replicate from Raft's.
-pub fn replication(source: &Source<'_>) -> Vec<Line> {
+pub(crate) fn replication(source: &Source<'_>) -> Vec<Line> {
     let mut lines = role(source);
     lines.extend([
         line("master_failover_state", "no-failover"),
@@ -167,7 +167,7 @@ pub fn replication(source: &Source<'_>) -> Vec<Line> {
     lines
 }
 
-pub fn cpu(_: &Source<'_>) -> Vec<Line> {
+pub(crate) fn cpu(_: &Source<'_>) -> Vec<Line> {
     let (system, user) = process::cpu();
     vec![
         line("used_cpu_sys", format!("{system:.6}")),
@@ -178,7 +178,7 @@ pub fn cpu(_: &Source<'_>) -> Vec<Line> {
 }
 
 /// The keys of the whole cluster. Empty if the leader of a shard doesn't answer.
-pub fn keyspace(source: &Source<'_>) -> Vec<Line> {
+pub(crate) fn keyspace(source: &Source<'_>) -> Vec<Line> {
     let sizes = source.sizes.iter().flatten().filter(|(_, size)| size.keys > 0);
     let row = |(number, size): (&u16, &Size)| {
         let ttl = size.average_ttl(source.node.now());
@@ -188,7 +188,7 @@ pub fn keyspace(source: &Source<'_>) -> Vec<Line> {
     sizes.map(row).collect()
 }
 
-pub fn quorate(source: &Source<'_>) -> Vec<Line> {
+pub(crate) fn quorate(source: &Source<'_>) -> Vec<Line> {
     let (node, status) = (source.node, source.node.status());
     let readiness = node.readiness();
     let leads = status

@@ -21,7 +21,7 @@ const CHANNEL: &[u8] = b"+switch-master";
 
 /// Where clients reach a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     /// An IP address, without brackets, or a name.
     pub host: String,
     pub port: String,
@@ -29,7 +29,7 @@ pub struct Endpoint {
 
 impl Endpoint {
     #[must_use]
-    pub fn of(member: &Member) -> Endpoint {
+    pub(crate) fn of(member: &Member) -> Endpoint {
         let (host, port) = parts(&member.client);
         let is_everywhere = host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
         // A node that listens at all addresses of its machine: the one for other nodes is one of them.
@@ -53,7 +53,7 @@ fn parts(address: &str) -> (&str, &str) {
 
 /// The host of a client. A node that listens at `[::]` sees IPv4 addresses in another form than the others.
 #[must_use]
-pub fn host_of(client: &str) -> String {
+pub(crate) fn host_of(client: &str) -> String {
     let address = client.parse::<SocketAddr>();
     address.map_or_else(
         |_| client.into(),
@@ -63,13 +63,13 @@ pub fn host_of(client: &str) -> String {
 
 /// The nodes that clients may get as their master.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Masters(BTreeMap<NodeId, Endpoint>);
+pub(crate) struct Masters(BTreeMap<NodeId, Endpoint>);
 
 impl Masters {
     /// `alive` has this node, too. If more than half of the nodes are away, this one is probably cut off. Then there are no masters, so that
     /// clients ask the next node.
     #[must_use]
-    pub fn of(map: &ClusterMap, alive: &BTreeSet<NodeId>) -> Masters {
+    pub(crate) fn of(map: &ClusterMap, alive: &BTreeSet<NodeId>) -> Masters {
         let here = || map.nodes.iter().filter(|(id, _)| alive.contains(*id));
         if here().count() * 2 < map.nodes.len() {
             return Masters::default();
@@ -82,7 +82,7 @@ impl Masters {
 
     /// The master of a host's clients.
     #[must_use]
-    pub fn for_host(&self, host: &str) -> Option<(NodeId, &Endpoint)> {
+    pub(crate) fn for_host(&self, host: &str) -> Option<(NodeId, &Endpoint)> {
         let rank = |id: NodeId| xxh3_64_with_seed(host.as_bytes(), id);
         let first = self.0.iter().max_by_key(|(id, _)| rank(**id));
         first.map(|(&id, place)| (id, place))
@@ -95,7 +95,7 @@ impl Masters {
 /// work. So a client may use any node that was its master since it was last told, and has to hear of the loss of each: some clients, such as
 /// Jedis, never ask again by themselves.
 #[derive(Debug, Default)]
-pub struct Switches {
+pub(crate) struct Switches {
     last: Masters,
     /// The earlier masters that a client may still use, by the id of its connection.
     earlier: BTreeMap<u64, BTreeSet<NodeId>>,
@@ -103,7 +103,7 @@ pub struct Switches {
 
 impl Switches {
     /// Looks for changes since the last call. To be called several times a second.
-    pub fn look(&mut self, node: &Node, shared: &Shared) {
+    pub(crate) fn look(&mut self, node: &Node, shared: &Shared) {
         let mut alive = shared.alive.look(&node.connected(), Instant::now());
         alive.insert(node.id());
         let now = Masters::of(&node.known_map(), &alive);

@@ -78,7 +78,7 @@ fn put(out: &mut BytesMut, frame: Frame, answer: &Answer<'_>) {
 }
 
 /// Appends an error, which is given as the text protocol words it.
-pub fn refuse(out: &mut BytesMut, frame: Frame, line: &str) {
+pub(crate) fn refuse(out: &mut BytesMut, frame: Frame, line: &str) {
     let (status, text) = status(line);
     let answer = Answer {
         status,
@@ -96,14 +96,14 @@ enum Said {
 }
 
 /// Appends the answers to a client's output buffer.
-pub struct Encoder<'a> {
+pub(crate) struct Encoder<'a> {
     pub out: &'a mut BytesMut,
     pub stats: &'a Stats,
 }
 
 impl Encoder<'_> {
     /// Answers the request in this frame. There must be one reply for each of its commands.
-    pub fn answer(&mut self, frame: Frame, request: &Request, replies: &[Reply]) {
+    pub(crate) fn answer(&mut self, frame: Frame, request: &Request, replies: &[Reply]) {
         let start = self.out.len();
         match self.say(frame, request, replies) {
             Ok(Said::Expected) if request.quiet => self.out.truncate(start),

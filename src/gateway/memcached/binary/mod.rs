@@ -14,8 +14,8 @@ mod encode;
 mod opcodes;
 mod parse;
 
-pub use encode::{Encoder, refuse};
-pub use opcodes::{SASL_AUTH, SASL_LIST, SASL_STEP};
-pub use parse::{MAGIC, frame, parse};
+pub(crate) use encode::{Encoder, refuse};
+pub(crate) use opcodes::{SASL_AUTH, SASL_LIST, SASL_STEP};
+pub(crate) use parse::{MAGIC, frame, parse};
 
 const HEADER_BYTES: usize = 24;

@@ -15,12 +15,13 @@ use quorate_base::limits::MEMCACHED_KEY_BYTES_MAX;
 use quorate_machine::commands::memcached::{Delta, Mode, Store, Word};
 
 /// The first byte of a request.
-pub const MAGIC: u8 = 0x80;
+pub(crate) const MAGIC: u8 = 0x80;
 /// The longest body that a frame may announce. The data that is allowed is much shorter; the rest is skipped.
 const BODY_MAX: usize = 1 << 30;
 /// Errors after which the connection is closed. `encode.rs` knows their statuses.
-pub const SHORT_BODY: &str = "a frame's body is shorter than its extras and key";
-pub const WRONG_LENGTHS: &str = "a frame's extras, key or value have a length that the command doesn't allow";
+pub(crate) const SHORT_BODY: &str = "a frame's body is shorter than its extras and key";
+pub(crate) const WRONG_LENGTHS: &str =
+    "a frame's extras, key or value have a length that the command doesn't allow";
 /// An expiry of `increment` and `decrement` which says that they must not create the item.
 const CREATE_NOTHING: u32 = u32::MAX;
 
@@ -132,7 +133,7 @@ impl Action {
 }
 
 /// The frame at the start of the buffer, which may be incomplete. `None` if no request begins there.
-pub fn frame(buffer: &[u8]) -> Option<Frame> {
+pub(crate) fn frame(buffer: &[u8]) -> Option<Frame> {
     (buffer.first() == Some(&MAGIC)).then(|| Frame {
         opcode: buffer.get(1).copied().unwrap_or_default(),
         opaque: buffer.get(12..16).map_or(0, |mut bytes| bytes.get_u32()),
@@ -140,7 +141,7 @@ pub fn frame(buffer: &[u8]) -> Option<Frame> {
 }
 
 /// Takes a request, or its part before the value, from the buffer. `None` if more bytes are needed.
-pub fn parse(buffer: &mut BytesMut) -> Option<Start> {
+pub(crate) fn parse(buffer: &mut BytesMut) -> Option<Start> {
     if *buffer.first()? != MAGIC {
         // Where this frame ends is unknown. memcached closes the connection without an answer, too.
         let frame = Frame { opcode: 0, opaque: 0 };

@@ -11,14 +11,14 @@ use quorate_base::Reply;
 use quorate_machine::commands::memcached::{STALE, WINS, WON_BEFORE, Word};
 
 /// Appends replies to a client's output buffer.
-pub struct Encoder<'a> {
+pub(crate) struct Encoder<'a> {
     pub out: &'a mut BytesMut,
     pub stats: &'a Stats,
 }
 
 impl Encoder<'_> {
     /// Answers a request. There must be one reply for each of its commands.
-    pub fn answer(&mut self, request: &Request, replies: &[Reply]) {
+    pub(crate) fn answer(&mut self, request: &Request, replies: &[Reply]) {
         let start = self.out.len();
         if let Err(line) = self.say(request, replies) {
             self.out.truncate(start);

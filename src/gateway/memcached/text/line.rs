@@ -15,7 +15,7 @@ const MEMLIMIT: std::ops::RangeInclusive<u64> = 8..=1_000_000_000;
 const LENGTH_MAX: u64 = i32::MAX as u64 - 2;
 
 /// Parses a line, which is given without its end.
-pub fn parse(line: &Bytes) -> Start {
+pub(crate) fn parse(line: &Bytes) -> Start {
     let words: Vec<Bytes> = line
         .split(|&byte| byte == b' ')
         .filter(|word| !word.is_empty())

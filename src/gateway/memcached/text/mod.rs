@@ -4,5 +4,5 @@ mod encode;
 mod line;
 mod meta;
 
-pub use encode::Encoder;
-pub use line::parse;
+pub(crate) use encode::Encoder;
+pub(crate) use line::parse;

@@ -42,7 +42,7 @@ pub(super) fn routes() -> Router<Admin> {
 
 /// Whether a route belongs to the console.
 #[must_use]
-pub fn has(path: &str) -> bool {
+pub(crate) fn has(path: &str) -> bool {
     path.starts_with("/console")
 }
 
@@ -92,11 +92,11 @@ impl Part {
 
 /// The parts that the user of a request may see.
 #[derive(Debug, Clone, Default)]
-pub struct Sight(Vec<Part>);
+pub(crate) struct Sight(Vec<Part>);
 
 impl Sight {
     /// `may` says whether the user may send a request of a Redis client.
-    pub fn of(mut may: impl FnMut(&[Bytes]) -> bool) -> Sight {
+    pub(crate) fn of(mut may: impl FnMut(&[Bytes]) -> bool) -> Sight {
         let parts = Part::ALL.into_iter().filter(|part| may(&part.as_redis()));
         Sight(parts.collect())
     }

@@ -13,7 +13,7 @@ const DENIALS: [&str; 4] = ["auth", "command", "key", "channel"];
 /// Stands for everything that is no code of an error.
 const OTHER: &str = "other";
 
-pub fn write(page: &mut Page, node: &Node, shared: &Shared) {
+pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared) {
     write_connections(page, node, shared);
     write_commands(page, shared);
     let outcomes = node.outcomes();

@@ -13,7 +13,7 @@ use crate::shared::Shared;
 use quorate_cluster::Node;
 
 /// Writes the page. Wait with [`Node::wait_until_free`] first.
-pub fn page(node: &Node, shared: &Shared) -> String {
+pub(crate) fn page(node: &Node, shared: &Shared) -> String {
     let (mut page, status) = (Page::default(), node.status());
     released::write(&mut page, node, shared, &status);
     resources::write(&mut page, node, shared, &status);

@@ -6,7 +6,7 @@ use crate::shared::Shared;
 use quorate_cluster::{Node, NodeStatus};
 use quorate_raft::GroupStatus;
 
-pub fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus) {
+pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus) {
     let (counts, readiness) = (shared.counts(), node.readiness());
     page.gauge(
         "quorate_connections",

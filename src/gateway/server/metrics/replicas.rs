@@ -3,7 +3,7 @@
 use crate::observe::page::{Labels, Page, labels};
 use quorate_cluster::{Node, NodeStatus, ReplicaFigures, ShardFigures};
 
-pub fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
+pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
     let replicas = node.replica_figures();
     write_replication(page, status, &replicas);
     write_shards(page, &replicas);

@@ -5,7 +5,7 @@ use crate::observe::process;
 use crate::shared::Shared;
 use quorate_cluster::{LogFigures, Node, NodeStatus};
 
-pub fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus) {
+pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus) {
     let build = labels(&[("version", status.version)]);
     page.gauges(
         "quorate_build_info",

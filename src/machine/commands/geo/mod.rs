@@ -11,7 +11,7 @@ use crate::values::{Value, zset};
 use point::Point;
 use quorate_base::Reply;
 
-pub use search::{
+pub(crate) use search::{
     georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore, keys, writes,
 };
 
@@ -59,7 +59,7 @@ fn place(value: Option<&Value>, member: &[u8]) -> Option<Point> {
     Some(Point::of_score(score.into_inner()))
 }
 
-pub fn geoadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn geoadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let rest = a.all();
     let is_option = |word: &&Bytes| {
@@ -85,7 +85,7 @@ pub fn geoadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     zsets::zadd(view, &mut Args::new("zadd", &args))
 }
 
-pub fn geodist(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn geodist(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, first, second) = (a.key()?, a.key()?, a.key()?);
     if a.remaining() > 1 {
         return Err(Reply::syntax());
@@ -109,10 +109,10 @@ fn of_members(view: View<'_, '_>, a: &mut Args<'_>, missing: &Reply, show: impl 
     Ok(Reply::Array(a.all().iter().map(one).collect()))
 }
 
-pub fn geohash(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn geohash(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     of_members(view, a, &Reply::Nil, |point| Reply::bulk(point.letters()))
 }
 
-pub fn geopos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn geopos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     of_members(view, a, &Reply::NilArray, coordinates)
 }

@@ -8,14 +8,14 @@ use quorate_base::Reply;
 
 /// In metres, as in Redis.
 const EARTH_RADIUS: f64 = 6_372_797.560_856;
-pub const LONGITUDE_MAX: f64 = 180.0;
+pub(crate) const LONGITUDE_MAX: f64 = 180.0;
 /// The limit of Web Mercator (EPSG:3857).
-pub const LATITUDE_MAX: f64 = 85.051_128_78;
+pub(crate) const LATITUDE_MAX: f64 = 85.051_128_78;
 /// Number of bits for each of the two coordinates.
-pub const STEPS: u32 = 26;
+pub(crate) const STEPS: u32 = 26;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Point {
+pub(crate) struct Point {
     pub longitude: f64,
     pub latitude: f64,
 }
@@ -46,7 +46,7 @@ fn cell(at: f64, most: f64, steps: u32) -> u32 {
 }
 
 /// Alternates the bits of two cells.
-pub fn interleaved(longitude: u32, latitude: u32) -> u64 {
+pub(crate) fn interleaved(longitude: u32, latitude: u32) -> u64 {
     spread(latitude) | spread(longitude) << 1
 }
 
@@ -61,7 +61,7 @@ fn middle(cell: u32, most: f64) -> f64 {
 impl Point {
     /// # Errors
     /// The position is not on the map.
-    pub fn new(longitude: f64, latitude: f64) -> Result<Point, Reply> {
+    pub(crate) fn new(longitude: f64, latitude: f64) -> Result<Point, Reply> {
         let on_map = longitude.abs() <= LONGITUDE_MAX && latitude.abs() <= LATITUDE_MAX;
         let point = Point { longitude, latitude };
         on_map.then_some(point).ok_or_else(|| {
@@ -76,7 +76,7 @@ impl Point {
         interleaved(longitude, cell(self.latitude, latitude_max, STEPS))
     }
 
-    pub fn score(self) -> u64 {
+    pub(crate) fn score(self) -> u64 {
         self.bits(LATITUDE_MAX)
     }
 
@@ -85,7 +85,7 @@ impl Point {
         clippy::cast_sign_loss,
         reason = "what is no place is some place, as in Redis"
     )]
-    pub fn of_score(score: f64) -> Point {
+    pub(crate) fn of_score(score: f64) -> Point {
         let bits = score as u64;
         Point {
             longitude: middle(gather(bits >> 1) & ((1 << STEPS) - 1), LONGITUDE_MAX),
@@ -94,7 +94,7 @@ impl Point {
     }
 
     /// The standard geohash of eleven letters. Unlike in scores, latitudes go up to the poles.
-    pub fn letters(self) -> String {
+    pub(crate) fn letters(self) -> String {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let bits = self.bits(90.0);
         let letter = |n: u32| {
@@ -110,7 +110,7 @@ impl Point {
     }
 
     /// In metres, by the haversine formula.
-    pub fn distance(self, other: Point) -> f64 {
+    pub(crate) fn distance(self, other: Point) -> f64 {
         let v = sin((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0);
         if v == 0.0 {
             return self.distance_north(other);
@@ -122,12 +122,12 @@ impl Point {
     }
 
     /// The distance along a meridian, in metres.
-    pub fn distance_north(self, other: Point) -> f64 {
+    pub(crate) fn distance_north(self, other: Point) -> f64 {
         EARTH_RADIUS * (other.latitude.to_radians() - self.latitude.to_radians()).abs()
     }
 
     /// Ranges of scores that contain all positions within `metres`. They are the smallest squares of which a few are enough.
-    pub fn scores_around(self, metres: f64) -> Vec<(u64, u64)> {
+    pub(crate) fn scores_around(self, metres: f64) -> Vec<(u64, u64)> {
         let angle = metres / EARTH_RADIUS;
         let north = angle.to_degrees();
         let lean = sin(angle) / cos(self.latitude.to_radians());

@@ -302,14 +302,14 @@ fn within(by: By, center: Point, point: Point) -> Option<f64> {
     }
 }
 
-pub fn geosearch(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn geosearch(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let mut search = Search::new(a.key()?);
     zsets::read(view, &search.key)?;
     search.options(view, a, Form::Search { store: false })?;
     search.run(view)
 }
 
-pub fn geosearchstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn geosearchstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let to = a.key()?;
     let mut search = Search::new(a.key()?);
     search.store = Some(to);
@@ -351,19 +351,19 @@ fn check_member(view: &Overlay<'_>, search: &Search) -> Result<(), Reply> {
     }
 }
 
-pub fn georadius(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn georadius(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     around(view, a, true, false)
 }
 
-pub fn georadius_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn georadius_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     around(view, a, false, false)
 }
 
-pub fn georadiusbymember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn georadiusbymember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     around(view, a, true, true)
 }
 
-pub fn georadiusbymember_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn georadiusbymember_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     around(view, a, false, true)
 }
 
@@ -381,10 +381,10 @@ fn stored(args: &[Bytes]) -> Option<&Bytes> {
     to
 }
 
-pub fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
+pub(crate) fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
     args.first().into_iter().chain(stored(args)).collect()
 }
 
-pub fn writes(args: &[Bytes]) -> bool {
+pub(crate) fn writes(args: &[Bytes]) -> bool {
     stored(args).is_some()
 }

@@ -17,8 +17,8 @@ const LATEST: Millis = (1 << 46) - 1;
 const NO_FIELD: i64 = -2;
 const NO_TIME: i64 = -1;
 const REFUSED: i64 = 0;
-pub const DONE: i64 = 1;
-pub const DELETED: i64 = 2;
+pub(crate) const DONE: i64 = 1;
+pub(crate) const DELETED: i64 = 2;
 
 /// The options of `HGETEX` and `HSETEX` that set a time.
 const UNITS: [&str; 4] = ["EX", "PX", "EXAT", "PXAT"];
@@ -92,7 +92,7 @@ fn expire_or_remove(value: &mut Value, field: &[u8], at: Millis, now: Millis) ->
 }
 
 /// `HEXPIRE`, `HPEXPIRE`, `HEXPIREAT`, `HPEXPIREAT`
-pub fn hexpire(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hexpire(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     // A wrong type is told before wrong arguments.
     read(view, &key)?;
@@ -132,7 +132,7 @@ pub fn hexpire(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `HTTL`, `HPTTL`, `HEXPIRETIME`, `HPEXPIRETIME`
-pub fn httl(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn httl(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = read(view, &key)?;
     let fields = fields(a.word().as_deref(), a, NOT_POSITIVE)?;
@@ -152,7 +152,7 @@ pub fn httl(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(ints(fields.iter().map(one).collect()))
 }
 
-pub fn hpersist(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hpersist(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     read(view, &key)?;
     let fields = fields(a.word().as_deref(), a, NOT_POSITIVE)?;
@@ -195,14 +195,14 @@ fn get_and(
     ))
 }
 
-pub fn hgetdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hgetdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     read(view, &key)?;
     let fields = fields(a.word().as_deref(), a, NOT_POSITIVE)?;
     get_and(view, &key, &fields, |value, field| hash::remove(value, field))
 }
 
-pub fn hgetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hgetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     read(view, &key)?;
     let now = view.now();
@@ -271,7 +271,7 @@ impl SetOptions {
     }
 }
 
-pub fn hsetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn hsetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let now = view.now();
     let SetOptions { exist, times } = SetOptions::parse(now, a)?;
@@ -306,7 +306,7 @@ pub fn hsetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// Whether a command sets the time at which fields expire. `name` and `args` are those of any command.
-pub fn sets_times(name: &str, args: &[Bytes]) -> bool {
+pub(crate) fn sets_times(name: &str, args: &[Bytes]) -> bool {
     match name {
         "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => true,
         "hgetex" | "hsetex" => {
@@ -319,7 +319,7 @@ pub fn sets_times(name: &str, args: &[Bytes]) -> bool {
 }
 
 /// Whether `HGETEX` with these arguments only reads.
-pub fn only_gets(args: &[Bytes]) -> bool {
+pub(crate) fn only_gets(args: &[Bytes]) -> bool {
     args.get(1)
         .is_some_and(|word| word.eq_ignore_ascii_case(b"fields"))
 }

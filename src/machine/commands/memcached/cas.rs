@@ -20,7 +20,7 @@ const STAMP_BITS: u32 = 20;
 const STAMP_MAX: u32 = (1 << STAMP_BITS) - 1;
 
 /// The number of the value that the key currently holds.
-pub fn current(view: &Overlay<'_>, key: &[u8], item: &Item) -> u64 {
+pub(crate) fn current(view: &Overlay<'_>, key: &[u8], item: &Item) -> u64 {
     let version = view.version(key);
     if item.told >> STAMP_BITS == version {
         item.told
@@ -33,7 +33,7 @@ pub fn current(view: &Overlay<'_>, key: &[u8], item: &Item) -> u64 {
 ///
 /// # Errors
 /// Too many numbers were returned within this log entry. Nothing is written.
-pub fn put_and_tell(view: View<'_, '_>, key: &Bytes, mut item: Item) -> Result<u64, Reply> {
+pub(crate) fn put_and_tell(view: View<'_, '_>, key: &Bytes, mut item: Item) -> Result<u64, Reply> {
     item.told = 0;
     if let (Some(entry), Some(stamp)) = (view.entry(), view.stamp()) {
         if stamp > STAMP_MAX {
@@ -53,7 +53,7 @@ pub fn put_and_tell(view: View<'_, '_>, key: &Bytes, mut item: Item) -> Result<u
 ///
 /// # Errors
 /// Those of [`put_and_tell`].
-pub fn tell(view: View<'_, '_>, key: &Bytes, item: &Item) -> Result<u64, Reply> {
+pub(crate) fn tell(view: View<'_, '_>, key: &Bytes, item: &Item) -> Result<u64, Reply> {
     let known = current(view, key, item);
     let here = view.entry().is_some_and(|entry| entry == view.version(key));
     if here && known & u64::from(STAMP_MAX) == 0 {
@@ -62,6 +62,6 @@ pub fn tell(view: View<'_, '_>, key: &Bytes, item: &Item) -> Result<u64, Reply> 
     Ok(known)
 }
 
-pub fn reply(cas: u64) -> Reply {
+pub(crate) fn reply(cas: u64) -> Reply {
     Reply::Int(i64::try_from(cas).unwrap_or(i64::MAX))
 }

@@ -121,7 +121,7 @@ impl Memcached {
         }
     }
 
-    pub fn keys_mut(&mut self) -> SmallVec<[&mut Bytes; 2]> {
+    pub(crate) fn keys_mut(&mut self) -> SmallVec<[&mut Bytes; 2]> {
         match self {
             Memcached::Get { keys, .. } => keys.iter_mut().collect(),
             Memcached::Look(Look { key, .. })

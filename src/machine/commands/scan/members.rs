@@ -10,14 +10,14 @@ use quorate_base::Reply;
 
 /// The members on a page, each with its value or score if it has one, and the cursor of the next page.
 #[derive(Debug, Default)]
-pub struct Scanned {
+pub(crate) struct Scanned {
     pub found: Vec<(Bytes, Option<Reply>)>,
     pub next: u64,
 }
 
 impl Scanned {
     /// All members of a small collection, on one page.
-    pub fn all(found: impl Iterator<Item = (Bytes, Option<Reply>)>) -> Scanned {
+    pub(crate) fn all(found: impl Iterator<Item = (Bytes, Option<Reply>)>) -> Scanned {
         Scanned {
             found: found.collect(),
             next: 0,
@@ -39,7 +39,7 @@ impl Scanned {
 
 /// Parses `cursor [MATCH pattern] [COUNT count]` and replies the page that `page(value, cursor, count)` returns. As in
 /// Redis, the options are not checked if there is no value.
-pub fn scan<'a>(
+pub(crate) fn scan<'a>(
     args: &mut Args<'_>,
     value: Result<Option<&'a Value>, Reply>,
     page: impl FnOnce(&'a Value, Cursor, usize) -> Scanned,

@@ -106,7 +106,7 @@ fn past(at: Option<Millis>, now: Millis) -> Millis {
     at.filter(|at| *at <= now).unwrap_or(now)
 }
 
-pub fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group, consumer) = (a.key()?, a.key()?, a.key()?);
     check_group(&view, &key, &group)?;
     let now = view.now();
@@ -156,7 +156,7 @@ pub fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Array(taken.unwrap_or_default()))
 }
 
-pub fn xautoclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xautoclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group, consumer) = (a.key()?, a.key()?, a.key()?);
     let now = view.now();
     let mut claim = Claim {

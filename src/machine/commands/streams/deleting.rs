@@ -14,7 +14,7 @@ const DELETED: i64 = 1;
 const REFERENCED: i64 = 2;
 
 /// The option `KEEPREF`, `DELREF` or `ACKED`, in upper case.
-pub fn references(word: &str) -> Option<References> {
+pub(crate) fn references(word: &str) -> Option<References> {
     match word {
         "KEEPREF" => Some(References::Keep),
         "DELREF" => Some(References::Delete),
@@ -67,7 +67,7 @@ impl Deletion {
     }
 }
 
-pub fn xdelex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xdelex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let there = read(view, &key)?.is_some();
     let deletion = Deletion::parse(a)?;
@@ -88,7 +88,7 @@ pub fn xdelex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Array(replies.unwrap_or_default()))
 }
 
-pub fn xackdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xackdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group) = (a.key()?, a.key()?);
     let known = read(view, &key)?.is_some_and(|stream| stream.group(&group).is_some());
     let deletion = Deletion::parse(a)?;

@@ -7,7 +7,7 @@ use quorate_base::{Millis, Reply};
 
 /// What a reply may still hold. `MAXCOUNT` and `MAXSIZE` limit the entries of all streams together.
 #[derive(Debug, Clone, Copy)]
-pub struct Room {
+pub(crate) struct Room {
     entries: usize,
     /// `None`: any size.
     bytes: Option<usize>,
@@ -15,7 +15,7 @@ pub struct Room {
 }
 
 impl Room {
-    pub fn new(entries: usize, bytes: Option<usize>) -> Room {
+    pub(crate) fn new(entries: usize, bytes: Option<usize>) -> Room {
         Room {
             entries,
             bytes,
@@ -24,12 +24,12 @@ impl Room {
     }
 
     /// Whether there is room for another entry. A first one always fits, whatever its size.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.entries > 0 && (self.used == 0 || self.bytes.is_none_or(|most| self.used < most))
     }
 
     /// Adds an entry to the reply of its stream.
-    pub fn put(&mut self, entry: Reply, entries: &mut Vec<Reply>) {
+    pub(crate) fn put(&mut self, entry: Reply, entries: &mut Vec<Reply>) {
         self.entries = self.entries.saturating_sub(1);
         if self.bytes.is_some() {
             self.used += sent_bytes(&entry);
@@ -51,7 +51,7 @@ fn sent_bytes(reply: &Reply) -> usize {
 }
 
 /// A consumer to which entries are delivered.
-pub struct Consumer<'a> {
+pub(crate) struct Consumer<'a> {
     pub name: &'a [u8],
     pub now: Millis,
     /// The most entries of a stream.
@@ -64,13 +64,19 @@ pub struct Consumer<'a> {
 
 impl Consumer<'_> {
     /// Whether there is something new for the consumer, or something that it may claim.
-    pub fn is_served(&self, stream: &Stream, group: &Group) -> bool {
+    pub(crate) fn is_served(&self, stream: &Stream, group: &Group) -> bool {
         let claims = |min_idle| group.idle(min_idle, self.now).any(|id| stream.get(id).is_some());
         stream.after(group.delivered).next().is_some() || self.min_idle.is_some_and(claims)
     }
 
     /// Delivers the consumer's pending entries after `id` once more. Of those that were deleted, only the id is replied.
-    pub fn redeliver(&self, stream: &Stream, group: &mut Group, id: Id, room: &mut Room) -> Vec<Reply> {
+    pub(crate) fn redeliver(
+        &self,
+        stream: &Stream,
+        group: &mut Group,
+        id: Id,
+        room: &mut Room,
+    ) -> Vec<Reply> {
         let Some(from) = id.next() else { return Vec::new() };
         let known = group.consumer(self.name);
         let ids: Vec<Id> = known
@@ -98,7 +104,7 @@ impl Consumer<'_> {
     }
 
     /// Delivers what the consumer may claim, and then the next entries of the stream.
-    pub fn deliver(&self, stream: &Stream, group: &mut Group, room: &mut Room) -> Vec<Reply> {
+    pub(crate) fn deliver(&self, stream: &Stream, group: &mut Group, room: &mut Room) -> Vec<Reply> {
         let mut entries = match self.min_idle {
             Some(min_idle) => self.claim(stream, group, min_idle, room),
             None => Vec::new(),

@@ -110,7 +110,7 @@ impl Trim {
     }
 }
 
-pub fn xadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let mut trim = Trim::new(view.rules());
     let mut make = true;
@@ -162,11 +162,11 @@ pub fn xadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(id_reply(id))
 }
 
-pub fn xlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(read(view, &a.key()?)?.map_or(0, Stream::len)))
 }
 
-pub fn xtrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xtrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let mut trim = Trim::new(view.rules());
     while let Some(word) = a.word() {
@@ -187,7 +187,7 @@ pub fn xtrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(trimmed.unwrap_or(0)))
 }
 
-pub fn xdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     if read(view, &key)?.is_none() {
         return Ok(Reply::Int(0));
@@ -236,11 +236,11 @@ fn range(view: View<'_, '_>, a: &mut Args<'_>, reverse: bool) -> Done {
     }))
 }
 
-pub fn xrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, false)
 }
 
-pub fn xrevrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xrevrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, true)
 }
 
@@ -249,7 +249,7 @@ fn count_of(text: &Bytes, name: &str) -> Result<u64, Reply> {
     u64::try_from(count).map_err(|_| Reply::err(format!("ERR {name} must be positive")))
 }
 
-pub fn xsetid(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xsetid(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, id) = (a.key()?, ids::exact(a.next()?, 0)?);
     let (mut added, mut deleted) = (None, None);
     while let Some(word) = a.word() {

@@ -85,7 +85,7 @@ fn help() -> Reply {
     Reply::Array(lines.map(|line| Reply::Simple(line.into())).into())
 }
 
-pub const XGROUP: Subcommands = &[
+pub(crate) const XGROUP: Subcommands = &[
     ("create", -5),
     ("setid", -5),
     ("destroy", 4),
@@ -94,7 +94,7 @@ pub const XGROUP: Subcommands = &[
     ("help", 2),
 ];
 
-pub fn xgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (word, given) = subcommand(a, XGROUP)?;
     if word == "help" {
         return Ok(help());
@@ -160,7 +160,7 @@ fn create(view: View<'_, '_>, key: &Bytes, group: &Bytes, position: &Position) -
     Ok(Reply::ok())
 }
 
-pub fn xack(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xack(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group) = (a.key()?, a.key()?);
     let known = read(view, &key)?.is_some_and(|stream| stream.group(&group).is_some());
     if !known {
@@ -199,7 +199,7 @@ fn summary(group: &Group) -> Reply {
     ])
 }
 
-pub fn xpending(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xpending(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, name) = (a.key()?, a.key()?);
     let mut min_idle = 0;
     let mut rest = a.all();

@@ -6,7 +6,7 @@ use crate::commands::args::{Args, parse_i64};
 use crate::values::stream::Id;
 use quorate_base::Reply;
 
-pub fn invalid() -> Reply {
+pub(crate) fn invalid() -> Reply {
     Reply::err("ERR Invalid stream ID specified as stream command argument")
 }
 
@@ -17,7 +17,7 @@ fn number(text: &[u8]) -> Option<u64> {
 }
 
 /// Parses `ms-seq`, or only `ms`, which is completed with `seq`.
-pub fn exact(text: &[u8], seq: u64) -> Result<Id, Reply> {
+pub(crate) fn exact(text: &[u8], seq: u64) -> Result<Id, Reply> {
     let parts: Vec<&[u8]> = text.splitn(2, |byte| *byte == b'-').collect();
     let id = match parts.as_slice() {
         [ms, rest] => number(ms).zip(number(rest)).map(|(ms, seq)| Id { ms, seq }),
@@ -28,7 +28,7 @@ pub fn exact(text: &[u8], seq: u64) -> Result<Id, Reply> {
 }
 
 /// Like [`exact`], but `-` and `+` stand for the smallest and the greatest id.
-pub fn bound(text: &[u8], seq: u64) -> Result<Id, Reply> {
+pub(crate) fn bound(text: &[u8], seq: u64) -> Result<Id, Reply> {
     match text {
         b"-" => Ok(Id::ZERO),
         b"+" => Ok(Id::MAX),
@@ -38,7 +38,7 @@ pub fn bound(text: &[u8], seq: u64) -> Result<Id, Reply> {
 
 /// Reads `numids id [id …]`, which follow the word `IDS`. The ids are parsed later, because Redis checks other arguments first. The errors
 /// are for a wrong number, and for fewer ids than the number says.
-pub fn counted(a: &mut Args<'_>, wrong: &str, few: &str) -> Result<Vec<Bytes>, Reply> {
+pub(crate) fn counted(a: &mut Args<'_>, wrong: &str, few: &str) -> Result<Vec<Bytes>, Reply> {
     let count = parse_i64(a.value()?).and_then(|count| usize::try_from(count).ok());
     let count = count
         .filter(|count| *count > 0)
@@ -49,12 +49,12 @@ pub fn counted(a: &mut Args<'_>, wrong: &str, few: &str) -> Result<Vec<Bytes>, R
     (0..count).map(|_| a.key()).collect()
 }
 
-pub fn all_exact(texts: &[Bytes]) -> Result<Vec<Id>, Reply> {
+pub(crate) fn all_exact(texts: &[Bytes]) -> Result<Vec<Id>, Reply> {
     texts.iter().map(|text| exact(text, 0)).collect()
 }
 
 /// Parses the start of a range, which `(` in front of the id makes exclusive.
-pub fn start(text: &[u8]) -> Result<Id, Reply> {
+pub(crate) fn start(text: &[u8]) -> Result<Id, Reply> {
     match text.strip_prefix(b"(") {
         None => bound(text, 0),
         Some(id) => exact(id, 0)?
@@ -64,7 +64,7 @@ pub fn start(text: &[u8]) -> Result<Id, Reply> {
 }
 
 /// Parses the end of a range, which `(` in front of the id makes exclusive.
-pub fn end(text: &[u8]) -> Result<Id, Reply> {
+pub(crate) fn end(text: &[u8]) -> Result<Id, Reply> {
     match text.strip_prefix(b"(") {
         None => bound(text, u64::MAX),
         Some(id) => exact(id, u64::MAX)?
@@ -75,7 +75,7 @@ pub fn end(text: &[u8]) -> Result<Id, Reply> {
 
 /// The id that `XADD` requests for a new entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum New {
+pub(crate) enum New {
     /// `*`
     Now,
     /// `ms-*`
@@ -84,7 +84,7 @@ pub enum New {
 }
 
 impl New {
-    pub fn parse(text: &[u8]) -> Result<New, Reply> {
+    pub(crate) fn parse(text: &[u8]) -> Result<New, Reply> {
         if text == b"*" {
             return Ok(New::Now);
         }
@@ -95,7 +95,7 @@ impl New {
     }
 
     /// The id of an entry that is added at time `now` to a stream whose last id is `last`.
-    pub fn after(self, last: Id, now: u64) -> Result<Id, Reply> {
+    pub(crate) fn after(self, last: Id, now: u64) -> Result<Id, Reply> {
         let small =
             || Reply::err("ERR The ID specified in XADD is equal or smaller than the target stream top item");
         if last == Id::MAX {

@@ -16,9 +16,9 @@ const NODE_ENTRIES: usize = 100;
 
 /// An internal subcommand, whose name no client would use. It replies an array with the last id of the stream, or an
 /// empty one if there is no stream.
-pub const LAST: &str = "\0last";
+pub(crate) const LAST: &str = "\0last";
 
-pub const XINFO: Subcommands = &[
+pub(crate) const XINFO: Subcommands = &[
     ("stream", -3),
     ("groups", 3),
     ("consumers", 4),
@@ -59,7 +59,7 @@ fn lag(stream: &Stream, group: &Group) -> Reply {
     read.map_or(Reply::Nil, |read| number(stream.added.wrapping_sub(read)))
 }
 
-pub fn xinfo(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xinfo(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (word, given) = subcommand(a, XINFO)?;
     if word == "help" {
         return Ok(help());

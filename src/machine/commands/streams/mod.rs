@@ -22,14 +22,16 @@ use crate::values::{Kind, Packed};
 use quorate_base::Reply;
 use quorate_base::database::split;
 
-pub use claims::{xautoclaim, xclaim};
-pub use deleting::{xackdel, xdelex};
-pub use entries::{xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
-pub use groups::{XGROUP, xack, xgroup, xpending};
-pub use info::{XINFO, xinfo};
-pub use producing::{message_id, xcfgset, xidmprecord};
-pub use reading::{has_block_option, keys, selects_by_time, share, waits, xread, xreadgroup};
-pub use releasing::xnack;
+pub(crate) use claims::{xautoclaim, xclaim};
+pub(crate) use deleting::{xackdel, xdelex};
+pub(crate) use entries::{xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
+pub(crate) use groups::{XGROUP, xack, xgroup, xpending};
+pub(crate) use info::{XINFO, xinfo};
+pub use producing::message_id;
+pub(crate) use producing::{xcfgset, xidmprecord};
+pub use reading::has_block_option;
+pub(crate) use reading::{keys, selects_by_time, share, waits, xread, xreadgroup};
+pub(crate) use releasing::xnack;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 

@@ -13,7 +13,7 @@ use quorate_base::{Millis, Reply};
 
 /// `IDMP producer id` or `IDMPAUTO producer`, if one of them is given.
 #[derive(Debug)]
-pub struct Idempotent {
+pub(crate) struct Idempotent {
     rules: Rules,
     producer: Option<Bytes>,
     /// `None`: it is made from the fields.
@@ -21,7 +21,7 @@ pub struct Idempotent {
 }
 
 impl Idempotent {
-    pub fn new(rules: Rules) -> Idempotent {
+    pub(crate) fn new(rules: Rules) -> Idempotent {
         Idempotent {
             rules,
             producer: None,
@@ -30,7 +30,7 @@ impl Idempotent {
     }
 
     /// Parses the option `word`; returns `false` if it is another one.
-    pub fn take(&mut self, word: &str, a: &mut Args<'_>) -> Result<bool, Reply> {
+    pub(crate) fn take(&mut self, word: &str, a: &mut Args<'_>) -> Result<bool, Reply> {
         let values = match word {
             "IDMPAUTO" => 1,
             "IDMP" => 2,
@@ -52,7 +52,7 @@ impl Idempotent {
     }
 
     /// Checks that the entry's id is generated, since a message that is sent again can't have the same.
-    pub fn check(&self, new: New) -> Result<(), Reply> {
+    pub(crate) fn check(&self, new: New) -> Result<(), Reply> {
         if self.producer.is_some() && new != New::Now {
             return Err(Reply::err(
                 "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
@@ -62,7 +62,7 @@ impl Idempotent {
     }
 
     /// The message with these fields; `None` without the options.
-    pub fn message(self, fields: &[Bytes]) -> Option<Message> {
+    pub(crate) fn message(self, fields: &[Bytes]) -> Option<Message> {
         let id = self.id;
         self.producer.map(|producer| Message {
             producer,
@@ -100,14 +100,14 @@ pub fn message_id(fields: &[Bytes]) -> Bytes {
 
 /// A message that is added only once.
 #[derive(Debug)]
-pub struct Message {
+pub(crate) struct Message {
     producer: Bytes,
     id: Bytes,
 }
 
 impl Message {
     /// The entry that the message has become before; `None` if it is new. Counts the duplicate.
-    pub fn added_before(&self, view: View<'_, '_>, key: &Bytes) -> Result<Option<Id>, Reply> {
+    pub(crate) fn added_before(&self, view: View<'_, '_>, key: &Bytes) -> Result<Option<Id>, Reply> {
         let now = view.now();
         let known = |stream: &Stream| stream.producers()?.entry(&self.producer, &self.id, now);
         let added = read(view, key)?.and_then(known);
@@ -121,7 +121,7 @@ impl Message {
         Ok(added)
     }
 
-    pub fn remember(&self, stream: &mut Stream, entry: Id, now: Millis) {
+    pub(crate) fn remember(&self, stream: &mut Stream, entry: Id, now: Millis) {
         stream
             .producers_mut()
             .remember(&self.producer, &self.id, entry, now);
@@ -147,7 +147,7 @@ fn setting(
     given.ok_or_else(wrong).map(Some)
 }
 
-pub fn xcfgset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xcfgset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let stream = read(view, &key)?.ok_or_else(|| Reply::err("ERR no such key"))?;
     let before = stream.producers().map(Producers::memory);
@@ -181,7 +181,7 @@ pub fn xcfgset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// Redis writes this command to its append-only file, and it may come from there.
-pub fn xidmprecord(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xidmprecord(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, producer, id) = (a.key()?, a.key()?, a.key()?);
     let entry = ids::exact(a.next()?, 0)?;
     if producer.is_empty() {

@@ -208,17 +208,17 @@ pub fn has_block_option(spec: &Spec, args: &[Bytes]) -> bool {
 }
 
 /// The keys among the arguments; none if the arguments are wrong.
-pub fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
+pub(crate) fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
     parts(args).map_or_else(SmallVec::new, |(_, keys, _)| keys.iter().collect())
 }
 
 /// Whether `XREADGROUP` has the option `CLAIM`.
-pub fn selects_by_time(args: &[Bytes]) -> bool {
+pub(crate) fn selects_by_time(args: &[Bytes]) -> bool {
     has_any(args, &["CLAIM"])
 }
 
 /// The arguments with only the stream at this position; `None` for commands other than these two, and if all streams have a common limit.
-pub fn share(spec: &Spec, args: &[Bytes], at: usize) -> Option<Vec<Bytes>> {
+pub(crate) fn share(spec: &Spec, args: &[Bytes], at: usize) -> Option<Vec<Bytes>> {
     if spec.movable != Some(Movable::Streams) {
         return None;
     }
@@ -327,7 +327,7 @@ fn last_id(key: &Bytes) -> Option<Command> {
 }
 
 /// What the command waits for; `None` if it doesn't block with these arguments.
-pub fn waits(name: &str, args: &[Bytes]) -> Option<Waits> {
+pub(crate) fn waits(name: &str, args: &[Bytes]) -> Option<Waits> {
     let reading = Reading::parse(&mut Args::new(name, args)).ok()?;
     let timeout_ms = reading.timeout_ms?;
     let need = |from: &Result<From, Reply>| match (from.as_ref().ok()?, &reading.group) {
@@ -360,7 +360,7 @@ fn found(streams: Vec<(Reply, Reply)>) -> Reply {
     }
 }
 
-pub fn xread(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xread(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let reading = Reading::parse(a)?;
     for (key, from) in &reading.streams {
         read(view, key)?;
@@ -393,7 +393,7 @@ pub fn xread(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(found(streams))
 }
 
-pub fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let reading = Reading::parse(a)?;
     let Some((group, consumer)) = &reading.group else {
         return Err(Reply::syntax());

@@ -31,7 +31,7 @@ impl Count {
     }
 }
 
-pub fn xnack(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn xnack(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group) = (a.key()?, a.key()?);
     check_group(&view, &key, &group)?;
     let mut count = match a.next()?.to_ascii_uppercase().as_slice() {

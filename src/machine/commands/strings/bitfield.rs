@@ -176,10 +176,10 @@ fn run(view: View<'_, '_>, a: &mut Args<'_>, read_only: bool) -> Done {
     Ok(Reply::Array(replies))
 }
 
-pub fn bitfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn bitfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     run(view, a, false)
 }
 
-pub fn bitfield_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn bitfield_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     run(view, a, true)
 }

@@ -53,7 +53,7 @@ fn string(view: View<'_, '_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
     Ok(view.get_str(key)?.map(crate::commands::Blob::to_bytes))
 }
 
-pub fn setbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn setbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, at) = (a.key()?, offset(a.next()?, None)?);
     let on = match a.next()?.as_ref() {
         b"0" => false,
@@ -71,7 +71,7 @@ pub fn setbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(i64::from(old)))
 }
 
-pub fn getbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn getbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, at) = (a.key()?, offset(a.next()?, None)?);
     let on = view.get_str(&key)?.is_some_and(|blob| bit(blob, at));
     Ok(Reply::Int(i64::from(on)))
@@ -111,7 +111,7 @@ fn count(bytes: &[u8], first: u64, beyond: u64) -> u64 {
         + edges.map(|at| u64::from(bit(bytes, at))).sum::<u64>()
 }
 
-pub fn bitcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn bitcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let Some(bytes) = string(view, &key)? else {
         return Ok(Reply::Int(0));
@@ -135,7 +135,7 @@ pub fn bitcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(i64::try_from(ones).unwrap_or(i64::MAX)))
 }
 
-pub fn bitpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn bitpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let wanted = match a.int()? {
         0 => false,
@@ -181,7 +181,7 @@ fn position(bytes: &[u8], wanted: bool, first: u64, beyond: u64) -> Option<u64> 
     None
 }
 
-pub fn bitop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn bitop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let op = a.word().unwrap_or_default();
     let (to, from) = (a.key()?, a.all());
     let join: fn(u8, u8) -> u8 = match op.as_str() {

@@ -98,7 +98,7 @@ fn delete_if(view: &mut Overlay<'_>, key: &Bytes, condition: &SetCondition) -> D
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`. Like in Redis, what follows an absent key isn't looked at.
-pub fn delex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn delex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     if a.remaining() == 0 {
         return delete_if(view, &key, &SetCondition::Always);
@@ -125,13 +125,13 @@ pub fn delex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `DELIFEQ key value`, as in Valkey.
-pub fn delifeq(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn delifeq(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, wanted) = (a.key()?, a.key()?);
     delete_if(view, &key, &SetCondition::IfEqual(wanted))
 }
 
 /// `DIGEST key`.
-pub fn digest_of(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn digest_of(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = view.get_str(&key)?;
     Ok(value.map_or(Reply::Nil, |value| Reply::bulk(digest(value))))

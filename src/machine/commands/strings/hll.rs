@@ -212,7 +212,7 @@ fn read(view: &Overlay<'_>, key: &Bytes) -> Result<Option<Found>, Reply> {
     Ok(Some((registers, dense, expires)))
 }
 
-pub fn pfadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn pfadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let found = read(view, &key)?;
     let mut changed = found.is_none();
@@ -245,12 +245,12 @@ fn united(view: &Overlay<'_>, keys: &[Bytes]) -> Result<(Registers, bool), Reply
     Ok((all, any_dense))
 }
 
-pub fn pfcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn pfcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (registers, _) = united(view, &a.all())?;
     Ok(Reply::Int(estimate(&registers)))
 }
 
-pub fn pfmerge(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn pfmerge(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let keys = a.all();
     let to = keys.first().ok_or_else(Reply::syntax)?;
     let (registers, dense) = united(view, &keys)?;

@@ -194,7 +194,7 @@ fn next_expiry(
 
 /// `INCREX key [BYINT | BYFLOAT increment] [LBOUND bound] [UBOUND bound] [SATURATE] [EX | PX | EXAT | PXAT time | PERSIST] [ENX]` as in
 /// Redis, and `[NX | XX]` as in Valkey. Replies the number and what was added to it.
-pub fn increx(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn increx(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let wanted = Wanted::parse(a)?;
     let given = wanted

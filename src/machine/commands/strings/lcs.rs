@@ -96,7 +96,7 @@ impl Table {
     }
 }
 
-pub fn lcs(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lcs(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let keys = [a.key()?, a.key()?];
     let mut strings = Vec::new();
     for key in &keys {

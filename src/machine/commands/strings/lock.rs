@@ -17,7 +17,7 @@ use quorate_base::limits::LISTED_KEY_BYTES_MAX;
 use quorate_base::{Events, Millis, Mutant, Reply, mutant};
 
 /// The code of the error for a lock that isn't held with the given token.
-pub const LOST: &str = "LOCKLOST";
+pub(crate) const LOST: &str = "LOCKLOST";
 
 const TAKEN: &[Told] = &[(Events::STRING, "set"), (Events::GENERIC, "expire")];
 const RENEWED: &[Told] = &[(Events::GENERIC, "expire")];
@@ -98,7 +98,7 @@ fn store(
 
 /// `LOCK key owner milliseconds [WAIT milliseconds] [SESSION]`. Replies the fencing token; nil if somebody else holds the lock. Doesn't
 /// wait here, see `blocking.rs`.
-pub fn lock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn lock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, owner) = (a.key()?, a.key()?);
     let lease = ExpireWhen::parse_positive(a.next()?, false, false, a.name())?;
     options(a)?;
@@ -112,7 +112,7 @@ pub fn lock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `LOCKRENEW key owner milliseconds`. Replies the fencing token; nil if the owner doesn't hold the lock any more.
-pub fn renew(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn renew(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, owner) = (a.key()?, a.key()?);
     let lease = ExpireWhen::parse_positive(a.next()?, false, false, a.name())?;
     let until = lease.absolute(view.now());
@@ -133,7 +133,7 @@ fn renewing(view: &Overlay<'_>, key: &Bytes, owner: Bytes) -> Bytes {
 }
 
 /// `UNLOCK key owner`. Replies whether the owner held the lock.
-pub fn unlock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn unlock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, owner) = (a.key()?, a.key()?);
     let is_own = matches!(hold(view, &key, &owner)?, Hold::Own(..));
     if is_own {
@@ -143,7 +143,7 @@ pub fn unlock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `LOCKINFO key`. Replies nil if nobody holds the lock.
-pub fn info(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn info(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let Some((value, expires)) = view.get(&key) else {
         return Ok(Reply::Nil);
@@ -161,7 +161,7 @@ pub fn info(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `LOCKCHECK key token`. In a transaction, [`Command::requires`] keeps all other commands from running if this one would fail.
-pub fn check(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn check(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, token) = (a.key()?, a.int()?);
     let held = view.get(&key).and_then(|(value, _)| value.token());
     if held.is_some() && held == u64::try_from(token).ok() {
@@ -175,7 +175,7 @@ pub fn check(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 }
 
 /// How `LOCK` with these arguments waits; `None` without `WAIT`.
-pub fn waiting(args: &[Bytes]) -> Option<Waits> {
+pub(crate) fn waiting(args: &[Bytes]) -> Option<Waits> {
     let [key, owner, ..] = args else { return None };
     let wait_ms = options_of(args).wait_ms?;
     // Copied: a slice would keep the request's whole buffer in memory during the wait.

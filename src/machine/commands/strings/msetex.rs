@@ -13,7 +13,7 @@ use quorate_base::Reply;
 use quorate_base::events::Events;
 
 /// The keys among the arguments; none if the arguments are wrong.
-pub fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
+pub(crate) fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
     let pairs = pairs(&mut Args::new("msetex", args)).unwrap_or_default();
     pairs.into_iter().map(|(key, _)| key).collect()
 }
@@ -65,7 +65,7 @@ fn pairs<'a>(a: &mut Args<'a>) -> Result<Vec<(&'a Bytes, &'a Bytes)>, Reply> {
 }
 
 /// `MSETEX numkeys key value [key value …] [NX | XX] [EX | PX | EXAT | PXAT time | KEEPTTL]`.
-pub fn msetex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn msetex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let pairs = pairs(a)?;
     let Options { exist, expiry } = Options::parse(a)?;
     if let Some(exist) = exist

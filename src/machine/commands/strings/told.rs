@@ -9,11 +9,16 @@ use quorate_base::Millis;
 use quorate_base::events::Events;
 
 /// An event of a write.
-pub type Told = (Events, &'static str);
+pub(crate) type Told = (Events, &'static str);
 
 /// Sets the key to a value with its expiry, or removes it. The events are those of a key that exists afterwards; for one that doesn't, the
 /// only event is `del`.
-pub fn write(view: &mut Overlay<'_>, key: &Bytes, value: Option<(&[u8], Option<Millis>)>, events: &[Told]) {
+pub(crate) fn write(
+    view: &mut Overlay<'_>,
+    key: &Bytes,
+    value: Option<(&[u8], Option<Millis>)>,
+    events: &[Told],
+) {
     tell(view, key, events, |view| match value {
         Some((bytes, expires)) => view.put_str(key, bytes, expires),
         None => drop(view.remove(key)),
@@ -21,7 +26,12 @@ pub fn write(view: &mut Overlay<'_>, key: &Bytes, value: Option<(&[u8], Option<M
 }
 
 /// As [`write()`], for any `write` of the key.
-pub fn tell(view: &mut Overlay<'_>, key: &Bytes, events: &[Told], write: impl FnOnce(&mut Overlay<'_>)) {
+pub(crate) fn tell(
+    view: &mut Overlay<'_>,
+    key: &Bytes,
+    events: &[Told],
+    write: impl FnOnce(&mut Overlay<'_>),
+) {
     let before = view.records().then(|| view.before(key));
     write(view);
     let Some(before) = before else { return };

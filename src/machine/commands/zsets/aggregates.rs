@@ -239,31 +239,31 @@ fn store(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     Ok(replace(view, &to, result))
 }
 
-pub fn zunion(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zunion(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Union)
 }
 
-pub fn zinter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zinter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Inter)
 }
 
-pub fn zdiff(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zdiff(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Diff)
 }
 
-pub fn zunionstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zunionstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Union)
 }
 
-pub fn zinterstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zinterstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Inter)
 }
 
-pub fn zdiffstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zdiffstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Diff)
 }
 
-pub fn zintercard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zintercard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let wanted = Wanted::parse(view, a, Algebra::Inter, Out::Count)?;
     let common = combined(view, &wanted, Algebra::Inter)?;
     Ok(Reply::count(common.len().min(wanted.most)))

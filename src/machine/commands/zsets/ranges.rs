@@ -222,31 +222,31 @@ fn range(view: View<'_, '_>, a: &mut Args<'_>, older: Option<(By, bool)>) -> Don
     Ok(wanted.reply(read(view, &key)?))
 }
 
-pub fn zrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, None)
 }
 
-pub fn zrevrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zrevrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, Some((By::Rank, true)))
 }
 
-pub fn zrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, Some((By::Score, false)))
 }
 
-pub fn zrevrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zrevrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, Some((By::Score, true)))
 }
 
-pub fn zrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, Some((By::Name, false)))
 }
 
-pub fn zrevrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zrevrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, Some((By::Name, true)))
 }
 
-pub fn zrangestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zrangestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (to, from) = (a.key()?, a.key()?);
     let wanted = Wanted::parse(a, None, true)?;
     let result = match read(view, &from)? {
@@ -268,11 +268,11 @@ fn count(view: View<'_, '_>, a: &mut Args<'_>, by: By) -> Done {
     ))
 }
 
-pub fn zcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     count(view, a, By::Score)
 }
 
-pub fn zlexcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zlexcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     count(view, a, By::Name)
 }
 
@@ -292,14 +292,14 @@ fn remove(view: View<'_, '_>, a: &mut Args<'_>, by: By) -> Done {
     Ok(Reply::count(removed.unwrap_or(0)))
 }
 
-pub fn zremrangebyrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zremrangebyrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     remove(view, a, By::Rank)
 }
 
-pub fn zremrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zremrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     remove(view, a, By::Score)
 }
 
-pub fn zremrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+pub(crate) fn zremrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     remove(view, a, By::Name)
 }

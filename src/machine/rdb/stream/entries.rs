@@ -31,7 +31,7 @@ fn signed(count: usize) -> i64 {
 }
 
 /// Reads a node and appends its entries to the stream.
-pub fn load(r: &mut Reader<'_>, stream: &mut Stream) -> Result<(), Refused> {
+pub(crate) fn load(r: &mut Reader<'_>, stream: &mut Stream) -> Result<(), Refused> {
     let key = r.string()?;
     let master = raw_id(key[..].try_into().map_err(|_| Refused::Format)?);
     let blob = r.string()?;
@@ -109,7 +109,7 @@ fn entry(
 }
 
 /// Writes all entries, divided into nodes like in Redis.
-pub fn save(w: &mut Writer, stream: &Stream) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, stream: &Stream) -> Result<(), Refused> {
     let mut nodes: Vec<(Id, Vec<u8>)> = Vec::new();
     let mut current: Option<Node<'_>> = None;
     for (id, packed) in stream.range(..) {

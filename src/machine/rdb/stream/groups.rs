@@ -27,7 +27,11 @@ fn save_time(w: &mut Writer, ms: Millis) -> Result<(), Refused> {
     w.bytes(&i64::try_from(ms).unwrap_or(i64::MAX).to_le_bytes())
 }
 
-pub fn load<'a>(r: &mut Reader<'a>, form: u8, stream: &Stream) -> Result<(Cow<'a, [u8]>, Group), Refused> {
+pub(crate) fn load<'a>(
+    r: &mut Reader<'a>,
+    form: u8,
+    stream: &Stream,
+) -> Result<(Cow<'a, [u8]>, Group), Refused> {
     let name = r.element()?;
     let delivered = load_id(r)?;
     let read = if form == form::STREAM_LISTPACKS {
@@ -85,7 +89,7 @@ fn consumer(r: &mut Reader<'_>, form: u8, group: &mut Group, open: &mut Open) ->
     Ok(())
 }
 
-pub fn save(w: &mut Writer, form: u8, name: &[u8], group: &Group) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, form: u8, name: &[u8], group: &Group) -> Result<(), Refused> {
     w.element(name)?;
     save_id(w, group.delivered);
     w.number(group.read.unwrap_or(UNKNOWN));

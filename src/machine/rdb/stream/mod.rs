@@ -52,7 +52,7 @@ fn raw_bytes(id: Id) -> [u8; 16] {
     (u128::from(id.ms) << 64 | u128::from(id.seq)).to_be_bytes()
 }
 
-pub fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
+pub(crate) fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
     let mut stream = Stream::default();
     for _ in 0..r.number()? {
         entries::load(r, &mut stream)?;
@@ -84,7 +84,7 @@ pub fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
     Ok(Value::Large(Arc::new(Large::Stream(stream))))
 }
 
-pub fn save(w: &mut Writer, stream: &Stream) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, stream: &Stream) -> Result<(), Refused> {
     // The older form wherever it suffices, so that older servers can read it.
     let released = stream.groups().any(|(_, group)| group.released_len() > 0);
     let form = if released || stream.producers().is_some() {

@@ -7,7 +7,7 @@ use super::{COUNTED_MAX, Stream, counted, load_id, save_id};
 use crate::values::Key;
 use crate::values::stream::{Memory, Messages, Producers};
 
-pub fn load(r: &mut Reader<'_>, stream: &mut Stream) -> Result<(), Refused> {
+pub(crate) fn load(r: &mut Reader<'_>, stream: &mut Stream) -> Result<(), Refused> {
     let memory = Memory {
         seconds: r.number()?,
         messages: r.number()?,
@@ -37,7 +37,7 @@ pub fn load(r: &mut Reader<'_>, stream: &mut Stream) -> Result<(), Refused> {
     Ok(())
 }
 
-pub fn save(w: &mut Writer, stream: &Stream) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, stream: &Stream) -> Result<(), Refused> {
     let none = Producers::default();
     let producers = stream.producers().unwrap_or(&none);
     w.number(producers.memory().seconds);

@@ -131,17 +131,17 @@ impl Group {
 
     /// The first and the last pending id.
     #[must_use]
-    pub fn pending_ends(&self) -> Option<(Id, Id)> {
+    pub(crate) fn pending_ends(&self) -> Option<(Id, Id)> {
         Some((self.pending.get_min()?.0, self.pending.get_max()?.0))
     }
 
     #[must_use]
-    pub fn pending_len(&self) -> usize {
+    pub(crate) fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
     #[must_use]
-    pub fn pending_of(&self, id: Id) -> Option<&Pending> {
+    pub(crate) fn pending_of(&self, id: Id) -> Option<&Pending> {
         self.pending.get(&id)
     }
 
@@ -230,7 +230,7 @@ impl Group {
     }
 
     #[must_use]
-    pub fn released_len(&self) -> usize {
+    pub(crate) fn released_len(&self) -> usize {
         self.released.len()
     }
 
@@ -254,7 +254,7 @@ impl Group {
     }
 
     /// Makes further calls of [`Group::idle`] fast.
-    pub fn order_by_time(&mut self) {
+    pub(crate) fn order_by_time(&mut self) {
         if self.by_time.0.is_none() {
             self.by_time.0 = Some(self.owned().map(|(id, pending)| (pending.at, id)).collect());
         }
@@ -300,7 +300,7 @@ impl Group {
     }
 
     /// Removes a consumer with its pending entries, and returns how many they were. `None` if there is no such consumer.
-    pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
+    pub(crate) fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let pending = self.consumers.get(name)?.pending.clone();
         for id in &pending {
             self.acknowledge(*id);

@@ -235,7 +235,7 @@ impl Stream {
         true
     }
 
-    pub fn remove_group(&mut self, name: &[u8]) -> bool {
+    pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
         let Some(group) = self.groups.remove(name) else {
             return false;
         };
@@ -245,7 +245,11 @@ impl Stream {
     }
 
     /// Changes a group, with access to the rest of the stream. `None` if there is no group of this name.
-    pub fn edit_group<R>(&mut self, name: &[u8], edit: impl FnOnce(&Stream, &mut Group) -> R) -> Option<R> {
+    pub(crate) fn edit_group<R>(
+        &mut self,
+        name: &[u8],
+        edit: impl FnOnce(&Stream, &mut Group) -> R,
+    ) -> Option<R> {
         let mut shared = self.groups.get(name)?.clone();
         // Removed from the tree meanwhile, or `make_mut` would copy the group because the tree shares it.
         let (key, _) = self.groups.remove_with_key(name)?;

@@ -28,7 +28,7 @@ impl Stream {
     ///
     /// # Errors
     /// It doesn't fit to this stream.
-    pub fn with_more(mut self, more: More) -> Result<Stream, &'static str> {
+    pub(crate) fn with_more(mut self, more: More) -> Result<Stream, &'static str> {
         self.producers = more.producers;
         for (name, released) in more.released {
             let restored = self.edit_group(&name, |_, group| group.restore_released(released));

@@ -21,8 +21,8 @@ pub struct Memory {
 }
 
 impl Memory {
-    pub const SECONDS_MAX: u64 = 86_400;
-    pub const MESSAGES_MAX: u64 = 10_000;
+    pub(crate) const SECONDS_MAX: u64 = 86_400;
+    pub(crate) const MESSAGES_MAX: u64 = 10_000;
 }
 
 impl Default for Memory {
@@ -115,7 +115,7 @@ impl Producers {
     }
 
     /// Sets for how long and how many messages are remembered. If that changes anything, all are forgotten.
-    pub fn set_memory(&mut self, memory: Memory) {
+    pub(crate) fn set_memory(&mut self, memory: Memory) {
         if memory != self.memory {
             *self = Producers {
                 memory,

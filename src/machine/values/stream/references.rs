@@ -26,12 +26,12 @@ impl Stream {
 
     /// Whether a group has not read the entry yet, or not acknowledged it. The entry need not exist.
     #[must_use]
-    pub fn is_referenced(&self, id: Id) -> bool {
+    pub(crate) fn is_referenced(&self, id: Id) -> bool {
         id > self.read_by_all() || self.is_pending(id)
     }
 
     /// Makes an entry pending for no group. Returns whether it was pending for one.
-    pub fn dereference(&mut self, id: Id) -> bool {
+    pub(crate) fn dereference(&mut self, id: Id) -> bool {
         let refer = self.groups().filter(|(_, group)| group.pending_of(id).is_some());
         let names: Vec<Key> = refer.map(|(name, _)| name.clone()).collect();
         for name in &names {
@@ -46,7 +46,7 @@ impl Stream {
     }
 
     /// As [`Stream::trim`], but with regard to references.
-    pub fn trim_with(
+    pub(crate) fn trim_with(
         &mut self,
         references: References,
         most: usize,

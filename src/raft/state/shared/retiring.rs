@@ -7,7 +7,7 @@ use quorate_machine::Machine;
 impl Shared {
     /// Gives up the callers that still wait, and counts the state's bytes no longer. The state is freed with the last handle to the
     /// replica: until then somebody may read it, and must not find it empty.
-    pub fn retire(&self) {
+    pub(crate) fn retire(&self) {
         let mut state = self.state.lock();
         self.used.change(state.bytes, 0);
         state.bytes = 0;
@@ -20,7 +20,7 @@ impl Shared {
     }
 
     /// Waits until the replica is removed.
-    pub async fn retired(&self) {
+    pub(crate) async fn retired(&self) {
         let mut retired = self.is_retired.subscribe();
         // Can't fail, because `self` has the sender.
         let _ = retired.wait_for(|&retired| retired).await;
