@@ -142,6 +142,10 @@ fn replay(shards: u16, listens_at: usize) -> Vec<String> {
                 step.request.join(" ")
             ));
         }
+        // Each missing event takes a whole timeout.
+        if differences.len() == 3 {
+            break;
+        }
     }
     differences
 }

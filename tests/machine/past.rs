@@ -8,7 +8,8 @@ use quorate::base::slot::slot_of;
 use quorate::base::{GroupId, Millis, codec};
 use quorate::machine::rdb::load;
 use quorate::machine::{
-    Arrival, Body, Machine, Request, Response, Rules, SlotSet, SlotStep, SlotsCopy, Stage, Staged, Vote,
+    Arrival, Body, Decision, Machine, Request, Response, Rules, SlotSet, SlotStep, SlotsCopy, Stage, Staged,
+    Vote,
 };
 use quorate::replay::{Past, Replay};
 
@@ -117,6 +118,11 @@ fn transfer(n: u64) -> Vec<(Millis, GroupId, Request)> {
         },
         refused: None,
     };
+    let decision = Decision::Commit {
+        attempt: this,
+        participants: vec![(from, Vec::new()), (to, Vec::new())],
+        deadline: FAR,
+    };
     vec![
         (
             begin,
@@ -127,7 +133,7 @@ fn transfer(n: u64) -> Vec<(Millis, GroupId, Request)> {
         (begin + 2, to, part("INCRBY")),
         (begin + 4, from, finish(this, true)),
         (begin + 9, to, finish(this, true)),
-        (begin + 11, COORDINATOR, decide(n + 1, commit(this), 0)),
+        (begin + 11, COORDINATOR, decide(n + 1, decision, 0)),
         (begin + 12, COORDINATOR, retire(n + 1)),
     ]
 }

@@ -19,7 +19,17 @@ pub(super) enum Form {
 }
 
 impl Form {
+    /// A text from which [`Form::read`] gives the same value.
     pub(crate) fn show(self, kept: u64) -> String {
+        let text = self.show_as_redis(kept);
+        match self {
+            // Redis leaves out `n` beside `A`, although `A` doesn't include it.
+            Form::Events if self.read(&text) != Ok(kept) => text + "n",
+            _ => text,
+        }
+    }
+
+    pub(crate) fn show_as_redis(self, kept: u64) -> String {
         match self {
             Form::Int(..) | Form::Clamped(..) => kept.cast_signed().to_string(),
             Form::Choice(words) => {
@@ -83,6 +93,7 @@ mod tests {
             (Form::Bytes, "1024"),
             (Form::Policy, "volatile-ttl"),
             (Form::Events, "AKE"),
+            (Form::Events, "AKEmn"),
             (Form::Switch, "yes"),
             (Form::Clamped(1, 500), "20"),
             (Form::Choice(&["everysec", "always", "no"]), "always"),

@@ -40,10 +40,16 @@ impl Setting {
         TABLE[self as usize].2.cast_unsigned()
     }
 
-    /// A value as `CONFIG GET` shows it.
+    /// A value as it is stored, and as users write it.
     #[must_use]
     pub fn show(self, value: u64) -> String {
         TABLE[self as usize].1.show(value)
+    }
+
+    /// The reply of `CONFIG GET`. Unlike [`Setting::show`], it may leave out a part of the value.
+    #[must_use]
+    pub fn show_as_redis(self, value: u64) -> String {
+        TABLE[self as usize].1.show_as_redis(value)
     }
 
     /// Parses a value as `CONFIG SET` takes it.

@@ -173,7 +173,7 @@ impl Value {
         match self {
             Value::Fixed(value) => (*value).into(),
             Value::Computed(compute) => compute(node),
-            Value::Set(setting) => setting.show(node.settings().get(*setting)),
+            Value::Set(setting) => setting.show_as_redis(node.settings().get(*setting)),
             Value::Password => String::from(if needs_password(node) { HIDDEN } else { "" }),
         }
     }

@@ -218,16 +218,7 @@ impl Session {
         let mut replies = match run_for_client(asker, Box::pin(self.node.execute(execution))).await {
             Ok(Outcome::Replies(replies)) => replies.into_iter(),
             Ok(Outcome::Conflict) => return Reply::NilArray,
-            Ok(Outcome::Failed(place, reply)) => {
-                let is_data = |(_, (_, queued)): &(usize, &(&str, Queued))| matches!(queued, Queued::Data(_));
-                let failed = queue.iter().enumerate().filter(is_data).nth(place);
-                let (at, name) = failed.map_or((place, "?"), |(at, (name, _))| (at, *name));
-                let why = match &reply {
-                    Reply::Error(why) => why,
-                    _ => "ERR the command failed",
-                };
-                return rolled_back(at, name, why);
-            }
+            Ok(Outcome::Failed(place, reply)) => return data_command_failed(&queue, place, &reply),
             Err(error) => return self.exec_failed(&error),
         };
         let mut answers = Vec::with_capacity(all.len());
@@ -299,4 +290,16 @@ fn rolled_back(at: usize, name: &str, why: &str) -> Reply {
     Reply::err(format!(
         "EXECABORT Transaction rolled back because of command {place} ('{name}'): {why}"
     ))
+}
+
+/// The reply to a strict transaction whose data command number `place` has failed.
+fn data_command_failed(queue: &Queue, place: usize, reply: &Reply) -> Reply {
+    let is_data = |(_, (_, queued)): &(usize, &(&str, Queued))| matches!(queued, Queued::Data(_));
+    let failed = queue.iter().enumerate().filter(is_data).nth(place);
+    let (at, name) = failed.map_or((place, "?"), |(at, (name, _))| (at, *name));
+    let why = match reply {
+        Reply::Error(why) => why,
+        _ => "ERR the command failed",
+    };
+    rolled_back(at, name, why)
 }

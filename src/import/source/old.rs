@@ -110,7 +110,7 @@ impl Server {
     fn blamed(&self, error: &io::Error) -> io::Error {
         let why = error.to_string();
         // A server that wants a certificate says so by an alert, or just closes the connection.
-        let may_want_one = why.contains("wants a certificate")
+        let may_want_one = why.contains("requires a client certificate")
             || matches!(
                 error.kind(),
                 io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe

@@ -96,6 +96,7 @@ fn a_restore_fails_if_the_cluster_evicts_its_keys() {
     for (limit, code, then) in [("15000000", 0, "15000000"), ("1000000", 3, "0")] {
         ok(client, &format!("CONFIG SET maxmemory {limit}"));
         succeeds(nodes.command(&["backup", &folder]));
+        ok(client, "CONFIG SET maxmemory 0");
         let ran = nodes.command(&["restore", &folder, "--replace"]);
         assert_eq!(
             (ran.code, setting(client, "maxmemory").as_str()),

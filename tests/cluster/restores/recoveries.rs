@@ -55,17 +55,19 @@ fn move_slots(nodes: &Nodes, node: u64, from: &str, to: &str) {
 
 #[test]
 fn all_slots_are_served_although_the_shards_have_lost_different_parts_of_their_moves() {
-    let mut nodes = Nodes::start(|text| text.replace("\nshards = 4\n", "\nshards = 6\n"));
+    let mut nodes = Nodes::start(|text| text.replace("\nshards = 4\n", "\nshards = 10\n"));
     join(&mut nodes, "");
     wait_for_rest(&nodes);
     fill(&mut nodes.client(1), "old");
     let has = |node, group: &str| group_of(&nodes.status(node).expect("it is up"), group).is_some();
-    let shards: Vec<String> = (0..6).map(|shard| format!("shard-{shard}")).collect();
+    let shards: Vec<String> = (0..10).map(|shard| format!("shard-{shard}")).collect();
     // Only node `early` keeps the shard `behind`, and it misses both moves. Node `late` has the rest.
-    let lacks = |node| Some((node, shards.iter().find(|shard| !has(node, shard))?));
     // It is the node that has joined, which asks the others for the map when it starts.
-    let (late, behind) = lacks(4).expect("a node lacks a shard");
-    let early = late % 4 + 1;
+    let (early, late) = (1, 4);
+    let behind = shards
+        .iter()
+        .find(|shard| !has(late, shard))
+        .expect("it lacks a shard");
     let current: Vec<&String> = shards.iter().filter(|shard| has(late, shard)).collect();
     assert_eq!(say(&mut nodes.client(1), "WAIT 2 20000"), Reply::Int(2));
     nodes.kill(early);
