@@ -328,7 +328,7 @@ mod tests {
         (
             "db4:17104",
             "0.0.0.0:1",
-            "line 5: node.announce_peer: 0.0.0.0:1: nobody",
+            "line 5: node.announce_peer: 0.0.0.0:1: not an address",
         ),
         ("db4:17104", "db4:0", "line 5: node.announce_peer: db4:0: a port"),
         (

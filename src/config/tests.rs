@@ -254,7 +254,7 @@ fn groups_do_not_hibernate_with_short_election_timeouts() {
 
 #[test]
 fn shipped_files_are_valid_and_dev_toml_equals_the_dev_config() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster-configs");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-configs");
     for (file, nodes) in [("dev.toml", 3), ("three-nodes.toml", 3), ("five-nodes.toml", 5)] {
         let config = Config::load(&dir.join(file)).expect(file);
         assert_eq!(config.nodes.len(), nodes, "{file}");

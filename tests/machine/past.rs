@@ -109,7 +109,13 @@ fn found(past: &Past) -> Vec<BTreeMap<String, String>> {
 fn transfer(n: u64) -> Vec<(Millis, GroupId, Request)> {
     let (begin, this) = (BEGIN + 20 + n * EVERY, attempt(n + 1, 1));
     let (from, to, key) = (shard(n), shard(n + 1), n % KEYS);
-    let part = |how: &str| first_phase(prepare(this, &format!("{how} k{key} 3;SET done:{n} 1")));
+    // The hash tags keep each slot on one shard.
+    let part = |how: &str, at: GroupId| {
+        first_phase(prepare(
+            this,
+            &format!("{how} k{key}{{{at}}} 3;SET done:{n}{{{at}}} 1"),
+        ))
+    };
     let stage = Stage {
         staged: Staged {
             attempt: this,
@@ -129,8 +135,8 @@ fn transfer(n: u64) -> Vec<(Millis, GroupId, Request)> {
             COORDINATOR,
             Request::anonymous(Body::Stage(Box::new(stage))),
         ),
-        (begin + 1, from, part("DECRBY")),
-        (begin + 2, to, part("INCRBY")),
+        (begin + 1, from, part("DECRBY", from)),
+        (begin + 2, to, part("INCRBY", to)),
         (begin + 4, from, finish(this, true)),
         (begin + 9, to, finish(this, true)),
         (begin + 11, COORDINATOR, decide(n + 1, decision, 0)),
@@ -138,10 +144,19 @@ fn transfer(n: u64) -> Vec<(Millis, GroupId, Request)> {
     ]
 }
 
+fn shards_with_transfer(shards: &[BTreeMap<String, String>], n: u64) -> usize {
+    let has = |(number, keys): &(u64, &BTreeMap<String, String>)| {
+        keys.contains_key(&format!("done:{n}{{{}}}", shard(*number)))
+    };
+    (0..).zip(shards).filter(has).count()
+}
+
 fn world_with_transfers(clocks: [Millis; 4]) -> World {
     let mut world = World::new(clocks);
     for number in 0..SHARDS {
-        let sets: Vec<String> = (0..KEYS).map(|key| format!("SET k{key} {OPENING}")).collect();
+        let sets: Vec<String> = (0..KEYS)
+            .map(|key| format!("SET k{key}{{{}}} {OPENING}", shard(number)))
+            .collect();
         world.ask(shard(number), run(&sets.join(";")));
     }
     let mut requests: Vec<_> = (0..TRANSFERS).flat_map(transfer).collect();
@@ -178,8 +193,7 @@ fn a_transaction_is_on_all_of_its_shards_or_on_none_at_any_moment() {
                 "{clocks:?}, {until}"
             );
             for n in 0..TRANSFERS {
-                let has = |shard: &&BTreeMap<String, String>| shard.contains_key(&format!("done:{n}"));
-                let times = shards.iter().filter(has).count();
+                let times = shards_with_transfer(&shards, n);
                 // The client is answered once both have prepared.
                 let answered = BEGIN + 20 + n * EVERY + 2;
                 let expected: &[usize] = if until >= answered + CLOCKS_MAX {
@@ -324,10 +338,7 @@ fn logs_that_end_at_different_entries_never_give_half_a_transaction() {
         restored += 1;
         let shards = found(&past);
         for n in 0..TRANSFERS {
-            let times = shards
-                .iter()
-                .filter(|shard| shard.contains_key(&format!("done:{n}")));
-            assert_ne!(times.count(), 1, "cuts {cuts:o}, transfer {n}");
+            assert_ne!(shards_with_transfer(&shards, n), 1, "cuts {cuts:o}, transfer {n}");
         }
     }
     assert!(restored > 0);
