@@ -117,7 +117,8 @@ fn main() -> io::Result<()> {
             .as_shard()
             .map(|shard| shard.keyspace().clone())
             .unwrap_or_default();
-        for (at, (_, object)) in keyspace.iter().take(8).enumerate() {
+        let objects = keyspace.databases().flat_map(|(_, database)| database.iter());
+        for (at, (_, object)) in objects.take(8).enumerate() {
             if let Ok(mut payload) = dump(object.value()) {
                 // Without version and checksum, 10 bytes, which the target adds.
                 payload.truncate(payload.len() - 10);
