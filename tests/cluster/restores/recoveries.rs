@@ -31,6 +31,14 @@ fn fill(client: &mut Client, value: &str) {
     ok(client, &format!("MSET {}", pairs.join(" ")));
 }
 
+/// A recovery may lose the last writes, so each replica must have them. `WAIT` covers only those of its own connection.
+fn fill_all_replicas(client: &mut Client) {
+    for n in 0..KEYS {
+        ok(client, &format!("SET k{n} old"));
+    }
+    assert_eq!(say(client, "WAIT 2 20000"), Reply::Int(2));
+}
+
 fn shards_of_keys(client: &mut Client) -> Vec<String> {
     let of = |n| {
         say(client, &format!("QUORATE SHARDS OF k{n}"))
@@ -58,7 +66,7 @@ fn all_slots_are_served_although_the_shards_have_lost_different_parts_of_their_m
     let mut nodes = Nodes::start(|text| text.replace("\nshards = 4\n", "\nshards = 10\n"));
     join(&mut nodes, "");
     wait_for_rest(&nodes);
-    fill(&mut nodes.client(1), "old");
+    fill_all_replicas(&mut nodes.client(1));
     let has = |node, group: &str| group_of(&nodes.status(node).expect("it is up"), group).is_some();
     let shards: Vec<String> = (0..10).map(|shard| format!("shard-{shard}")).collect();
     // Only node `early` keeps the shard `behind`, and it misses both moves. Node `late` has the rest.
@@ -69,7 +77,6 @@ fn all_slots_are_served_although_the_shards_have_lost_different_parts_of_their_m
         .find(|shard| !has(late, shard))
         .expect("it lacks a shard");
     let current: Vec<&String> = shards.iter().filter(|shard| has(late, shard)).collect();
-    assert_eq!(say(&mut nodes.client(1), "WAIT 2 20000"), Reply::Int(2));
     nodes.kill(early);
     let before = shards_of_keys(&mut nodes.client(late));
     move_slots(&nodes, late, behind, current[0]);
@@ -126,8 +133,7 @@ fn emptied_nodes_of_the_config_file_find_a_survivor_that_has_joined_later() {
     nodes.wait_end(3, SOON);
     nodes.forget(3);
     wait_for_rest(&nodes);
-    fill(&mut nodes.client(1), "old");
-    assert_eq!(say(&mut nodes.client(1), "WAIT 2 20000"), Reply::Int(2));
+    fill_all_replicas(&mut nodes.client(1));
     // A node that restarts keeps the newest map before it serves.
     nodes.kill(survivor);
     nodes.start_node(survivor);
