@@ -106,6 +106,7 @@ fn prepare(run: &Run) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn applications_lose_no_work_and_repeat_none_while_leaders_are_killed() {
     let mut nodes = Nodes::start(with_short_timeouts);
     assert_eq!(nodes.config.ring().shards(), 4);

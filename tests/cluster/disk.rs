@@ -51,6 +51,7 @@ fn check(client: &mut Client) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn disk_use_stays_bounded_under_overwrites() {
     let mut nodes = Nodes::start(|text| {
         let small = text.replace("# snapshot_log_bytes = 16777216", "snapshot_log_bytes = 1048576");

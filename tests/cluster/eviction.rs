@@ -61,6 +61,7 @@ fn assert_equal(nodes: &Nodes) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn the_least_recently_used_go_wherever_they_were_read() {
     let nodes = start("allkeys-lru");
     let mut clients = NODES.map(|node| nodes.client(node));
@@ -196,6 +197,7 @@ fn without_a_policy_what_needs_more_is_refused_until_there_is_room() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn only_keys_that_expire_go_and_when_there_are_none_it_is_refused() {
     let mut nodes = start("volatile-ttl");
     let mut client = nodes.client(1);

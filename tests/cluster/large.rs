@@ -31,6 +31,7 @@ fn error(reply: &Reply) -> &str {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn the_largest_values_are_written_read_kept_and_sent_to_who_was_away() {
     // A busy machine can take as long as the usual election timeout for one copy of such a value.
     let mut nodes = Nodes::start(|config| {

@@ -150,6 +150,7 @@ fn what_was_deleted_may_be_written_again_although_no_more_memory_is_left_than_be
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn with_a_policy_that_evicts_keys_make_room_when_a_nodes_memory_is_nearly_full() {
     let (nodes, root) = start("allkeys-lru");
     let mut client = nodes.client(1);

@@ -130,6 +130,7 @@ async fn prepare(nodes: &Nodes) -> Run {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn programs_with_the_client_library_lose_and_repeat_nothing_while_leaders_are_killed() {
     let mut nodes = Nodes::start(with_short_timeouts);
     let runtime = tokio::runtime::Builder::new_multi_thread()

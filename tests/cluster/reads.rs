@@ -102,6 +102,7 @@ fn reads_by_index_see_one_moment_of_all_shards() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn reads_by_lease_see_one_moment_of_all_shards() {
     reads_over_shards("lease");
 }

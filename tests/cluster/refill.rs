@@ -74,6 +74,7 @@ fn wait_refilled(nodes: &Nodes, node: u64) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_wiped_node_is_refilled_by_snapshots() {
     let mut nodes = Nodes::start(|text| {
         let small = text.replace("# snapshot_log_bytes = 16777216", "snapshot_log_bytes = 65536");

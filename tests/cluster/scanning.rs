@@ -171,6 +171,7 @@ fn scan_through_a_kill(nodes: &mut Nodes, victim: u64) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn scans_find_every_lasting_element_while_leaders_are_killed() {
     let mut nodes = Nodes::start(|text| text);
     let mut client = nodes.client(1);

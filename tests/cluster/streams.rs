@@ -232,6 +232,7 @@ fn produce(addresses: &[SocketAddr], added: &Mutex<Vec<String>>, counts: &Counts
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn each_job_in_a_stream_is_done_once_while_nodes_are_killed() {
     let mut nodes = start();
     assert!(call(&mut nodes.client(1), "XGROUP CREATE jobs g $ MKSTREAM").is_ok());
