@@ -255,7 +255,7 @@ pub(super) mod tests {
                     return Err(io::ErrorKind::ConnectionRefused.into());
                 }
                 let (ours, mut node) = tokio::io::duplex(1 << 10);
-                tokio::spawn(async move {
+                quorate_host::spawn(async move {
                     node.write_all(b"+PONG\r\n").await?;
                     node.read_to_end(&mut Vec::new()).await
                 });

@@ -190,7 +190,7 @@ impl Link {
             node: (reach, address.into()),
             why: "the async runtime has shut down".into(),
         };
-        tokio::spawn(driver);
+        quorate_host::spawn(driver);
         Link { queue }
     }
 

@@ -216,7 +216,7 @@ impl LockGuard {
             may_hold: false,
             runtime: holder.runtime.clone(),
         };
-        let renewal = tokio::spawn(async move {
+        let renewal = quorate_host::spawn(async move {
             renewing.keep((token, lease), sent).await;
             // Fails if the guard is gone.
             let _ = tell.send(true);

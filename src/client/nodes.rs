@@ -250,7 +250,7 @@ impl Nodes {
             return;
         }
         let (nodes, address) = (Arc::clone(self), Arc::clone(&place.address));
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             if let Err(e) = nodes.connect(&address, lane).await {
                 tracing::debug!("{address} leads a shard and can't be reached: {e}");
             }
@@ -363,7 +363,7 @@ impl Nodes {
             return;
         }
         let nodes = Arc::clone(self);
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             let now = Instant::now();
             let request = Request::read("QUORATE").arg("ROUTES");
             let asked = nodes.send((Lane::Reads, None), now, (ROUTES_TIMEOUT, 0), |out| {

@@ -117,7 +117,7 @@ impl Copies {
         // A request that was sent twice leaves the later copy, which is the same if the shard is closed.
         let before = self.kept.lock().insert(name, kept);
         if before.is_none() {
-            tokio::spawn(self.clone().forget_idle(name));
+            quorate_host::spawn(self.clone().forget_idle(name));
         }
     }
 

@@ -62,7 +62,7 @@ impl Door {
         };
         Door {
             ready: tokio::sync::Mutex::new(ready),
-            accepting: tokio::spawn(checks.run(listener)).abort_handle(),
+            accepting: crate::spawn(checks.run(listener)).abort_handle(),
         }
     }
 
@@ -132,7 +132,7 @@ impl Checks {
         let number = under_way.next;
         under_way.next += 1;
         let checks = self.clone();
-        let task = tokio::spawn(async move {
+        let task = crate::spawn(async move {
             checks.check(stream, from).await;
             checks.under_way.lock().tasks.remove(&number);
         });

@@ -22,7 +22,7 @@ pub fn free(garbage: impl Send + 'static) {
     }
     let queued = QUEUE.get_or_init(start).try_send(Box::new(garbage));
     if let Err(TrySendError::Full(garbage) | TrySendError::Disconnected(garbage)) = queued {
-        tokio::spawn(async move {
+        crate::spawn(async move {
             let freed = background(NAME, Urgency::Lowest, move || {
                 drop(garbage);
                 Ok(())

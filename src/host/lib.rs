@@ -63,8 +63,20 @@ pub use secret::{PROOF_MARK, Secrets};
 #[cfg(feature = "server")]
 use quorate_base::{Micros, Millis};
 
-/// A future behind a pointer, as [`Network`] returns them.
+/// A future behind a pointer. An `async fn` is compiled again in each crate that awaits it, together with all that it awaits. So the main
+/// entry points of a crate return this type instead.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// Starts a task. It is boxed first, because tokio generates about 10 KB of code for each type of task.
+pub fn spawn<T: Send + 'static>(
+    task: impl Future<Output = T> + Send + 'static,
+) -> tokio::task::JoinHandle<T> {
+    spawn_boxed(Box::pin(task))
+}
+
+fn spawn_boxed<T: Send + 'static>(task: BoxFuture<'static, T>) -> tokio::task::JoinHandle<T> {
+    tokio::spawn(task)
+}
 
 /// Reads a node's wall clock. It is passed as an argument, so that tests can replace it.
 #[cfg(feature = "server")]

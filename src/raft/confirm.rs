@@ -130,7 +130,7 @@ impl Confirmer {
     #[must_use]
     pub fn start(links: Links, time_limit: Duration) -> Confirmer {
         let (claims, queue) = mpsc::channel(GROUP_QUEUE_MAX);
-        tokio::spawn(run(links, time_limit, queue));
+        quorate_host::spawn(run(links, time_limit, queue));
         Confirmer { claims }
     }
 

@@ -97,7 +97,7 @@ impl FollowerReader {
         let patient = waiting.extract_if(.., |query| is_large(&query.read));
         for Query { read, answer } in patient {
             let (shared, leader) = (Arc::clone(&self.shared), Arc::clone(&self.leader));
-            tokio::spawn(async move {
+            quorate_host::spawn(async move {
                 let mut applied = shared.watch_applied();
                 let there = applied.wait_for(|applied| *applied >= told.index);
                 // If it takes too long, the caller has to ask the leader.

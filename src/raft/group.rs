@@ -34,6 +34,7 @@ use super::state::state_machine::StateMachine;
 use super::waiter::Waiter;
 use quorate_base::limits::GROUP_QUEUE_MAX;
 use quorate_base::{GroupId, Millis, NodeId};
+use quorate_host::BoxFuture;
 use quorate_machine::{Access, Machine, Read, Request, Response, Seen, WriteWatch};
 use quorate_storage::{GroupLog, Journal, Snapshots};
 
@@ -92,7 +93,20 @@ impl Group {
     ///
     /// # Errors
     /// The stored data can't be read.
-    pub async fn start(
+    pub fn start(
+        id: GroupId,
+        options: GroupOptions,
+        journal: Journal,
+        snapshots: Snapshots,
+        links: Links,
+        confirmer: Confirmer,
+    ) -> BoxFuture<'static, Result<Group, String>> {
+        Box::pin(Self::start_tasks(
+            id, options, journal, snapshots, links, confirmer,
+        ))
+    }
+
+    async fn start_tasks(
         id: GroupId,
         options: GroupOptions,
         journal: Journal,
@@ -114,7 +128,7 @@ impl Group {
             Arc::clone(&hibernation),
             &options,
         );
-        tokio::spawn(proposer.run(queue));
+        quorate_host::spawn(proposer.run(queue));
         let (questions, queue) = mpsc::channel(GROUP_QUEUE_MAX);
         let reader = Reader {
             raft: raft.clone(),
@@ -128,7 +142,7 @@ impl Group {
             confirmer,
             leadership: leadership.clone(),
         };
-        tokio::spawn(reader.run(queue));
+        quorate_host::spawn(reader.run(queue));
         let leader = Arc::new(Mutex::new((None, 0)));
         let (followed, queue) = mpsc::channel(GROUP_QUEUE_MAX);
         let follower = FollowerReader {
@@ -138,7 +152,7 @@ impl Group {
             leader: Arc::clone(&leader),
             timeout: Duration::from_millis(options.election_max_ms),
         };
-        tokio::spawn(follower.run(queue));
+        quorate_host::spawn(follower.run(queue));
         let elected = follow_leader(raft.clone(), Arc::clone(&leader), options.figures.clone());
         let inner = Arc::new(Inner {
             id,
@@ -470,7 +484,7 @@ fn follow_leader(
     figures: Figures,
 ) -> watch::Receiver<Option<NodeId>> {
     let (elect, elected) = watch::channel(None);
-    tokio::spawn(async move {
+    quorate_host::spawn(async move {
         let mut metrics = raft.server_metrics();
         loop {
             let now = {

@@ -181,7 +181,7 @@ async fn fetch(
             let fetched = fetch_one(copied, nodes, address, folder, bar).await;
             let fetched = fetched.map_err(|why| format!("{address}: {why}"))?;
             let turn = Arc::clone(&turn);
-            let checking = tokio::spawn(async move {
+            let checking = quorate_host::spawn(async move {
                 let _turn = turn.lock().await;
                 fetched.check().await
             });

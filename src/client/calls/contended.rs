@@ -83,7 +83,7 @@ impl Lines {
         let line = lines.entry(call.request.subject().to_vec());
         let line = line.or_insert_with_key(|subject| {
             let (line, calls) = mpsc::channel(WAITING_MAX);
-            tokio::spawn(Arc::clone(self).serve(client.clone(), subject.clone(), calls));
+            quorate_host::spawn(Arc::clone(self).serve(client.clone(), subject.clone(), calls));
             line
         });
         let full = |_| Error::Retry("too many calls wait for the same keys".into());

@@ -152,7 +152,7 @@ impl Driver {
 
     pub(super) fn deliver_inquiry(&self, shard: GroupId, attempt: AttemptId, deadline: Millis) {
         let (router, reports, term) = (self.router.clone(), self.reports.clone(), self.term());
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             let ask = PeerRequest::Propose(Request::anonymous(Body::Inquire { attempt, deadline }));
             // Only this participant knows the answer, so this never gives up.
             loop {
@@ -196,7 +196,7 @@ impl Driver {
     /// together and share a log entry.
     pub(super) fn retire(&self, txns: Vec<TxnId>) {
         let (router, group) = (self.router.clone(), self.group.id());
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             let retired = txns.into_iter().map(|txn| {
                 let router = &router;
                 async move {

@@ -278,7 +278,7 @@ impl Driver {
                 });
                 let request = Request::anonymous(Body::Decide(decide));
                 let (group, reports, term) = (self.group.clone(), self.reports.clone(), self.term());
-                tokio::spawn(async move {
+                quorate_host::spawn(async move {
                     let told = match group.propose(request).await {
                         Ok(Response::Decision(decision)) => PeerReply::Decision(Some(decision)),
                         Ok(Response::Staged(staged)) => {

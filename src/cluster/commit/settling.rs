@@ -57,7 +57,7 @@ impl Driver {
         }
         let (group, reports, term) = (self.group.clone(), self.reports.clone(), self.term());
         let applied = group.watch_applied();
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             let reply = match group.propose(withdraw(txn)).await {
                 Ok(Response::Decision(decision)) => {
                     if decision == Decision::Abort {

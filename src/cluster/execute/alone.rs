@@ -262,7 +262,7 @@ impl Node {
                     shards: None,
                     is_pipeline: false,
                 };
-                Box::pin(self.execute(attempt)).await?
+                self.execute(attempt).await?
             }
         };
         match (outcome, failed) {
@@ -280,7 +280,7 @@ impl Node {
             conditions: conditions.to_vec(),
             ..Execution::default()
         };
-        Ok(Box::pin(self.execute(request)).await? != Outcome::Conflict)
+        Ok(self.execute(request).await? != Outcome::Conflict)
     }
 }
 

@@ -84,7 +84,7 @@ pub(super) async fn patiently<T: Send + 'static>(
     let mut batch = Box::pin(sent::remembering(batch));
     let ended = timeout(TIMEOUT, &mut batch).await.ok();
     if ended.is_none() {
-        tokio::spawn(batch);
+        quorate_host::spawn(batch);
     }
     ended
 }
@@ -134,8 +134,8 @@ impl Node {
             return;
         }
         match lane {
-            Lane::Leaving(group) => tokio::spawn(self.clone().send_home(group)),
-            lane => tokio::spawn(self.clone().run_lane(lane)),
+            Lane::Leaving(group) => quorate_host::spawn(self.clone().send_home(group)),
+            lane => quorate_host::spawn(self.clone().run_lane(lane)),
         };
     }
 
@@ -239,7 +239,7 @@ impl Node {
 
     /// Runs a batch beside those of its lane.
     fn begin_batch(&self, lane: Lane, queued: Vec<Queued>) {
-        tokio::spawn(sent::remembering(self.clone().run_batch(lane, queued, None)));
+        quorate_host::spawn(sent::remembering(self.clone().run_batch(lane, queued, None)));
     }
 
     /// Remembers which keys have changed since a run has read them. Moves the transactions on them to the lane for contended keys; without
@@ -348,7 +348,7 @@ impl Node {
             conditions,
             ..Execution::default()
         };
-        let outcome = Box::pin(self.execute(request)).await;
+        let outcome = self.execute(request).await;
         self.note_commit(&outcome, writes, (touched, used));
         Ok(outcome? != Outcome::Conflict)
     }
@@ -404,7 +404,7 @@ impl Node {
 
     fn run_alone(&self, queued: Queued) {
         let node = self.clone();
-        tokio::spawn(sent::remembering(async move {
+        quorate_host::spawn(sent::remembering(async move {
             let Queued { job, mut answer } = queued;
             let outcome = tokio::select! {
                 outcome = node.execute_alone(&job) => outcome,

@@ -100,7 +100,7 @@ impl Node {
     pub async fn copy_all(&self) -> Result<ClusterCopy> {
         let node = self.clone();
         // In a task of its own, which opens the shards also if the caller has gone.
-        let copying = tokio::spawn(async move { node.copy_patiently().await });
+        let copying = quorate_host::spawn(async move { node.copy_patiently().await });
         let copied = copying.await;
         copied.map_err(|e| Error::Stopped(format!("the task that copies the shards: {e}")))?
     }

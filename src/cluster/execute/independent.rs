@@ -8,6 +8,7 @@ use crate::rpc::errors::unexpected;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::work_time::time_for_commands;
 use quorate_base::{Error, GroupId, Reply, Result};
+use quorate_host::BoxFuture;
 use quorate_host::random_u64;
 use quorate_machine::{Command, Machine, Mode, Read, Rules, Seen, Shard};
 use quorate_txn::Work;
@@ -48,12 +49,16 @@ impl Node {
     ///
     /// # Errors
     /// As for [`Node::execute`].
-    pub async fn execute_on(
+    pub fn execute_on(
         &self,
         shard: u16,
         commands: Vec<Command>,
         since: Option<u64>,
-    ) -> Result<Answered> {
+    ) -> BoxFuture<'_, Result<Answered>> {
+        Box::pin(self.run_on(shard, commands, since))
+    }
+
+    async fn run_on(&self, shard: u16, commands: Vec<Command>, since: Option<u64>) -> Result<Answered> {
         let more = time_for_commands(&commands);
         let deadline = Instant::now() + self.request_timeout() + more;
         if commands.iter().all(|command| !command.is_write()) {

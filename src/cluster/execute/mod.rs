@@ -44,6 +44,7 @@ use crate::rpc::sent::{self, Sent};
 use crate::rpc::work_time::time_for_commands;
 use crate::tracking;
 use quorate_base::{GroupId, Mutant, Reply, RequestId, Result, mutant};
+use quorate_host::BoxFuture;
 use quorate_machine::{Body, Command, Condition, Failed, Mode, Read, Request, Rules};
 pub use quorate_txn::{Execution, Outcome};
 use quorate_txn::{Optimistic, Plan, Work};
@@ -116,7 +117,11 @@ impl Node {
     ///
     /// # Errors
     /// After every error except `Unknown`, nothing was executed.
-    pub async fn execute(&self, request: Execution) -> Result<Outcome> {
+    pub fn execute(&self, request: Execution) -> BoxFuture<'_, Result<Outcome>> {
+        Box::pin(self.plan_and_execute(request))
+    }
+
+    async fn plan_and_execute(&self, request: Execution) -> Result<Outcome> {
         let more = time_for_commands(&request.commands);
         let deadline = Instant::now() + self.request_timeout() + more;
         let asked = WriteOptions {

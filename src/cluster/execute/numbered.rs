@@ -42,6 +42,6 @@ impl Node {
             id: Some(id),
             ..Execution::default()
         };
-        Box::pin(self.execute(request)).await
+        self.execute(request).await
     }
 }

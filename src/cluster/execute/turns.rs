@@ -67,7 +67,7 @@ impl Node {
 
     fn tell_contention(&self, keys: Vec<Bytes>) {
         let router = self.router().clone();
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             let request = PeerRequest::Contended(keys);
             let limit = Instant::now() + RESERVE;
             // Any group will do, because the request isn't about one.

@@ -62,7 +62,7 @@ impl Node {
     /// can look it up by id. The number stays open meanwhile, so that the group remembers it.
     pub(crate) fn settle(&self, group: GroupId, number: Number, body: Body) {
         let router = self.router().clone();
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             let kept = Instant::now() + UNKNOWN_KEPT;
             let ask = PeerRequest::Propose(Request {
                 id: Some(number.id()),

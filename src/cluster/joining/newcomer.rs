@@ -113,13 +113,13 @@ fn date(at: Millis) -> String {
 ///
 /// # Errors
 /// [`JoinError`].
-pub async fn join(
-    store: &Store,
-    network: &dyn Network,
-    own: &NodeFile,
-    seeds: &[String],
-) -> Result<Joined, JoinError> {
-    join_within(store, network, own, seeds, TIMEOUT).await
+pub fn join<'a>(
+    store: &'a Store,
+    network: &'a dyn Network,
+    own: &'a NodeFile,
+    seeds: &'a [String],
+) -> quorate_host::BoxFuture<'a, Result<Joined, JoinError>> {
+    Box::pin(join_within(store, network, own, seeds, TIMEOUT))
 }
 
 async fn join_within(

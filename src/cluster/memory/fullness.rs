@@ -175,7 +175,7 @@ impl Fullnesses {
             && let Some(acting) = self.act()
         {
             let (fullnesses, nodes, router) = (self.clone(), nodes.to_vec(), router.clone());
-            tokio::spawn(async move {
+            quorate_host::spawn(async move {
                 fullnesses.tell(&nodes, me, &router).await;
                 drop(acting);
             });

@@ -266,7 +266,7 @@ impl Memory {
         });
         if let Some(chosen) = chosen.filter(|chosen| !chosen.is_empty()) {
             let group = group.clone();
-            tokio::spawn(async move {
+            quorate_host::spawn(async move {
                 if let Err(e) = group.propose(Request::anonymous(Body::Evict(chosen))).await {
                     tracing::debug!(group = %group.id(), "keys are not evicted yet: {e}");
                 }
@@ -277,7 +277,7 @@ impl Memory {
 
     /// Runs the measurements of free memory, and keeps the pools of shards that are led here filled.
     pub(crate) async fn run(self, groups: Arc<Groups>, router: Router, me: NodeId) {
-        tokio::spawn(self.inner.guard.clone().run());
+        quorate_host::spawn(self.inner.guard.clone().run());
         loop {
             self.inner.low.notified().await;
             let led = groups.all().into_iter().filter(Group::is_leader);

@@ -153,13 +153,13 @@ impl NodeState {
 
     /// Starts the tasks that don't belong to a group. They run as long as the node does.
     pub(crate) fn run(&self, router: &Router) {
-        tokio::spawn(self.leader_watch.clone().run(router.clone()));
-        tokio::spawn(self.tracking.clone().run(router.clone(), router.me()));
-        tokio::spawn(Arc::clone(&self.recent).tidy());
-        tokio::spawn(gaps::run(self.pubsub.clone(), router.clone()));
+        quorate_host::spawn(self.leader_watch.clone().run(router.clone()));
+        quorate_host::spawn(self.tracking.clone().run(router.clone(), router.me()));
+        quorate_host::spawn(Arc::clone(&self.recent).tidy());
+        quorate_host::spawn(gaps::run(self.pubsub.clone(), router.clone()));
         let (missed, pubsub) = (self.missed.clone(), self.pubsub.clone());
-        tokio::spawn(missed.run(pubsub, router.clone(), self.settings.clone()));
-        tokio::spawn(self.clone().follow_settings(router.clone()));
+        quorate_host::spawn(missed.run(pubsub, router.clone(), self.settings.clone()));
+        quorate_host::spawn(self.clone().follow_settings(router.clone()));
         self.apply_settings(router);
     }
 

@@ -125,7 +125,7 @@ pub(crate) async fn run(pubsub: PubSub, router: Router) {
         for &node in now.iter().chain([&router.me()]) {
             let undelivered = pubsub.inner.lock().undelivered.remove(&node);
             if let Some(undelivered) = undelivered.filter(|all| all.is_all || !all.channels.is_empty()) {
-                tokio::spawn(pubsub.clone().report(node, undelivered, router.clone()));
+                quorate_host::spawn(pubsub.clone().report(node, undelivered, router.clone()));
             }
         }
         before = now;

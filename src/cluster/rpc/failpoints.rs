@@ -74,7 +74,7 @@ fn dies_before_the_answer() -> bool {
     allow(dead_code, reason = "called from failpoints, which release builds leave out")
 )]
 pub(crate) fn die_after_delivery(point: &'static str) {
-    tokio::spawn(async move {
+    quorate_host::spawn(async move {
         tokio::time::sleep(Duration::from_millis(20)).await;
         tracing::error!("failpoint {point}: dying");
         std::process::abort();

@@ -135,7 +135,7 @@ impl Router {
                 // The first step runs at once, in the order of the messages: published messages stay in order, and a
                 // client's `Leave` doesn't overtake its `Wait`.
                 if (&mut answering).now_or_never().is_none() {
-                    tokio::spawn(answering);
+                    quorate_host::spawn(answering);
                 }
             }
         }
@@ -161,7 +161,7 @@ fn propose_then(
 /// Encodes an answer and sends it. For a large one another thread does so, since that takes long.
 fn respond(responder: Responder, reply: PeerReply) {
     if reply.weight() > LARGE_BYTES {
-        tokio::spawn(elsewhere(async move { send(responder, &reply) }));
+        quorate_host::spawn(elsewhere(async move { send(responder, &reply) }));
     } else {
         send(responder, &reply);
     }

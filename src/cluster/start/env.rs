@@ -46,7 +46,7 @@ impl Env {
 )]
 pub(crate) fn tell_here() -> Tell {
     let (synced, mut reply) = mpsc::unbounded_channel::<Synced>();
-    tokio::spawn(async move {
+    quorate_host::spawn(async move {
         while let Some(synced) = reply.recv().await {
             synced.tell();
         }

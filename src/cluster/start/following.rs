@@ -128,7 +128,7 @@ impl Following {
         }
         // A node that has lost its data may have voted in the group before.
         if forms && !self.replicas.groups.is_refilling() {
-            tokio::spawn(self.replicas.form());
+            quorate_host::spawn(self.replicas.form());
         }
         for group in self.replicas.groups.all() {
             if !map.replicas(group.id()).contains(&me) {
@@ -161,7 +161,7 @@ impl Following {
     fn let_vote(&self, group: Group) {
         let groups = Arc::clone(&self.replicas.groups);
         if !groups.is_refilling() {
-            tokio::spawn(async move {
+            quorate_host::spawn(async move {
                 groups.lease_over().await;
                 group.may_elect();
             });

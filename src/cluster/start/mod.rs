@@ -37,6 +37,7 @@ use crate::upkeep::disk_watch::DiskWatch;
 use crate::upkeep::{archiving, bootstrap};
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_config::{ArchiveSection, Config};
+use quorate_host::BoxFuture;
 use quorate_host::{Listener, Network, random_u64};
 use quorate_machine::Rules;
 use quorate_machine::map::ClusterMap;
@@ -169,7 +170,11 @@ impl Node {
     ///
     /// # Errors
     /// [`StartError`].
-    pub async fn start(options: NodeOptions) -> Result<Node, StartError> {
+    pub fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, StartError>> {
+        Box::pin(Self::open_and_join(options))
+    }
+
+    async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
         let NodeOptions { config, id, env, .. } = options;
         let Opened {
             store,
@@ -245,7 +250,7 @@ impl Node {
             journal,
             delays: inner.node_state.leader_watch.delays().clone(),
         };
-        tokio::spawn(disk.run());
+        quorate_host::spawn(disk.run());
     }
 
     /// Starts the replicas that the cluster map has on this node.
@@ -296,7 +301,7 @@ impl Node {
             now: Arc::clone(&inner.clock),
         });
         let archive = archive.map_err(|e| StartError::Storage(format!("the archive: {e}")))?;
-        tokio::spawn(archiving::run(
+        quorate_host::spawn(archiving::run(
             archive.clone(),
             inner.router.clone(),
             Arc::clone(&inner.stopping),

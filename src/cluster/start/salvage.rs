@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::joining::remembered::last_map;
 use quorate_base::{GroupId, NodeId, codec};
+
 use quorate_machine::Rules;
 use quorate_raft::{Remainder, remainder};
 use quorate_storage::{Identity, Journal, Record, Store};
@@ -85,7 +86,14 @@ pub enum SalvageError {
 ///
 /// # Errors
 /// [`SalvageError`]. After an error of the disk, the same call goes on.
-pub async fn salvage(store: &Store, lost: &BTreeSet<NodeId>) -> Result<Salvaged, SalvageError> {
+pub fn salvage<'a>(
+    store: &'a Store,
+    lost: &'a BTreeSet<NodeId>,
+) -> futures::future::LocalBoxFuture<'a, Result<Salvaged, SalvageError>> {
+    Box::pin(rewrite_groups(store, lost))
+}
+
+async fn rewrite_groups(store: &Store, lost: &BTreeSet<NodeId>) -> Result<Salvaged, SalvageError> {
     let refuse = |why: String| Err(SalvageError::Refused(why));
     let Some(identity) = Identity::find(store).map_err(io::Error::other)? else {
         return refuse("the directory has no data of a node".into());

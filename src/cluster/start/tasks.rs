@@ -50,7 +50,7 @@ impl Node {
         };
         let (links, nodes) = (inner.links.clone(), inner.config.nodes.len());
         let (map, fatal) = (inner.router.map().clone(), fatal.clone());
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             // The map in another cluster's data directory leads to that cluster. So first try the addresses in the config file.
             if nodes > 1 {
                 let foreign = join::watch_for_foreign(links.clone(), nodes, fatal.clone());
@@ -71,7 +71,7 @@ impl Node {
             .repair
             .send_replace(Some("the other nodes".into()));
         let node = self.clone();
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             let repairing = Repairing {
                 node: node.clone(),
                 store,
@@ -89,19 +89,19 @@ impl Node {
             progress: inner.node_state.moves.clone(),
             stopping: Arc::clone(&inner.stopping),
         };
-        tokio::spawn(moving.run());
+        quorate_host::spawn(moving.run());
         let slots = SlotMoving {
             router: inner.router.clone(),
             progress: inner.node_state.slot_moves.clone(),
             stopping: Arc::clone(&inner.stopping),
         };
-        tokio::spawn(slots.run());
+        quorate_host::spawn(slots.run());
         let planning = Planning {
             router: inner.router.clone(),
             replace_after_ms: inner.config.replace_after_ms(),
             stopping: Arc::clone(&inner.stopping),
         };
-        tokio::spawn(planning.run());
+        quorate_host::spawn(planning.run());
         if inner.config.timeouts.relieve_after_ms > 0 {
             let relieving = Relieving {
                 router: inner.router.clone(),
@@ -109,7 +109,7 @@ impl Node {
                 first_owners: self.first_ring().owners().to_vec(),
                 stopping: Arc::clone(&inner.stopping),
             };
-            tokio::spawn(relieving.run());
+            quorate_host::spawn(relieving.run());
         }
     }
 
@@ -137,21 +137,21 @@ impl Node {
         ));
         if inner.identity.refilling {
             let refill = join::refill(Arc::clone(groups), router.clone(), store, inner.identity.clone());
-            tokio::spawn(async move {
+            quorate_host::spawn(async move {
                 refill.await;
                 links.introduce(cluster_id, ClusterData::Here);
             });
         } else {
             let form = replicas.form();
             let voting = Arc::clone(groups);
-            tokio::spawn(async move { join::vote(&voting).await });
-            tokio::spawn(async move {
+            quorate_host::spawn(async move { join::vote(&voting).await });
+            quorate_host::spawn(async move {
                 form.await;
                 // From now on, a peer with an empty data directory has lost its data.
                 links.introduce(cluster_id, ClusterData::Here);
             });
         }
-        tokio::spawn(join::watch_for_foreign(
+        quorate_host::spawn(join::watch_for_foreign(
             inner.links.clone(),
             inner.config.nodes.len(),
             fatal.clone(),
@@ -161,14 +161,14 @@ impl Node {
             router: router.clone(),
             timeout_ms: inner.config.timeouts.recovery_ms,
         };
-        tokio::spawn(recovery.run());
-        tokio::spawn(forgetting::run(Arc::clone(groups), router.clone()));
-        tokio::spawn(bootstrap::run(Arc::clone(&inner.config), router.clone()));
+        quorate_host::spawn(recovery.run());
+        quorate_host::spawn(forgetting::run(Arc::clone(groups), router.clone()));
+        quorate_host::spawn(bootstrap::run(Arc::clone(&inner.config), router.clone()));
         let memory = inner.node_state.memory.clone();
-        tokio::spawn(memory.run(Arc::clone(groups), router.clone(), inner.id));
-        tokio::spawn(self.clone().receive_visits());
+        quorate_host::spawn(memory.run(Arc::clone(groups), router.clone(), inner.id));
+        quorate_host::spawn(self.clone().receive_visits());
         let coverage = inner.node_state.coverage.clone();
-        tokio::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
+        quorate_host::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
         self.start_housekeeping(fatal);
         self.start_digests();
     }
@@ -192,7 +192,7 @@ impl Node {
             stopping: Arc::clone(&inner.stopping),
             fatal,
         };
-        tokio::spawn(housekeeping.run());
+        quorate_host::spawn(housekeeping.run());
     }
 
     fn start_digests(&self) {
@@ -204,6 +204,6 @@ impl Node {
             every: Duration::from_millis(inner.config.timeouts.digest_ms),
             stopping: Arc::clone(&inner.stopping),
         };
-        tokio::spawn(digests.run());
+        quorate_host::spawn(digests.run());
     }
 }

@@ -119,7 +119,7 @@ impl Digests {
         }
         watched.asked = Some(Instant::now());
         let group = group.clone();
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             if let Err(e) = group.propose(Request::anonymous(Body::Digest)).await {
                 tracing::debug!(group = %group.id(), "no digest yet: {e}");
             }

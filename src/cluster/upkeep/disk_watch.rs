@@ -82,7 +82,7 @@ impl DiskWatch {
     fn tell(&self, level: DiskLevel) {
         for node in self.links.connected() {
             let (router, me) = (self.router.clone(), self.me);
-            tokio::spawn(async move {
+            quorate_host::spawn(async move {
                 let request = PeerRequest::Disk { node: me, level };
                 let until = Instant::now() + TELL_EVERY;
                 router

@@ -147,7 +147,7 @@ impl Housekeeping {
         }
         let (group, sweeping) = (group.clone(), Arc::clone(&self.sweeping));
         let settings = self.settings.clone();
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             while is_due(&group, settings.active_expire()) {
                 let begun = Instant::now();
                 if let Err(e) = group.propose(Request::anonymous(Body::Sweep)).await {
@@ -185,7 +185,7 @@ impl Housekeeping {
         if tidied.elapsed() >= TIDY_EVERY {
             *tidied = Instant::now();
             let groups = Arc::clone(&self.groups);
-            tokio::spawn(async move { groups.tidy_snapshots().await });
+            quorate_host::spawn(async move { groups.tidy_snapshots().await });
         }
     }
 

@@ -98,7 +98,7 @@ impl Raising {
         }
         self.asked.insert(group.id(), now);
         let group = group.clone();
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             match group.propose(Request::anonymous(Body::Rules(rules))).await {
                 Ok(_) => tracing::debug!(group = %group.id(), "log entries now use rules version {rules}"),
                 Err(e) => tracing::debug!(group = %group.id(), "rules {rules} are not logged yet: {e}"),

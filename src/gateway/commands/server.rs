@@ -49,7 +49,7 @@ fn bgsave(node: &Node, shared: &Arc<Shared>, args: &[Bytes]) -> Reply {
         return Reply::err("ERR Background save already in progress");
     };
     let node = node.clone();
-    tokio::spawn(async move {
+    quorate_host::spawn(async move {
         let saved = node.save().await;
         if let Err(why) = &saved {
             tracing::error!("BGSAVE: {why}");

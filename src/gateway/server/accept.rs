@@ -68,7 +68,7 @@ impl Accepting {
                 Err(TryAcquireError::Closed) => return,
                 Ok(_) | Err(TryAcquireError::NoPermits) => {
                     self.shared.stats.refused.add(1);
-                    tokio::spawn(refuse(stream, protocol));
+                    quorate_host::spawn(refuse(stream, protocol));
                     continue;
                 }
             };
@@ -80,7 +80,7 @@ impl Accepting {
             let descriptor = stream.descriptor().unwrap_or(-1);
             client.buffers.descriptor.store(descriptor, Ordering::Relaxed);
             let accepting = self.clone();
-            tokio::spawn(async move {
+            quorate_host::spawn(async move {
                 let shared = Arc::clone(&accepting.shared);
                 let serving = accepting.serve(stream, id, client, protocol);
                 if let Err(e) = sent::remembering(serving).await {

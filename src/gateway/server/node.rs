@@ -11,6 +11,7 @@ use std::sync::mpsc as std_mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
@@ -203,10 +204,15 @@ impl Drop for Server {
 ///
 /// # Errors
 /// As for [`Server::start`], or the reason why the node failed.
-pub async fn serve(options: ServerOptions, ready: &watch::Sender<bool>) -> Result<(), ServerError> {
-    let (_stop, stopped) = oneshot::channel();
-    let (bound, _binding) = std_mpsc::sync_channel(1);
-    run(options, stopped, &bound, (ready, watch::Sender::new(0))).await
+pub fn serve(
+    options: ServerOptions,
+    ready: &watch::Sender<bool>,
+) -> LocalBoxFuture<'_, Result<(), ServerError>> {
+    Box::pin(async move {
+        let (_stop, stopped) = oneshot::channel();
+        let (bound, _binding) = std_mpsc::sync_channel(1);
+        run(options, stopped, &bound, (ready, watch::Sender::new(0))).await
+    })
 }
 
 async fn bind(
@@ -258,16 +264,16 @@ impl Ports {
                 Port::Admin if matches!(listener, Listener::Simulated(_)) => {}
                 Port::Admin => {
                     let Accepting { starting, shared, .. } = accepting;
-                    tokio::spawn(admin::serve(listener, address, starting, shared));
+                    quorate_host::spawn(admin::serve(listener, address, starting, shared));
                 }
                 Port::Memcached => {
-                    tokio::spawn(accepting.accept(listener, address, ClientProtocol::Memcached));
+                    quorate_host::spawn(accepting.accept(listener, address, ClientProtocol::Memcached));
                 }
                 Port::RedisCluster => {
-                    tokio::spawn(accepting.accept(listener, address, ClientProtocol::RedisCluster));
+                    quorate_host::spawn(accepting.accept(listener, address, ClientProtocol::RedisCluster));
                 }
                 Port::Client | Port::Peer => {
-                    tokio::spawn(accepting.accept(listener, address, ClientProtocol::Redis));
+                    quorate_host::spawn(accepting.accept(listener, address, ClientProtocol::Redis));
                 }
             }
         }
@@ -330,15 +336,15 @@ async fn run(
         permits: Arc::new(Semaphore::new(limit)),
     };
     ports.open(&accepting);
-    tokio::spawn(starting.clone().log_progress());
+    quorate_host::spawn(starting.clone().log_progress());
     let Some(node) = start(joining, bound, &mut stopped).await? else {
         return Ok(());
     };
     starting.joined(node.clone());
-    tokio::spawn(look_after(node.clone(), Arc::clone(&shared)));
-    tokio::spawn(explain_slow(node.clone(), Arc::clone(&shared)));
-    tokio::spawn(rights::enforce(node.clone(), Arc::clone(&shared)));
-    tokio::spawn(pulse::run(node.clone(), beats));
+    quorate_host::spawn(look_after(node.clone(), Arc::clone(&shared)));
+    quorate_host::spawn(explain_slow(node.clone(), Arc::clone(&shared)));
+    quorate_host::spawn(rights::enforce(node.clone(), Arc::clone(&shared)));
+    quorate_host::spawn(pulse::run(node.clone(), beats));
     let ended = tokio::select! {
         biased;
         how = stopped => {

@@ -99,7 +99,7 @@ impl Security {
         let credentials = self.credentials.clone().map(|all| all as Arc<dyn Renewable>);
         let secrets = self.secrets.clone().map(|all| all as Arc<dyn Renewable>);
         for what in credentials.into_iter().chain(secrets) {
-            tokio::spawn(keep_fresh(what, Arc::clone(clock)));
+            quorate_host::spawn(keep_fresh(what, Arc::clone(clock)));
         }
         if self.allow_unproven {
             tracing::warn!(

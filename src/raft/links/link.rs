@@ -240,7 +240,7 @@ impl Links {
     /// Accepts connections on `listener`, and connects to the peers. Runs until the runtime ends.
     pub fn start(&self, listener: Listener) {
         let links = self.clone();
-        tokio::spawn(async move { links.accept(listener).await });
+        quorate_host::spawn(async move { links.accept(listener).await });
         self.begin_to_dial();
     }
 
@@ -251,7 +251,7 @@ impl Links {
                 Ok((stream, _)) if !files::leaves_enough(stream.descriptor(), Caller::Peer) => {}
                 Ok((stream, from)) => {
                     let links = self.clone();
-                    tokio::spawn(async move {
+                    quorate_host::spawn(async move {
                         if let Err(e) = links.run(stream, None).await {
                             tracing::debug!(%from, "peer connection ended: {e}");
                         }
@@ -337,7 +337,7 @@ impl Links {
         let number = self.inner.conns.lock().get(&peer).map(|conn| conn.number);
         if let Some(number) = number {
             let links = self.clone();
-            tokio::spawn(async move {
+            quorate_host::spawn(async move {
                 tokio::time::sleep(FAREWELL).await;
                 links.leave(peer, number);
             });
@@ -441,7 +441,7 @@ impl Links {
                         // Decoding takes long, and heartbeats may follow. Long messages are still handled in their order.
                         Call::Service(message) if message.len() > FRAGMENT_BYTES => {
                             let (dispatch, before) = (Arc::clone(dispatch), long.take());
-                            long = Some(tokio::spawn(async move {
+                            long = Some(quorate_host::spawn(async move {
                                 if let Some(before) = before {
                                     // Its failure does not matter here.
                                     let _ = before.await;
@@ -459,7 +459,7 @@ impl Links {
                     let mut call = dispatch.call(peer, body);
                     match (&mut call).now_or_never() {
                         Some(answer) => responder.respond(answer),
-                        None => drop(tokio::spawn(async move { responder.respond(call.await) })),
+                        None => drop(quorate_host::spawn(async move { responder.respond(call.await) })),
                     }
                 }
             }

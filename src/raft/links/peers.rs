@@ -108,7 +108,7 @@ impl Links {
         let me = self.inner.options.node;
         for (node, peer) in peers.into_iter().filter(|(node, _)| *node != me) {
             let links = self.clone();
-            tokio::spawn(async move {
+            quorate_host::spawn(async move {
                 if node > me {
                     links.dial(node, peer).await;
                 } else {

@@ -31,7 +31,7 @@ impl Group {
     /// replica's state in memory.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let replica = self.clone();
-        tokio::spawn(async move {
+        quorate_host::spawn(async move {
             tokio::select! {
                 biased;
                 () = replica.inner.shared.retired() => {}

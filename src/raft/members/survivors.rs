@@ -20,6 +20,7 @@ use super::set::Members;
 use crate::log_store::LogStore;
 use crate::{Entry, LogId, Membership, SnapshotMeta, Vote, entry, format};
 use quorate_base::{GroupId, NodeId};
+use quorate_host::BoxFuture;
 use quorate_storage::{Journal, Record};
 
 /// More elections than there can have been since the last entry.
@@ -67,7 +68,16 @@ async fn newest_members(
 ///
 /// # Errors
 /// The journal's.
-pub async fn remainder(
+pub fn remainder<'a>(
+    group: GroupId,
+    me: NodeId,
+    lost: &'a BTreeSet<NodeId>,
+    journal: &'a Journal,
+) -> BoxFuture<'a, io::Result<Option<(Remainder, Vec<Record>)>>> {
+    Box::pin(read_remainder(group, me, lost, journal))
+}
+
+async fn read_remainder(
     group: GroupId,
     me: NodeId,
     lost: &BTreeSet<NodeId>,

@@ -34,7 +34,7 @@ impl Group {
     pub fn cut_snapshot(&self) -> impl Future<Output = Result<(), String>> + Send + use<> {
         let (group, cut) = (self.clone(), self.inner.machine.cut());
         // In a task of its own, so that the snapshot is finished even if the caller stops waiting.
-        let writing = tokio::spawn(async move { group.write_snapshot(cut).await });
+        let writing = quorate_host::spawn(async move { group.write_snapshot(cut).await });
         async move { writing.await.unwrap_or_else(|e| Err(e.to_string())) }
     }
 

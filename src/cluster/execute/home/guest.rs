@@ -223,7 +223,7 @@ impl Node {
     fn leave(&self, home: Home, ticket: u64) {
         let node = self.clone();
         // If it doesn't arrive, the home forgets the offer later.
-        tokio::spawn(async move { node.ask_home(home, HomeRequest::Leave(ticket)).await });
+        quorate_host::spawn(async move { node.ask_home(home, HomeRequest::Leave(ticket)).await });
     }
 }
 

@@ -99,7 +99,7 @@ impl Node {
                 .await
                 .unwrap_or_default()
             {
-                tokio::spawn(self.clone().host(group));
+                quorate_host::spawn(self.clone().host(group));
             }
             if tidied.elapsed() >= UNKNOWN_KEPT {
                 tidied = Instant::now();
@@ -255,7 +255,7 @@ impl Node {
             Err(Error::Unknown { id, .. }) if !notices.is_empty() => {
                 let node = self.clone();
                 // The gateways may find it committed, and answer their clients.
-                tokio::spawn(async move {
+                quorate_host::spawn(async move {
                     if node.wait_for(id, UNKNOWN_KEPT).await == Known::Committed {
                         node.publish_events(notices).await;
                     }

@@ -43,7 +43,7 @@ pub(crate) fn changes(before: Arc<SlotsCopy>, now: Arc<SlotsCopy>) -> mpsc::Rece
         return receiver;
     }
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(async move {
+    quorate_host::spawn(async move {
         let finding = move || {
             for chunk in chunks(now.changes_since(&before)) {
                 if sender.blocking_send(chunk).is_err() {

@@ -64,7 +64,7 @@ impl SlotMoving {
                     from,
                     step: step.clone(),
                 };
-                movers.insert(from, tokio::spawn(mover.run()));
+                movers.insert(from, quorate_host::spawn(mover.run()));
             }
         }
     }
