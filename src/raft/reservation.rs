@@ -11,6 +11,7 @@
 //! Only the leader's memory has the reservation, and only the order of writes depends on it. If it is lost, the transaction tries again.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,9 +34,23 @@ struct Reservation {
     /// `None`: all keys.
     keys: Option<BTreeSet<Bytes>>,
     until: Instant,
+    /// Shared with [`Group::reserve`] while that waits for its log entry. The reservation doesn't expire meanwhile.
+    beginning: Arc<()>,
 }
 
+/// How often to look whether a reservation that is still beginning was given up.
+const LOOK: Duration = Duration::from_millis(10);
+
 impl Reservation {
+    /// When to look at the reservation again. `None`: it has expired.
+    fn next_look(&self) -> Option<Instant> {
+        let now = Instant::now();
+        if Arc::strong_count(&self.beginning) > 1 {
+            return Some(now + LOOK);
+        }
+        (now < self.until).then_some(self.until)
+    }
+
     /// Whether the request is a plain write of any of these keys.
     fn holds_back(&self, request: &Request) -> bool {
         match &request.body {
@@ -65,19 +80,19 @@ impl Reservation {
 }
 
 impl Reservations {
-    /// Moves the proposals that have to wait from `waiting` to `held`, and those that need not wait any more back. Returns the time at which
-    /// the reservation ends.
+    /// Moves the proposals that have to wait from `waiting` to `held`, and those that need not wait any more back. Returns when to call
+    /// this again.
     pub(crate) fn hold_back(&self, waiting: &mut Vec<Proposal>, held: &mut Vec<Proposal>) -> Option<Instant> {
         let mut current = self.current.lock();
         if let Some(reservation) = &*current
-            && Instant::now() < reservation.until
+            && let Some(next_look) = reservation.next_look()
         {
             let ends = waiting
                 .iter()
                 .any(|proposal| reservation.ends_with(&proposal.request));
             held.extend(waiting.extract_if(.., |proposal| reservation.holds_back(&proposal.request)));
             if !ends {
-                return Some(reservation.until);
+                return Some(next_look);
             }
         }
         *current = None;
@@ -88,17 +103,28 @@ impl Reservations {
 
 impl Group {
     /// Holds back plain writes of these keys, or of all for `None`. Returns when all writes that were proposed before are applied. The reservation
-    /// ends with the next transaction that depends on these keys, or after `lasts`. It replaces an earlier one.
+    /// ends with the next transaction that depends on these keys, or `lasts` and a few log entries' time later. It replaces an earlier one.
     ///
     /// # Errors
     /// [`GroupError`]. The reservation may have begun.
     pub async fn reserve(&self, keys: Option<Vec<Bytes>>, lasts: Duration) -> Result<(), GroupError> {
-        let lasts = lasts.min(Duration::from_millis(RESERVED_MS_MAX));
-        *self.inner.shared.reservations.current.lock() = Some(Reservation {
+        let (current, began, beginning) = (
+            &self.inner.shared.reservations.current,
+            Instant::now(),
+            Arc::new(()),
+        );
+        *current.lock() = Some(Reservation {
             keys: keys.map(BTreeSet::from_iter),
-            until: Instant::now() + lasts,
+            until: began,
+            beginning: Arc::clone(&beginning),
         });
         // An entry behind all that were proposed before.
-        self.propose(Request::anonymous(Body::Sweep)).await.map(drop)
+        self.propose(Request::anonymous(Body::Sweep)).await?;
+        // The transaction's read and its commit may each have to wait for another entry, which takes long on slow disks.
+        let lasts = (lasts + 2 * began.elapsed()).min(Duration::from_millis(RESERVED_MS_MAX));
+        if let Some(reservation) = &mut *current.lock() {
+            reservation.until = reservation.until.max(Instant::now() + lasts);
+        }
+        Ok(())
     }
 }

@@ -194,9 +194,24 @@ fn a_script_that_was_quick_so_far_gets_all_its_memory_even_if_it_catches_errors(
 
 #[test]
 fn workers_that_move_jobs_to_lists_of_their_own_all_get_their_share() {
+    share_jobs(&Nodes::start(|text| text), 400);
+}
+
+/// Workers whose list is on the shard of the queue need one log entry for a job. The others read first, and the queue has changed by the
+/// time of their commit unless its shard holds back writes for long enough.
+#[test]
+fn workers_on_other_shards_get_their_share_of_jobs_on_slow_disks() {
+    let mut nodes = Nodes::prepare(|text| text);
+    for node in NODES {
+        let env = &mut nodes.launches.entry(node).or_default().env;
+        env.push(("FAILPOINTS".into(), "journal-sync=sleep(60)".into()));
+    }
+    nodes.start_all();
+    share_jobs(&nodes, 60);
+}
+
+fn share_jobs(nodes: &Nodes, jobs: usize) {
     const WORKERS: usize = 20;
-    const JOBS: usize = 400;
-    let nodes = Nodes::start(|text| text);
     let work = |n: usize| {
         let mut client = nodes.client(1 + n as u64 % 3);
         move || {
@@ -214,7 +229,7 @@ fn workers_that_move_jobs_to_lists_of_their_own_all_get_their_share() {
     let done: Vec<usize> = scope(|scope| {
         let workers: Vec<_> = (0..WORKERS).map(|n| scope.spawn(work(n))).collect();
         let mut client = nodes.client(1);
-        for n in 0..JOBS {
+        for n in 0..jobs {
             assert!(matches!(
                 call(&mut client, &["RPUSH", "jobs", &n.to_string()]),
                 Reply::Int(_)
@@ -228,7 +243,7 @@ fn workers_that_move_jobs_to_lists_of_their_own_all_get_their_share() {
             .map(|worker| worker.join().expect("it works"))
             .collect()
     });
-    assert_eq!(done.iter().sum::<usize>(), JOBS, "{done:?}");
+    assert_eq!(done.iter().sum::<usize>(), jobs, "{done:?}");
     assert!(
         done.iter().all(|&done| done > 0),
         "a worker got nothing: {done:?}"

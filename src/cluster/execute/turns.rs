@@ -16,8 +16,10 @@ use quorate_machine::Condition;
 use quorate_machine::commands::{Need, Waits};
 use quorate_txn::{Execution, Optimistic};
 
-/// Time for shards to reserve keys.
-const RESERVE: Duration = Duration::from_millis(200);
+/// Time for other nodes to hear of contended keys.
+const TELL: Duration = Duration::from_millis(200);
+/// Time for shards to reserve keys. That takes up to two log entries.
+const RESERVE: Duration = Duration::from_secs(2);
 /// A reservation lasts twice as long as the last run, and this.
 const MORE: Duration = Duration::from_millis(20);
 
@@ -69,7 +71,7 @@ impl Node {
         let router = self.router().clone();
         quorate_host::spawn(async move {
             let request = PeerRequest::Contended(keys);
-            let limit = Instant::now() + RESERVE;
+            let limit = Instant::now() + TELL;
             // Any group will do, because the request isn't about one.
             let told = router.linked().into_iter().map(|node| {
                 let (router, request) = (&router, &request);
