@@ -17,6 +17,8 @@
 
 #[path = "acl/both.rs"]
 mod both;
+#[path = "support/deadline.rs"]
+mod deadline;
 #[path = "acl/drawn.rs"]
 mod drawn;
 #[path = "acl/examples.rs"]

@@ -28,6 +28,8 @@ mod cluster_port;
 mod command_line;
 #[path = "cluster/connections.rs"]
 mod connections;
+#[path = "support/deadline.rs"]
+mod deadline;
 #[path = "cluster/digests.rs"]
 mod digests;
 #[path = "cluster/disk.rs"]

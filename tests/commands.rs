@@ -7,6 +7,8 @@
 mod beside_redis;
 #[path = "commands/client.rs"]
 mod client;
+#[path = "support/deadline.rs"]
+mod deadline;
 #[path = "commands/limits.rs"]
 mod limits;
 #[path = "differential/redis.rs"]

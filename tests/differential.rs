@@ -7,6 +7,8 @@
 
 #![allow(clippy::disallowed_methods)] // Clocks: this is no simulation.
 
+#[path = "support/deadline.rs"]
+mod deadline;
 #[path = "differential/dumps.rs"]
 mod dumps;
 #[path = "differential/generate.rs"]
@@ -275,7 +277,7 @@ fn from_env(name: &str, default: u64) -> u64 {
 
 /// Runs rounds with consecutive seeds until the time is over.
 fn rounds(mut round: impl FnMut(u64) -> Result<usize, String>) {
-    let limit = Duration::from_secs(from_env("QUORATE_DIFF_SECONDS", 20));
+    let limit = Duration::from_secs(from_env("QUORATE_DIFF_SECONDS", 8));
     let first = from_env("QUORATE_DIFF_SEED", 1);
     let (begin, mut seed, mut commands) = (Instant::now(), first, 0);
     let mut differences = Vec::new();

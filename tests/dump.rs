@@ -6,6 +6,8 @@
 
 #[path = "dump/backup.rs"]
 mod backup;
+#[path = "support/deadline.rs"]
+mod deadline;
 #[path = "dump/exporting.rs"]
 mod exporting;
 #[path = "dump/file.rs"]

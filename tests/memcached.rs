@@ -12,7 +12,6 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate::base::limits::{BULK_BYTES_MAX, MEMCACHED_GETS_BYTES_MAX, MEMCACHED_LINE_BYTES_MAX};
@@ -30,27 +29,21 @@ use wire::{Client, play, redis};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/memcached");
 
-/// Only one cluster runs at a time: several would be too slow on a small machine.
-static TURN: Mutex<()> = Mutex::new(());
-
 struct Started {
     cluster: Cluster,
-    _turn: MutexGuard<'static, ()>,
 }
 
 impl Started {
     fn new() -> Started {
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let cluster = Cluster::start(3, 4).expect("the cluster starts");
-        Started { cluster, _turn: turn }
+        Started { cluster }
     }
 
     /// Allows items as large as any value may be.
     fn with_large_items() -> Started {
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let large = |config: &mut Config| config.limits.memcached_item_bytes = BULK_BYTES_MAX as u64;
         let cluster = Cluster::start_with(3, 4, large).expect("the cluster starts");
-        Started { cluster, _turn: turn }
+        Started { cluster }
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {

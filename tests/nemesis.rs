@@ -22,6 +22,8 @@
 #[allow(dead_code, unused_imports, reason = "each test uses a part of it")]
 #[path = "support/checker/mod.rs"]
 mod checker;
+#[path = "support/deadline.rs"]
+mod deadline;
 #[path = "cluster/nemesis/mod.rs"]
 mod nemesis;
 #[expect(dead_code, reason = "tests/cluster.rs uses all of it")]

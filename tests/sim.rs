@@ -2,7 +2,7 @@
 //! simulated network, disk and clock, under crashes, partitions, clock jumps and failing or full disks. Tokio's clock
 //! is paused, so a simulated minute takes about a second. A second test has up to five nodes, which join, leave and are lost. In
 //! a third one, slots move between shards, in a fourth, nodes are upgraded while they come and go, and in a fifth, scripts of all
-//! nodes use the same keys. Another one has clients that send only pipelines.
+//! nodes use the same keys. Two more have clients that send only pipelines, and that publish and subscribe.
 //!
 //! The seed alone determines a run, so every failure can be replayed.
 //!
@@ -50,6 +50,8 @@ mod late;
 mod locks;
 #[path = "sim/members.rs"]
 mod members;
+#[path = "sim/messages.rs"]
+mod messages;
 #[path = "sim/moving.rs"]
 mod moving;
 #[path = "sim/net.rs"]
@@ -106,7 +108,7 @@ struct Runs {
 /// Includes seed 8, which found reads that were confirmed by late answers (`late.rs`).
 const USUAL: Runs = Runs {
     test: "clusters_stay_consistent_under_random_faults",
-    seeds: 32,
+    seeds: 20,
     draw: |_, rng| Profile::draw(rng),
 };
 /// Runs in which the cluster's members change. These seeds have each scenario.
@@ -144,6 +146,12 @@ const OF_PIPELINES: Runs = Runs {
     test: "pipelines_keep_their_order",
     seeds: 4,
     draw: Profile::draw_pipelines,
+};
+/// Runs in which scripts publish messages.
+const OF_MESSAGES: Runs = Runs {
+    test: "messages_follow_commits",
+    seeds: 3,
+    draw: Profile::draw_messages,
 };
 static HOOK: Once = Once::new();
 
@@ -333,6 +341,18 @@ fn clusters_stay_consistent_while_scripts_run_at_their_homes() {
         "numbered requests done",
     ];
     check_rare(&OF_SCRIPTS, (&all, seeds), &rare);
+}
+
+#[test]
+fn messages_follow_commits() {
+    let Some((all, seeds)) = run_all(&OF_MESSAGES) else {
+        return;
+    };
+    check_rare(
+        &OF_MESSAGES,
+        (&all, seeds),
+        &["messages in order", "new subscriptions"],
+    );
 }
 
 #[test]

@@ -181,7 +181,7 @@ pub const SCRIPTS_RUNNING_MAX: usize = 8;
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 128 << 20;
 /// Compiled scripts that an interpreter keeps.
 pub const SCRIPTS_COMPILED_MAX: usize = 256;
-/// Longest run of a script.
+/// Longest run of a script, unless `lua-time-limit` is set.
 pub const SCRIPT_MS_MAX: u64 = 5_000;
 /// Scripts that a node knows by SHA1, all together. Above it, scripts that came with `EVAL` are forgotten, the oldest
 /// first.

@@ -27,6 +27,7 @@
 //! - P12: the commands of a connection take effect in their order.
 //! - P13: an error that Redis doesn't have means that nothing happened.
 //! - P14: no command runs as if a refused one that sets state had not been sent.
+//! - P15: messages follow commits.
 //! - P16: a restore that succeeds has all the data that it claims to have.
 
 #[cfg(any(feature = "mutants", debug_assertions))]
@@ -47,6 +48,8 @@ pub enum Hunt {
     Emptied,
     /// `tests/sim`, in the runs in which clients send pipelines.
     Pipelines,
+    /// `tests/sim`, in the runs in which transactions publish messages.
+    Messages,
     /// `tests/machine/large_replies.rs`.
     Replies,
     /// `tests/machine/past.rs` and `tests/machine/recovery.rs`.
@@ -329,6 +332,14 @@ mutants! {
     // ── Time in scripts
     /// A script's time ignores that of the script whose writes it reads.
     ScriptTimeUnseen "script-time-unseen" "P1" Homes;
+
+    // ── The order of messages
+    /// A shard answers, or votes, before the messages of its earlier writes are delivered.
+    AnswersOvertakeMessages "answers-overtake-messages" "P15" Messages;
+    /// A coordinator lets a transaction's keys be unlocked before its messages are delivered.
+    UnlockedBeforeMessages "unlocked-before-messages" "P15" Messages;
+    /// `SUBSCRIBE` is confirmed before the other nodes know of it.
+    SubscriptionUnannounced "subscription-unannounced" "P15" Messages;
 
     // ── The gateway's part, again
     /// A gateway that has asked two leaders trusts the second one's "no".

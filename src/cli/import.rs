@@ -185,7 +185,7 @@ async fn import(options: &ImportOptions, nodes: &Nodes, from: &Source<'_>) -> Re
         Source::File(file) => import::from_file(file, job).await,
         Source::Server(server) => import::from_server(server, options.from_master.as_deref(), job).await,
     };
-    Box::pin(carry_out((&options.nodes, nodes), options.how(), importing)).await
+    Box::pin(carry_out(&options.nodes, nodes, options.how(), importing)).await
 }
 
 /// Carries out an import, shows how far it is, and says what was left out. The user can end it.
@@ -193,7 +193,8 @@ async fn import(options: &ImportOptions, nodes: &Nodes, from: &Source<'_>) -> Re
 /// # Errors
 /// Text for the user: the import is not complete.
 pub async fn carry_out(
-    (options, nodes): (&NodeOptions, &Nodes),
+    options: &NodeOptions,
+    nodes: &Nodes,
     how: How,
     import: impl AsyncFnOnce(&Job<'_>) -> Result<(), Failed>,
 ) -> Result<ExitCode, String> {

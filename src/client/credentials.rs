@@ -56,7 +56,7 @@ impl Client {
         credentials: Credentials,
         options: Options,
     ) -> Result<Client> {
-        Client::connect_by(addresses, options, (None, Some(credentials))).await
+        Client::connect_by(addresses, options, None, Some(credentials)).await
     }
 
     /// As [`Client::connect_over`], as a user of the cluster.

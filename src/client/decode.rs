@@ -175,7 +175,7 @@ impl Decoder {
         let collection = match kind {
             b'$' | b'=' | b'!' => {
                 let length = length(line)?;
-                return Ok(self.string(input, (kind, end + 1), length));
+                return Ok(self.string(input, kind, end + 1, length));
             }
             b'*' => Some(Kind::Array),
             b'~' => Some(Kind::Set),
@@ -208,7 +208,8 @@ impl Decoder {
     fn string(
         &mut self,
         input: &mut BytesMut,
-        (kind, begin): (u8, usize),
+        kind: u8,
+        begin: usize,
         length: Option<usize>,
     ) -> Option<Part> {
         let Some(length) = length else {

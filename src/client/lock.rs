@@ -217,7 +217,7 @@ impl LockGuard {
             runtime: holder.runtime.clone(),
         };
         let renewal = quorate_host::spawn(async move {
-            renewing.keep((token, lease), sent).await;
+            renewing.keep(token, lease, sent).await;
             // Fails if the guard is gone.
             let _ = tell.send(true);
         });
@@ -278,7 +278,7 @@ impl LockGuard {
 
 impl Holder {
     /// Renews the lease, which began at `sent` or later. Returns when the lock is lost.
-    async fn keep(&self, (token, lease): (u64, Duration), mut sent: Instant) {
+    async fn keep(&self, token: u64, lease: Duration, mut sent: Instant) {
         loop {
             let ends = sent + lease;
             sleep_until(ends.min(Instant::now() + lease / RENEWALS)).await;

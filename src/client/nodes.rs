@@ -195,7 +195,7 @@ impl Nodes {
         let mut now = now;
         loop {
             let time = deadline.saturating_duration_since(now);
-            if let Some(sent) = self.send((lane, slot), now, (time, skips), encode) {
+            if let Some(sent) = self.send(lane, slot, now, (time, skips), encode) {
                 let answer = match sent {
                     Ok(answer) => answer.await,
                     Err(lost) => Err(lost),
@@ -215,7 +215,8 @@ impl Nodes {
     /// Sends a request to the leader of its slot, or to the home. `None`: there is no link to either.
     fn send(
         self: &Arc<Self>,
-        (lane, slot): (Lane, Option<u16>),
+        lane: Lane,
+        slot: Option<u16>,
         now: Instant,
         expected: (Duration, usize),
         encode: impl Fn(&mut Vec<u8>) + Copy,
@@ -366,7 +367,7 @@ impl Nodes {
         quorate_host::spawn(async move {
             let now = Instant::now();
             let request = Request::read("QUORATE").arg("ROUTES");
-            let asked = nodes.send((Lane::Reads, None), now, (ROUTES_TIMEOUT, 0), |out| {
+            let asked = nodes.send(Lane::Reads, None, now, (ROUTES_TIMEOUT, 0), |out| {
                 request.encode(out);
             });
             let Some(Ok(answer)) = asked else {
@@ -383,7 +384,7 @@ impl Nodes {
     async fn look_by_itself(self: &Arc<Self>, request: &Request) {
         let now = Instant::now();
         if Box::pin(self.find_home(Lane::Reads, now)).await.is_ok()
-            && let Some(Ok(answer)) = self.send((Lane::Reads, None), now, (ROUTES_TIMEOUT, 0), |out| {
+            && let Some(Ok(answer)) = self.send(Lane::Reads, None, now, (ROUTES_TIMEOUT, 0), |out| {
                 request.encode(out);
             })
             && let Ok(routes) = answer.await

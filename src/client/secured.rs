@@ -73,7 +73,7 @@ impl Client {
     /// # Errors
     /// As [`Client::connect`], with [`Options::timeout`] as the time limit.
     pub async fn connect_with<A: ToString>(addresses: &[A], options: Options) -> Result<Client> {
-        Client::connect_by(addresses, options, (None, None)).await
+        Client::connect_by(addresses, options, None, None).await
     }
 
     /// As [`Client::connect_with`], by TLS, with certificates from files. If nodes want a certificate, the client is the user with its
@@ -82,14 +82,15 @@ impl Client {
     /// # Errors
     /// As [`Client::connect_with`]; also [`Error::Invalid`] if a file can't be used.
     pub async fn connect_tls<A: ToString>(addresses: &[A], options: Options, tls: &Tls) -> Result<Client> {
-        Client::connect_by(addresses, options, (Some(tls), None)).await
+        Client::connect_by(addresses, options, Some(tls), None).await
     }
 
     /// Connects by TLS if there are files for it or an address says so. Without credentials, those in the addresses count.
     pub(super) async fn connect_by<A: ToString>(
         addresses: &[A],
         options: Options,
-        (tls, mut credentials): (Option<&Tls>, Option<Credentials>),
+        tls: Option<&Tls>,
+        mut credentials: Option<Credentials>,
     ) -> Result<Client> {
         let (mut hosts, mut is_by_tls) = (Vec::new(), tls.is_some());
         for address in addresses {

@@ -1,8 +1,8 @@
 //! A node's scripts, by their SHA-1, and the list of those that are running. As in Redis, scripts are not durable,
-//! but a node finds those that were loaded on another one. Libraries of functions are replicated; this file only has
+//! but a node copies the loaded ones from the others when it starts, and asks them for one that it lacks. Libraries of functions are replicated; this file only has
 //! the newest copy that the node has seen.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -91,6 +91,16 @@ impl Bodies {
             self.by_name.insert(name.to_owned(), Bytes::copy_from_slice(body));
         }
         there_is
+    }
+
+    /// The names of the scripts that came with `SCRIPT LOAD`.
+    fn loaded(&self) -> Vec<String> {
+        let passing: BTreeSet<&String> = self.passing.iter().collect();
+        self.by_name
+            .keys()
+            .filter(|name| !passing.contains(name))
+            .cloned()
+            .collect()
     }
 
     /// Forgets scripts that came with `EVAL` until there is room. Returns false if that isn't enough.
@@ -216,18 +226,19 @@ impl Scripts {
     /// Answers a request of another node.
     pub fn answer(&self, request: ScriptRequest) -> impl Future<Output = PeerReply> {
         let ended = matches!(request, ScriptRequest::EndCalls).then(|| self.end_calls());
-        let reply = PeerReply::Script(match request {
-            ScriptRequest::EndCalls => None,
+        let reply = match request {
+            ScriptRequest::EndCalls => PeerReply::Script(None),
             ScriptRequest::Load(body) => {
                 self.learn(&body);
-                None
+                PeerReply::Script(None)
             }
-            ScriptRequest::Find(name) => self.find(&name),
+            ScriptRequest::Find(name) => PeerReply::Script(self.find(&name)),
             ScriptRequest::Forget => {
                 self.forget_all();
-                None
+                PeerReply::Script(None)
             }
-        });
+            ScriptRequest::Loaded => PeerReply::ScriptNames(self.inner.bodies.lock().loaded()),
+        };
         OptionFuture::from(ended).map(|_| reply)
     }
 
@@ -292,6 +303,21 @@ impl Scripts {
         let body = found.filter(|body| sha1_hex(body) == name)?;
         self.learn(&body);
         Some(body)
+    }
+
+    /// Copies the scripts that linked nodes have got by `SCRIPT LOAD`. Otherwise a rolling restart would lose them.
+    pub(crate) async fn copy_loaded(&self, router: &Router) {
+        for reply in ask_others(ScriptRequest::Loaded, router).await {
+            let Some(PeerReply::ScriptNames(names)) = reply else {
+                continue;
+            };
+            for name in names {
+                // A node has stopped answering, or the scripts were flushed meanwhile.
+                if self.find_anywhere(&name, router).await.is_none() {
+                    break;
+                }
+            }
+        }
     }
 
     /// Deletes all scripts on this node and all linked ones.

@@ -187,11 +187,19 @@ impl Settings {
         Events::from_code(self.get(Setting::NotifyKeyspaceEvents))
     }
 
-    /// Whether changes of keys have to be recorded as keyspace events.
+    /// The keyspace events to record. `None` if there is no channel for them.
     #[must_use]
-    pub(crate) fn selects_events(&self) -> bool {
+    pub(crate) fn selected_events(&self) -> Option<Events> {
         let wanted = self.notify_keyspace_events();
-        wanted.has(Events::KEYSPACE) || wanted.has(Events::KEYEVENT)
+        (wanted.has(Events::KEYSPACE) || wanted.has(Events::KEYEVENT)).then_some(wanted)
+    }
+
+    /// A script is stopped after this time. The value 0 stands for the longest one, a day.
+    #[must_use]
+    pub(crate) fn script_time_limit(&self) -> Duration {
+        const DAY_MS: u64 = 86_400_000;
+        let ms = Some(self.get(Setting::ScriptTimeLimit)).filter(|ms| *ms > 0);
+        Duration::from_millis(ms.unwrap_or(DAY_MS).min(DAY_MS))
     }
 
     /// The slow log has commands that took at least this many microseconds. `None`: it has none.

@@ -97,11 +97,11 @@ impl Coordinator {
                     self.rules = self.rules.max(rules);
                     Response::Done
                 }
-                Body::Map(change) => self.once((request.id, request.below), |this| this.change_map(*change)),
+                Body::Map(change) => self.once(request.id, request.below, |this| this.change_map(*change)),
                 Body::Users(change) => {
-                    self.once((request.id, request.below), |this| this.change_users(*change))
+                    self.once(request.id, request.below, |this| this.change_users(*change))
                 }
-                Body::Settings(change) => self.once((request.id, request.below), |this| {
+                Body::Settings(change) => self.once(request.id, request.below, |this| {
                     Arc::make_mut(&mut this.settings).change(*change);
                     Response::Done
                 }),
@@ -126,7 +126,8 @@ impl Coordinator {
     /// Makes a change at most once, if it has a number, and records its outcome as that of a transaction without participants.
     fn once(
         &mut self,
-        (id, below): (Option<TxnId>, u64),
+        id: Option<TxnId>,
+        below: u64,
         change: impl FnOnce(&mut Self) -> Response,
     ) -> Response {
         let Some(txn) = id else { return change(self) };

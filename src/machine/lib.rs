@@ -53,7 +53,7 @@ pub use keyspace::interest::WriteWatch;
 pub use keyspace::tally::Tally;
 pub use keyspace::tracked::{Changes, Tracked, TrackerId};
 pub use locks::{Scope, scope_of};
-pub use notices::{Notice, Notices};
+pub use notices::{ChannelMessage, Notice, Notices, Publication};
 pub use read::{Held, Moment, Part, PartStart, Read, ReadOutcome, Seen, ShardCopy};
 pub use request::{
     Age, Batch, Body, Condition, Decide, Decision, Finish, Mode, No, Origin, Prepare, Prepared, Refusal,

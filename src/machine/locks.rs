@@ -171,7 +171,8 @@ pub fn scope_of(commands: &[Command], conditions: &[Condition]) -> Scope {
                 keys.push(key.clone());
             }
             Condition::Whole { .. } => return Scope::All,
-            Condition::Given(_) | Condition::Time(_) | Condition::RepliesWithin(_) => {}
+            Condition::Given(_) | Condition::Time(_) | Condition::RepliesWithin(_) | Condition::AllowsOom => {
+            }
         }
     }
     Scope::Keys(keys)

@@ -1,17 +1,92 @@
-//! Collects keyspace events, for clients that subscribe to `__keyspace@0__:…` or `__keyevent@0__:…`.
+//! Collects what commands publish: keyspace events, and the messages of transactions and scripts.
 //!
-//! The replica that proposed a log entry publishes its events when it applies the entry. So each event is published at most once, and is
-//! lost if the leader dies. Events of a prepared transaction wait at each replica for the decision.
+//! The replica that proposed a log entry publishes its messages after it has applied the entry. Those of a prepared transaction wait at each
+//! replica, and go to the coordinator with the vote. `cluster/pubsub/mod.rs` explains why that keeps them in commit order.
 //!
 //! Like the rest of [`super::keyspace::interest`], this isn't part of the replicated state: each node's settings decide which events it collects.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
+use super::Rules;
 use quorate_base::AttemptId;
+use quorate_base::database::{name_of, split};
 use quorate_base::events::Events;
 use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
+
+/// A message on a channel.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelMessage {
+    /// Whether it is from `SPUBLISH`, whose channels have a namespace of their own.
+    pub is_sharded: bool,
+    pub channel: Bytes,
+    pub text: Bytes,
+}
+
+impl ChannelMessage {
+    /// A message as from `PUBLISH`.
+    pub fn new(channel: impl Into<Bytes>, text: impl Into<Bytes>) -> ChannelMessage {
+        ChannelMessage {
+            is_sharded: false,
+            channel: channel.into(),
+            text: text.into(),
+        }
+    }
+
+    /// The message of `PUBLISH` or `SPUBLISH`, whose `name` is in lower case. The arguments are copied, because a slice would keep the
+    /// whole request in memory until the last subscriber has read the message.
+    #[must_use]
+    pub fn of_command(name: &[u8], channel: &[u8], text: &[u8]) -> ChannelMessage {
+        ChannelMessage {
+            is_sharded: name == b"spublish",
+            channel: Bytes::copy_from_slice(channel),
+            text: Bytes::copy_from_slice(text),
+        }
+    }
+
+    /// Approximate size in bytes, for limits.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        self.channel.len() + self.text.len() + 64
+    }
+}
+
+/// Something that a command has published.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Publication {
+    Event(Notice),
+    Message(ChannelMessage),
+}
+
+impl Publication {
+    /// The messages for these publications, with the events that `notify-keyspace-events` selects, in Redis's order.
+    #[must_use]
+    pub fn messages(all: impl IntoIterator<Item = Publication>, wanted: Events) -> Vec<ChannelMessage> {
+        let mut messages = Vec::new();
+        for publication in all {
+            match publication {
+                Publication::Message(message) => messages.push(message),
+                Publication::Event(Notice { class, event, key }) if wanted.has(class) => {
+                    let ((database, _), name) = (split(&key), name_of(&key));
+                    if wanted.has(Events::KEYSPACE) {
+                        let channel = [format!("__keyspace@{database}__:").as_bytes(), &name].concat();
+                        messages.push(ChannelMessage::new(channel, event));
+                    }
+                    if wanted.has(Events::KEYEVENT) {
+                        messages.push(ChannelMessage::new(
+                            format!("__keyevent@{database}__:{event}"),
+                            name,
+                        ));
+                    }
+                }
+                Publication::Event(_) => {}
+            }
+        }
+        messages
+    }
+}
 
 /// A keyspace event: what a command has done to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,39 +126,34 @@ impl Touched {
     }
 }
 
-/// What is recorded while commands run on a view of the keys (`machine/overlay.rs`).
-#[derive(Debug, Default)]
-pub(crate) struct Recorder {
-    /// Writes of the current command, from which its events are derived.
-    pub touched: Vec<Touched>,
-    /// Events of all commands so far.
-    pub notices: Vec<Notice>,
+/// The messages of a prepared transaction.
+#[derive(Debug, Clone)]
+struct Prepared {
+    messages: Vec<ChannelMessage>,
+    /// Before [`Rules::ORDERED_MESSAGES`], the coordinator may be of a release that publishes nothing. Then the participant does.
+    goes_with_vote: bool,
 }
 
-/// The events of one replica.
+/// The messages of one replica.
 #[derive(Debug, Clone, Default)]
 pub struct Notices {
-    /// Whether events are collected at all.
-    on: bool,
+    /// The keyspace events to collect. `None`: none.
+    wanted: Option<Events>,
     /// Whether this node has proposed the entry that is being applied.
     own: bool,
-    /// Events to publish.
-    out: Vec<Notice>,
+    /// Messages to publish.
+    out: Vec<ChannelMessage>,
     /// Approximate size of `out`.
     bytes: usize,
-    /// Number of events that didn't fit into `out`.
+    /// Number of messages that didn't fit into `out`.
     lost: usize,
-    /// Events of transactions that wait for their decision.
-    prepared: BTreeMap<AttemptId, Vec<Notice>>,
+    prepared: BTreeMap<AttemptId, Prepared>,
 }
 
 impl Notices {
-    /// Starts or stops collecting events.
-    pub fn switch(&mut self, on: bool) {
-        self.on = on;
-        if !on {
-            self.prepared.clear();
-        }
+    /// Chooses the keyspace events to collect.
+    pub fn select(&mut self, wanted: Option<Events>) {
+        self.wanted = wanted;
     }
 
     /// To be called before each entry. `own`: this node has proposed it.
@@ -94,39 +164,65 @@ impl Notices {
     /// Whether events of the current entry have to be published here.
     #[must_use]
     pub fn publishes(&self) -> bool {
-        self.on && self.own
+        self.collects() && self.own
     }
 
-    /// Whether events of a transaction that prepares now have to be collected: any replica may have to publish them at the commit.
+    /// Whether events of a transaction that prepares now have to be collected: any replica may be asked for them.
     #[must_use]
     pub(crate) fn collects(&self) -> bool {
-        self.on
+        self.wanted.is_some()
     }
 
-    /// Queues events to publish. Counts those that exceed the limits as lost.
-    pub(super) fn tell(&mut self, notices: Vec<Notice>) {
-        for notice in notices {
-            self.bytes += notice.key.len() + 64;
-            if self.out.len() >= PUSHES_MAX || self.bytes > PUSHES_BYTES_MAX {
-                self.lost += 1;
-            } else {
-                self.out.push(notice);
-            }
+    fn messages(&self, all: Vec<Publication>) -> Vec<ChannelMessage> {
+        Publication::messages(all, self.wanted.unwrap_or(Events::from_code(0)))
+    }
+
+    /// Queues what a request of the current entry has published, if this node has proposed it.
+    pub(super) fn tell(&mut self, all: Vec<Publication>) {
+        if self.own && !all.is_empty() {
+            self.queue(self.messages(all));
         }
     }
 
-    /// Keeps the events of a prepared transaction until [`Notices::decided`].
-    pub(super) fn prepared(&mut self, attempt: AttemptId, notices: Vec<Notice>) {
-        if self.on && !notices.is_empty() {
-            self.prepared.insert(attempt, notices);
+    /// Counts the messages as lost if the queue is full. So the messages of one request always fit into an empty queue.
+    fn queue(&mut self, messages: Vec<ChannelMessage>) {
+        if self.out.len() >= PUSHES_MAX || self.bytes > PUSHES_BYTES_MAX {
+            self.lost += messages.len();
+            return;
+        }
+        self.bytes += messages.iter().map(ChannelMessage::weight).sum::<usize>();
+        self.out.extend(messages);
+    }
+
+    /// Keeps what a prepared transaction has published until [`Notices::decided`].
+    pub(super) fn prepared(&mut self, attempt: AttemptId, all: Vec<Publication>, rules: Rules) {
+        let prepared = Prepared {
+            messages: self.messages(all),
+            goes_with_vote: rules >= Rules::ORDERED_MESSAGES,
+        };
+        if !prepared.messages.is_empty() {
+            self.prepared.insert(attempt, prepared);
         }
     }
 
-    /// Publishes or drops the events of a transaction that has ended.
+    /// Whether any prepared transaction has messages.
+    #[must_use]
+    pub fn has_prepared(&self) -> bool {
+        !self.prepared.is_empty()
+    }
+
+    /// The messages that the coordinator publishes if it commits this attempt.
+    #[must_use]
+    pub fn of_vote(&self, attempt: AttemptId) -> Vec<ChannelMessage> {
+        let prepared = self.prepared.get(&attempt).filter(|it| it.goes_with_vote);
+        prepared.map(|it| it.messages.clone()).unwrap_or_default()
+    }
+
+    /// To be called when a transaction has ended.
     pub(super) fn decided(&mut self, attempt: AttemptId, commit: bool) {
-        let notices = self.prepared.remove(&attempt).unwrap_or_default();
-        if commit && self.publishes() {
-            self.tell(notices);
+        let prepared = self.prepared.remove(&attempt);
+        if let Some(prepared) = prepared.filter(|it| commit && self.own && !it.goes_with_vote) {
+            self.queue(prepared.messages);
         }
     }
 
@@ -140,9 +236,9 @@ impl Notices {
         self.out.is_empty() && self.lost == 0
     }
 
-    /// Takes the events to publish, and the number of lost ones.
+    /// Takes the messages to publish, and the number of lost ones.
     #[must_use]
-    pub fn take(&mut self) -> (Vec<Notice>, usize) {
+    pub fn take(&mut self) -> (Vec<ChannelMessage>, usize) {
         self.bytes = 0;
         (std::mem::take(&mut self.out), std::mem::take(&mut self.lost))
     }

@@ -2,6 +2,8 @@
 //! transaction can be prepared and then committed or aborted. Commands that need neither use [`Overlay::direct`], which writes to the
 //! keyspace at once.
 
+mod recording;
+
 use std::cell::Cell;
 
 use bytes::Bytes;
@@ -9,7 +11,7 @@ use bytes::Bytes;
 use super::arrangement::Arrangement;
 use super::keyspace::grants::Grants;
 use super::keyspace::{Blob, Edited, Keyspace, Object, Value};
-use super::notices::{Before, Notice, Recorder, Touched};
+use super::notices::{Before, Publication, Touched};
 use super::read::Held;
 use super::rules::Rules;
 use super::shard::removals::bucket_of;
@@ -52,8 +54,12 @@ pub struct Overlay<'a> {
     pub seed: u64,
     /// How many lookups have found a key, and how many haven't.
     looked: Cell<(u64, u64)>,
-    /// `None`: events are not recorded.
-    recorder: Option<Box<Recorder>>,
+    /// The writes of the current command, from which its events are derived. `None`: events are not recorded.
+    touched: Option<Vec<Touched>>,
+    /// The events and messages of all commands so far.
+    published: Vec<Publication>,
+    /// See [`Overlay::take_written`].
+    written: Vec<Bytes>,
     /// Whether lookups count as uses of their keys.
     uses: bool,
     /// The database that commands on all keys mean, such as `DBSIZE`.
@@ -100,7 +106,9 @@ impl<'a> Overlay<'a> {
             now,
             seed,
             looked: Cell::default(),
-            recorder: None,
+            touched: None,
+            published: Vec::new(),
+            written: Vec::new(),
             uses: false,
             database: 0,
             grants,
@@ -131,60 +139,9 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Starts or stops recording events.
-    pub fn record(&mut self, wanted: bool) {
-        self.recorder = wanted.then(Box::default);
-    }
-
     /// Sets whether further lookups count as uses of their keys.
     pub(super) fn uses(&mut self, uses: bool) {
         self.uses = uses;
-    }
-
-    #[must_use]
-    pub fn records(&self) -> bool {
-        self.recorder.is_some()
-    }
-
-    /// Takes the writes that were recorded since the last call.
-    pub(super) fn take_touched(&mut self) -> Vec<Touched> {
-        let recorder = self.recorder.as_mut();
-        recorder.map_or_else(Vec::new, |recorder| std::mem::take(&mut recorder.touched))
-    }
-
-    pub(super) fn say(&mut self, notices: Vec<Notice>) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.notices.extend(notices);
-        }
-    }
-
-    /// Takes the events that were recorded since the last call.
-    pub fn take_notices(&mut self) -> Vec<Notice> {
-        let recorder = self.recorder.as_mut();
-        recorder.map_or_else(Vec::new, |recorder| std::mem::take(&mut recorder.notices))
-    }
-
-    fn touch(&mut self, key: &Bytes, before: Before, after: bool) {
-        if let Some(recorder) = &mut self.recorder {
-            let key = Bytes::copy_from_slice(key);
-            recorder.touched.push(Touched { key, before, after });
-        }
-    }
-
-    /// The current state of a key, for the event of the next write.
-    pub(super) fn before(&self, key: &[u8]) -> Before {
-        if let Some(write) = self.writes.keys.get(key) {
-            return if write.is_some() {
-                Before::There
-            } else {
-                Before::Absent
-            };
-        }
-        match self.kept(key) {
-            None => Before::Absent,
-            Some(object) if object.expired(self.now) => Before::Expired,
-            Some(_) => Before::There,
-        }
     }
 
     /// The rules that commands follow, where versions of Quorate differ.
@@ -216,8 +173,11 @@ impl<'a> Overlay<'a> {
         }
         match &mut self.base {
             // Copied, because a slice would keep the request's whole buffer in memory for as long as the intent exists.
-            Base::Kept(_) | Base::Scratch(_) => {
-                self.writes.keys.insert(Bytes::copy_from_slice(key), write);
+            Base::Kept(_) => drop(self.writes.keys.insert(Bytes::copy_from_slice(key), write)),
+            Base::Scratch(_) => {
+                let key = Bytes::copy_from_slice(key);
+                self.written.push(key.clone());
+                self.writes.keys.insert(key, write);
             }
             Base::Direct {
                 keyspace,
@@ -236,6 +196,11 @@ impl<'a> Overlay<'a> {
     #[must_use]
     pub fn now(&self) -> Millis {
         self.now
+    }
+
+    /// Lets further commands run at another time. Returns the time before.
+    pub(super) fn set_now(&mut self, now: Millis) -> Millis {
+        std::mem::replace(&mut self.now, now)
     }
 
     /// The value and expiry of a key, unless it is absent or expired.

@@ -133,8 +133,8 @@ impl Shard {
                 seed,
                 misses,
                 since,
-            } => match self.ready_for((commands, &[]), false, now, asked) {
-                Ok(_) => ReadOutcome::Ready(self.read_pipeline(commands, (*seed, *misses), *since, now)),
+            } => match self.ready_for(commands, &[], false, now, asked) {
+                Ok(_) => ReadOutcome::Ready(self.read_pipeline(commands, *seed, *misses, *since, now)),
                 Err(outcome) => *outcome,
             },
             Read::Status(id) => ReadOutcome::Ready(Seen::Request(self.fate(*id))),
@@ -156,7 +156,8 @@ impl Shard {
     /// The outcome of a read that has to wait, or to ask another shard.
     fn ready_for(
         &self,
-        (commands, conditions): (&[Command], &[Condition]),
+        commands: &[Command],
+        conditions: &[Condition],
         wanted: bool,
         now: Millis,
         asked: u64,
@@ -186,7 +187,8 @@ impl Shard {
     /// Runs read-only commands by `run`, and counts their lookups. Also returns the keys that they have missed, if `misses` is set.
     fn look(
         &self,
-        (seed, misses): (u64, bool),
+        seed: u64,
+        misses: bool,
         now: Millis,
         run: impl FnOnce(&mut Overlay<'_>) -> Vec<Reply>,
     ) -> (Vec<Reply>, Vec<Bytes>) {
@@ -208,7 +210,7 @@ impl Shard {
         now: Millis,
         asked: u64,
     ) -> ReadOutcome {
-        let scope = match self.ready_for((commands, conditions), versions, now, asked) {
+        let scope = match self.ready_for(commands, conditions, versions, now, asked) {
             Ok(scope) => scope,
             Err(outcome) => return *outcome,
         };
@@ -216,7 +218,7 @@ impl Shard {
             return ReadOutcome::Ready(Seen::Conflict);
         }
         let run = |view: &mut Overlay<'_>| replies::truncated(commands, view, false);
-        let (replies, missed) = self.look((seed, misses), now, run);
+        let (replies, missed) = self.look(seed, misses, now, run);
         let touched = match scope.filter(|_| versions) {
             None => Vec::new(),
             Some(Scope::All) => vec![Condition::Whole {
@@ -276,7 +278,9 @@ impl Shard {
             Condition::Whole { version } => self.head.last_write == *version && !self.keeps_expired(),
             Condition::Held { key, token } => self.token(key) == Some(*token),
             // These are not about keys, and are dealt with elsewhere.
-            Condition::Given(_) | Condition::Time(_) | Condition::RepliesWithin(_) => true,
+            Condition::Given(_) | Condition::Time(_) | Condition::RepliesWithin(_) | Condition::AllowsOom => {
+                true
+            }
             Condition::Absent { .. } => {
                 self.touched(condition.key().cloned().unwrap_or_default()) == *condition
             }

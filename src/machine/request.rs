@@ -135,6 +135,8 @@ pub enum Condition {
     Time(Micros),
     /// The replies to a prepare have at most so many bytes. Otherwise it fails as if they were too large to be sent.
     RepliesWithin(u64),
+    /// Always holds, and lets the commands run although memory is full. They are those of scripts that Redis would run then.
+    AllowsOom,
 }
 
 impl Condition {
@@ -154,7 +156,8 @@ impl Condition {
             Condition::Whole { .. }
             | Condition::Given(_)
             | Condition::Time(_)
-            | Condition::RepliesWithin(_) => None,
+            | Condition::RepliesWithin(_)
+            | Condition::AllowsOom => None,
         }
     }
 

@@ -54,6 +54,10 @@ impl Rules {
     pub const STORED_SETTINGS: Rules = Rules::WHOLE_REPLIES;
     /// [`Body::Recovered`] and [`SlotStep::Repair`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const RECOVERY: Rules = Rules::WHOLE_REPLIES;
+    /// [`Command::Publish`], and coordinators publish the messages of their transactions. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const ORDERED_MESSAGES: Rules = Rules::WHOLE_REPLIES;
+    /// [`Command::Redo`] and [`Condition::AllowsOom`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const REDO: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -118,6 +122,7 @@ impl Request {
             Condition::Given(_) => Rules::MOVING_SLOTS,
             Condition::Time(_) => Rules::SCRIPT_TIME,
             Condition::RepliesWithin(_) => Rules::WHOLE_REPLIES,
+            Condition::AllowsOom => Rules::REDO,
             _ => Rules::FIRST,
         });
         let since = commands.iter().map(|command| since(command, LATER_COMMANDS));
@@ -129,6 +134,11 @@ fn since(command: &Command, later: &[(&str, Rules)]) -> Rules {
     let call = match command.plain() {
         Command::Call(call) | Command::Page(call) => call,
         Command::Stamp { .. } => return Rules::STAMPS,
+        Command::Publish { .. } => return Rules::ORDERED_MESSAGES,
+        Command::Redo(redo) => {
+            let inner = redo.commands.iter().map(|command| since(command, later));
+            return inner.fold(Rules::REDO, Rules::max);
+        }
         _ => return Rules::FIRST,
     };
     let found = later.iter().find(|(name, _)| *name == call.parts().0);

@@ -332,11 +332,6 @@ impl Group {
         self.inner.shared.tracked.notified().await;
     }
 
-    /// Waits until there are keyspace events to publish.
-    pub async fn noticed(&self) {
-        self.inner.shared.noticed.notified().await;
-    }
-
     /// The time that a new log entry would get.
     #[must_use]
     pub fn now(&self) -> Millis {

@@ -59,6 +59,7 @@ pub use members::{Changing, Members, Remainder, Term, delete_replica, remainder}
 pub use occupation::Occupied;
 pub use options::GroupOptions;
 pub use state::figures::Figures;
+pub use state::outbox::Outbox;
 pub use state::pace::Copying;
 pub use state::slow::{Applied, SlowStep, SlowSteps};
 pub use upkeep::{GroupStatus, NOT_FINAL};

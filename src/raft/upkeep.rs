@@ -306,7 +306,7 @@ impl Group {
         let most = most.max(keep_bytes.saturating_mul(KEPT_FOR_FOLLOWERS));
         let number = self.inner.id.number();
         let upto = self.inner.journal.with(number, |log| {
-            purgeable(log, snapshot, keep_bytes, (&have, sending), most)
+            purgeable(log, snapshot, keep_bytes, &have, sending, most)
         });
         if let Some(upto) = upto
             && let Err(e) = self.inner.raft.trigger().purge_log(upto).await
@@ -366,7 +366,8 @@ fn purgeable(
     log: &GroupLog,
     snapshot: u64,
     keep: usize,
-    (have, sending): (&[u64], Option<u64>),
+    have: &[u64],
+    sending: Option<u64>,
     most: usize,
 ) -> Option<u64> {
     let mut kept = 0;
@@ -434,7 +435,7 @@ mod tests {
     #[test]
     fn log_that_a_follower_needs_is_kept_unless_it_is_larger_than_a_snapshot() {
         let log = log_of(100..200, 10);
-        let upto = |have: &[u64], most| purgeable(&log, 179, 100, (have, None), most);
+        let upto = |have: &[u64], most| purgeable(&log, 179, 100, have, None, most);
         assert_eq!(upto(&[], 5000), Some(169));
         assert_eq!(upto(&[199, 190], 5000), Some(169), "they lack nothing of it");
         assert_eq!(upto(&[199, 150], 5000), Some(150));
@@ -446,7 +447,7 @@ mod tests {
     #[test]
     fn log_behind_a_snapshot_that_a_learner_is_sent_is_kept_however_large_it_is() {
         let log = log_of(100..200, 10);
-        let upto = |sending| purgeable(&log, 179, 100, (&[], Some(sending)), 999);
+        let upto = |sending| purgeable(&log, 179, 100, &[], Some(sending), 999);
         assert_eq!(upto(150), Some(150));
         assert_eq!(upto(175), Some(169));
         assert_eq!(upto(99), None);

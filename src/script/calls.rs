@@ -1,5 +1,7 @@
 //! `redis.call` and `redis.pcall`: run a script's commands on its overlay. Commands that scripts may not use are listed here.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use mlua::MultiValue;
 
@@ -7,8 +9,9 @@ use super::convert::{argument, raise};
 use super::{Left, Ran, RunContext};
 use quorate_base::Reply;
 use quorate_base::limits::TXN_BYTES_MAX;
-use quorate_machine::commands::{self, Eval, Flag, Guard, Spec, Where, has_block_option};
+use quorate_machine::commands::{self, Eval, Flag, Guard, Spec, Where, has_block_option, with_keys};
 use quorate_machine::overlay::Overlay;
+use quorate_machine::{ChannelMessage, FunctionFlag};
 
 /// Commands of the gateway that scripts may not use.
 const NOT_FOR_SCRIPTS: &[&str] = &[
@@ -18,7 +21,6 @@ const NOT_FOR_SCRIPTS: &[&str] = &[
     "bgsave",
     "client",
     "cluster",
-    "command",
     "config",
     "debug",
     "discard",
@@ -26,17 +28,12 @@ const NOT_FOR_SCRIPTS: &[&str] = &[
     "failover",
     "function",
     "hello",
-    "info",
-    "lastsave",
     "latency",
-    "lolwut",
-    "memory",
     "module",
     "monitor",
     "multi",
     "psubscribe",
     "psync",
-    "pubsub",
     "punsubscribe",
     "quit",
     "quorate",
@@ -49,7 +46,6 @@ const NOT_FOR_SCRIPTS: &[&str] = &[
     "sentinel",
     "shutdown",
     "slaveof",
-    "slowlog",
     "ssubscribe",
     "subscribe",
     "sunsubscribe",
@@ -62,15 +58,28 @@ const NOT_FOR_SCRIPTS: &[&str] = &[
     "watch",
 ];
 /// Commands of the gateway that scripts may use. [`Calls::own`] executes them.
-const FOR_SCRIPTS: &[&str] = &["echo", "ping", "publish", "select", "time"];
+const FOR_SCRIPTS: &[&str] = &["echo", "ping", "publish", "select", "spublish", "time"];
+/// Commands about the server that scripts may use. [`Outside::ask_server`](super::Outside::ask_server) answers them.
+const ABOUT_SERVER: &[&str] = &[
+    "command", "info", "lastsave", "lolwut", "memory", "pubsub", "slowlog",
+];
 
 const WRITES_TOO_MUCH: &str = "a script may write and publish 75497472 bytes at the most";
 const _: () = assert!(TXN_BYTES_MAX == 75_497_472);
 
 /// True if a command has this name, whether scripts may use it or not.
 pub(crate) fn knows(name: &[u8]) -> bool {
-    let mut own = NOT_FOR_SCRIPTS.iter().chain(FOR_SCRIPTS);
+    let mut own = NOT_FOR_SCRIPTS.iter().chain(FOR_SCRIPTS).chain(ABOUT_SERVER);
     commands::find(name).is_some() || own.any(|own| own.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// Which writes of a script Redis refuses when memory is full.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WhenFull {
+    /// Only the first one, so that a script never stops halfway. This holds for scripts without a shebang line.
+    FirstWrite,
+    AllWrites,
+    None,
 }
 
 /// The state of one run of a script that its commands share.
@@ -82,8 +91,7 @@ pub(crate) struct Calls<'a, 'b> {
     pub resp3: bool,
     /// Set when the script can't go on. The interpreter ends it soon, and its result doesn't count.
     pub left: Option<Left>,
-    /// Messages to publish when the script's writes are committed.
-    pub messages: Vec<(Bytes, Bytes)>,
+    when_full: WhenFull,
     /// Bytes of all writes and messages so far. The interpreter's memory limit doesn't cover them.
     written: usize,
     /// The selected database.
@@ -94,12 +102,24 @@ pub(crate) struct Calls<'a, 'b> {
 }
 
 impl<'a, 'b> Calls<'a, 'b> {
+    /// `flags` are those of the function, or of the script's shebang line if it has one.
+    ///
+    /// # Errors
+    /// It was called by a command such as `EVAL_RO`, and its flags lack `no-writes`.
     pub(crate) fn new(
         view: &'a mut Overlay<'b>,
         around: &'a RunContext<'a>,
-        (read_only, eval): (bool, &Eval),
-    ) -> Calls<'a, 'b> {
-        Calls {
+        eval: &Eval,
+        flags: Option<&BTreeSet<FunctionFlag>>,
+    ) -> Result<Calls<'a, 'b>, Reply> {
+        let has = |flag| flags.map(|flags| flags.contains(&flag));
+        let read_only = has(FunctionFlag::NoWrites).unwrap_or(eval.read_only);
+        if eval.read_only && !read_only {
+            return Err(Reply::err(
+                "ERR Can not execute a script with write flag using *_ro command.",
+            ));
+        }
+        Ok(Calls {
             view,
             around,
             read_only,
@@ -111,9 +131,13 @@ impl<'a, 'b> Calls<'a, 'b> {
             },
             no_database: false,
             guard: eval.guard.clone(),
-            messages: Vec::new(),
+            when_full: match has(FunctionFlag::AllowOom) {
+                None => WhenFull::FirstWrite,
+                Some(false) => WhenFull::AllWrites,
+                Some(true) => WhenFull::None,
+            },
             written: 0,
-        }
+        })
     }
 
     /// Runs a command. Errors are returned as a [`Reply::Error`].
@@ -137,7 +161,14 @@ impl<'a, 'b> Calls<'a, 'b> {
                 "ERR Please specify at least one argument for this redis lib call",
             ));
         };
-        let Some(spec) = commands::find(name) else {
+        let is_usage = name.eq_ignore_ascii_case(b"memory")
+            && args.first().is_some_and(|sub| sub.eq_ignore_ascii_case(b"usage"));
+        let (spec, args) = if is_usage {
+            (commands::find(b"memory|usage"), &args[1..])
+        } else {
+            (commands::find(name), args)
+        };
+        let Some(spec) = spec else {
             return self.own(request);
         };
         if self.no_database {
@@ -163,14 +194,41 @@ impl<'a, 'b> Calls<'a, 'b> {
                 "ERR {name} command is not allowed with BLOCK option from scripts"
             )));
         }
+        if spec.name == "object" && commands::asks_for_access(args) {
+            return self.access(spec, args);
+        }
+        self.perform(spec, args)
+    }
+
+    fn perform(&mut self, spec: &'static Spec, args: &[Bytes]) -> Result<Reply, Reply> {
         let command = commands::parse_plain_in(spec, args, self.at)?;
         if command.is_write() {
             self.count(command.weight())?;
+            let is_refused = self.when_full != WhenFull::None && command.grows();
+            self.around.needs_memory.update(|needs| needs || is_refused);
+            if self.when_full == WhenFull::FirstWrite {
+                self.when_full = WhenFull::None;
+            }
         }
-        match super::run_command(&command, self.view, self.around) {
-            Ran::Replied(reply, _) => Ok(reply),
+        match super::perform(&command, self.view, self.around) {
+            Ran::Replied(reply) => Ok(reply),
             Ran::Left(why) => Err(self.leave(why)),
         }
+    }
+
+    /// `OBJECT IDLETIME` and `OBJECT FREQ`. Only the key's replicas know when it was used.
+    fn access(&mut self, spec: &'static Spec, args: &[Bytes]) -> Result<Reply, Reply> {
+        let encoding = self.perform(spec, &["encoding".into(), args[1].clone()])?;
+        if encoding == Reply::Nil {
+            return Ok(encoding);
+        }
+        let args = with_keys(spec, args, self.at.database);
+        let is_written = self.view.writes.keys.contains_key(&args[1]);
+        let request = [&[spec.name.into()], &args[..]].concat();
+        Ok(match self.around.outside.ask_server(request) {
+            Reply::Int(_) if is_written && args[0].eq_ignore_ascii_case(b"idletime") => Reply::Int(0),
+            reply => reply,
+        })
     }
 
     /// Decides which commands the script may call. `None`: all that scripts can.
@@ -214,18 +272,20 @@ impl<'a, 'b> Calls<'a, 'b> {
     /// Runs a command of the gateway: one that doesn't access keys.
     fn own(&mut self, request: &[Bytes]) -> Result<Reply, Reply> {
         let (name, args) = (request[0].to_ascii_lowercase(), &request[1..]);
-        if FOR_SCRIPTS.iter().any(|own| own.as_bytes() == name) {
+        let is_among = |names: &[&str]| names.iter().any(|own| own.as_bytes() == name);
+        if is_among(FOR_SCRIPTS) || is_among(ABOUT_SERVER) {
             self.permit(request)?;
         }
         match (name.as_slice(), args) {
             (b"ping", []) => Ok(Reply::Simple("PONG".into())),
             (b"ping" | b"echo", [message]) => Ok(Reply::Bulk(message.clone())),
-            (b"publish", _) if self.read_only => Err(read_only()),
-            // The message is sent after the commit. Those who subscribe now will get it, as far as anybody can know.
-            (b"publish", [channel, message]) => {
-                self.count(channel.len() + message.len() + 64)?;
-                self.messages.push((channel.clone(), message.clone()));
-                let reached = self.around.outside.subscribers(channel);
+            (b"publish" | b"spublish", _) if self.read_only => Err(read_only()),
+            // The message is sent with the commit. Those who subscribe now will get it, as far as anybody can know.
+            (b"publish" | b"spublish", [channel, text]) => {
+                let message = ChannelMessage::of_command(&name, channel, text);
+                self.count(message.weight())?;
+                let reached = self.around.outside.subscribers(&message);
+                self.view.publish(message);
                 Ok(Reply::Int(i64::try_from(reached).unwrap_or(i64::MAX)))
             }
             (b"time", []) => Ok(Reply::precise_time(self.around.outside.time())),
@@ -235,8 +295,16 @@ impl<'a, 'b> Calls<'a, 'b> {
                 self.no_database = false;
                 Ok(Reply::ok())
             }
-            (b"ping" | b"echo" | b"time" | b"select" | b"publish", _) => Err(wrong_arity()),
-            (name, _) if NOT_FOR_SCRIPTS.iter().any(|other| other.as_bytes() == name) => Err(not_allowed()),
+            _ if is_among(FOR_SCRIPTS) => Err(wrong_arity()),
+            _ if is_among(ABOUT_SERVER) => {
+                let request = [&[name.clone().into()], args].concat();
+                match self.around.outside.ask_server(request) {
+                    Reply::Error(why) if why.starts_with("ERR unknown subcommand") => Err(unknown_command()),
+                    Reply::Error(why) if why.starts_with("ERR wrong number") => Err(wrong_arity()),
+                    reply => Ok(reply),
+                }
+            }
+            _ if is_among(NOT_FOR_SCRIPTS) => Err(not_allowed()),
             _ => Err(unknown_command()),
         }
     }

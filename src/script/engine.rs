@@ -18,7 +18,6 @@ use super::random::{self, Random};
 use super::{Budget, Left, Ran, RunContext, bits, json, pack, patterns, shebang, structs};
 use quorate_base::Reply;
 use quorate_base::limits::SCRIPTS_COMPILED_MAX;
-use quorate_machine::FunctionFlag;
 use quorate_machine::commands::Eval;
 use quorate_machine::overlay::Overlay;
 
@@ -387,30 +386,12 @@ fn uncompiled(why: impl std::fmt::Display) -> Reply {
 
 const SCRIPT: &str = "user_script";
 
-/// Returns whether a run must not write. `declared`: the script or function has the flag `no-writes`; `called_so`: it was called with
-/// `EVAL_RO`, `EVALSHA_RO` or `FCALL_RO`.
-///
-/// # Errors
-/// It was called with such a command but lacks the flag.
-pub(crate) fn only_reads(declared: bool, called_so: bool) -> Result<bool, Reply> {
-    if called_so && !declared {
-        return Err(Reply::err(
-            "ERR Can not execute a script with write flag using *_ro command.",
-        ));
-    }
-    Ok(declared)
-}
-
 /// Runs the script of an `EVAL` or `EVALSHA`; see [`run`](super::run).
 pub(crate) fn run_script(eval: &Eval, view: &mut Overlay<'_>, around: &RunContext<'_>) -> Result<Ran, Reply> {
     let body = eval.body.clone().unwrap_or_default();
-    let read_only = match shebang::flags(&body)? {
-        None => eval.read_only,
-        Some(flags) => only_reads(flags.contains(&FunctionFlag::NoWrites), eval.read_only)?,
-    };
+    let calls = RefCell::new(Calls::new(view, around, eval, shebang::flags(&body)?.as_ref())?);
     let engine = Engine::for_run(around.budget.is_brief())?;
     let function = engine.cached(&eval.sha, 0, &body, SCRIPT).map_err(uncompiled)?;
-    let calls = RefCell::new(Calls::new(view, around, (read_only, eval)));
     let place = ScriptName {
         name: &eval.sha,
         source: SCRIPT,
@@ -445,7 +426,7 @@ impl Engine {
             return Ran::Left(left);
         }
         let raised = match result {
-            Ok(Ok(reply)) => return Ran::Replied(reply, calls.messages),
+            Ok(Ok(reply)) => return Ran::Replied(reply),
             Ok(Err(raised)) => raised,
             Err(error) => text_of(&error),
         };
@@ -453,7 +434,7 @@ impl Engine {
             calls.undo("a script has needed more memory than it may have");
         }
         let line = self.line.get().or(place.only_line.then_some(1));
-        let failed = Ran::Replied(failure(&raised, place, line), calls.messages);
+        let failed = Ran::Replied(failure(&raised, place, line));
         calls.left.map_or(failed, Ran::Left)
     }
 }

@@ -39,7 +39,7 @@ pub use shebang::library_name;
 use quorate_base::{Micros, Reply};
 use quorate_machine::commands::{Eval, choose_random_key};
 use quorate_machine::overlay::Overlay;
-use quorate_machine::{Command, Effects, Held, Libraries, Touches};
+use quorate_machine::{ChannelMessage, Command, Effects, Held, Libraries, Touches};
 
 /// The name of a script: its SHA-1 in hex.
 #[must_use]
@@ -60,8 +60,11 @@ pub trait Outside {
     /// The reply to `TIME`. It stays the same while a script runs.
     fn time(&self) -> Micros;
 
-    /// How many subscribers a message on this channel would reach.
-    fn subscribers(&self, channel: &Bytes) -> u64;
+    /// How many subscribers a message would reach.
+    fn subscribers(&self, message: &ChannelMessage) -> u64;
+
+    /// The reply to a command about the server, such as `INFO`. `request` begins with its name in lower case.
+    fn ask_server(&self, request: Vec<Bytes>) -> Reply;
 }
 
 /// The context that all scripts of one transaction share.
@@ -81,6 +84,8 @@ pub struct RunContext<'a> {
     pub random: Cell<Random>,
     /// What the commands have done.
     pub effects: RefCell<Effects>,
+    /// Whether Redis would refuse the transaction if memory were full.
+    pub needs_memory: Cell<bool>,
 }
 
 impl RunContext<'_> {
@@ -117,8 +122,7 @@ impl RunContext<'_> {
 /// The result of a run.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Ran {
-    /// The reply, and the messages to publish once the writes are committed: (channel, message).
-    Replied(Reply, Vec<(Bytes, Bytes)>),
+    Replied(Reply),
     /// The script can't go on in this run, whose writes must be discarded.
     Left(Left),
 }
@@ -143,12 +147,17 @@ pub fn run(eval: &Eval, view: &mut Overlay<'_>, around: &RunContext<'_>) -> Ran 
         Some(name) => library::call(name, eval, view, around),
         None => engine::run_script(eval, view, around),
     };
-    ran.unwrap_or_else(|refused| Ran::Replied(refused, Vec::new()))
+    ran.unwrap_or_else(Ran::Replied)
 }
 
-/// Runs a command other than `EVAL` and its variants, as a script would.
+/// Runs a command of a transaction other than `EVAL` and its variants.
 #[must_use]
 pub fn run_command(command: &Command, view: &mut Overlay<'_>, around: &RunContext<'_>) -> Ran {
+    around.needs_memory.update(|needs| needs || command.grows());
+    perform(command, view, around)
+}
+
+fn perform(command: &Command, view: &mut Overlay<'_>, around: &RunContext<'_>) -> Ran {
     around.budget.spend(budget::COMMAND);
     if around.budget.is_brief() && around.budget.is_spent() {
         return Ran::Left(Left::Slow);
@@ -157,10 +166,10 @@ pub fn run_command(command: &Command, view: &mut Overlay<'_>, around: &RunContex
         return Ran::Left(left);
     }
     let reply = command.run(view);
-    around.effects.borrow_mut().note(command, &reply);
+    around.effects.borrow_mut().note(command, &reply, view);
     let reply = match command.plain() {
         Command::RandomKey => choose_random_key(vec![reply]),
         _ => reply,
     };
-    Ran::Replied(reply, Vec::new())
+    Ran::Replied(reply)
 }

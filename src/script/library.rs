@@ -11,7 +11,7 @@ use mlua::{MultiValue, Table, Value};
 
 use super::calls::Calls;
 use super::convert::{ScriptName, argument, raise, text_of};
-use super::engine::{Bound, Ended, Engine, only_reads};
+use super::engine::{Bound, Ended, Engine};
 use super::{Budget, Ran, RunContext, shebang};
 use quorate_base::Reply;
 use quorate_base::limits::FUNCTIONS_BYTES_MAX;
@@ -77,13 +77,12 @@ pub(crate) fn call(
     if let Some(why) = eval.refuse {
         return Err(Reply::err(why));
     }
-    let read_only = only_reads(function.flags.contains(&FunctionFlag::NoWrites), eval.read_only)?;
+    let calls = RefCell::new(Calls::new(view, around, eval, Some(&function.flags))?);
     let engine = Engine::of_this_thread()?;
     // Can't collide with a script's SHA-1, which contains no space.
     let (cache_key, version) = (format!("library {}", library.name), around.libraries.version());
     let chunk = engine.cached(&cache_key, version, &library.code, SOURCE);
     let chunk = chunk.map_err(|why| Reply::err(format!("ERR Error compiling function: {why}")))?;
-    let calls = RefCell::new(Calls::new(view, around, (read_only, eval)));
     let place = ScriptName {
         name: &function.name,
         source: SOURCE,

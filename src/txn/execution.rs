@@ -44,6 +44,18 @@ impl Outcome {
 }
 
 impl Execution {
+    /// Whether the request needs no log entry. One that records replies under a number does, even if it writes nothing: otherwise an earlier
+    /// copy could write later.
+    #[must_use]
+    pub fn only_reads(&self) -> bool {
+        let records =
+            |command: &Command| self.id.is_some() && matches!(command, Command::RecordedReplies { .. });
+        !self
+            .commands
+            .iter()
+            .any(|command| command.is_write() || records(command))
+    }
+
     /// True if the outcome is recorded by the coordinator that the client's number selects, even if only one
     /// shard takes part. A retry of a single command finds its record on the same shard again. But a retried
     /// script or `EXEC` may touch other keys, so only its number leads to the record.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::scratch::Ran;
 use quorate_base::{Mutant, Reply, mutant};
 use quorate_machine::commands::SplitCommand;
-use quorate_machine::{Command, Condition, Notice, Touches};
+use quorate_machine::{Command, Condition, Touches};
 
 /// The result of running such a transaction once.
 #[derive(Debug)]
@@ -24,8 +24,6 @@ pub struct Optimistic {
     pub commands: Vec<Command>,
     /// For a strict transaction: index and reply of the command that failed. Nothing is to be committed then.
     pub failed: Option<(usize, Reply)>,
-    /// Keyspace events to publish after the commit.
-    pub notices: Vec<Notice>,
 }
 
 impl Optimistic {
@@ -67,20 +65,18 @@ impl Optimistic {
         Ok(Optimistic {
             commands: std::iter::once(recall).chain(moves).collect(),
             failed,
-            notices: Vec::new(),
         })
     }
 
     /// The transaction that commits what `ran` has done. Its replies are recorded with `key`.
     #[must_use]
-    pub fn recorded(key: Bytes, ran: Ran, (commands, notices): (Vec<Command>, Vec<Notice>)) -> Optimistic {
+    pub fn recorded(key: Bytes, ran: Ran, commands: Vec<Command>) -> Optimistic {
         let Ran { replies, failed } = ran;
         Optimistic {
             commands: std::iter::once(Command::RecordedReplies { key, replies })
                 .chain(commands)
                 .collect(),
             failed,
-            notices,
         }
     }
 

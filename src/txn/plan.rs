@@ -105,9 +105,10 @@ impl Plan {
                 plan.add_condition(shard, condition.clone());
             }
         }
-        if let Some(time) = conditions.iter().find(|one| matches!(one, Condition::Time(_))) {
+        let is_for_all = |one: &&Condition| matches!(one, Condition::Time(_) | Condition::AllowsOom);
+        for condition in conditions.iter().filter(is_for_all) {
             for work in plan.work.values_mut() {
-                work.conditions.push(time.clone());
+                work.conditions.push(condition.clone());
             }
         }
         Some(plan)

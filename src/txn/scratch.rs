@@ -13,7 +13,7 @@ use super::Optimistic;
 use quorate_base::{Millis, Mutant, Reply, mutant};
 use quorate_machine::keyspace::{Keyspace, Object};
 use quorate_machine::overlay::Overlay;
-use quorate_machine::{Command, Effects, Held, Notice, Rules};
+use quorate_machine::{Command, Effects, Held, Publication, Rules};
 
 /// The result of one transaction.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub struct Scratch {
     /// Whether to collect keyspace events.
     records: bool,
     effects: Effects,
-    notices: Vec<Notice>,
+    published: Vec<Publication>,
 }
 
 impl Scratch {
@@ -47,7 +47,7 @@ impl Scratch {
             now,
             records,
             effects: Effects::default(),
-            notices: Vec::new(),
+            published: Vec::new(),
         }
     }
 
@@ -77,7 +77,7 @@ impl Scratch {
         let replies: Vec<Reply> = commands.iter().map(run).collect::<Option<_>>()?;
         let failed = Optimistic::rolls_back(strict, &replies);
         if failed.is_none() {
-            self.notices.extend(view.take_notices());
+            self.published.extend(view.take_published());
             let writes = std::mem::take(&mut view.writes);
             self.effects.extend(effects.take(), &writes);
             if !mutant::is(Mutant::BatchForgetsWrites) {
@@ -93,13 +93,13 @@ impl Scratch {
         !self.effects.is_empty()
     }
 
-    /// The commands to commit, and the keyspace events to publish afterwards. The shards publish the others.
+    /// The commands to commit, and the events and messages that go with them.
     #[must_use]
-    pub fn commit(&mut self) -> (Vec<Command>, Vec<Notice>) {
-        let (commands, repeated) = std::mem::take(&mut self.effects).commit(&self.keyspace);
-        let mut notices = std::mem::take(&mut self.notices);
-        notices.retain(|notice| repeated.binary_search(&notice.key).is_err());
-        (commands, notices)
+    pub fn commit(&mut self) -> (Vec<Command>, Vec<Publication>) {
+        let (commands, repeated) = std::mem::take(&mut self.effects).commit(&self.keyspace, self.now);
+        let mut published = std::mem::take(&mut self.published);
+        published.retain(|one| !matches!(one, Publication::Event(notice) if repeated.contains(&notice.key)));
+        (commands, published)
     }
 
     /// The values after all transactions.
@@ -128,7 +128,7 @@ mod tests {
         let effects = RefCell::default();
         scratch.run((&commands, strict), 1, &effects, |command, view| {
             let reply = command.run(view);
-            effects.borrow_mut().note(command, &reply);
+            effects.borrow_mut().note(command, &reply, view);
             (*command != parsed("GET stop")).then_some(reply)
         })
     }

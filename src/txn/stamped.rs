@@ -45,7 +45,8 @@ impl Used {
     /// `touched` and `commands` are those of the batch's commit, and `values` those after its run.
     #[must_use]
     pub fn new(
-        (touched, commands): (&[Condition], &[Command]),
+        touched: &[Condition],
+        commands: &[Command],
         values: &Keyspace,
         shard_of: impl Fn(&[u8]) -> u16,
     ) -> Used {

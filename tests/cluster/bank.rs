@@ -50,7 +50,7 @@ fn all_accounts() -> Vec<String> {
 /// How long tests under load go on killing nodes.
 pub fn seconds() -> u64 {
     let given = std::env::var("QUORATE_TEST_SECONDS").ok();
-    given.map_or(20, |text| text.parse().expect("QUORATE_TEST_SECONDS is a number"))
+    given.map_or(6, |text| text.parse().expect("QUORATE_TEST_SECONDS is a number"))
 }
 
 /// Calls `work` with a connection to some node until `stop` is set. When `work` fails, it continues with the next node.

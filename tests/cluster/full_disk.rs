@@ -300,6 +300,7 @@ fn full_disks_refuse_writes_but_end_no_node_and_lose_no_data() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn clients_can_delete_keys_after_the_data_has_filled_the_disks() {
     if may_mount("full_disk::clients_can_delete_keys_after_the_data_has_filled_the_disks") {
         fill_and_delete(true);

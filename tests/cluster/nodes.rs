@@ -108,6 +108,7 @@ impl Nodes {
     /// Writes the config file and starts no node. `edit` changes the shipped config's text.
     pub fn prepare(edit: impl Fn(String) -> String) -> Nodes {
         let turn = Turn::take();
+        crate::deadline::arm();
         let mut nodes = Nodes::prepare_another(edit);
         nodes.turn = Some(turn);
         nodes

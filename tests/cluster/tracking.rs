@@ -460,6 +460,7 @@ fn clients_of_an_isolated_node_are_told_to_drop_all_copies() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn clients_of_a_node_without_replicas_get_invalidations_while_nodes_are_killed() {
     let mut cluster = cluster(5, 10);
     let (hits, flushes) = keep_copies(&mut cluster, 4, 3, |cluster, go_on| {

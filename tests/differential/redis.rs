@@ -37,6 +37,7 @@ impl Server {
 
     /// As [`Server::start`], with the data in an RDB file.
     pub fn start_with(data: Option<&Path>) -> Option<Server> {
+        crate::deadline::arm();
         let version = Command::new("redis-server").arg("--version").output();
         if !version.is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains("v=7.0.")) {
             crate::skip::skip("there is no redis-server 7.0 on the PATH");

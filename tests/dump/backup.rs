@@ -22,6 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const LIBRARY: &str = "#!lua name=l\nredis.register_function('answer', function() return 42 end)";
 
 pub fn quorate(args: &[&str], folder: &Path, node: Option<SocketAddr>) -> Output {
+    crate::deadline::arm();
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(args).arg(folder);
     if let Some(node) = node {

@@ -107,16 +107,22 @@ impl Client {
         stream.write_all(&out).await?;
         let mut replies = Vec::new();
         while replies.len() < commands.len() {
-            match decode_bytes_mut(&mut self.buffer).map_err(std::io::Error::other)? {
-                Some((reply, _, _)) => replies.push(reply),
-                None => {
-                    if stream.read_buf(&mut self.buffer).await? == 0 {
-                        return Err(std::io::ErrorKind::UnexpectedEof.into());
-                    }
-                }
-            }
+            replies.push(self.receive().await?);
         }
         Ok(replies)
+    }
+
+    /// Waits for the next reply or message.
+    pub async fn receive(&mut self) -> std::io::Result<Frame> {
+        let stream = self.stream.as_mut().ok_or(std::io::ErrorKind::NotConnected)?;
+        loop {
+            if let Some((reply, _, _)) = decode_bytes_mut(&mut self.buffer).map_err(std::io::Error::other)? {
+                return Ok(reply);
+            }
+            if stream.read_buf(&mut self.buffer).await? == 0 {
+                return Err(std::io::ErrorKind::UnexpectedEof.into());
+            }
+        }
     }
 }
 

@@ -8,7 +8,6 @@ use quorate::base::mutant::{Hunt, Mutant};
 use crate::{OF_EMPTIED, OF_MEMBERS, OF_SCRIPTS, OF_SHARDS, USUAL};
 
 /// How many seeds may be tried for each fault; `QUORATE_MUTATION_SEEDS` overrides it.
-#[cfg(feature = "mutants")]
 const SEEDS: &str = "1000";
 /// How much of the failure's message the table shows.
 const SEEN_CHARS: usize = 70;
@@ -21,6 +20,7 @@ fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
         Hunt::Moves => &OF_SHARDS,
         Hunt::Homes => &OF_SCRIPTS,
         Hunt::Pipelines => &crate::OF_PIPELINES,
+        Hunt::Messages => &crate::OF_MESSAGES,
         _ => &USUAL,
     };
     let output = Command::new(std::env::current_exe().expect("this test"))
@@ -55,8 +55,8 @@ fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
     }
 }
 
-#[cfg(feature = "mutants")]
 #[test]
+#[ignore = "takes minutes: .ci/run and tests/long run it"]
 fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     let seeds = std::env::var("QUORATE_MUTATION_SEEDS").unwrap_or_else(|_| SEEDS.into());
     let of_nodes = Mutant::ALL.iter().filter(|mutant| {
@@ -69,6 +69,7 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
                 | Hunt::Homes
                 | Hunt::Emptied
                 | Hunt::Pipelines
+                | Hunt::Messages
         )
     });
     let mut missed = Vec::new();
@@ -109,4 +110,21 @@ fn the_simulation_finds_a_script_whose_time_goes_back() {
     let found = hunt(Mutant::ScriptTimeUnseen, "4");
     let is_by_time = |(_, seen): &(u64, String)| seen.starts_with("a script's time");
     assert!(found.as_ref().is_some_and(is_by_time), "{found:?}");
+}
+
+#[test]
+fn the_simulation_finds_messages_that_are_late_or_lost() {
+    for (mutant, failure) in [
+        (Mutant::AnswersOvertakeMessages, "a message is out of order"),
+        (Mutant::UnlockedBeforeMessages, "a message is out of order"),
+        (Mutant::SubscriptionUnannounced, "a message is lost"),
+    ] {
+        let found = hunt(mutant, "12");
+        println!("{}: {found:?}", mutant.name());
+        assert!(
+            found.is_some_and(|(_, seen)| seen.starts_with(failure)),
+            "{}",
+            mutant.name()
+        );
+    }
 }

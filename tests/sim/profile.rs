@@ -47,6 +47,8 @@ pub enum Scenario {
     Crowding,
     /// Clients send only pipelines, while nodes reach some shards late or not at all (`pipelines.rs`).
     Pipelining,
+    /// Scripts publish messages, while links are held up (`messages.rs`).
+    Publishing,
     /// A leader is replaced while it still has a lease (`usurp.rs`).
     Usurped,
     /// A node loses power before its vote or its entries are on disk (`amnesia.rs`).
@@ -114,6 +116,7 @@ impl Profile {
             Scenario::RandomFaults
             | Scenario::Crowding
             | Scenario::Pipelining
+            | Scenario::Publishing
             | Scenario::Moving
             | Scenario::Strayed
             | Scenario::Learning
@@ -169,6 +172,15 @@ impl Profile {
             snapshot_log_bytes: 64 << 10,
             scenario: Scenario::Crowding,
             ..drawn
+        }
+    }
+
+    /// Draws a run in which scripts publish messages.
+    pub fn draw_messages(seed: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            clients: 7,
+            scenario: Scenario::Publishing,
+            ..Profile::draw_scripts(seed, rng)
         }
     }
 

@@ -137,12 +137,12 @@ impl World<'_> {
             let (history, stop) = (Rc::clone(&self.history), Rc::clone(&self.stop));
             let nodes = (0..self.hosts.len()).map(client_address).collect();
             let worker = Worker::new(id, self.rng.random(), nodes, history, stop);
-            let crowds = self.profile.scenario == Scenario::Crowding;
+            let scenario = self.profile.scenario;
             self.sim.client(format!("client-{id}"), async move {
-                if crowds {
-                    worker.crowd().await;
-                } else {
-                    worker.run().await;
+                match scenario {
+                    Scenario::Crowding => worker.crowd().await,
+                    Scenario::Publishing => worker.publish_or_listen().await,
+                    _ => worker.run().await,
                 }
                 Ok(())
             });
@@ -169,6 +169,7 @@ impl World<'_> {
             Scenario::RandomFaults => self.strike_for(Duration::from_millis(self.profile.fault_ms)),
             Scenario::Crowding => self.have_clients_crowd(),
             Scenario::Pipelining => self.have_clients_pipeline(),
+            Scenario::Publishing => self.have_clients_publish(),
             Scenario::Usurped => self.usurp_a_leader(),
             Scenario::Amnesia if self.rng.random_bool(0.5) => self.have_entries_forgotten(),
             Scenario::Amnesia => self.have_a_vote_forgotten(),

@@ -191,7 +191,7 @@ impl Op {
             let effects = RefCell::default();
             let ran = scratch.run((commands, self.strict), seed, &effects, |command, view| {
                 let reply = command.run(view);
-                effects.borrow_mut().note(command, &reply);
+                effects.borrow_mut().note(command, &reply, view);
                 Some(reply)
             });
             let ran = ran.expect("no command gives up");
@@ -199,7 +199,7 @@ impl Op {
             all.failed = ran.failed;
         }
         let record = self.seen.keys().next().expect("it has read something").clone();
-        Optimistic::recorded(record, all, scratch.commit())
+        Optimistic::recorded(record, all, scratch.commit().0)
     }
 
     /// Combines the shards' replies into one reply for each command.

@@ -121,7 +121,7 @@ async fn restore(
             .unwrap_or(Ok(()))
     };
     let before = memories(nodes, &addresses).await;
-    let code = carry_out((&options.nodes, nodes), how, async |job: &import::Job<'_>| {
+    let code = carry_out(&options.nodes, nodes, how, async |job: &import::Job<'_>| {
         import::from_backup(&name, &files, job, prepare).await
     });
     let code = Box::pin(code).await;

@@ -75,7 +75,7 @@ pub async fn take(
     let text = text(client.command(&["QUORATE", "BACKUP", "BEGIN"], false).await)?;
     let begun: Begun = serde_json::from_str(&text).map_err(|e| format!("unexpected answer: {e}"))?;
     let places = places(nodes, &addresses).await;
-    let fetched = fetch(&begun.shards, nodes, (addresses.as_slice(), &places), folder, bar).await;
+    let fetched = fetch(&begun.shards, nodes, addresses.as_slice(), &places, folder, bar).await;
     let names = begun.shards.iter().map(|copied| copied.copy.as_str());
     let end: Vec<&str> = ["QUORATE", "BACKUP", "END"].into_iter().chain(names).collect();
     // Without it, the nodes free the copies after some minutes.
@@ -162,7 +162,8 @@ async fn places(nodes: &Nodes, addresses: &[String]) -> BTreeMap<u64, String> {
 async fn fetch(
     shards: &[Copied],
     nodes: &Nodes,
-    (addresses, places): (&[String], &BTreeMap<u64, String>),
+    addresses: &[String],
+    places: &BTreeMap<u64, String>,
     folder: &Path,
     bar: &ProgressBar,
 ) -> Result<Vec<FileFacts>, String> {

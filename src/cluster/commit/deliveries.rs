@@ -12,10 +12,12 @@ use tokio::time::Instant;
 
 use super::driver::{Driver, Report, TICK};
 use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::Source;
 use crate::rpc::router::Router;
 use quorate_base::{AttemptId, GroupId, Millis, TxnId};
 use quorate_host::elsewhere;
-use quorate_machine::{Body, Decide, Finish, Prepare, Refusal, Request, Response, Stage};
+use quorate_machine::{Body, ChannelMessage, Decide, Finish, Prepare, Refusal, Request, Response, Stage};
+use quorate_txn::Effect;
 
 /// Timeout of one try. Most deliveries are then tried again.
 const DELIVERY: Duration = Duration::from_secs(5);
@@ -46,7 +48,7 @@ impl Delivery {
         self,
         group: GroupId,
         request: Request,
-        heard: impl FnOnce(Delivery, Option<Response>) + Send + 'static,
+        heard: impl FnOnce(Delivery, Option<PeerReply>) + Send + 'static,
     ) {
         let router = self.router.clone();
         router.propose_here(group, request, |answer| heard(self, answer));
@@ -55,10 +57,11 @@ impl Delivery {
     async fn prepare(self, shard: GroupId, prepare: Box<Prepare>, deadline: Instant) {
         let attempt = prepare.attempt;
         let ask = PeerRequest::Propose(Request::anonymous(Body::Prepare(prepare)));
-        let report = match self.router.ask(shard, &ask, deadline).await {
-            Ok(PeerReply::Response(Response::Vote(vote))) => Report::Vote(attempt, shard, vote),
+        let reply = self.router.ask(shard, &ask, deadline).await;
+        let report = match reply.ok().and_then(PeerReply::into_vote) {
+            Some((vote, messages)) => Report::Vote(attempt, shard, vote, messages),
             // It may have prepared the attempt, or may still do so.
-            _ => Report::Unreachable(attempt),
+            None => Report::Unreachable(attempt),
         };
         self.report(report).await;
     }
@@ -121,12 +124,26 @@ impl Driver {
     pub(super) fn deliver_prepare(&self, shard: GroupId, prepare: Box<Prepare>) {
         let (attempt, deadline) = (prepare.attempt, self.deadline(prepare.deadline));
         let request = Request::anonymous(Body::Prepare(prepare.clone()));
-        self.delivery()
-            .begin(shard, request, move |delivery, answer| match answer {
-                Some(Response::Vote(vote)) => delivery.report_now(Report::Vote(attempt, shard, vote)),
+        self.delivery().begin(shard, request, move |delivery, answer| {
+            match answer.and_then(PeerReply::into_vote) {
+                Some((vote, messages)) => delivery.report_now(Report::Vote(attempt, shard, vote, messages)),
                 _ if prepare.is_long() => spawn(elsewhere(delivery.prepare(shard, prepare, deadline))),
                 _ => spawn(delivery.prepare(shard, prepare, deadline)),
-            });
+            }
+        });
+    }
+
+    /// Publishes the messages of committed attempts. The driver then gets `effects` back.
+    pub(super) fn deliver_messages(&self, due: Vec<(AttemptId, Vec<ChannelMessage>)>, effects: Vec<Effect>) {
+        let (delivery, pubsub) = (self.delivery(), self.pubsub.clone());
+        quorate_host::spawn(async move {
+            for (attempt, messages) in due {
+                pubsub
+                    .deliver(messages, Source::Commit(attempt), &delivery.router)
+                    .await;
+            }
+            delivery.report(Report::Published(effects)).await;
+        });
     }
 
     pub(super) fn deliver_stage(&self, stage: Box<Stage>, below: u64) {
@@ -156,9 +173,12 @@ impl Driver {
             let ask = PeerRequest::Propose(Request::anonymous(Body::Inquire { attempt, deadline }));
             // Only this participant knows the answer, so this never gives up.
             loop {
-                match router.ask(shard, &ask, Instant::now() + DELIVERY).await {
-                    Ok(PeerReply::Response(Response::Vote(vote))) => {
-                        let _ = reports.send((term, Report::Inquired(attempt, shard, vote))).await;
+                let reply = router.ask(shard, &ask, Instant::now() + DELIVERY).await;
+                match reply.map(PeerReply::into_vote) {
+                    Ok(Some((vote, messages))) => {
+                        let _ = reports
+                            .send((term, Report::Inquired(attempt, shard, vote, messages)))
+                            .await;
                         return;
                     }
                     other => {
@@ -185,7 +205,11 @@ impl Driver {
         request.below = below;
         let (group, again) = (self.group.id(), request.clone());
         self.delivery().begin(group, request, move |delivery, answer| {
-            match answer.and_then(&report) {
+            let reported = match answer {
+                Some(PeerReply::Response(response)) => report(response),
+                _ => None,
+            };
+            match reported {
                 Some(report) => delivery.report_now(report),
                 None => spawn(delivery.insist(group, again, report)),
             }

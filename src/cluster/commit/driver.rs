@@ -17,13 +17,15 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::drivers::{DriverCall, Drivers};
+use super::unpublished::Unpublished;
+use crate::pubsub::PubSub;
 use crate::rpc::messages::{Failure, PeerReply};
 use crate::rpc::router::Router;
 use quorate_base::limits::TXNS_ACTIVE_MAX;
 use quorate_base::spent::micros;
-use quorate_base::{AttemptId, GroupId, Millis, Spent, TxnId};
+use quorate_base::{AttemptId, GroupId, Millis, Mutant, Spent, TxnId, mutant};
 use quorate_host::{Clock, elsewhere};
-use quorate_machine::{Body, Decide, Decision, Finish, Request, Response, Staged, Vote};
+use quorate_machine::{Body, ChannelMessage, Decide, Decision, Finish, Request, Response, Staged, Vote};
 use quorate_raft::Group;
 use quorate_txn::{Answer, Coordinator, Effect, Now, Query, Txn};
 
@@ -41,17 +43,20 @@ const CONFIRM: Duration = Duration::from_millis(500);
 /// The result of a delivery (`deliveries.rs`).
 pub(super) enum Report {
     Staged(AttemptId, Staged),
-    Vote(AttemptId, GroupId, Vote),
+    Vote(AttemptId, GroupId, Vote, Vec<ChannelMessage>),
     Unreachable(AttemptId),
-    Inquired(AttemptId, GroupId, Vote),
+    Inquired(AttemptId, GroupId, Vote, Vec<ChannelMessage>),
     Undecided(Staged),
     Decided(TxnId, Decision),
     Acknowledged(Finish, GroupId),
+    /// The messages are delivered for which these effects have waited.
+    Published(Vec<Effect>),
 }
 
 pub(crate) struct Driver {
     pub(super) group: Group,
     pub(super) router: Router,
+    pub(super) pubsub: PubSub,
     pub(super) clock: Clock,
     /// Start of the monotonic clock in [`Now`].
     started: Instant,
@@ -71,11 +76,12 @@ pub(super) struct Leading {
     /// Commits that all participants have acknowledged. They are retired together, every [`RETIRE_EVERY`].
     retiring: Vec<TxnId>,
     retired: Instant,
+    unpublished: Unpublished,
 }
 
 impl Driver {
     /// Starts the driver for this node's replica of `group`, and adds it to `drivers`.
-    pub(crate) fn spawn(group: Group, router: Router, drivers: &Drivers, clock: Clock) {
+    pub(crate) fn spawn(group: Group, router: Router, drivers: &Drivers, pubsub: PubSub, clock: Clock) {
         let (calls, mut inbox) = mpsc::channel(TXNS_ACTIVE_MAX);
         drivers.add(group.id(), calls);
         // Deliveries may wait for space in this channel, because the driver always drains it.
@@ -84,6 +90,7 @@ impl Driver {
         let mut driver = Driver {
             group,
             router,
+            pubsub,
             clock,
             started: Instant::now(),
             reports,
@@ -158,6 +165,7 @@ impl Driver {
                 queued: BTreeMap::new(),
                 retiring: Vec::new(),
                 retired: Instant::now(),
+                unpublished: Unpublished::default(),
             });
             self.perform(effects.unwrap_or_default());
         }
@@ -297,6 +305,9 @@ impl Driver {
     fn tick(&mut self) {
         let now = self.now();
         let Some(leading) = &mut self.leading else { return };
+        leading
+            .unpublished
+            .keep_only(|txn| leading.coordinator.is_active(txn));
         let mut effects = leading.coordinator.tick(now);
         if effects.iter().any(is_record) {
             fail_point!("txn-unrecorded", |_| std::process::abort());
@@ -330,7 +341,8 @@ impl Driver {
             return;
         }
         let effects = match report {
-            Report::Vote(attempt, shard, vote) => {
+            Report::Vote(attempt, shard, vote, messages) => {
+                leading.unpublished.add(attempt, shard, messages);
                 // In tests of a leader that dies after it has sent the prepares, no vote counts.
                 fail_point!("txn-prepares-sent", |_| ());
                 coordinator.vote(attempt, shard, vote, now)
@@ -339,7 +351,11 @@ impl Driver {
                 fail_point!("txn-prepares-sent", |_| ());
                 coordinator.staged(attempt, &staged, now)
             }
-            Report::Inquired(attempt, shard, vote) => coordinator.inquired(attempt, shard, vote),
+            Report::Inquired(attempt, shard, vote, messages) => {
+                leading.unpublished.add(attempt, shard, messages);
+                coordinator.inquired(attempt, shard, vote)
+            }
+            Report::Published(effects) => return self.perform_at_once(effects),
             Report::Undecided(staged) => coordinator.undecided(&staged),
             Report::Unreachable(attempt) => coordinator.unreachable(attempt),
             Report::Decided(txn, decision) => {
@@ -363,7 +379,21 @@ impl Driver {
         self.perform(effects);
     }
 
-    fn perform(&mut self, effects: Vec<Effect>) {
+    /// If the effects commit a transaction with messages, all of them wait until these are delivered. So the prepare of the next
+    /// transaction on the same keys stays behind the commit.
+    fn perform(&mut self, mut effects: Vec<Effect>) {
+        let leading = self.leading.as_mut();
+        let due = leading.map(|leading| leading.unpublished.take_due(&effects));
+        let Some(due) = due.filter(|due| !due.is_empty()) else {
+            return self.perform_at_once(effects);
+        };
+        if mutant::is(Mutant::UnlockedBeforeMessages) {
+            self.perform_at_once(std::mem::take(&mut effects));
+        }
+        self.deliver_messages(due, effects);
+    }
+
+    fn perform_at_once(&mut self, effects: Vec<Effect>) {
         let mut told_one = false;
         for effect in effects {
             match effect {

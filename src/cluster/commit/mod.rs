@@ -9,3 +9,4 @@ pub(crate) mod numbering;
 pub(crate) mod outcomes;
 pub(crate) mod recovery;
 pub(crate) mod settling;
+mod unpublished;

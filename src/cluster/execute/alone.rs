@@ -19,13 +19,12 @@ use super::values::Values;
 use super::{Execution, Outcome};
 use crate::batches::Job;
 use crate::node::Node;
-use crate::pubsub::events;
-use crate::pubsub::events::Messages;
+use crate::rpc::payloads::Source;
 use crate::tracking;
-use quorate_base::limits::{OPTIMISTIC_TRIES_MAX, SCRIPT_MS_MAX};
+use quorate_base::limits::OPTIMISTIC_TRIES_MAX;
 use quorate_base::{Error, GroupId, Result};
 use quorate_machine::commands::Eval;
-use quorate_machine::{Command, Condition, Libraries};
+use quorate_machine::{ChannelMessage, Command, Condition, Libraries};
 use quorate_script::Left;
 use quorate_txn::Optimistic;
 
@@ -35,7 +34,7 @@ const TURN: Duration = Duration::from_secs(1);
 /// What a run has led to.
 enum Here {
     /// The transaction to commit, the messages to publish after the commit, the conditions, and how long the run took.
-    Ran(Optimistic, Messages, Vec<Condition>, Duration),
+    Ran(Optimistic, Vec<ChannelMessage>, Vec<Condition>, Duration),
     /// It has to run again, with these keys read before it.
     Again(Vec<Bytes>),
     /// It has to run again with all keys.
@@ -46,28 +45,21 @@ enum Here {
 
 impl Node {
     /// Reads the keys, runs the commands here, and commits the result if nothing has changed.
-    pub(super) async fn execute_at_gateway(&self, request: Execution, deadline: Instant) -> Result<Outcome> {
+    pub(super) async fn execute_at_gateway(
+        &self,
+        request: Execution,
+        batches: bool,
+        deadline: Instant,
+    ) -> Result<Outcome> {
         // Commands on the whole key space name no keys. They find out below that they need all.
-        let (mut keys, names_all) = match Optimistic::keys(&request.commands) {
-            Some(keys) => (keys, true),
-            None => (Vec::new(), false),
-        };
+        let mut keys = Optimistic::keys(&request.commands).unwrap_or_default();
         if request.id.is_some() && keys.is_empty() {
             // The replies are recorded with the first key. Without one, a script would record them with a key
             // that it finds while it runs, and a retry might find another.
             keys.push(Bytes::new());
         }
         let job = self.job(request, keys, deadline);
-        let is_plain = job.request.id.is_none() && job.request.conditions.is_empty();
-        // One that needs a shard without a leader would hold up the others.
-        let ring = self.ring();
-        let is_led = |key: &Bytes| self.is_led(ring.shard_of(key));
-        if is_plain
-            && names_all
-            && job.keys.iter().all(is_led)
-            && !tracking::is_tracking()
-            && !self.is_split(&job)
-        {
+        if batches && !self.is_split(&job) {
             return self.execute_in_batch(job).await;
         }
         let record = job.keys.first().cloned();
@@ -109,7 +101,7 @@ impl Node {
             );
         }
         while tries < OPTIMISTIC_TRIES_MAX {
-            let (mut run, messages, touched, took) = match self.look_and_run(job, &keys, needs_all).await? {
+            let (run, messages, touched, took) = match self.look_and_run(job, &keys, needs_all).await? {
                 Here::Ran(run, messages, touched, took) => (run, messages, touched, took),
                 Here::Again(found) => {
                     keys.extend(found);
@@ -121,13 +113,11 @@ impl Node {
                 }
                 Here::Known(outcome) => return Ok(outcome),
             };
-            let events = events::messages(self.settings(), std::mem::take(&mut run.notices));
             if let Some(outcome) = self.commit(&job.request, run, touched.clone()).await? {
                 // Let the next transaction begin before the messages are published.
                 drop(turn);
                 if matches!(outcome, Outcome::Replies(_)) {
-                    let all = events.into_iter().chain(messages).collect();
-                    self.pubsub().publish_all(all, self.router()).await;
+                    self.publish_after_commit(messages).await;
                 }
                 return Ok(outcome);
             }
@@ -175,9 +165,7 @@ impl Node {
         if let Some(outcome) = known? {
             return Ok(Here::Known(outcome));
         }
-        let mut results = self
-            .run_single(Task::of(job), (values?, whole), libraries?)
-            .await?;
+        let mut results = self.run_single(Task::of(job), values?, whole, libraries?).await?;
         let Some((done, found)) = results.done.pop() else {
             return Err(Error::Stopped("a transaction has no result".into()));
         };
@@ -185,17 +173,17 @@ impl Node {
             return Ok(Here::Again(found));
         }
         Ok(match done {
-            Done::Ran(ran, messages) => {
+            Done::Ran(ran) => {
                 let record = job.keys.first().cloned().unwrap_or_default();
-                let run = Optimistic::recorded(record, ran, (results.commands, results.notices));
-                Here::Ran(run, messages, results.touched, results.took)
+                let run = Optimistic::recorded(record, ran, results.commands);
+                Here::Ran(run, results.messages, results.touched, results.took)
             }
             Done::Left(Left::NeedsAll) => Here::NeedsAll,
             Done::Left(Left::Slow | Left::Unread) | Done::Waits => Here::Again(found),
             Done::Left(Left::Limit(why)) => {
                 return Err(Error::Invalid(format!("{why}; nothing has happened")));
             }
-            Done::Killed => return Err(killed()),
+            Done::Killed => return Err(self.killed()),
         })
     }
 
@@ -282,13 +270,21 @@ impl Node {
         };
         Ok(self.execute(request).await? != Outcome::Conflict)
     }
-}
 
-/// The error for a killed script.
-pub(super) fn killed() -> Error {
-    Error::Invalid(format!(
-        "a script was killed, or took more than {SCRIPT_MS_MAX} ms; nothing has happened"
-    ))
+    /// Publishes [`Results::messages`](super::run::Results::messages).
+    pub(super) async fn publish_after_commit(&self, messages: Vec<ChannelMessage>) {
+        self.pubsub()
+            .deliver(messages, Source::Gateway, self.router())
+            .await;
+    }
+
+    /// The error for a killed script.
+    pub(super) fn killed(&self) -> Error {
+        let ms = self.settings().script_time_limit().as_millis();
+        Error::Invalid(format!(
+            "a script was killed, or took more than {ms} ms (lua-time-limit); nothing has happened"
+        ))
+    }
 }
 
 impl Task {

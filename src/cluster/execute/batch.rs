@@ -20,7 +20,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::alone::{evals, killed};
+use super::alone::evals;
 use super::fetching::Fresh;
 use super::home::may_leave;
 use super::moved::{Waits, is_moved};
@@ -30,12 +30,11 @@ use super::{Execution, Outcome};
 use crate::batches::{JOBS_MAX, Job, Lane, Queued};
 use crate::blocking::queued_client::QueuedClient;
 use crate::node::Node;
-use crate::pubsub::events;
 use crate::rpc::{sent, traces};
 use quorate_base::limits::SCRIPT_MS_MAX;
 use quorate_base::{Error, Result};
 use quorate_host::random_u64;
-use quorate_machine::{Command, Condition, Notice};
+use quorate_machine::{Command, Condition};
 use quorate_txn::{Optimistic, Used};
 
 /// A lane doesn't wait longer for a batch before it begins the next one, for example because a shard has lost its leader.
@@ -46,7 +45,7 @@ pub(super) const READ: Duration = Duration::from_millis(200);
 const MOVES: Duration = Duration::from_millis(200);
 /// How often a batch runs before its transactions run alone.
 const TRIES_MAX: usize = 16;
-/// The longest wait for a turn: somewhat longer than a script may run.
+/// The longest wait for a turn: somewhat longer than a script may run by default.
 pub(super) const TURN: Duration = Duration::from_millis(SCRIPT_MS_MAX + 1_000);
 
 /// How long a lane may keep its turn for further batches.
@@ -78,7 +77,7 @@ enum Tried {
 }
 
 /// Waits for a batch, but not so long that it holds up its lane. `None`: it goes on in a task of its own.
-pub(super) async fn patiently<T: Send + 'static>(
+pub(super) async fn for_a_while<T: Send + 'static>(
     batch: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
     let mut batch = Box::pin(sent::remembering(batch));
@@ -158,7 +157,7 @@ impl Node {
                 .map(|queued| queued.job.request.commands.len())
                 .sum();
             let batch = self.clone().run_batch(lane.clone(), queued, turn);
-            turn = patiently(batch).await.flatten();
+            turn = for_a_while(batch).await.flatten();
             self.batches().leave(&lane, taken);
         }
     }
@@ -166,7 +165,7 @@ impl Node {
     /// Returns the turn, if there is one.
     async fn run_batch(self, lane: Lane, mut queued: Vec<Queued>, mut turn: Option<Turn>) -> Option<Turn> {
         let mut waits = Waits::until(Instant::now() + MOVES);
-        let mut patience = READ;
+        let mut read_timeout = READ;
         for failed in 0..TRIES_MAX {
             // Clients that have gone need no answer.
             queued.retain(|queued| !queued.answer.is_closed());
@@ -185,7 +184,7 @@ impl Node {
                     ends: Instant::now() + TURN_LASTS,
                 });
             }
-            match self.try_batch(&lane, &mut queued, (fresh, patience)).await {
+            match self.try_batch(&lane, &mut queued, fresh, read_timeout).await {
                 Tried::Changed(touched, _) if !matches!(lane, Lane::Contended(_)) => {
                     // After the first run, the values may only have been too old.
                     self.learn_from(touched, (failed > 0).then_some(&mut queued))
@@ -199,7 +198,7 @@ impl Node {
                     }
                 }
                 Tried::Late => {
-                    (turn, patience) = (None, (patience * 2).min(TURN));
+                    (turn, read_timeout) = (None, (read_timeout * 2).min(TURN));
                     if !self.wait_for_shards(&lane, &mut queued).await {
                         break;
                     }
@@ -271,12 +270,13 @@ impl Node {
         &self,
         lane: &Lane,
         queued: &mut Vec<Queued>,
-        (fresh, patience): (Fresh, Duration),
+        fresh: Fresh,
+        read_timeout: Duration,
     ) -> Tried {
         let keys: BTreeSet<&Bytes> = queued.iter().flat_map(|queued| &queued.job.keys).collect();
         let keys: Vec<Bytes> = keys.into_iter().cloned().collect();
         let began = Instant::now();
-        let limit = began + patience;
+        let limit = began + read_timeout;
         let requests = queued.iter().map(|queued| &queued.job.request);
         let (values, libraries) = tokio::join!(
             Values::read(self, &keys, fresh, limit),
@@ -301,7 +301,7 @@ impl Node {
         let Results {
             done,
             commands,
-            notices,
+            messages,
             touched,
             used,
             took,
@@ -322,7 +322,7 @@ impl Node {
             committed => committed.err(),
         };
         if unknown.is_none() {
-            self.publish_for(&done, notices).await;
+            self.publish_after_commit(messages).await;
         }
         self.answer_batch(queued, done, unknown.as_ref());
         traces::command(b"batch", whole);
@@ -349,7 +349,7 @@ impl Node {
             ..Execution::default()
         };
         let outcome = self.execute(request).await;
-        self.note_commit(&outcome, writes, (touched, used));
+        self.note_commit(&outcome, writes, touched, used);
         Ok(outcome? != Outcome::Conflict)
     }
 
@@ -358,7 +358,8 @@ impl Node {
         &self,
         outcome: &Result<Outcome>,
         writes: usize,
-        (touched, used): (&[Condition], Used),
+        touched: &[Condition],
+        used: Used,
     ) {
         let recent = &self.node_state().recent;
         match outcome {
@@ -368,16 +369,6 @@ impl Node {
             Ok(Outcome::Replies(_)) => recent.forget(used.written()),
             _ => recent.forget(touched.iter().filter_map(Condition::key)),
         }
-    }
-
-    async fn publish_for(&self, done: &[(Done, Vec<Bytes>)], notices: Vec<Notice>) {
-        let mut all = events::messages(self.settings(), notices);
-        for (done, _) in done {
-            if let Done::Ran(quorate_txn::Ran { failed: None, .. }, messages) = done {
-                all.extend(messages.iter().cloned());
-            }
-        }
-        self.pubsub().publish_all(all, self.router()).await;
     }
 
     fn answer_batch(&self, queued: &mut Vec<Queued>, done: Vec<(Done, Vec<Bytes>)>, unknown: Option<&Error>) {
@@ -393,9 +384,9 @@ impl Node {
                     self.run_alone(one);
                     continue;
                 }
-                (Done::Killed, _) => Err(killed()),
+                (Done::Killed, _) => Err(self.killed()),
                 (Done::Ran(..), Some(unknown)) => Err(unknown.clone()),
-                (Done::Ran(ran, _), None) => Ok(Outcome::of(ran.replies, ran.failed)),
+                (Done::Ran(ran), None) => Ok(Outcome::of(ran.replies, ran.failed)),
             };
             // Fails if the client has gone.
             let _ = one.answer.send((outcome, Arc::clone(&sent)));

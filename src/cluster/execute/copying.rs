@@ -100,7 +100,7 @@ impl Node {
     pub async fn copy_all(&self) -> Result<ClusterCopy> {
         let node = self.clone();
         // In a task of its own, which opens the shards also if the caller has gone.
-        let copying = quorate_host::spawn(async move { node.copy_patiently().await });
+        let copying = quorate_host::spawn(async move { node.copy_with_retries().await });
         let copied = copying.await;
         copied.map_err(|e| Error::Stopped(format!("the task that copies the shards: {e}")))?
     }
@@ -161,7 +161,7 @@ impl Node {
         Ok(all)
     }
 
-    async fn copy_patiently(&self) -> Result<ClusterCopy> {
+    async fn copy_with_retries(&self) -> Result<ClusterCopy> {
         let until = Instant::now() + TIMEOUT;
         let (mut drain, mut pause) = (DRAIN, PAUSE);
         loop {
@@ -247,12 +247,12 @@ impl Node {
         &self,
         shards: &BTreeSet<u16>,
         id: u64,
-        patience: Duration,
+        wait: Duration,
     ) -> std::result::Result<(), Missed> {
         let slots = SlotSet::all();
         let steps = shards.iter().map(|&shard| {
             let slots = slots.clone();
-            self.slot_step(shard, SlotStep::Close { id, slots }, patience)
+            self.slot_step(shard, SlotStep::Close { id, slots }, wait)
         });
         for (shard, closed) in shards.iter().zip(join_all(steps).await) {
             if !closed? {
@@ -283,10 +283,10 @@ impl Node {
         &self,
         shard: u16,
         step: SlotStep,
-        patience: Duration,
+        wait: Duration,
     ) -> std::result::Result<bool, RouteError> {
         let request = PeerRequest::Propose(Request::anonymous(Body::Slots(Box::new(step))));
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + wait;
         match self
             .router()
             .ask(GroupId::Shard(shard), &request, deadline)
@@ -304,19 +304,14 @@ impl Node {
         shards: &BTreeSet<u16>,
         id: u64,
         closed: bool,
-        patience: Duration,
+        wait: Duration,
     ) -> std::result::Result<BTreeMap<u16, CopyFacts>, Missed> {
         let ask = PeerRequest::Copy(CopyRequest::Keep {
             id,
             closed,
-            timeout_ms: patience.as_millis() as u64,
+            timeout_ms: wait.as_millis() as u64,
         });
-        let deadline = Instant::now()
-            + if closed {
-                STEP * patience
-            } else {
-                patience + ANSWER
-            };
+        let deadline = Instant::now() + if closed { STEP * wait } else { wait + ANSWER };
         let asked = shards
             .iter()
             .map(|&shard| self.router().ask(GroupId::Shard(shard), &ask, deadline));
@@ -404,10 +399,10 @@ impl Node {
     /// A shard has no leader, or the version is too high. Some shards may have done it; it does no harm to repeat it.
     pub async fn raise_versions(&self, version: u64) -> Result<()> {
         let shards = self.all_shards().await?;
-        let patience = self.request_timeout();
+        let wait = self.request_timeout();
         let steps = shards
             .iter()
-            .map(|&shard| self.slot_step(shard, SlotStep::Raise { version }, patience));
+            .map(|&shard| self.slot_step(shard, SlotStep::Raise { version }, wait));
         for raised in join_all(steps).await {
             match raised {
                 Ok(true) => {}

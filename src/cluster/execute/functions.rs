@@ -16,7 +16,7 @@ use crate::rpc::errors::{busy, refused, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::RouteError;
 use crate::scripts::run_within;
-use quorate_base::limits::{FUNCTION_LOAD_MS_MAX, SCRIPT_MS_MAX};
+use quorate_base::limits::FUNCTION_LOAD_MS_MAX;
 use quorate_base::{Error, GroupId, Reply, Result};
 use quorate_machine::{Body, FunctionChange, Libraries, Library, Read, Request, Response, Seen};
 
@@ -83,8 +83,7 @@ impl Node {
             Ok(PeerReply::Response(Response::Replies(replies))) => {
                 let reply = replies.into_iter().next();
                 if reply.as_ref().is_some_and(|reply| !reply.is_error()) {
-                    let limit =
-                        Instant::now() + self.request_timeout() + Duration::from_millis(SCRIPT_MS_MAX);
+                    let limit = Instant::now() + self.request_timeout() + self.settings().script_time_limit();
                     self.scripts().end_all_calls(self.router(), limit).await;
                 }
                 reply.ok_or_else(|| Error::Stopped("a change of the function libraries has no reply".into()))

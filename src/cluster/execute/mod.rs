@@ -1,4 +1,5 @@
-//! Runs clients' requests ([`Execution`]): finds the shards of the keys, and reads or writes them atomically.
+//! Runs clients' requests ([`Execution`]): finds the shards of the keys, and reads or writes them atomically, on the route that
+//! [`classify`] chooses.
 
 mod alone;
 mod batch;
@@ -47,7 +48,7 @@ use quorate_base::{GroupId, Mutant, Reply, RequestId, Result, mutant};
 use quorate_host::BoxFuture;
 use quorate_machine::{Body, Command, Condition, Failed, Mode, Read, Request, Rules};
 pub use quorate_txn::{Execution, Outcome};
-use quorate_txn::{Optimistic, Plan, Work};
+use quorate_txn::{Optimistic, Plan, Route, Situation, Work, classify};
 
 /// Maximum number of tries to read several shards without locks.
 const SNAPSHOT_TRIES: usize = 3;
@@ -136,27 +137,20 @@ impl Node {
         };
         let mut waits = Waits::until(deadline);
         loop {
-            let Some(mut plan) = self.plan_for(&request.commands, &request.conditions) else {
-                // Boxed, because each connection's task has space for the largest future that it may await.
-                return Box::pin(self.execute_at_gateway(request, deadline)).await;
-            };
-            if let Some(shards) = &request.shards {
+            let mut plan = self.plan_for(&request.commands, &request.conditions);
+            if let (Some(plan), Some(shards)) = (&mut plan, &request.shards) {
                 plan.keep_to(shards);
             }
-            let read_only =
-                request.commands.iter().all(|command| !command.is_write()) && !settles_number(&request);
-            if !read_only {
-                Work::check_size(plan.work.values())?;
-            }
-            if plan.work.len() > 1
-                && !read_only
-                && self.is_contended(&request)
-                && self.is_plain(&request, &plan.work)
-            {
-                // It takes turns with the scripts on these keys, which it would overtake again and again.
-                return Box::pin(self.execute_at_gateway(request, deadline)).await;
-            }
-            let done = self.execute_planned(&request, plan, read_only, asked).await;
+            let done = match classify(&request, plan.as_ref(), self) {
+                Route::Optimistic { batches } => {
+                    // Boxed, because this future has space for the largest one that it may await.
+                    return Box::pin(self.execute_at_gateway(request, batches, deadline)).await;
+                }
+                route => {
+                    self.execute_planned(&request, plan.unwrap_or_default(), route, asked)
+                        .await
+                }
+            };
             if !is_moved(&done) || !waits.wait(self).await {
                 return done;
             }
@@ -182,40 +176,31 @@ impl Node {
         &self,
         request: &Execution,
         mut plan: Plan,
-        read_only: bool,
+        route: Route,
         asked: WriteOptions,
     ) -> Result<Outcome> {
-        let shards = plan.work.len();
-        // A page of keys needn't be of one moment.
-        let by_one_read = read_only && (shards == 1 || is_page(&request.commands));
-        // Must not depend on what this node knows of the cluster: a copy that comes through another node would be executed once more.
-        let by_number = request.is_recorded_by_number() || request.id.is_some() && request.spans_slots();
-        let ran = match shards {
-            0 => Ran::Replies(BTreeMap::new()),
-            _ if by_one_read => match self
-                .read_each(&plan.work, ReadOptions::REPLIES, asked.deadline)
-                .await?
-            {
-                Some((replies, _)) => Ran::Replies(replies),
-                None => Ran::Conflict,
+        let (shards, read_only) = (plan.work.len(), matches!(route, Route::Read | Route::Snapshot));
+        if !read_only {
+            Work::check_size(plan.work.values())?;
+        }
+        if request.is_pipeline && matches!(route, Route::Commit { .. }) {
+            self.limit_replies(&mut plan.work, PIPELINE_VOTE_BYTES);
+        }
+        let ran = match route {
+            Route::Read => {
+                let read = self
+                    .read_each(&plan.work, ReadOptions::REPLIES, asked.deadline)
+                    .await?;
+                read.map_or(Ran::Conflict, |(replies, _)| Ran::Replies(replies))
+            }
+            Route::Snapshot => match self.read_snapshot(&plan, asked.deadline).await? {
+                Some(ran) => ran,
+                None => Box::pin(self.transact(&plan.work, asked)).await?,
             },
-            1 if !by_number => self.write_only(std::mem::take(&mut plan.work), asked).await?,
-            _ => {
-                if request.is_pipeline && !read_only {
-                    self.limit_replies(&mut plan.work, PIPELINE_VOTE_BYTES);
-                }
-                let read = if read_only {
-                    self.read_snapshot(&plan, asked.deadline).await?
-                } else {
-                    None
-                };
-                match read {
-                    Some(ran) => ran,
-                    None if self.may_merge(request, &plan.work) => {
-                        Box::pin(self.transact_together(&plan.work, asked)).await?
-                    }
-                    None => self.transact(&plan.work, asked).await?,
-                }
+            Route::Write => self.write_only(std::mem::take(&mut plan.work), asked).await?,
+            Route::Commit { merges: true } => Box::pin(self.transact_together(&plan.work, asked)).await?,
+            Route::Commit { merges: false } | Route::Optimistic { .. } => {
+                self.transact(&plan.work, asked).await?
             }
         };
         Ok(match ran {
@@ -309,15 +294,24 @@ impl Node {
     }
 }
 
-/// Whether a request that writes nothing must be logged, so that an earlier copy with its number can't write later.
-fn settles_number(request: &Execution) -> bool {
-    let recalls = |command: &Command| matches!(command, Command::RecordedReplies { .. });
-    request.id.is_some() && request.commands.iter().any(recalls)
-}
+impl Situation for Node {
+    fn rules(&self) -> Rules {
+        self.agreed_rules()
+    }
 
-/// Whether the only command replies with a page of keys.
-fn is_page(commands: &[Command]) -> bool {
-    matches!(commands, [one] if matches!(one.plain(), Command::Scan(_)))
+    fn is_led(&self, key: &[u8]) -> bool {
+        self.has_leader(self.ring().shard_of(key))
+    }
+
+    fn is_contended(&self, request: &Execution) -> bool {
+        let contention = self.contention();
+        !contention.is_over()
+            && Optimistic::keys(&request.commands).is_some_and(|keys| contention.group_of(&keys).is_some())
+    }
+
+    fn is_tracked(&self) -> bool {
+        tracking::is_tracking()
+    }
 }
 
 /// Takes the commands and conditions back from a request.

@@ -17,14 +17,13 @@ use super::values::{SMALL_BYTES, Values};
 use super::whole::Whole;
 use crate::node::Node;
 use crate::profiles::{ScriptProfile, ScriptProfiles};
-use crate::pubsub::events::Messages;
 use crate::rpc::sent::{self, Sent};
 use crate::scripts::run_within;
-use quorate_base::limits::{RECENT_KEYS_MAX, SCRIPT_MS_MAX};
-use quorate_base::{Error, Reply, Result};
+use quorate_base::limits::RECENT_KEYS_MAX;
+use quorate_base::{Error, Events, Reply, Result};
 use quorate_machine::keyspace::Keyspace;
 use quorate_machine::overlay::Overlay;
-use quorate_machine::{Command, Condition, Libraries, Notice, Rules};
+use quorate_machine::{ChannelMessage, Command, Condition, Libraries, Publication, Rules};
 use quorate_script::{Budget, Left, Random, RunContext};
 use quorate_txn::{Scratch, Used};
 
@@ -55,8 +54,7 @@ pub(super) struct Task {
 
 /// What became of a transaction.
 pub(super) enum Done {
-    /// Its result, and the messages to publish after the commit.
-    Ran(quorate_txn::Ran, Messages),
+    Ran(quorate_txn::Ran),
     Left(Left),
     /// Its script was killed, or has taken too long.
     Killed,
@@ -64,14 +62,16 @@ pub(super) enum Done {
     Waits,
 }
 
+type Found = (Done, Vec<Bytes>);
+
 /// The result of a batch.
 pub(super) struct Results {
     /// For each transaction, what became of it, and the keys that its scripts have found.
-    pub done: Vec<(Done, Vec<Bytes>)>,
+    pub done: Vec<Found>,
     /// The commands to commit.
     pub commands: Vec<Command>,
-    /// Keyspace events to publish after the commit.
-    pub notices: Vec<Notice>,
+    /// Messages and keyspace events to publish after the commit. Once an upgrade is final, they are among the commands instead.
+    pub messages: Vec<ChannelMessage>,
     /// The conditions for the commit.
     pub touched: Vec<Condition>,
     /// The keys as a batch has left them. Empty for a transaction that runs alone.
@@ -83,8 +83,10 @@ pub(super) struct Results {
 pub(super) struct Run {
     tasks: Vec<Task>,
     libraries: Arc<Libraries>,
-    /// Whether to collect keyspace events.
-    records: bool,
+    /// The keyspace events to collect.
+    events: Option<Events>,
+    /// Whether scripts may write beyond the memory limit as far as Redis lets them.
+    may_exceed_memory: bool,
     /// Whether others wait for the end, so that no transaction may take long.
     shared: bool,
     databases: u16,
@@ -123,9 +125,12 @@ impl Node {
     pub(super) async fn run_single(
         &self,
         task: Task,
-        (values, whole): (Values, Option<Whole>),
+        mut values: Values,
+        whole: Option<Whole>,
         libraries: Arc<Libraries>,
     ) -> Result<Results> {
+        // A script may run for longer than a request waits for a shard.
+        values.deadline = None;
         self.new_run(vec![task], libraries, false)
             .perform(self, values, whole)
             .await
@@ -135,7 +140,8 @@ impl Node {
         Run {
             tasks,
             libraries,
-            records: self.settings().selects_events(),
+            events: self.settings().selected_events(),
+            may_exceed_memory: !self.node_state().memory.is_limited_by_machine(),
             shared,
             databases: self.databases(),
             rules: self.agreed_rules(),
@@ -184,7 +190,7 @@ impl Run {
         let stop = || stops.iter().for_each(|stop| stop.store(true, Ordering::Relaxed));
         let _slot = node.scripts().slot().await;
         let began = Instant::now();
-        let limit = Duration::from_millis(SCRIPT_MS_MAX);
+        let limit = node.settings().script_time_limit();
         let ran = run_within(limit, stop, move || self.run(values, whole, Place::Thread)).await;
         let failed = |why: &dyn Display| Error::Stopped(format!("the thread that runs a script: {why}"));
         let results = ran
@@ -207,20 +213,37 @@ impl Run {
             ),
         };
         let (mut scratch, known) = (
-            Scratch::of(keyspace, values.now, self.records),
+            Scratch::of(keyspace, values.now, self.events.is_some()),
             RefCell::new(known),
         );
         scratch.follow(self.rules);
-        let done = self.run_each(&values, &known, &mut scratch, place)?;
-        let (commands, notices) = scratch.commit();
+        let (done, needs_memory) = self.run_each(&values, &known, &mut scratch, place)?;
+        let (mut commands, published) = scratch.commit();
         let (ring, time) = (values.ring(), values.latest_time());
         touched.extend(values.into_touched());
         let mut used = Used::default();
         if self.shared && touched.len() <= RECENT_KEYS_MAX && self.rules >= Rules::STAMPS {
-            used = Used::new((&touched, &commands), scratch.values(), |key| ring.shard_of(key));
+            used = Used::new(&touched, &commands, scratch.values(), |key| ring.shard_of(key));
         }
         if !commands.is_empty() && self.rules >= Rules::SCRIPT_TIME {
             touched.extend(time.map(Condition::Time));
+        }
+        if !needs_memory
+            && self.may_exceed_memory
+            && self.rules >= Rules::REDO
+            && commands.iter().any(Command::grows)
+        {
+            touched.push(Condition::AllowsOom);
+        }
+        let mut messages = Publication::messages(published, self.events.unwrap_or(Events::from_code(0)));
+        if !messages.is_empty() && self.rules >= Rules::ORDERED_MESSAGES {
+            let key = touched
+                .iter()
+                .find_map(Condition::key)
+                .cloned()
+                .unwrap_or_default();
+            let messages = std::mem::take(&mut messages);
+            commands.push(Command::Publish { key, messages });
         }
         if let Some(known) = known.into_inner() {
             SPARE.set(scratch.into_values().emptied(known.iter()));
@@ -228,21 +251,22 @@ impl Run {
         Some(Results {
             done,
             commands,
-            notices,
+            messages,
             touched,
             used,
             took: Duration::ZERO,
         })
     }
 
+    /// Also returns whether any transaction has to be refused if memory is full.
     fn run_each(
         &self,
         values: &Values,
         known: &RefCell<Option<BTreeSet<Bytes>>>,
         scratch: &mut Scratch,
         place: Place,
-    ) -> Option<Vec<(Done, Vec<Bytes>)>> {
-        let mut spent = 0;
+    ) -> Option<(Vec<Found>, bool)> {
+        let (mut spent, mut needs_memory) = (0, false);
         let mut done = Vec::with_capacity(self.tasks.len());
         for task in &self.tasks {
             if spent > BATCH_INSTRUCTIONS_MAX {
@@ -266,13 +290,15 @@ impl Run {
                 libraries: Arc::clone(&self.libraries),
                 random: Cell::new(Random::at(task.seed)),
                 effects: RefCell::default(),
+                needs_memory: Cell::default(),
             };
             let began = Instant::now();
-            let ran = run_one(task, (&around, values), scratch);
+            let ran = run_one(task, &around, values, scratch);
             // One that had to leave has nothing left of its budget.
             if matches!(ran, Done::Ran(..) | Done::Left(Left::Slow)) {
                 spent += most - around.budget.left();
             }
+            needs_memory |= around.needs_memory.get();
             let found = values.take_found();
             let profile = ScriptProfile {
                 takes: began.elapsed(),
@@ -285,12 +311,12 @@ impl Run {
             }
             done.push((ran, found));
         }
-        Some(done)
+        Some((done, needs_memory))
     }
 }
 
-fn run_one(task: &Task, (around, values): (&RunContext<'_>, &Values), scratch: &mut Scratch) -> Done {
-    let (mut left, mut messages) = (None, Vec::new());
+fn run_one(task: &Task, around: &RunContext<'_>, values: &Values, scratch: &mut Scratch) -> Done {
+    let mut left = None;
     let execute = |command: &Command, view: &mut Overlay<'_>| {
         let ran = match command {
             Command::Eval(eval) => quorate_script::run(eval, view, around),
@@ -300,14 +326,11 @@ fn run_one(task: &Task, (around, values): (&RunContext<'_>, &Values), scratch: &
         match ran {
             // The reply of a stopped script is only the error that has stopped it.
             _ if around.stop.load(Ordering::Relaxed) => None,
-            quorate_script::Ran::Replied(reply, _) if reply.is_over_limit() && task.commands.len() > 1 => {
+            quorate_script::Ran::Replied(reply) if reply.is_over_limit() && task.commands.len() > 1 => {
                 left = Some(Left::Limit("a command of a transaction is beyond a limit"));
                 None
             }
-            quorate_script::Ran::Replied(reply, more) => {
-                messages.extend(more);
-                Some(reply)
-            }
+            quorate_script::Ran::Replied(reply) => Some(reply),
             quorate_script::Ran::Left(why) => {
                 left = Some(why);
                 None::<Reply>
@@ -318,7 +341,7 @@ fn run_one(task: &Task, (around, values): (&RunContext<'_>, &Values), scratch: &
     let ran = scratch.run(wanted, task.seed, &around.effects, execute);
     match (ran, left) {
         _ if around.stop.load(Ordering::Relaxed) => Done::Killed,
-        (Some(ran), _) => Done::Ran(ran, messages),
+        (Some(ran), _) => Done::Ran(ran),
         (None, left) => Done::Left(left.unwrap_or(Left::Unread)),
     }
 }

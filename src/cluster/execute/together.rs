@@ -12,17 +12,14 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::{Execution, Ran, WriteOptions};
+use super::{Ran, WriteOptions};
 use crate::batches::Merged;
 use crate::node::Node;
 use crate::rpc::{sent, traces};
-use crate::tracking;
 use quorate_base::{GroupId, NodeId, Reply, Result};
-use quorate_machine::{Command, Mode, ReplySize, Rules, Touches};
+use quorate_machine::Mode;
 use quorate_txn::Work;
 
-/// Larger transactions run alone.
-const BYTES_MAX: usize = 64 << 10;
 /// Most bytes of replies from one shard to transactions that run together.
 const VOTE_BYTES_MAX: u64 = 2 << 20;
 
@@ -41,7 +38,7 @@ impl Drop for Place {
 
 impl Node {
     /// Whether the shard has a leader, as far as this node knows.
-    pub(super) fn is_led(&self, shard: u16) -> bool {
+    pub(super) fn has_leader(&self, shard: u16) -> bool {
         let group = self.group(GroupId::Shard(shard));
         group.is_none_or(|group| group.leader().0.is_some())
     }
@@ -56,35 +53,11 @@ impl Node {
             let is_there = |node: &&NodeId| **node == self.id() || linked.contains(node);
             2 * replicas.iter().filter(is_there).count() > replicas.len()
         };
-        let serves = |&shard: &u16| self.is_led(shard) && has_majority(GroupId::Shard(shard));
+        let serves = |&shard: &u16| self.has_leader(shard) && has_majority(GroupId::Shard(shard));
         shards.iter().all(serves) && has_majority(self.coordinator_of(None, shards.iter().copied()))
     }
 
-    /// Whether the request may be committed together with others.
-    pub(super) fn may_merge(&self, request: &Execution, work: &BTreeMap<u16, Work>) -> bool {
-        // Under older rules, the large replies of one transaction would displace those of others.
-        let is_short = |command: &Command| command.reply_size() == ReplySize::Short;
-        (self.agreed_rules() >= Rules::WHOLE_REPLIES || request.commands.iter().all(is_short))
-            && self.is_plain(request, work)
-    }
-
-    /// Whether the request can run with others: nothing in it can fail as a whole, and all its shards have leaders.
-    pub(super) fn is_plain(&self, request: &Execution, work: &BTreeMap<u16, Work>) -> bool {
-        let is_plain = |command: &Command| {
-            matches!(command.touches(), Touches::Keys(_))
-                && !matches!(command, Command::Memcached(memcached) if memcached.uses_cas())
-                && !command.takes_lock()
-        };
-        request.id.is_none()
-            && request.conditions.is_empty()
-            && !request.is_all_or_nothing()
-            && request.commands.iter().all(is_plain)
-            && request.commands.iter().map(Command::weight).sum::<usize>() <= BYTES_MAX
-            && work.keys().all(|&shard| self.is_led(shard))
-            && !tracking::is_tracking()
-    }
-
-    /// Commits a transaction for which [`Node::may_merge`] is true.
+    /// Commits a transaction, together with others if many are under way.
     pub(super) async fn transact_together(
         &self,
         work: &BTreeMap<u16, Work>,

@@ -28,7 +28,7 @@ impl Node {
             tries += 1;
             let coordinator = self.coordinator_of(asked.id.map(|(id, _)| id), work.keys().copied());
             let number = self.number(asked.id, coordinator);
-            match self.transact_as(work, asked, (coordinator, number)).await {
+            match self.transact_as(work, asked, coordinator, number).await {
                 // If the client has numbered the request, the abort is final for that number, and the client needs a new one.
                 Err(Error::Aborted(why))
                     if asked.id.is_none() && tries < ABORT_TRIES && Instant::now() < asked.deadline =>
@@ -45,10 +45,11 @@ impl Node {
         &self,
         work: &BTreeMap<u16, Work>,
         asked: WriteOptions,
-        (coordinator, number): (GroupId, Number),
+        coordinator: GroupId,
+        number: Number,
     ) -> Result<Ran> {
         let (id, begun) = (number.id(), Instant::now());
-        let answer = self.transact_once(work, asked, (coordinator, number)).await;
+        let answer = self.transact_once(work, asked, coordinator, number).await;
         let took = begun.elapsed();
         let outcome = self.node_state().outcomes.note(&answer, took);
         steps::transaction(id, coordinator, outcome, took);
@@ -81,7 +82,8 @@ impl Node {
         &self,
         work: &BTreeMap<u16, Work>,
         asked: WriteOptions,
-        (coordinator, number): (GroupId, Number),
+        coordinator: GroupId,
+        number: Number,
     ) -> Result<Answer> {
         let WriteOptions {
             id,
@@ -95,12 +97,12 @@ impl Node {
             conditions: work.conditions.clone(),
             commands: work.commands.clone(),
         };
-        let patience = self.txn_timeout() + more;
+        let timeout = self.txn_timeout() + more;
         let txn = Txn {
             id: number.id(),
             below: number.below(),
             started: self.now(),
-            deadline: self.latest_time() + patience.as_millis() as u64,
+            deadline: self.latest_time() + timeout.as_millis() as u64,
             parts: work.iter().map(part).collect(),
             strict: mode == Mode::Strict,
         };
@@ -110,7 +112,7 @@ impl Node {
             return refuse_for_room(why, id.is_some(), decided).await;
         }
         let ask = PeerRequest::Begin(Box::new(txn));
-        let limit = deadline.min(Instant::now() + patience);
+        let limit = deadline.min(Instant::now() + timeout);
         failpoints::taken();
         failpoints::handed_over();
         let replied = self.router().ask_counting(coordinator, &ask, limit).await;

@@ -14,7 +14,6 @@ use crate::rpc::messages::PeerRequest;
 use quorate_base::GroupId;
 use quorate_machine::Condition;
 use quorate_machine::commands::{Need, Waits};
-use quorate_txn::{Execution, Optimistic};
 
 /// Time for other nodes to hear of contended keys.
 const TELL: Duration = Duration::from_millis(200);
@@ -29,7 +28,7 @@ impl Node {
     pub(super) async fn take_turn(&self, group: &Bytes, deadline: Instant) -> QueuedClient {
         // Blocking commands wait for the same key in queues of their own.
         let key = group.clone();
-        let has_queue = self.is_led(self.ring().shard_of(&key));
+        let has_queue = self.has_leader(self.ring().shard_of(&key));
         let waits = Waits {
             keys: vec![(key, Need::Turn)],
             timeout_ms: None,
@@ -41,13 +40,6 @@ impl Node {
         // Without a turn, the transaction runs as if its keys weren't contended.
         let _ = timeout_at(deadline, client.turn()).await;
         client
-    }
-
-    /// Whether the request uses a key on which transactions take turns.
-    pub(super) fn is_contended(&self, request: &Execution) -> bool {
-        !self.contention().is_over()
-            && Optimistic::keys(&request.commands)
-                .is_some_and(|keys| self.contention().group_of(&keys).is_some())
     }
 
     /// Lets the transactions on these keys take turns, on all nodes.

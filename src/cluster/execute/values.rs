@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::fetching::{Fetched, Fresh, soonest};
 use crate::node::Node;
-use quorate_base::{GroupId, Micros, Millis, Result};
+use quorate_base::{GroupId, Micros, Millis, Reply, Result};
 use quorate_host::is_simulated;
-use quorate_machine::{Condition, Held};
+use quorate_machine::{ChannelMessage, Condition, Held};
 use quorate_ring::Ring;
 use quorate_script::Outside;
 
@@ -23,7 +23,8 @@ pub(super) const SMALL_BYTES: usize = 32 << 10;
 pub(super) struct Values {
     node: Node,
     runtime: Handle,
-    deadline: Instant,
+    /// For reads during the run. `None`: each has the usual timeout.
+    pub deadline: Option<Instant>,
     /// The time at which the commands run.
     pub now: Millis,
     /// Values that no command has needed yet.
@@ -54,7 +55,7 @@ impl Values {
             now: moment(node.precise_now() / 1000, ready.values().map(|(held, _)| held)),
             node: node.clone(),
             runtime: Handle::current(),
-            deadline,
+            deadline: Some(deadline),
             ready: RefCell::new(ready),
             touched: RefCell::default(),
             found: RefCell::default(),
@@ -174,7 +175,10 @@ impl Values {
         if !self.may_wait() {
             return None;
         }
-        let read = self.node.fetch_of(id, keys.to_vec(), self.deadline);
+        let deadline = self
+            .deadline
+            .unwrap_or_else(|| Instant::now() + self.node.request_timeout());
+        let read = self.node.fetch_of(id, keys.to_vec(), deadline);
         self.runtime.block_on(read).ok()
     }
 }
@@ -225,12 +229,19 @@ impl Outside for Values {
         time
     }
 
-    fn subscribers(&self, channel: &Bytes) -> u64 {
-        if !self.may_wait() {
-            return 0;
+    fn subscribers(&self, message: &ChannelMessage) -> u64 {
+        let (known, unknown) = self.node.pubsub().known_subscribers(message, self.node.router());
+        if unknown.is_empty() || !self.may_wait() {
+            return known;
         }
-        let counted = self.node.pubsub().subscribers(channel, self.node.router());
-        self.runtime.block_on(counted)
+        self.runtime.block_on(self.node.subscribers(message))
+    }
+
+    fn ask_server(&self, request: Vec<Bytes>) -> Reply {
+        match self.node.node_state().server_commands.get() {
+            Some(answer) if self.may_wait() => self.runtime.block_on(answer(self.node.clone(), request)),
+            _ => Reply::err("ERR this node can't answer a script's questions about the server yet"),
+        }
     }
 }
 

@@ -47,7 +47,7 @@ impl Node {
                     let version = version.unwrap_or_default();
                     whole.touched.push(Condition::Whole { version });
                 }
-                None => self.copy_shard((shard, given), &mut whole, deadline).await?,
+                None => self.copy_shard(shard, given, &mut whole, deadline).await?,
             }
         }
         // Slots may have moved between two shards since the first of them was read.
@@ -82,12 +82,7 @@ impl Node {
     }
 
     /// Copies the keys of a shard that has no replica here.
-    async fn copy_shard(
-        &self,
-        (shard, given): (u16, u64),
-        whole: &mut Whole,
-        deadline: Instant,
-    ) -> Result<()> {
+    async fn copy_shard(&self, shard: u16, given: u64, whole: &mut Whole, deadline: Instant) -> Result<()> {
         let all = |database| Command::Within {
             database,
             command: Box::new(Command::Keys {

@@ -9,7 +9,7 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::RouteError;
 use crate::tracking;
 use quorate_base::{Error, GroupId, Mutant, Result, mutant};
-use quorate_machine::{Body, Refusal, Request, Response};
+use quorate_machine::{Body, Command, Refusal, Request, Response};
 use quorate_txn::Work;
 
 impl ShardOutcome {
@@ -39,7 +39,7 @@ impl Node {
         asked: WriteOptions,
     ) -> impl Future<Output = Result<ShardOutcome>> {
         let group = GroupId::Shard(shard);
-        self.write_as(work, asked, (group, self.number(asked.id, group)))
+        self.write_as(work, asked, group, self.number(asked.id, group))
     }
 
     /// Writes to a shard under a number for that shard.
@@ -47,21 +47,26 @@ impl Node {
         &self,
         work: Work,
         asked: WriteOptions,
-        (group, number): (GroupId, Number),
+        group: GroupId,
+        number: Number,
     ) -> Result<ShardOutcome> {
         let written = tracking::writes(std::iter::once((group, &work.commands[..])));
-        let patience = self.request_timeout() + asked.more;
+        let timeout = self.request_timeout() + asked.more;
         let ask = PeerRequest::Propose(Request {
             id: number.sent_id(),
             below: number.below(),
-            deadline: self.now() + patience.as_millis() as u64,
+            deadline: self.now() + timeout.as_millis() as u64,
             body: Body::Run {
                 commands: work.commands,
                 conditions: work.conditions,
                 mode: asked.mode,
             },
         });
-        let replied = match self.router().ask(group, &ask, asked.deadline).await {
+        let replied = self.router().ask_counting(group, &ask, asked.deadline).await;
+        if matches!(replied, Ok((_, true)) | Err(RouteError::Unknown(_))) {
+            self.doubt_messages(&ask);
+        }
+        let replied = match replied.map(|(reply, _)| reply) {
             Err(RouteError::NoRoom(why)) => self.withdraw(why, group, &number, asked.deadline).await?,
             replied => replied,
         };
@@ -82,6 +87,15 @@ impl Node {
             Err(RouteError::NotDone(why) | RouteError::NoRoom(why)) => Err(Error::Unavailable(why)),
             Err(RouteError::Busy) => Err(busy()),
             Err(RouteError::Unknown(why)) => Err(self.unknown(group, number, why)),
+        }
+    }
+
+    /// To be called if a leader may have failed after it had committed a request, and before it had published its messages.
+    fn doubt_messages(&self, ask: &PeerRequest) {
+        for command in work_of(ask.clone()).commands {
+            if let Command::Publish { messages, .. } = command {
+                self.pubsub().note_unsure(&messages, self.router());
+            }
         }
     }
 

@@ -226,7 +226,7 @@ mod tests {
     const MB: u64 = 1 << 20;
 
     /// Looks at a container of 512 MiB, of which 128 are to stay free. In MiB.
-    fn look(seen: &mut Seen, (free, own): (u64, u64), used: u64, evicts: bool) -> u64 {
+    fn look(seen: &mut Seen, free: u64, own: u64, used: u64, evicts: bool) -> u64 {
         let room = Room {
             limit: 512 * MB,
             free: free * MB,
@@ -239,7 +239,7 @@ mod tests {
     fn keys_grow_until_the_reserve_is_reached_and_again_when_there_is_more() {
         let mut seen = Seen::default();
         assert_eq!(reserve(512 * MB), 128 * MB);
-        let mut look = |free, used| look(&mut seen, (free, 512 - free), used, false);
+        let mut look = |free, used| look(&mut seen, free, 512 - free, used, false);
         assert_eq!(look(328, 100), 200, "half of what is above the reserve");
         assert_eq!(look(128, 200), 200);
         assert_eq!(look(120, 202), 202, "no more than there is");
@@ -252,7 +252,7 @@ mod tests {
         // Just above the reserve, and below it.
         for free in [129, 120] {
             let mut seen = Seen::default();
-            let mut look = |free, used| look(&mut seen, (free, 512 - free), used, false);
+            let mut look = |free, used| look(&mut seen, free, 512 - free, used, false);
             assert_eq!(look(free, 200), 200);
             assert_eq!(look(free, 180), 200, "the allocator has kept it");
             assert!(
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn where_keys_can_go_they_do_when_half_of_the_reserve_is_used() {
         let mut seen = Seen::default();
-        let mut look = |free, used| look(&mut seen, (free, 400), used, true);
+        let mut look = |free, used| look(&mut seen, free, 400, used, true);
         assert_eq!(look(127, 200), 200);
         assert_eq!(look(120, 150), 200, "what was deleted may be written again");
         assert_eq!(look(130, 200), 200, "it is not opened by a little");

@@ -136,6 +136,12 @@ impl Memory {
         fullest.by_machine.then(|| error.replace(&known, MACHINE_IS_FULL))
     }
 
+    /// Whether the memory of a machine is the limit, and not `maxmemory`. Then no script may exceed it.
+    pub(crate) fn is_limited_by_machine(&self) -> bool {
+        let fullest = self.inner.fullnesses.tightest(self.inner.map.get().nodes.keys());
+        fullest.is_some_and(|fullest| fullest.by_machine)
+    }
+
     fn tightest(&self, group: GroupId) -> Option<Fullness> {
         self.inner
             .fullnesses

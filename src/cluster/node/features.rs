@@ -9,18 +9,18 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::Node;
-use super::state::Pauser;
+use super::state::{Pauser, ServerCommands};
 use crate::blocking::queued_client::QueuedClient;
 use crate::memory::nodes_here;
 use crate::pubsub::PubSub;
 use crate::rpc::messages::PeerRequest;
-use crate::rpc::payloads::{ClientPause, Kind};
+use crate::rpc::payloads::{ClientPause, Kind, Source};
 use crate::scripts::Scripts;
 use crate::settings::Settings;
 use crate::tracking::{Inbox, Placed, Tracking, TrackingOptions};
 use quorate_base::{GroupId, NodeId};
-use quorate_machine::Shard;
 use quorate_machine::commands::Waits;
+use quorate_machine::{ChannelMessage, Rules, Shard};
 use quorate_raft::Group;
 
 /// Pause before a node is tried again.
@@ -66,9 +66,38 @@ impl Node {
         }
     }
 
-    /// As [`PubSub::publish`].
-    pub async fn publish(&self, kind: Kind, channel: &[u8], message: &[u8]) -> u64 {
-        self.pubsub().publish(kind, channel, message, self.router()).await
+    /// Lets scripts call commands about the server.
+    pub fn answer_scripts_by(&self, commands: ServerCommands) {
+        // Can't fail: this is called once.
+        let _ = self.node_state().server_commands.set(commands);
+    }
+
+    /// Delivers a message that belongs to no transaction. Returns the number of subscribers that got it.
+    pub async fn publish(&self, message: ChannelMessage) -> u64 {
+        self.pubsub()
+            .deliver(vec![message], Source::Gateway, self.router())
+            .await
+    }
+
+    /// Whether transactions may contain [`Command::Publish`](quorate_machine::Command::Publish). They may once an upgrade is final.
+    #[must_use]
+    pub fn commits_messages(&self) -> bool {
+        self.agreed_rules() >= Rules::ORDERED_MESSAGES
+    }
+
+    /// As [`PubSub::subscribers`].
+    pub async fn subscribers(&self, message: &ChannelMessage) -> u64 {
+        self.pubsub().subscribers(message, self.router()).await
+    }
+
+    /// As [`PubSub::announce`].
+    pub async fn announce_subscriptions(&self) {
+        self.pubsub().announce(self.router()).await;
+    }
+
+    /// As [`Scripts::copy_loaded`].
+    pub async fn copy_loaded_scripts(&self) {
+        self.scripts().copy_loaded(self.router()).await;
     }
 
     /// As [`PubSub::listening`].

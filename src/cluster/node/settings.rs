@@ -53,9 +53,9 @@ impl NodeState {
         // A slow command may have several steps, so shorter ones matter, too.
         let slow = self.settings.slowlog_log_slower_than();
         router.slow_steps().remember_from(slow.map(|micros| micros / 4));
-        let on = self.settings.selects_events();
+        let wanted = self.settings.selected_events();
         for group in router.groups() {
-            group.interest(|interest, _| interest.notices.switch(on));
+            group.interest(|interest, _| interest.notices.select(wanted));
         }
     }
 

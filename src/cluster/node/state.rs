@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::Node;
 use crate::blocking::blocked_clients::BlockedClients;
 use crate::blocking::contention::Contention;
 use crate::commit::drivers::Drivers;
@@ -16,7 +18,7 @@ use crate::copies::Copies;
 use crate::memory::Memory;
 use crate::profiles::ScriptProfiles;
 use crate::pubsub::events::{self, Missed};
-use crate::pubsub::{PubSub, gaps};
+use crate::pubsub::{PubSub, directory, gaps};
 use crate::recent::Recent;
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::known_users::KnownUsers;
@@ -30,7 +32,7 @@ use crate::upkeep::coverage::Coverage;
 use crate::upkeep::leader_watch::LeaderWatch;
 use crate::upkeep::moving::Progress;
 use crate::visits::Visits;
-use quorate_base::{Millis, NodeId};
+use quorate_base::{Millis, NodeId, Reply};
 use quorate_config::Config;
 use quorate_host::tls::Credentials;
 use quorate_host::{BoxFuture, LookAtMemory};
@@ -38,6 +40,9 @@ use quorate_raft::{Clocks, Group};
 
 /// Begins or ends a pause of a node's clients. The future ends when the requests that were running have.
 pub(crate) type Pauser = Box<dyn Fn(Option<ClientPause>) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// Answers a command about the server, such as `INFO`, that a script has called.
+pub(crate) type ServerCommands = Box<dyn Fn(Node, Vec<Bytes>) -> BoxFuture<'static, Reply> + Send + Sync>;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -65,6 +70,8 @@ pub(crate) struct NodeState {
     pub scripts: Scripts,
     /// Pauses this node's clients. Set when it begins to serve them.
     pub pauser: Arc<OnceLock<Pauser>>,
+    /// Set at the same time.
+    pub server_commands: Arc<OnceLock<ServerCommands>>,
     /// Subscriptions of this node's clients.
     pub pubsub: PubSub,
     /// Gateways that get reports of writes, for `CLIENT TRACKING`.
@@ -105,7 +112,8 @@ impl NodeState {
         clocks: Clocks,
         look_at_memory: LookAtMemory,
         config: &Config,
-        (me, map): (NodeId, &KnownMap),
+        me: NodeId,
+        map: &KnownMap,
     ) -> NodeState {
         let (clock, users) = (clocks.clock(), KnownUsers::default());
         let settings = Settings::new(config.setting_values());
@@ -124,6 +132,7 @@ impl NodeState {
             far_time: Arc::default(),
             scripts: Scripts::default(),
             pauser: Arc::default(),
+            server_commands: Arc::default(),
             pubsub: PubSub::default(),
             sources: Sources::default(),
             tracking,
@@ -157,6 +166,7 @@ impl NodeState {
         quorate_host::spawn(self.tracking.clone().run(router.clone(), router.me()));
         quorate_host::spawn(Arc::clone(&self.recent).tidy());
         quorate_host::spawn(gaps::run(self.pubsub.clone(), router.clone()));
+        quorate_host::spawn(directory::run(self.pubsub.clone(), router.clone()));
         let (missed, pubsub) = (self.missed.clone(), self.pubsub.clone());
         quorate_host::spawn(missed.run(pubsub, router.clone(), self.settings.clone()));
         quorate_host::spawn(self.clone().follow_settings(router.clone()));
@@ -168,16 +178,10 @@ impl NodeState {
     pub(crate) fn follow(&self, group: &Group, router: &Router) {
         {
             let _one_at_a_time = self.settings.applying.lock();
-            group.interest(|interest, _| interest.notices.switch(self.settings.selects_events()));
+            group.interest(|interest, _| interest.notices.select(self.settings.selected_events()));
         }
         group.spawn(self.blocked_clients.clone().run(group.clone()));
         group.spawn(self.sources.clone().run(group.clone()));
-        let pubsub = self.pubsub.clone();
-        group.spawn(events::run(
-            pubsub,
-            router.clone(),
-            self.settings.clone(),
-            group.clone(),
-        ));
+        group.spawn(events::run(self.pubsub.clone(), router.clone(), group.clone()));
     }
 }

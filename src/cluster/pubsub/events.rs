@@ -1,5 +1,5 @@
-//! Publishes keyspace events: those of the log entries that this node has proposed, and `keymiss` events of reads
-//! through this gateway.
+//! Publishes the messages and keyspace events of the log entries that this node has proposed, and `keymiss` events of reads through this
+//! gateway.
 
 use std::sync::Arc;
 
@@ -8,50 +8,29 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::PubSub;
+use crate::rpc::payloads::Source;
 use crate::rpc::router::Router;
 use crate::settings::Settings;
 use quorate_base::MISSED_CHANNEL;
-use quorate_base::database::{name_of, split};
 use quorate_base::events::Events;
 use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
-use quorate_machine::Notice;
+use quorate_machine::{ChannelMessage, Notice, Publication};
 use quorate_raft::Group;
 
-/// Channels, each with a message.
-pub(crate) type Messages = Vec<(Bytes, Bytes)>;
-
-/// The messages for the events that `notify-keyspace-events` selects, in Redis's order.
-pub(crate) fn messages(settings: &Settings, notices: Vec<Notice>) -> Messages {
-    let wanted = settings.notify_keyspace_events();
-    let mut messages = Vec::new();
-    for Notice { class, event, key } in notices {
-        let ((database, _), name) = (split(&key), name_of(&key));
-        if wanted.has(class) && wanted.has(Events::KEYSPACE) {
-            let channel = [format!("__keyspace@{database}__:").as_bytes(), &name].concat();
-            messages.push((channel.into(), Bytes::from_static(event.as_bytes())));
-        }
-        if wanted.has(class) && wanted.has(Events::KEYEVENT) {
-            let channel = format!("__keyevent@{database}__:{event}");
-            messages.push((channel.into(), name));
-        }
-    }
-    messages
-}
-
-/// Publishes the events of a group's keys, as long as the group runs.
-pub(crate) async fn run(pubsub: PubSub, router: Router, settings: Settings, group: Group) {
+/// Publishes the messages of a group's log entries, and then lets it answer them, as long as the group runs.
+pub(crate) async fn run(pubsub: PubSub, router: Router, group: Group) {
     loop {
-        group.noticed().await;
-        group.wait_until_free().await;
-        let taken = group.interest(|interest, _| interest.notices.take());
-        let (notices, lost) = taken.unwrap_or_default();
-        let mut messages = messages(&settings, notices);
+        let mut outbox = group.next_outbox().await;
+        let (mut messages, lost) = (std::mem::take(&mut outbox.messages), outbox.lost);
         if lost > 0 {
-            tracing::warn!(group = %group.id(), lost, "dropping keyspace events: they arrive faster than they can be published");
-            messages.push((MISSED_CHANNEL.into(), "overflow".into()));
+            tracing::warn!(group = %group.id(), lost, "dropping messages and keyspace events: they arrive faster than they can be published");
+            messages.push(ChannelMessage::new(MISSED_CHANNEL, "overflow"));
             pubsub.note_dropped(&router);
         }
-        pubsub.publish_all(messages, &router).await;
+        pubsub
+            .deliver(messages, Source::Log(group.id(), outbox.index), &router)
+            .await;
+        outbox.answer();
     }
 }
 
@@ -115,8 +94,9 @@ impl Missed {
                 event: "keymiss",
                 key,
             };
-            let notices = keys.into_iter().map(notice).collect();
-            pubsub.publish_all(messages(&settings, notices), &router).await;
+            let events = keys.into_iter().map(notice).map(Publication::Event);
+            let messages = Publication::messages(events, settings.notify_keyspace_events());
+            pubsub.deliver(messages, Source::Gateway, &router).await;
         }
     }
 }

@@ -11,13 +11,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
-use super::{PubSub, State, TIMEOUT};
-use crate::rpc::messages::PeerRequest;
+use super::delivery::ask;
+use super::{PubSub, State, kind_of};
 use crate::rpc::payloads::{Kind, PubSubRequest};
 use crate::rpc::router::Router;
-use quorate_base::{GroupId, MISSED_CHANNEL, NodeId};
+use quorate_base::{MISSED_CHANNEL, NodeId};
+use quorate_machine::ChannelMessage;
 
 /// How often to look for lost links.
 const LOOK: Duration = Duration::from_millis(100);
@@ -44,7 +45,7 @@ impl Undelivered {
 impl State {
     /// Ends the connections of the clients that would have got a message on one of these channels, or on any. Returns their number.
     pub(super) fn disconnect(&mut self, channels: Option<Vec<(Kind, Bytes)>>) -> u64 {
-        let mut ids: BTreeSet<u64> = match channels {
+        let ids = match channels {
             None => self.names.values().flatten().copied().collect(),
             Some(channels) => {
                 let subscribers = channels
@@ -53,6 +54,18 @@ impl State {
                 subscribers.map(|(id, _)| id).collect()
             }
         };
+        self.disconnect_clients(ids)
+    }
+
+    /// Notes that a node has not confirmed these messages.
+    pub(super) fn note_undelivered(&mut self, node: NodeId, messages: &[ChannelMessage]) {
+        let undelivered = self.undelivered.entry(node).or_default();
+        for message in messages {
+            undelivered.add(kind_of(message), &message.channel);
+        }
+    }
+
+    pub(super) fn disconnect_clients(&mut self, mut ids: BTreeSet<u64>) -> u64 {
         let missed = Bytes::from_static(MISSED_CHANNEL);
         self.publish_each(Kind::Channel, &missed, |id| {
             ids.contains(&id).then(|| "links".into())
@@ -66,42 +79,33 @@ impl State {
 }
 
 impl PubSub {
-    /// Notes that a node has not confirmed a request, if that has messages.
-    pub(super) fn note_undelivered(&self, node: NodeId, request: &PeerRequest) {
-        let PeerRequest::PubSub(request) = request else {
-            return;
-        };
-        let mut state = self.inner.lock();
-        let undelivered = state.undelivered.entry(node).or_default();
-        match request {
-            PubSubRequest::Publish { kind, channel, .. } => undelivered.add(*kind, channel),
-            PubSubRequest::PublishAll(all) => all
-                .iter()
-                .for_each(|(channel, _)| undelivered.add(Kind::Channel, channel)),
-            PubSubRequest::Undelivered(Some(all)) => all
-                .iter()
-                .for_each(|(kind, channel)| undelivered.add(*kind, channel)),
-            PubSubRequest::Undelivered(None) => undelivered.is_all = true,
-            PubSubRequest::Listening(_) | PubSubRequest::Subscribers(_) => {}
+    /// Notes that any node may have missed these messages.
+    pub(crate) fn note_unsure(&self, messages: &[ChannelMessage], router: &Router) {
+        for &node in router.map().get().nodes.keys() {
+            self.inner.lock().note_undelivered(node, messages);
         }
     }
 
     /// Notes that no node has got some messages, whose channels are not known.
     pub(super) fn note_dropped(&self, router: &Router) {
-        let request = PeerRequest::PubSub(PubSubRequest::Undelivered(None));
         for &node in router.map().get().nodes.keys() {
-            self.note_undelivered(node, &request);
+            self.inner.lock().undelivered.entry(node).or_default().is_all = true;
         }
     }
 
     /// Tells a node what it may have missed.
     async fn report(self, node: NodeId, undelivered: Undelivered, router: Router) {
-        let channels = (!undelivered.is_all).then(|| undelivered.channels.into_iter().collect());
-        let request = PeerRequest::PubSub(PubSubRequest::Undelivered(channels));
-        // Any group will do, because the request isn't about one.
-        let reply = router.ask_member(node, GroupId::Coordinator(0), &request, Instant::now() + TIMEOUT);
-        if reply.await.is_none() {
-            self.note_undelivered(node, &request);
+        let channels = (!undelivered.is_all).then(|| undelivered.channels.iter().cloned().collect());
+        if ask(node, PubSubRequest::Undelivered(channels), &router)
+            .await
+            .is_none()
+        {
+            let mut state = self.inner.lock();
+            let again = state.undelivered.entry(node).or_default();
+            again.is_all |= undelivered.is_all;
+            for (kind, channel) in undelivered.channels {
+                again.add(kind, &channel);
+            }
         }
     }
 }

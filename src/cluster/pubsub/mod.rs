@@ -1,7 +1,19 @@
-//! Publish/subscribe: the subscriptions of this node's clients, and the delivery of messages on all nodes. As in
-//! Redis, messages are not stored, so they reach only the clients that are subscribed at that moment. Messages of one
-//! publisher reach each subscriber in order.
+//! Publish/subscribe: the subscriptions of this node's clients. As in Redis, messages are not stored, so they reach only the clients that are
+//! subscribed at that moment.
+//!
+//! Each node knows what the others subscribe to (`directory.rs`). Whoever publishes sends to the nodes with subscribers, and waits until
+//! they have queued the message (`delivery.rs`). That wait keeps messages in the order of their commits (promise P15):
+//!
+//! | the message is from | published by | what waits for it |
+//! |---|---|---|
+//! | a plain `PUBLISH` | the gateway | the reply |
+//! | a write to one shard | the node that proposed it (`events.rs`) | the shard's later messages, replies and votes |
+//! | a transaction over shards | its coordinator (`commit/unpublished.rs`) | the reply, and the unlocking of its keys |
+//!
+//! A subscriber that may have missed a message, or would get one out of order, is disconnected (`gaps.rs`).
 
+mod delivery;
+pub(crate) mod directory;
 pub(crate) mod events;
 pub(crate) mod gaps;
 
@@ -11,19 +23,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::Instant;
 
-use self::events::Messages;
+use self::delivery::Received;
+use self::directory::Directory;
 use self::gaps::Undelivered;
-use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::{Kind, PubSubReply, PubSubRequest};
-use crate::rpc::router::Router;
 use quorate_base::limits::{LISTENED_BYTES_MAX, LISTENED_COST, PUSHES_BYTES_MAX, PUSHES_MAX};
-use quorate_base::{GroupId, MISSED_CHANNEL, NodeId};
+use quorate_base::{MISSED_CHANNEL, NodeId};
+use quorate_machine::ChannelMessage;
 use quorate_machine::glob::matches;
+
+/// A channel or a pattern.
+type Name = (Kind, Bytes);
 
 /// Time for other nodes to answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -99,6 +112,7 @@ impl Listener {
         }
         state.bytes += cost(name);
         state.names.entry(key.clone()).or_default().insert(self.id);
+        state.directory.note_change(&key, true);
         self.to.insert(key)
     }
 
@@ -128,12 +142,16 @@ pub struct PubSub {
 
 #[derive(Debug, Default)]
 struct State {
-    names: BTreeMap<(Kind, Bytes), BTreeSet<u64>>,
+    names: BTreeMap<Name, BTreeSet<u64>>,
     queues: BTreeMap<u64, Queue>,
     /// Memory of all subscriptions.
     bytes: usize,
     /// What other nodes have not confirmed.
     undelivered: BTreeMap<NodeId, Undelivered>,
+    directory: Directory,
+    received: Received,
+    /// How many messages this node has sent to others.
+    forwarded: u64,
 }
 
 #[derive(Debug)]
@@ -148,6 +166,30 @@ fn cost(name: &Bytes) -> usize {
     name.len() + LISTENED_COST
 }
 
+fn kind_of(message: &ChannelMessage) -> Kind {
+    if message.is_sharded {
+        Kind::ShardChannel
+    } else {
+        Kind::Channel
+    }
+}
+
+/// The entries of the names that get a message on this channel, each with its name if that is a pattern.
+fn matching<'a, V>(
+    names: &'a BTreeMap<Name, V>,
+    kind: Kind,
+    channel: &'a Bytes,
+) -> impl Iterator<Item = (Option<&'a Bytes>, &'a V)> {
+    let exact = names.get(&(kind, channel.clone())).map(|value| (None, value));
+    let has_patterns = kind == Kind::Channel && channel != MISSED_CHANNEL;
+    let patterns = names.range((Kind::Pattern, Bytes::new())..);
+    let patterns = patterns.take_while(move |((kind, _), _)| has_patterns && *kind == Kind::Pattern);
+    let patterns = patterns.filter(|((_, pattern), _)| matches(pattern, channel));
+    exact
+        .into_iter()
+        .chain(patterns.map(|((_, pattern), value)| (Some(pattern), value)))
+}
+
 impl State {
     /// Removes a subscription.
     fn forget(&mut self, key: &(Kind, Bytes), id: u64) {
@@ -158,6 +200,7 @@ impl State {
                 self.names.remove(key);
             }
         }
+        self.directory.note_change(key, self.names.contains_key(key));
     }
 
     /// Queues a message for a client. A client whose queue is full gets no message after that, because its connection
@@ -178,15 +221,9 @@ impl State {
 
     /// The clients that get a message on this channel, each with the pattern that matches.
     fn subscribers(&self, kind: Kind, channel: &Bytes) -> Vec<(u64, Option<Bytes>)> {
-        let exact = self.names.get(&(kind, channel.clone())).into_iter().flatten();
-        let mut all: Vec<(u64, Option<Bytes>)> = exact.map(|&id| (id, None)).collect();
-        if kind == Kind::Channel && channel != MISSED_CHANNEL {
-            let patterns = self.names.range((Kind::Pattern, Bytes::new())..);
-            for ((_, pattern), ids) in patterns.take_while(|((kind, _), _)| *kind == Kind::Pattern) {
-                if matches(pattern, channel) {
-                    all.extend(ids.iter().map(|&id| (id, Some(pattern.clone()))));
-                }
-            }
+        let mut all = Vec::new();
+        for (pattern, ids) in matching(&self.names, kind, channel) {
+            all.extend(ids.iter().map(|&id| (id, pattern.cloned())));
         }
         all
     }
@@ -285,6 +322,12 @@ impl PubSub {
         self.inner.lock().listening(kind).into_iter().collect()
     }
 
+    /// How many messages this node has sent to others.
+    #[must_use]
+    pub fn forwarded(&self) -> u64 {
+        self.inner.lock().forwarded
+    }
+
     /// Answers a request of another node or of this one.
     pub fn answer(&self, request: PubSubRequest) -> PubSubReply {
         let mut state = self.inner.lock();
@@ -305,87 +348,12 @@ impl PubSub {
             }
             PubSubRequest::Listening(kind) => PubSubReply::Listening(state.listening(kind)),
             PubSubRequest::Undelivered(channels) => PubSubReply::Received(state.disconnect(channels)),
-        }
-    }
-}
-
-impl PubSub {
-    /// Sends a request to this node and all linked ones. Each node gets the requests in the order of the calls.
-    async fn ask_all(&self, request: PubSubRequest, router: &Router) -> Vec<PubSubReply> {
-        let here = self.answer(request.clone());
-        let limit = Instant::now() + TIMEOUT;
-        let request = PeerRequest::PubSub(request);
-        // Any group will do, because the request isn't about one.
-        let asked = |node: NodeId| router.ask_member(node, GroupId::Coordinator(0), &request, limit);
-        let linked = router.linked();
-        let replies = join_all(linked.iter().copied().map(asked)).await;
-        let answered = |node: &NodeId| {
-            linked
-                .iter()
-                .zip(&replies)
-                .any(|(asked, reply)| asked == node && reply.is_some())
-        };
-        let map = router.map().get();
-        for &node in map
-            .nodes
-            .keys()
-            .filter(|node| **node != router.me() && !answered(node))
-        {
-            self.note_undelivered(node, &request);
-        }
-        let there = replies.into_iter().filter_map(|reply| match reply {
-            Some(PeerReply::PubSub(reply)) => Some(reply),
-            _ => None,
-        });
-        std::iter::once(here).chain(there).collect()
-    }
-
-    /// Delivers a message to the subscribers on all nodes. Returns their number, without those on nodes that didn't
-    /// answer.
-    pub async fn publish(&self, kind: Kind, channel: &[u8], message: &[u8], router: &Router) -> u64 {
-        // Copied, because a slice would keep the whole request buffer in memory until the last subscriber has got the
-        // message.
-        let request = PubSubRequest::Publish {
-            kind,
-            channel: Bytes::copy_from_slice(channel),
-            message: Bytes::copy_from_slice(message),
-        };
-        received(&self.ask_all(request, router).await)
-    }
-
-    /// How many subscribers a message on this channel would reach.
-    pub async fn subscribers(&self, channel: &Bytes, router: &Router) -> u64 {
-        let request = PubSubRequest::Subscribers(channel.clone());
-        received(&self.ask_all(request, router).await)
-    }
-
-    /// Publishes messages in order, on this node and all linked ones.
-    pub(crate) async fn publish_all(&self, messages: Messages, router: &Router) {
-        if !messages.is_empty() {
-            self.ask_all(PubSubRequest::PublishAll(messages), router).await;
-        }
-    }
-
-    /// The names of this kind that have subscribers anywhere in the cluster, and how many.
-    pub async fn listening(&self, kind: Kind, router: &Router) -> BTreeMap<Bytes, u64> {
-        let mut all = BTreeMap::new();
-        for reply in self.ask_all(PubSubRequest::Listening(kind), router).await {
-            if let PubSubReply::Listening(names) = reply {
-                for (name, count) in names {
-                    *all.entry(name).or_default() += count;
-                }
+            PubSubRequest::Deliver(source, messages) => {
+                PubSubReply::Received(state.receive(source, &messages))
             }
+            PubSubRequest::Announce(node, names) => PubSubReply::Received(state.directory.learn(node, names)),
         }
-        all
     }
-}
-
-fn received(replies: &[PubSubReply]) -> u64 {
-    let received = replies.iter().map(|reply| match reply {
-        PubSubReply::Received(count) => *count,
-        PubSubReply::Listening(_) => 0,
-    });
-    received.sum()
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ pub struct Offered {
     pub replies: Vec<Reply>,
     /// For a strict transaction: index and reply of the command that failed.
     pub failed: Option<(usize, Reply)>,
-    /// The channels and messages that the gateway publishes after the commit.
+    /// The channels and messages that the gateway publishes after the commit. Only a home of release 0.1.0 leaves that to it.
     pub messages: Vec<(Bytes, Bytes)>,
     /// The commands that its scripts have called, if it is guarded.
     pub calls: Vec<Vec<Bytes>>,

@@ -14,10 +14,10 @@ use super::router::Router;
 use super::steps::Followed;
 use quorate_base::limits::LARGE_BYTES;
 use quorate_base::slot::slot_of;
-use quorate_base::{GroupId, NodeId, codec, gateway_of};
+use quorate_base::{AttemptId, GroupId, NodeId, codec, gateway_of};
 use quorate_host::elsewhere;
 use quorate_machine::{Body, Request, Response, Touches};
-use quorate_raft::{Group, GroupError, Responder, SlowSteps};
+use quorate_raft::{Applied, Group, GroupError, Responder, SlowSteps};
 
 /// Answers the requests that are neither proposals nor reads.
 pub trait Service: Send + Sync {
@@ -38,12 +38,14 @@ impl Router {
             (PeerRequest::Propose(request), Some(group)) => {
                 self.note_write(&group, &request, self.inner.me);
                 let followed = Followed::begin(id, &request, self.slow_steps());
-                let step = Step::of(&request);
+                let (step, attempt) = (Step::of(&request), voted_on(&request));
                 step.asked();
                 let answer = group.propose_timed(request).await;
                 step.applied();
                 followed.end(&answer);
-                reply_of(answer.map(|applied| PeerReply::Response(applied.response)))
+                reply_of(
+                    answer.map(|applied| with_messages(applied, attempt.map(|attempt| (attempt, group)))),
+                )
             }
             (PeerRequest::Read(read), Some(group)) => reply_of(group.read(read).await.map(PeerReply::Seen)),
             (PeerRequest::Propose(_) | PeerRequest::Read(_), None) => self.not_here(id),
@@ -71,7 +73,7 @@ impl Router {
         &self,
         group: GroupId,
         request: Request,
-        then: impl FnOnce(Option<Response>) + Send + 'static,
+        then: impl FnOnce(Option<PeerReply>) + Send + 'static,
     ) {
         match self.inner.groups.get(group).filter(Group::is_leader) {
             Some(group) => {
@@ -118,7 +120,7 @@ impl Router {
             (PeerRequest::Propose(request), Some(group)) => {
                 self.note_write(&group, &request, from);
                 propose_then(&group, request, self.slow_steps(), |answer| {
-                    respond(responder, reply_of(answer.map(PeerReply::Response)));
+                    respond(responder, reply_of(answer));
                 });
             }
             (PeerRequest::Read(read), Some(group)) => {
@@ -146,16 +148,37 @@ fn propose_then(
     group: &Group,
     request: Request,
     slow: &Arc<SlowSteps>,
-    then: impl FnOnce(Result<Response, GroupError>) + Send + 'static,
+    then: impl FnOnce(Result<PeerReply, GroupError>) + Send + 'static,
 ) {
     let followed = Followed::begin(group.id(), &request, slow);
     let step = Step::of(&request);
+    let vote = voted_on(&request).map(|attempt| (attempt, group.clone()));
     step.asked();
     group.propose_then(request, move |answer| {
         step.applied();
         followed.end(&answer);
-        then(answer.map(|applied| applied.response));
+        then(answer.map(|applied| with_messages(applied, vote)));
     });
+}
+
+/// The attempt for which a request asks a participant's vote.
+fn voted_on(request: &Request) -> Option<AttemptId> {
+    match &request.body {
+        Body::Prepare(prepare) => Some(prepare.attempt),
+        Body::Inquire { attempt, .. } => Some(*attempt),
+        _ => None,
+    }
+}
+
+/// The reply with a response. If that is the vote of a group on an attempt, the attempt's messages go with it.
+fn with_messages(applied: Applied, vote: Option<(AttemptId, Group)>) -> PeerReply {
+    let vote = vote.filter(|_| applied.may_have_messages);
+    let messages =
+        vote.and_then(|(attempt, group)| group.interest(|interest, _| interest.notices.of_vote(attempt)));
+    match (applied.response, messages) {
+        (Response::Vote(vote), Some(messages)) if !messages.is_empty() => PeerReply::Vote(vote, messages),
+        (response, _) => PeerReply::Response(response),
+    }
 }
 
 /// Encodes an answer and sends it. For a large one another thread does so, since that takes long.

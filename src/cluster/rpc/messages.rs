@@ -28,7 +28,8 @@ use quorate_machine::commands::Need;
 use quorate_machine::settings::StoredSettings;
 use quorate_machine::users::Users;
 use quorate_machine::{
-    ClusterState, Command, Decision, Digest, Holdings, Listing, Read, Request, Response, Seen, SlotState,
+    ChannelMessage, ClusterState, Command, Decision, Digest, Holdings, Listing, Read, Request, Response,
+    Seen, SlotState, Vote,
 };
 use quorate_raft::{DiskLevel, GroupError, SlowStep};
 use quorate_ring::relief::Load;
@@ -180,14 +181,17 @@ impl PeerRequest {
     pub fn since(&self) -> u32 {
         match self {
             PeerRequest::Read(Read::Pipeline { .. } | Read::Settings)
-            | PeerRequest::PubSub(PubSubRequest::Undelivered(_))
-            | PeerRequest::Script(ScriptRequest::EndCalls)
+            | PeerRequest::PubSub(
+                PubSubRequest::Undelivered(_) | PubSubRequest::Deliver(..) | PubSubRequest::Announce(..),
+            )
+            | PeerRequest::Script(ScriptRequest::EndCalls | ScriptRequest::Loaded)
             | PeerRequest::Pause(_)
             | PeerRequest::StoredSettings(_)
             | PeerRequest::NewSettings(_)
             | PeerRequest::Archiving { .. }
             | PeerRequest::ClusterState
             | PeerRequest::Holdings => 18,
+            PeerRequest::Settings(all) if all.iter().any(|(one, _)| *one >= Setting::ScriptTimeLimit) => 18,
             PeerRequest::Propose(_)
             | PeerRequest::Read(_)
             | PeerRequest::Begin(_)
@@ -256,6 +260,9 @@ impl PeerRequest {
                 commands.map(Command::weight).sum()
             }
             PeerRequest::PubSub(PubSubRequest::Publish { message, .. }) => message.len(),
+            PeerRequest::PubSub(PubSubRequest::Deliver(_, all)) => {
+                all.iter().map(ChannelMessage::weight).sum()
+            }
             PeerRequest::Script(ScriptRequest::Load(body)) => body.len(),
             PeerRequest::NewUsers(users) => users.weight(),
             PeerRequest::Memory(MemoryRequest::Accesses(keys))
@@ -314,9 +321,21 @@ pub enum PeerReply {
     LogEnds(Vec<LogEnd>),
     ClusterState(Box<ClusterState>),
     Holdings(Box<Holdings>),
+    /// A participant's vote, with the messages that the coordinator publishes if it commits.
+    Vote(Vote, Vec<ChannelMessage>),
+    ScriptNames(Vec<String>),
 }
 
 impl PeerReply {
+    /// A participant's vote, with its messages.
+    pub(crate) fn into_vote(self) -> Option<(Vote, Vec<ChannelMessage>)> {
+        match self {
+            PeerReply::Response(Response::Vote(vote)) => Some((vote, Vec::new())),
+            PeerReply::Vote(vote, messages) => Some((vote, messages)),
+            _ => None,
+        }
+    }
+
     /// Approximate size of clients' replies, of values, and of parts of copies, in bytes. Nothing else is large.
     #[must_use]
     pub fn weight(&self) -> usize {
@@ -328,6 +347,7 @@ impl PeerReply {
             PeerReply::Seen(Seen::Values { held, .. }) => {
                 held.iter().flatten().map(|(value, _)| value.weight()).sum()
             }
+            PeerReply::Vote(_, messages) => messages.iter().map(ChannelMessage::weight).sum(),
             PeerReply::Copy(CopyReply::Part { bytes, .. }) => bytes.len(),
             _ => 0,
         }

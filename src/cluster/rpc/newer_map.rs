@@ -5,9 +5,26 @@ use tokio::time::Instant;
 use super::messages::{PeerReply, PeerRequest};
 use super::router::Router;
 use quorate_base::GroupId;
+use quorate_host::BoxFuture;
 use quorate_machine::{Read, Seen};
 
 impl Router {
+    /// Whether a group has refused a request only because it doesn't follow the map's rules yet. For a moment after the start of a cluster
+    /// or the end of an upgrade, that is so, and this node's map may be as far behind. Boxed, since this calls its caller.
+    pub(super) fn follows_soon<'a>(&'a self, ask: &'a PeerRequest, limit: Instant) -> BoxFuture<'a, bool> {
+        let is_allowed = move || {
+            let map = self.map().get();
+            // Before the first map, the cluster is new.
+            matches!(ask, PeerRequest::Propose(request) if map.epoch == 0 || request.since() <= map.version.into())
+        };
+        Box::pin(async move {
+            if !is_allowed() {
+                self.look_for_map(limit).await;
+            }
+            is_allowed()
+        })
+    }
+
     /// Asks the first coordinator for a newer map than the known one. Callers that come while an answer is awaited share the next one.
     pub(crate) async fn look_for_map(&self, limit: Instant) {
         let (came, known) = (Instant::now(), self.map());

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use quorate_base::{GroupId, Millis, NodeId};
+use quorate_base::{AttemptId, GroupId, Millis, NodeId};
 use quorate_machine::map::{ClusterMap, Member};
-use quorate_machine::{Changes, PartStart, Rules, TrackerId};
+use quorate_machine::{Changes, ChannelMessage, PartStart, Rules, TrackerId};
 use quorate_raft::DiskLevel;
 
 /// Identifies one wait of a client.
@@ -253,6 +253,29 @@ pub enum PubSubRequest {
     Subscribers(Bytes),
     /// Messages on these channels may not have arrived: disconnect their subscribers. `None`: on any channel.
     Undelivered(Option<Vec<(Kind, Bytes)>>),
+    /// Deliver these messages in order. Replaces `Publish` and `PublishAll` once an upgrade is final.
+    Deliver(Source, Vec<ChannelMessage>),
+    /// What the clients of this node subscribe to. The reply is the number of deliveries that were not sent to it.
+    Announce(NodeId, Announcement),
+}
+
+/// Where messages come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Source {
+    Gateway,
+    /// The entries of a shard's log up to this index.
+    Log(GroupId, u64),
+    /// A transaction over shards. If its coordinator fails, the next one may send them again.
+    Commit(AttemptId),
+}
+
+/// Channels and patterns, each with the number of its subscribers.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Announcement {
+    All(Vec<((Kind, Bytes), u64)>),
+    Changes(Vec<((Kind, Bytes), u64)>),
+    /// The node has to get all messages.
+    TooMany,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -276,6 +299,8 @@ pub enum ScriptRequest {
     Forget,
     /// Answer when the calls of functions that run now have ended.
     EndCalls,
+    /// Return the names of the scripts that came with `SCRIPT LOAD`.
+    Loaded,
 }
 
 /// Requests of a gateway to a source.

@@ -22,7 +22,7 @@ use quorate_base::codec::CodecError;
 use quorate_base::limits::LARGE_BYTES;
 use quorate_base::{GroupId, NodeId, codec};
 use quorate_host::elsewhere;
-use quorate_machine::{Read, Rules};
+use quorate_machine::Read;
 use quorate_raft::{Group, Groups, Links, Missing, NOT_FINAL, SlowSteps};
 
 /// Pause after a try that found no leader. It doubles each time.
@@ -168,7 +168,11 @@ impl Router {
                     return Err(RouteError::Busy);
                 }
                 Failure::Busy => Some(target),
-                Failure::NoRoom(why) if self.follows_soon(ask, &why) && Instant::now() < deadline => {
+                Failure::NoRoom(why)
+                    if why == NOT_FINAL
+                        && Instant::now() < deadline
+                        && self.follows_soon(ask, limit).await =>
+                {
                     Some(target)
                 }
                 Failure::NoRoom(why) => {
@@ -211,13 +215,6 @@ impl Router {
         let replicas = self.inner.map.replicas(group);
         let there = replicas.iter().filter(|&&node| self.is_reachable(node)).count();
         silence_here(group, there, replicas.len())
-    }
-
-    /// Whether a group has refused a request only because it doesn't follow the map's rules yet. For some milliseconds after the start of a
-    /// cluster or the end of an upgrade, that is so.
-    fn follows_soon(&self, ask: &PeerRequest, why: &str) -> bool {
-        let agreed = || Rules::from(self.inner.map.get().version);
-        why == NOT_FINAL && matches!(ask, PeerRequest::Propose(request) if request.since() <= agreed())
     }
 
     /// Waits until `limit`, or until the replica here learns of a new leader. Returns that leader.

@@ -207,7 +207,7 @@ impl Node {
         let answer = announcing.begin(&last);
         let map = newest_map(&store, last, identity.refilling, answer.clone()).await?;
         let map = KnownMap::new(map, Arc::new(founding_ring(&config, id)));
-        let node_state = NodeState::new(Clocks::new(env.clock), env.look_at_memory, &config, (id, &map));
+        let node_state = NodeState::new(Clocks::new(env.clock), env.look_at_memory, &config, id, &map);
         recall_settings(&store, &node_state);
         let service = Arc::new(node_state.clone());
         let router = Router::new(id, Arc::clone(&groups), links.clone(), map, service);
@@ -234,7 +234,7 @@ impl Node {
         };
         let replicas = node.start_groups(&journal, &snapshots).await?;
         node.watch_disk(journal);
-        node.follow_map(&replicas, &store, &fatal_tx, (announcing, answer));
+        node.follow_map(&replicas, &store, &fatal_tx, announcing, answer);
         node.change_map_after(pending, store.clone());
         node.start_tasks(&replicas, store, fatal_tx);
         Ok(node)

@@ -105,7 +105,8 @@ impl Replicas {
         if let GroupId::Coordinator(_) = group.id() {
             let (groups, clock) = (Arc::clone(&self.groups), Arc::clone(&self.clock));
             let lasting: Clock = Arc::new(move || groups.now(clock()));
-            Driver::spawn(group, self.router.clone(), &self.node_state.drivers, lasting);
+            let NodeState { drivers, pubsub, .. } = &self.node_state;
+            Driver::spawn(group, self.router.clone(), drivers, pubsub.clone(), lasting);
         } else {
             self.node_state.follow(&group, &self.router);
         }

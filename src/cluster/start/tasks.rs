@@ -34,7 +34,8 @@ impl Node {
         replicas: &Replicas,
         store: &Store,
         fatal: &watch::Sender<Option<String>>,
-        (announcing, answer): (Announcing, Answer),
+        announcing: Announcing,
+        answer: Answer,
     ) {
         let inner = &self.inner;
         match last_users(store) {

@@ -71,7 +71,7 @@ impl Sources {
                 name,
                 groups,
                 prefixes,
-            } => self.open(router, name, groups, (prefixes.0, &prefixes.1)),
+            } => self.open(router, name, groups, prefixes.0, &prefixes.1),
             TrackRequest::Keys { id, group, keys } => self.keys(router, id, group, &keys),
             TrackRequest::Prefixes {
                 id,
@@ -92,7 +92,8 @@ impl Sources {
         router: &Router,
         name: (NodeId, u32),
         groups: Vec<GroupId>,
-        (version, prefixes): (u64, &[Bytes]),
+        version: u64,
+        prefixes: &[Bytes],
     ) -> TrackReply {
         if !groups.iter().all(|&group| router.has_replica(group)) {
             return TrackReply::Unknown;

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::form::Form;
 use quorate_base::Policy;
+use quorate_base::limits::SCRIPT_MS_MAX;
 
 const POSITIVE: Form = Form::Int(0, i64::MAX);
 const SMALL: Form = Form::Int(0, 2_147_483_647);
@@ -45,7 +46,7 @@ settings! {
     /// In seconds. Linux allows no more than this form does.
     TcpKeepalive ["tcp-keepalive"] Form::Int(0, 32_767), 300;
 
-    // The rest have no effect. They tune what only Redis has: its encodings, background work, append-only file and replication. They are
+    // These have no effect. They tune what only Redis has: its encodings, background work, append-only file and replication. They are
     // kept, so that a tool reads what it has set.
     ActiveDefragCycleMax ["active-defrag-cycle-max"] Form::Int(1, 99), 25;
     ActiveDefragCycleMin ["active-defrag-cycle-min"] Form::Int(1, 99), 1;
@@ -87,4 +88,8 @@ settings! {
     StreamNodeMaxEntries ["stream-node-max-entries"] POSITIVE, 100;
     ZsetMaxListpackEntries ["zset-max-listpack-entries" "zset-max-ziplist-entries"] POSITIVE, 128;
     ZsetMaxListpackValue ["zset-max-listpack-value" "zset-max-ziplist-value"] Form::Bytes, 64;
+
+    // Later ones, which have an effect.
+    /// In milliseconds. Redis only begins to reply `BUSY` then, while Quorate stops the script.
+    ScriptTimeLimit ["busy-reply-threshold" "lua-time-limit"] POSITIVE, SCRIPT_MS_MAX.cast_signed();
 }

@@ -9,7 +9,7 @@ use super::{Item, note_writes, only};
 use quorate_base::limits::{BURST_COMMANDS_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
 use quorate_base::{Error, Reply};
 use quorate_cluster::{Execution, MoveWaits, Node, Outcome};
-use quorate_machine::{Command, Touches};
+use quorate_machine::Command;
 use quorate_ring::Ring;
 
 /// Most scripts of one client that run together.
@@ -269,8 +269,5 @@ type OnShards = smallvec::SmallVec<[OnShard; 1]>;
 
 /// Whether a command does the same in a transaction as by itself, and costs about as much there.
 fn can_join(command: &Command, is_full: bool) -> bool {
-    matches!(command.touches(), Touches::Keys(_))
-        && !matches!(command, Command::Memcached(memcached) if memcached.uses_cas())
-        && command.weight() <= LARGE_BYTES
-        && !(is_full && command.grows())
+    quorate_cluster::can_join(command) && command.weight() <= LARGE_BYTES && !(is_full && command.grows())
 }

@@ -15,7 +15,7 @@ use crate::connections::output::STALL;
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_base::limits::{
-    BULK_BYTES_MAX, COMMAND_BYTES_MAX, OUTPUT_BYTES_MAX, PUSHES_BYTES_MAX, SCRIPT_MS_MAX, TXN_BYTES_MAX,
+    BULK_BYTES_MAX, COMMAND_BYTES_MAX, OUTPUT_BYTES_MAX, PUSHES_BYTES_MAX, TXN_BYTES_MAX,
 };
 use quorate_cluster::{Node, Setting};
 use quorate_host::backlog;
@@ -47,10 +47,6 @@ const TABLE: &[(&str, Value)] = &[
     ("appendonly", Value::Fixed("no")),
     ("bind", Value::Computed(|node| address(node).0)),
     (
-        "busy-reply-threshold",
-        Value::Computed(|_| SCRIPT_MS_MAX.to_string()),
-    ),
-    (
         "client-output-buffer-limit",
         Value::Computed(|_| {
             let stall = STALL.as_secs();
@@ -71,7 +67,6 @@ const TABLE: &[(&str, Value)] = &[
     ),
     ("io-threads", Value::Computed(|node| node.threads().to_string())),
     ("latency-tracking-info-percentiles", Value::Fixed("50 99 99.9")),
-    ("lua-time-limit", Value::Computed(|_| SCRIPT_MS_MAX.to_string())),
     (
         "maxclients",
         Value::Computed(|node| clients_max(node).to_string()),

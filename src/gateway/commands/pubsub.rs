@@ -7,17 +7,13 @@ use bytes::Bytes;
 use crate::catalogue::errors::{arity, text};
 use quorate_base::Reply;
 use quorate_cluster::{Kind, Node};
+use quorate_machine::ChannelMessage;
 use quorate_machine::glob::matches;
 
 /// `PUBLISH channel message`, `SPUBLISH channel message`.
 pub(crate) async fn publish(node: &Node, name: &str, args: &[Bytes]) -> Reply {
-    let kind = if name == "spublish" {
-        Kind::ShardChannel
-    } else {
-        Kind::Channel
-    };
-    let received = node.publish(kind, &args[0], &args[1]).await;
-    Reply::Int(i64::try_from(received).unwrap_or(i64::MAX))
+    let message = ChannelMessage::of_command(name.as_bytes(), &args[0], &args[1]);
+    Reply::Int(i64::try_from(node.publish(message).await).unwrap_or(i64::MAX))
 }
 
 /// `PUBSUB CHANNELS [pattern] | NUMSUB [channel …] | NUMPAT | SHARDCHANNELS [pattern] | SHARDNUMSUB [channel …]`, for the whole cluster or

@@ -1,5 +1,7 @@
 //! `SCRIPT`, `TIME`, and how `EVALSHA` finds its script.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use crate::catalogue::errors::{arity, text};
@@ -36,11 +38,66 @@ pub(crate) fn resolve(node: &Node, eval: &mut Eval) -> Result<(), Reply> {
         }
         None => {
             let body = node.scripts().find(&eval.sha);
-            let body = body.ok_or_else(|| Reply::err("NOSCRIPT No matching script. Please use EVAL."))?;
-            eval.body = Some(body);
+            eval.body = Some(body.ok_or_else(no_script)?);
         }
     }
     Ok(())
+}
+
+fn no_script() -> Reply {
+    Reply::err("NOSCRIPT No matching script. Please use EVAL.")
+}
+
+/// What the commands in a `MULTI` will do to the scripts. `SCRIPT` runs after the transaction's `EVALSHA`s, which have to see its effect.
+#[derive(Debug, Default)]
+pub(crate) struct QueuedScripts {
+    added: BTreeMap<String, Bytes>,
+    is_flushed: bool,
+}
+
+impl QueuedScripts {
+    /// Notes a queued `SCRIPT` with these arguments.
+    pub(crate) fn note(&mut self, args: &[Bytes]) {
+        match args {
+            [sub, body] if sub.eq_ignore_ascii_case(b"load") && quorate_script::check(body).is_ok() => {
+                self.add(body);
+            }
+            [sub, options @ ..] if sub.eq_ignore_ascii_case(b"flush") && are_flush_options(options) => {
+                self.added.clear();
+                self.is_flushed = true;
+            }
+            _ => {}
+        }
+    }
+
+    fn add(&mut self, body: &Bytes) {
+        self.added.insert(quorate_script::sha1_hex(body), body.clone());
+    }
+
+    /// Gives a queued `EVALSHA` its script, if an earlier command of the transaction has it.
+    ///
+    /// # Errors
+    /// The transaction has flushed the script.
+    pub(crate) fn resolve(&mut self, eval: &mut Eval) -> Result<(), Reply> {
+        match &eval.body {
+            Some(body) if self.is_flushed => self.add(body),
+            None if eval.function.is_none() => {
+                eval.body = self.added.get(&eval.sha).cloned();
+                if eval.body.is_none() && self.is_flushed {
+                    return Err(no_script());
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn are_flush_options(options: &[Bytes]) -> bool {
+    match options {
+        [word] => word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync"),
+        _ => options.is_empty(),
+    }
 }
 
 /// `SCRIPT LOAD body | EXISTS name … | FLUSH [ASYNC|SYNC] | KILL | DEBUG NO`.
@@ -62,9 +119,9 @@ pub(crate) async fn script(node: &Node, args: &[Bytes]) -> Reply {
             }
             Reply::Array(known)
         }
-        (b"flush", []) => flush(node).await,
-        (b"flush", [word]) if word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync") => {
-            flush(node).await
+        (b"flush", options) if are_flush_options(options) => {
+            node.forget_scripts().await;
+            Reply::ok()
         }
         (b"flush", [_]) => Reply::err("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
         (b"kill", []) => match node.scripts().kill(false) {
@@ -79,11 +136,6 @@ pub(crate) async fn script(node: &Node, args: &[Bytes]) -> Reply {
             text(&args[0])
         )),
     }
-}
-
-async fn flush(node: &Node) -> Reply {
-    node.forget_scripts().await;
-    Reply::ok()
 }
 
 /// `TIME`. Never earlier than the time that a command has seen.

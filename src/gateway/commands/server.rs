@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{config, info, memory, unsupported};
+use super::{config, info, memory, object, pubsub, unsupported};
+use crate::catalogue::{command, table};
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_cluster::Node;
@@ -35,6 +36,23 @@ pub(crate) async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[B
         "lolwut" => unsupported::lolwut(args),
         "cluster" | "readonly" | "readwrite" | "asking" => unsupported::cluster(),
         _ => Reply::err(format!("ERR {name} cannot be used here")),
+    }
+}
+
+/// Runs a command about the server that a script has called. `request` begins with its name.
+pub(crate) async fn run_for_script(node: Node, shared: Arc<Shared>, request: Vec<Bytes>) -> Reply {
+    let args = &request[1..];
+    let Some(own) = table::find(&request[0]) else {
+        return object::of_existing(&node, args).await;
+    };
+    if let Err(reply) = table::check(own, args) {
+        return reply;
+    }
+    match own.name {
+        "command" => command::command(args),
+        "pubsub" if command::is_help(args) => command::help_on(own.name),
+        "pubsub" => pubsub::pubsub(&node, args, false).await,
+        name => run(&node, &shared, name, args).await,
     }
 }
 

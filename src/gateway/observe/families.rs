@@ -41,7 +41,7 @@ impl Families {
     }
 
     /// Counts `calls` of the command at this place, each of which took `took`.
-    pub(crate) fn add(&self, place: usize, (calls, failed): (u64, u64), took: Duration) {
+    pub(crate) fn add(&self, place: usize, calls: u64, failed: u64, took: Duration) {
         let family = self.of.get(place).and_then(|&at| self.all.get(at));
         if let Some(family) = family {
             family.times.add(nanos(took), calls);

@@ -188,7 +188,7 @@ impl Stats {
             let Some(place) = place.map(|place| usize::from(place.0)) else {
                 continue;
             };
-            self.families.add(place, (calls, failed), took);
+            self.families.add(place, calls, failed, took);
             if let Some(of) = self.by_command.get(place) {
                 of.add(calls, failed, calls * share, spread.then_some(took));
             }

@@ -102,7 +102,7 @@ impl Server {
                 let speaker = threads::speaker(id);
                 let _speaker = speaker.enter();
                 let runtime = threads::runtime(&options, &speaker).map_err(ServerError::Thread)?;
-                let result = runtime.block_on(run(options, stopped, &bound, (&ready_tx, beats)));
+                let result = runtime.block_on(run(options, stopped, &bound, &ready_tx, beats));
                 // Cancels the remaining tasks, which is safe: acknowledged writes are on disk.
                 runtime.shutdown_timeout(SHUTDOWN_WAIT);
                 result
@@ -211,7 +211,7 @@ pub fn serve(
     Box::pin(async move {
         let (_stop, stopped) = oneshot::channel();
         let (bound, _binding) = std_mpsc::sync_channel(1);
-        run(options, stopped, &bound, (ready, watch::Sender::new(0))).await
+        run(options, stopped, &bound, ready, watch::Sender::new(0)).await
     })
 }
 
@@ -303,7 +303,8 @@ async fn run(
     options: ServerOptions,
     mut stopped: oneshot::Receiver<Stop>,
     bound: &std_mpsc::SyncSender<()>,
-    (ready, beats): (&watch::Sender<bool>, watch::Sender<u64>),
+    ready: &watch::Sender<bool>,
+    beats: watch::Sender<u64>,
 ) -> Result<(), ServerError> {
     let ServerOptions {
         config,
@@ -398,6 +399,14 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
         let shared = Arc::clone(&paused);
         Box::pin(async move { shared.pause_clients(pause).await })
     }));
+    let asked = Arc::clone(&shared);
+    node.answer_scripts_by(Box::new(move |node, request| {
+        Box::pin(crate::commands::server::run_for_script(
+            node,
+            Arc::clone(&asked),
+            request,
+        ))
+    }));
     loop {
         tick.tick().await;
         shared.stats.sample();
@@ -457,6 +466,7 @@ async fn announce(starting: &Starting, node: &Node, ready: &watch::Sender<bool>,
         starting.open();
     };
     futures::join!(serving, node.caught_up());
+    node.copy_loaded_scripts().await;
     // Nodes of one process share its limit of open files, so it is known only after all of them have started.
     limits::log_limits(node);
     exposed::warn(node);

@@ -123,7 +123,9 @@ impl Session {
             return Kind::Call;
         }
         match commands::find(&request[0]) {
-            Some(spec) if spec.name == "object" && object::is_access(&request[1..]) => Kind::Access(spec),
+            Some(spec) if spec.name == "object" && commands::asks_for_access(&request[1..]) => {
+                Kind::Access(spec)
+            }
             Some(spec) => Kind::Data(spec),
             None => table::find(&request[0])
                 .filter(|own| own.name == SELECT)

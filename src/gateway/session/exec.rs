@@ -1,9 +1,9 @@
-//! `EXEC`: runs the commands that `MULTI` has queued as one transaction. The gateway's own commands, such as `CLIENT SETNAME` or `PUBLISH`,
-//! run outside of it:
+//! `EXEC`: runs the commands that `MULTI` has queued as one transaction. Its messages are published with its commit. The gateway's other
+//! commands, such as `CLIENT SETNAME`, run outside of it:
 //!
 //! ```text
 //!  MULTI          data commands ─▶ own commands ─▶ all replies
-//!  MULTI STRICT   own commands ─▶ data commands ─▶ publish messages ─▶ all replies
+//!  MULTI STRICT   own commands ─▶ data commands ─▶ all replies
 //! ```
 //!
 //! After `MULTI`, a command that fails replies its error, and the others take effect. After `MULTI STRICT`, nothing takes effect then, and
@@ -24,7 +24,7 @@ use crate::connections::tracking_options::{On, ToRemember};
 use crate::observe::stats::StatsSlot;
 use quorate_base::{Error, Mutant, Reply, RequestId, mutant};
 use quorate_cluster::{Execution, Outcome, run_for_client};
-use quorate_machine::{Command, Condition};
+use quorate_machine::{ChannelMessage, Command, Condition, Touches};
 
 #[rustfmt::skip]
 const CHANGE_SERVER: &[&str] = &[
@@ -75,6 +75,9 @@ impl Session {
             Err(refused) => return refused,
         };
         conditions.extend(checks.iter().filter_map(Command::requires));
+        if self.node.commits_messages() {
+            commit_messages(&mut multi.queue);
+        }
         if multi.strict {
             let answer = self.exec_strict(multi.queue, conditions, id).await;
             return self.explain_conflict(answer, checks).await;
@@ -93,7 +96,7 @@ impl Session {
         let asker = self.asker(&remember).await;
         burst::note_writes(&self.node, &execution.commands, &mut self.wrote);
         self.shared.hot_keys.look_at(&execution.commands);
-        let mut replies = match run_for_client(asker, Box::pin(self.node.execute(execution))).await {
+        let mut replies = match run_for_client(asker, self.node.execute(execution)).await {
             Ok(Outcome::Replies(replies)) => replies.into_iter(),
             Ok(Outcome::Conflict) => return self.explain_conflict(Reply::NilArray, checks).await,
             Ok(Outcome::Failed(_, reply)) => return reply,
@@ -107,13 +110,24 @@ impl Session {
         let mut all = Vec::with_capacity(multi.queue.len());
         for (name, queued) in multi.queue {
             all.push(match queued {
-                Queued::Data(_) => replies.next().unwrap_or(Reply::Nil),
+                Queued::Data(command) => self.reply_to_data(&command, replies.next()).await,
                 Queued::Failed(reply) => reply,
                 Queued::Own(request) => self.own_queued(name, &request).await,
             });
         }
         self.count_queued(&places, &all, begun);
         Reply::Array(all)
+    }
+
+    /// The reply to a data command that has run. Shards don't know how many subscribers a message has.
+    async fn reply_to_data(&self, command: &Command, reply: Option<Reply>) -> Reply {
+        match command {
+            Command::Publish { messages, .. } => {
+                let reached = Box::pin(self.node.subscribers(&messages[0])).await;
+                Reply::Int(i64::try_from(reached).unwrap_or(i64::MAX))
+            }
+            _ => reply.unwrap_or(Reply::Nil),
+        }
     }
 
     /// Replaces the reply to a transaction whose conditions didn't hold by the error of the lock that is lost, if there is one. Otherwise a
@@ -126,7 +140,7 @@ impl Session {
             commands: checks,
             ..Execution::default()
         };
-        match Box::pin(self.node.execute(look)).await {
+        match self.node.execute(look).await {
             Ok(Outcome::Replies(replies)) => replies.into_iter().find(Reply::is_error).unwrap_or(answer),
             // Without an answer, the reply stays nil. A client that tries again then gets the error.
             _ => answer,
@@ -215,7 +229,7 @@ impl Session {
         let begun = Instant::now();
         burst::note_writes(&self.node, &execution.commands, &mut self.wrote);
         self.shared.hot_keys.look_at(&execution.commands);
-        let mut replies = match run_for_client(asker, Box::pin(self.node.execute(execution))).await {
+        let mut replies = match run_for_client(asker, self.node.execute(execution)).await {
             Ok(Outcome::Replies(replies)) => replies.into_iter(),
             Ok(Outcome::Conflict) => return Reply::NilArray,
             Ok(Outcome::Failed(place, reply)) => return data_command_failed(&queue, place, &reply),
@@ -226,7 +240,8 @@ impl Session {
             answers.push(match (reply, queued) {
                 (Some(reply), _) => reply,
                 (None, Queued::Own(request)) => self.own_queued(name, request).await,
-                (None, _) => replies.next().unwrap_or(Reply::Nil),
+                (None, Queued::Data(command)) => self.reply_to_data(command, replies.next()).await,
+                (None, Queued::Failed(reply)) => reply.clone(),
             });
         }
         let places: Vec<_> = queue
@@ -244,6 +259,32 @@ impl Session {
             return Reply::err(format!("EXECABORT Transaction discarded because of: {error}"));
         }
         reply
+    }
+}
+
+/// Makes each `PUBLISH` a data command, if the transaction has others.
+fn commit_messages(queue: &mut Queue) {
+    if !queue.iter().any(|(name, _)| PUBLISHES.contains(name)) {
+        return;
+    }
+    let commands = data(queue);
+    let first_key = commands.iter().find_map(|command| match command.touches() {
+        Touches::Keys(keys) => keys.first().copied().cloned(),
+        Touches::Everything | Touches::Shard(_) => None,
+    });
+    for (name, queued) in queue.iter_mut().filter(|_| !commands.is_empty()) {
+        if let Queued::Own(request) = queued
+            && PUBLISHES.contains(name)
+        {
+            *queued = Queued::Data(Command::Publish {
+                key: first_key.clone().unwrap_or_default(),
+                messages: vec![ChannelMessage::of_command(
+                    name.as_bytes(),
+                    &request[1],
+                    &request[2],
+                )],
+            });
+        }
     }
 }
 

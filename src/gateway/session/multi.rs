@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::client_state::ClientState;
 use crate::catalogue::table::PUBLISHES;
 use crate::commands::functions;
+use crate::commands::scripts::QueuedScripts;
 use crate::connections::large::{Large, Room};
 use quorate_base::Reply;
 use quorate_base::limits::{TXN_BYTES_MAX, TXN_COMMAND_BYTES, TXN_MEMORY_BYTES_MAX};
@@ -41,6 +42,7 @@ pub(crate) struct Multi {
     pub is_over_limit: bool,
     /// Whether a change of the function libraries is queued.
     changes_functions: bool,
+    pub scripts: QueuedScripts,
     /// The queued requests, for a check at `EXEC`. `None`: everybody may do everything.
     pub requests: Option<Vec<Vec<Bytes>>>,
 }
@@ -86,6 +88,9 @@ impl Multi {
             return Err(full);
         }
         self.changes_functions |= name == "function" && !functions::only_looks(&request[1..]);
+        if name == "script" {
+            self.scripts.note(&request[1..]);
+        }
         self.queue.push((name, queued));
         if let Some(requests) = &mut self.requests {
             requests.push(request.to_vec());

@@ -112,7 +112,7 @@ impl Session {
             id: self.next_number.take(),
             ..Execution::default()
         };
-        match run_for_client(asker, Box::pin(self.node.execute(execution))).await {
+        match run_for_client(asker, self.node.execute(execution)).await {
             Err(error) => self.order.reply_to(&error, None),
             outcome => burst::only(outcome),
         }

@@ -156,6 +156,9 @@ impl Session {
             scan.find_shard(ring.shards(), |slot| ring.shard_of_slot(slot));
         }
         if let Command::Eval(eval) = &mut command {
+            if let Some(multi) = &mut self.multi {
+                multi.scripts.resolve(eval)?;
+            }
             scripts::resolve(&self.node, eval)?;
             // `SORT` may run as a script, too. It was checked as a whole.
             eval.guard = self.guard().filter(|_| spec.group == "scripting");
@@ -294,7 +297,9 @@ impl Session {
             "watch" if self.multi.is_some() => Reply::err("ERR WATCH inside MULTI is not allowed"),
             "watch" => self.watch(args).await,
             "subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe" | "sunsubscribe" => {
-                self.listen(name, args)
+                let reply = self.listen(name, args);
+                Box::pin(self.node.announce_subscriptions()).await;
+                reply
             }
             "quit" => {
                 self.closing = true;

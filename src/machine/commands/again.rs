@@ -1,6 +1,5 @@
-//! Commands that repeat the changes of a script's commands. A script whose written values are large is committed as its
-//! commands instead. They run on the same values that the script has read, but with another time and another random
-//! seed, so whatever was random or generated must be replaced by the result.
+//! Commands that repeat the changes of a script's commands on the same values, whatever the time and the random seed: what was random or
+//! generated is replaced by the result, and a command on keys that may be on different shards by one for each key.
 
 use bytes::Bytes;
 

@@ -287,6 +287,12 @@ impl Collector {
                 self.add(Events::GENERIC, "rename_from", from);
                 self.add(Events::GENERIC, "rename_to", to);
             }
+            // The gateway has collected all other events.
+            Command::Put { .. } | Command::Redo(_) => {
+                for touched in touched.iter().filter(|it| it.before == Before::Expired) {
+                    self.add(Events::EXPIRED, "expired", &touched.key);
+                }
+            }
             Command::Move { from, to } if *reply == Reply::Int(1) => {
                 self.add(Events::NEW, "new", to);
                 self.add(Events::GENERIC, "move_from", from);
@@ -349,7 +355,7 @@ pub(super) fn run_recorded(command: &Command, view: &mut Overlay<'_>) -> Reply {
     }
     let touched = merged(touched);
     let told = events.moves(name, args, &touched)
-        || events.hashes((name, args), &reply, view, &touched)
+        || events.hashes(name, args, &reply, view, &touched)
         || events.streams(name, args, (&before, &after), &touched);
     if !told {
         let always = ALWAYS.contains(&name) && !reply.is_error() && touched.is_empty();

@@ -64,6 +64,7 @@ impl Command {
             | C::Copy(_)
             | C::Put { value: Some(_), .. } => true,
             C::Memcached(memcached) => memcached.grows(),
+            C::Redo(redo) => redo.commands.iter().any(Command::grows),
             C::Call(call) => call.is_write() && !SHRINK.contains(&call.parts().0),
             _ => false,
         }

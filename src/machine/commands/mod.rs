@@ -27,6 +27,7 @@ pub mod memcached;
 mod memory;
 mod object;
 mod random;
+mod redo;
 mod scan;
 mod script;
 mod sets;
@@ -47,6 +48,8 @@ pub use call::Call;
 pub use expiry::{ExpireWhen, Expiry};
 pub use keys::{CopyCommand, ExpireCommand, TtlKind, choose_random_key, database, no_such_database};
 pub use memcached::Memcached;
+pub use object::asks_for_access;
+pub use redo::Redo;
 pub use scan::{ScanCommand, cursor_at, slot_at};
 pub use script::{Eval, Guard};
 pub use split::SplitCommand;
@@ -61,6 +64,7 @@ pub use table::{
 
 use super::arrangement::Arrangement;
 use super::keyspace::{Blob, Value};
+use super::notices::ChannelMessage;
 use super::overlay::Overlay;
 use quorate_base::{Millis, Reply, codec};
 
@@ -192,6 +196,13 @@ pub enum Command {
     Stamp {
         key: Bytes,
     },
+    /// Internal: publishes the messages of a transaction when it commits. `key` is any of its keys, and chooses the shard.
+    Publish {
+        key: Bytes,
+        messages: Vec<ChannelMessage>,
+    },
+    /// Internal: repeats what a transaction has done at a gateway.
+    Redo(Box<Redo>),
 }
 
 /// Which keys, and so which shards, a command needs.
@@ -225,6 +236,7 @@ impl Command {
             | C::Put { key, .. }
             | C::RecordedReplies { key, .. }
             | C::Stamp { key }
+            | C::Publish { key, .. }
             | C::Set(SetCommand { key, .. })
             | C::Expire(ExpireCommand { key, .. }) => Touches::Keys(smallvec![key]),
             C::MGet { keys }
@@ -240,6 +252,7 @@ impl Command {
             C::Call(call) | C::Page(call) => Touches::Keys(call.keys()),
             C::Memcached(memcached) => Touches::Keys(memcached.keys()),
             C::Eval(eval) => Touches::Keys(eval.keys.iter().collect()),
+            C::Redo(redo) => Touches::Keys(redo.keys.iter().collect()),
             C::Scan(scan) => Touches::Shard(scan.shard),
             C::SlotScan(scan) => Touches::Shard(scan.shard()),
             C::Keys { .. } | C::FirstKey | C::RandomKey | C::DbSize | C::Flush | C::Arrange(_) => {
@@ -339,6 +352,8 @@ impl Command {
             } => value.weight(),
             C::Call(call) | C::Page(call) => call.weight(),
             C::Eval(eval) => eval.weight(),
+            C::Publish { messages, .. } => messages.iter().map(ChannelMessage::weight).sum(),
+            C::Redo(redo) => redo.commands.iter().map(Command::weight).sum(),
             C::Memcached(memcached) => memcached.weight(),
             C::RecordedReplies { replies, .. } => replies.iter().map(Reply::weight).sum(),
             C::MSet { pairs } | C::MSetNx { pairs } => pairs.iter().map(|(_, v)| v.len() + 16).sum(),
@@ -364,6 +379,7 @@ impl Command {
                 .iter_mut()
                 .flat_map(|(key, value)| [key, value])
                 .for_each(copy),
+            Command::Redo(redo) => redo.commands.iter_mut().for_each(Command::detach),
             _ => {}
         }
     }
@@ -419,13 +435,9 @@ impl Command {
                 reply
             }
             C::Move { from, to } => keys::move_key(view, from, to),
-            C::Put { key, value } => {
-                match value {
-                    Some((value, expires)) => view.put(key, value.clone(), *expires),
-                    None => drop(view.remove(key)),
-                }
-                Reply::ok()
-            }
+            C::Put { key, value } => put(view, key, value.as_ref()),
+            C::Publish { messages, .. } => publish(view, messages),
+            C::Redo(redo) => redo.run(view),
             C::Fetch { .. } => Reply::err("ERR a command of an earlier version"),
             C::RecordedReplies { replies, .. } => Reply::Array(replies.clone()),
             C::Stamp { .. } => Reply::Nil,
@@ -435,6 +447,21 @@ impl Command {
             C::Eval(_) => Reply::err("ERR a script came to where only commands run"),
         }
     }
+}
+
+fn put(view: &mut Overlay<'_>, key: &Bytes, value: Option<&(Value, Option<Millis>)>) -> Reply {
+    match value {
+        Some((value, expires)) => view.put(key, value.clone(), *expires),
+        None => drop(view.remove(key)),
+    }
+    Reply::ok()
+}
+
+fn publish(view: &mut Overlay<'_>, messages: &[ChannelMessage]) -> Reply {
+    for message in messages {
+        view.publish(message.clone());
+    }
+    Reply::ok()
 }
 
 fn arrange(view: &mut Overlay<'_>, arrangement: &Arrangement) -> Reply {

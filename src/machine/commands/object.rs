@@ -21,6 +21,13 @@ pub(crate) const OBJECT: Subcommands = &[
     ("help", 2),
 ];
 
+/// Whether these are the arguments of `OBJECT IDLETIME` or `OBJECT FREQ`. No single replica can answer these.
+#[must_use]
+pub fn asks_for_access(args: &[bytes::Bytes]) -> bool {
+    let is = |word: &str| args[0].eq_ignore_ascii_case(word.as_bytes());
+    args.len() == 2 && (is("idletime") || is("freq"))
+}
+
 fn help() -> Reply {
     let lines = [
         "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",

@@ -22,11 +22,12 @@ impl Shard {
     pub(super) fn read_pipeline(
         &self,
         commands: &[Command],
-        options: (u64, bool),
+        seed: u64,
+        misses: bool,
         since: Option<u64>,
         now: Millis,
     ) -> Seen {
-        let (replies, missed) = self.look(options, now, |view| replies::of_first(commands, view, false));
+        let (replies, missed) = self.look(seed, misses, now, |view| replies::of_first(commands, view, false));
         let (answered, now) = (&commands[..replies.len()], now.max(self.time()));
         let checked = since.map(|since| (self.unchanged(answered, since, now), self.settled()));
         let (unchanged, settled) = checked.unwrap_or_default();

@@ -14,7 +14,7 @@ use super::Shard;
 use crate::keyspace::access::Access;
 use crate::keyspace::cost;
 use crate::keyspace::{Key, Object};
-use crate::notices::Notice;
+use crate::notices::{Notice, Publication};
 use crate::overlay::Overlay;
 use crate::request::Condition;
 use crate::{Arrangement, Writes};
@@ -174,7 +174,7 @@ impl Shard {
                 event,
                 key: key.clone(),
             };
-            notices.tell(keys.iter().map(notice).collect());
+            notices.tell(keys.iter().map(notice).map(Publication::Event).collect());
         }
     }
 
@@ -224,7 +224,7 @@ impl Shard {
         for key in keys {
             view.drop_expired_fields(key);
         }
-        let notices = view.take_notices();
+        let notices = view.take_published();
         let done = view.done();
         self.keyspace.interest.notices.tell(notices);
         self.note_done(done, version);
@@ -233,8 +233,11 @@ impl Shard {
 
 impl Applying {
     /// For commands that are executed together or not at all: the first one that must be refused because memory is full.
-    pub(crate) fn left_out(&self, commands: &[Command]) -> Option<Failed> {
-        let at = commands.iter().position(Command::grows).filter(|_| self.full)?;
+    pub(crate) fn left_out(&self, commands: &[Command], conditions: &[Condition]) -> Option<Failed> {
+        if !self.full || conditions.contains(&Condition::AllowsOom) {
+            return None;
+        }
+        let at = commands.iter().position(Command::grows)?;
         Some(Failed {
             at: u32::try_from(at).unwrap_or(u32::MAX),
             reply: out_of_memory(),

@@ -105,19 +105,19 @@ impl Shard {
         if !self.may_prepare(&prepare.conditions) {
             return self.refuse(prepare, No::Condition);
         }
-        if let Some(failed) = applying.left_out(&prepare.commands) {
+        if let Some(failed) = applying.left_out(&prepare.commands, &prepare.conditions) {
             return self.refuse(prepare, No::Failed(failed));
         }
         let mut view = Overlay::new(&self.keyspace, self.head.time, applying.seed);
         // The key is locked from now on, so no other grant can come between this entry and that of the commit.
         view.grants = self.keyspace.grants.within(applying.version);
         view.record(self.keyspace.interest.notices.collects());
-        let mut replies = match replies::of_buffered((&prepare.commands, &prepare.conditions), &mut view) {
+        let mut replies = match replies::of_buffered(&prepare.commands, &prepare.conditions, &mut view) {
             Ok(replies) => replies,
             Err(failed) => return self.refuse(prepare, No::Failed(failed)),
         };
         stamp(&prepare.commands, &mut replies, &view.writes, applying.version);
-        let notices = view.take_notices();
+        let notices = view.take_published();
         if let Some(failed) = failed(prepare.strict, &prepare.commands, &replies) {
             return self.refuse(prepare, No::Failed(failed));
         }
@@ -136,7 +136,11 @@ impl Shard {
         self.keyspace.grants = grants;
         self.note_script_time(&prepare.conditions, applying.time);
         self.store(prepare.attempt, intent);
-        self.keyspace.interest.notices.prepared(prepare.attempt, notices);
+        let rules = self.keyspace.rules;
+        self.keyspace
+            .interest
+            .notices
+            .prepared(prepare.attempt, notices, rules);
         Response::Vote(Vote::Yes(replies))
     }
 

@@ -90,6 +90,8 @@ impl Command {
             | C::Arrange(_)
             | C::Put { .. }
             | C::RecordedReplies { .. }
+            | C::Publish { .. }
+            | C::Redo(_)
             | C::Stamp { .. } => ReplySize::Short,
             C::Memcached(memcached) => match **memcached {
                 Memcached::Get { .. } => ReplySize::Any,
@@ -194,7 +196,8 @@ pub(super) fn of_all(commands: &[Command], view: &mut Overlay<'_>) -> Vec<Reply>
 /// # Errors
 /// The replies are too large, or a command is beyond a limit, so the writes must be dropped.
 pub(super) fn of_buffered(
-    (commands, conditions): (&[Command], &[Condition]),
+    commands: &[Command],
+    conditions: &[Condition],
     view: &mut Overlay<'_>,
 ) -> Result<Vec<Reply>, Failed> {
     if view.rules() < Rules::WHOLE_REPLIES {

@@ -27,7 +27,10 @@ impl Shard {
             return Response::Conflict;
         }
         let (version, time, seed) = (applying.version, self.head.time, applying.seed);
-        if let Some(failed) = applying.left_out(commands).filter(|_| mode != Mode::Each) {
+        if let Some(failed) = applying
+            .left_out(commands, conditions)
+            .filter(|_| mode != Mode::Each)
+        {
             return Response::Failed(failed);
         }
         self.note_script_time(conditions, applying.time);
@@ -46,7 +49,7 @@ impl Shard {
                 Mode::Each => replies::of_first(commands, &mut view, applying.full),
                 Mode::Together | Mode::Strict => replies::of_all(commands, &mut view),
             };
-            let notices = view.take_notices();
+            let notices = view.take_published();
             let done = view.done();
             self.keyspace.interest.notices.tell(notices);
             self.note_done(done, version);
@@ -55,11 +58,11 @@ impl Shard {
         let mut view = Overlay::new(&self.keyspace, time, seed);
         view.grants = self.keyspace.grants.within(version);
         view.record(publishes);
-        let replies = match replies::of_buffered((commands, conditions), &mut view) {
+        let replies = match replies::of_buffered(commands, conditions, &mut view) {
             Ok(replies) => replies,
             Err(failed) => return Response::Failed(failed),
         };
-        let notices = view.take_notices();
+        let notices = view.take_published();
         let (writes, grants) = (view.writes, view.grants);
         if let Some(failed) = failed(mode == Mode::Strict, commands, &replies) {
             return Response::Failed(failed);

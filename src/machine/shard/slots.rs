@@ -62,7 +62,7 @@ impl SlotState {
                 }
                 Condition::Whole { .. } => refuses_whole,
                 Condition::Given(_) => is_outdated,
-                Condition::Time(_) | Condition::RepliesWithin(_) => false,
+                Condition::Time(_) | Condition::RepliesWithin(_) | Condition::AllowsOom => false,
             })
     }
 

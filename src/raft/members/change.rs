@@ -73,7 +73,8 @@ enum Step {
 fn next_step(
     members: &Members,
     me: NodeId,
-    (to, from): (Option<NodeId>, Option<NodeId>),
+    to: Option<NodeId>,
+    from: Option<NodeId>,
     is_current: impl Fn(NodeId) -> bool,
 ) -> Step {
     let voters = members.next_voters();
@@ -171,7 +172,7 @@ impl Group {
             self.inner.journal.with(number, |log| keeps_up(log, matched))
         };
         let step = if known.is_committed {
-            next_step(&known.members, me, (to, from), is_current)
+            next_step(&known.members, me, to, from, is_current)
         } else {
             // openraft refuses another change until then.
             match to.filter(|node| known.members.learners().contains(node)) {
@@ -299,7 +300,7 @@ mod tests {
 
     /// The next step of node 1, which leads, to move a replica from `from` to `to`. Node 5 has not caught up.
     fn step(members: &Members, to: Option<NodeId>, from: Option<NodeId>) -> Step {
-        next_step(members, 1, (to, from), |node| node != 5)
+        next_step(members, 1, to, from, |node| node != 5)
     }
 
     #[test]

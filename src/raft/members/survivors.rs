@@ -63,6 +63,8 @@ async fn newest_members(
     }))
 }
 
+type WithRecords = (Remainder, Vec<Record>);
+
 /// What is left of a group without the nodes in `lost`, and the records by which the stopped replica of node `me` goes on with that.
 /// `None`: the group has lost no member, or the replica doesn't vote.
 ///
@@ -73,7 +75,7 @@ pub fn remainder<'a>(
     me: NodeId,
     lost: &'a BTreeSet<NodeId>,
     journal: &'a Journal,
-) -> BoxFuture<'a, io::Result<Option<(Remainder, Vec<Record>)>>> {
+) -> BoxFuture<'a, io::Result<Option<WithRecords>>> {
     Box::pin(read_remainder(group, me, lost, journal))
 }
 
@@ -82,7 +84,7 @@ async fn read_remainder(
     me: NodeId,
     lost: &BTreeSet<NodeId>,
     journal: &Journal,
-) -> io::Result<Option<(Remainder, Vec<Record>)>> {
+) -> io::Result<Option<WithRecords>> {
     let number = group.number();
     let mut log = LogStore::new(number, journal.clone(), Arc::default());
     let snapshot: Option<SnapshotMeta> = journal.with(number, |log| {

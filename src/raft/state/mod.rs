@@ -6,8 +6,10 @@
 //! ```
 //!
 //! `saving` has the methods of `Group` that write a snapshot on request, `figures` those for operators. `slow` tells where time went.
+//! `outbox` holds responses back until the messages of their entries are published.
 
 pub(crate) mod figures;
+pub(crate) mod outbox;
 pub(crate) mod pace;
 pub(crate) mod saving;
 pub(crate) mod shared;

@@ -22,6 +22,7 @@ use crate::gathering::Presence;
 use crate::members::KnownMembers;
 use crate::occupation::Occupation;
 use crate::reservation::Reservations;
+use crate::state::outbox::Pending;
 use crate::waiter::Waiter;
 use crate::{LogId, StoredMembership};
 use quorate_base::codec::{self, CodecError};
@@ -71,7 +72,7 @@ pub(crate) struct Shared {
     advancing: AdvancingTime,
     /// Notified when a key was written that a client caches.
     pub tracked: Notify,
-    /// Notified when there are keyspace events to publish.
+    /// Notified when there are messages to publish.
     pub noticed: Notify,
     /// The disk space of all nodes, as far as it is known here.
     pub room: DiskSpace,
@@ -117,6 +118,7 @@ pub(crate) struct State {
     parked: BTreeMap<Ticket, (Waiter<Applied>, Timed)>,
     /// The last executed entry that this process had proposed.
     timed: Option<Timed>,
+    pub(super) pending: Pending,
     pub digests: Digests,
     /// Bytes of keys and values, as last reported to `used`.
     bytes: u64,
@@ -256,6 +258,7 @@ impl Shared {
             proposed: BTreeMap::new(),
             parked: BTreeMap::new(),
             timed: None,
+            pending: Pending::default(),
             digests: Digests::default(),
             bytes: 0,
         };
@@ -411,6 +414,7 @@ impl Shared {
             state.digests.changed = true;
         }
         let heard = state.machine.interest().map(|interest| Heard::of(interest));
+        let answers = state.unless_behind_messages(answers, own);
         if takes_long || self.has_long_work() {
             self.note_long_work(&state.machine);
         }

@@ -92,6 +92,7 @@ impl Timed {
     pub(crate) fn answer(self, response: Response) -> Applied {
         Applied {
             response,
+            may_have_messages: false,
             proposed: self.proposed,
             spent: self.spent,
         }
@@ -108,6 +109,8 @@ impl Timed {
 #[derive(Debug)]
 pub struct Applied {
     pub response: Response,
+    /// False if the response is no vote that has messages; see [`Notices::of_vote`](quorate_machine::Notices::of_vote).
+    pub may_have_messages: bool,
     proposed: Instant,
     spent: Spent,
 }

@@ -3,8 +3,10 @@
 
 mod across_nodes;
 mod hidden_writes;
+mod messages;
 mod order;
 mod refused_state;
+mod scripts;
 mod time;
 
 use crate::nodes::Nodes;

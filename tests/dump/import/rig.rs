@@ -131,6 +131,7 @@ pub struct Target {
 
 impl Target {
     pub fn start(nodes: u16, shards: u16) -> Target {
+        crate::deadline::arm();
         let cluster = Cluster::start(nodes, shards).expect("a cluster");
         Target {
             connection: Connection::open(cluster.addrs()[0], Protocol::Resp3),

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::batches::{Job, Lane, Queued};
 use crate::execute::alone::evals;
-use crate::execute::batch::patiently;
+use crate::execute::batch::for_a_while;
 use crate::execute::{Known, Outcome};
 use crate::node::Node;
 use crate::rpc::home::{Guest, HomeReply, HomeRequest, Offer, Offered};
@@ -19,7 +19,7 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::sent::Sent;
 use quorate_base::limits::LARGE_BYTES;
 use quorate_base::{Error, GroupId, Mutant, NodeId, mutant};
-use quorate_machine::Command;
+use quorate_machine::{ChannelMessage, Command};
 
 /// Texts of scripts up to this size are always sent. Longer ones are sent only if the home asks for them.
 const SHORT_BYTES: usize = 128;
@@ -105,7 +105,7 @@ impl Node {
             let Some((queued, taken)) = self.batches().take(&lane) else {
                 return;
             };
-            patiently(self.clone().send_batch(group.clone(), queued)).await;
+            for_a_while(self.clone().send_batch(group.clone(), queued)).await;
             self.batches().leave(&lane, taken);
         }
     }
@@ -133,7 +133,8 @@ impl Node {
         if unknown.is_none() {
             let ran = results.iter_mut().flatten();
             let messages = ran.flat_map(|offered| std::mem::take(&mut offered.messages));
-            self.pubsub().publish_all(messages.collect(), self.router()).await;
+            let messages = messages.map(|(channel, text)| ChannelMessage::new(channel, text));
+            self.publish_after_commit(messages.collect()).await;
             counts.committed.add(results.iter().flatten().count() as u64);
         }
         results.resize(queued.len(), None);
@@ -203,13 +204,13 @@ impl Node {
     }
 
     /// How long a gateway waits for an answer of the home: the time of an election. By then, a home that has failed has a successor.
-    pub(super) fn patience_of_guests(&self) -> Duration {
+    pub(super) fn home_timeout(&self) -> Duration {
         Duration::from_millis(self.config().timeouts.election_max_ms)
     }
 
     /// `None` if there is no answer in time.
     async fn ask_home(&self, (node, shard): Home, request: HomeRequest) -> Option<HomeReply> {
-        let limit = Instant::now() + self.patience_of_guests();
+        let limit = Instant::now() + self.home_timeout();
         match self
             .router()
             .ask_member(node, shard, &PeerRequest::Home(request), limit)

@@ -11,13 +11,12 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::commit::numbering::{Numbered, UNKNOWN_KEPT};
-use crate::execute::batch::{READ, TURN, patiently};
+use crate::execute::batch::{READ, TURN, for_a_while};
 use crate::execute::fetching::Fresh;
 use crate::execute::run::{Done, Results, Task};
 use crate::execute::values::Values;
 use crate::execute::{Execution, Known, Number, Outcome, Ran, WriteOptions};
 use crate::node::Node;
-use crate::pubsub::events;
 use crate::rpc::home::{Guest, HomeReply, Offer, Offered};
 use crate::rpc::traces;
 use crate::rpc::work_time::time_for_commands;
@@ -25,7 +24,7 @@ use crate::visits::{Answer, Visit};
 use quorate_base::limits::LARGE_BYTES;
 use quorate_base::{Error, GroupId, Mutant, Result, mutant};
 use quorate_machine::commands::Guard;
-use quorate_machine::{Command, Condition, Mode, Notice};
+use quorate_machine::{Command, Condition, Mode};
 use quorate_txn::{Optimistic, Plan, Work};
 
 /// How often a batch runs before its transactions are returned to their gateways.
@@ -118,7 +117,7 @@ impl Node {
                 return;
             }
             let began = Instant::now();
-            patiently(self.clone().host_batch(group.clone(), visits)).await;
+            for_a_while(self.clone().host_batch(group.clone(), visits)).await;
             self.node_state().visits.gather(began.elapsed()).await;
         }
     }
@@ -129,7 +128,7 @@ impl Node {
         let (mut parties, mut present) = (Vec::new(), Vec::new());
         for visit in visits {
             // Its gateway gives up before an offer arrives, and the batch would wait for it in vain.
-            if visit.came.elapsed() > self.patience_of_guests() * 3 / 4 {
+            if visit.came.elapsed() > self.home_timeout() * 3 / 4 {
                 // Fails if the gateway has gone.
                 let _ = visit.answer.send(HomeReply::Dropped);
                 continue;
@@ -217,7 +216,7 @@ impl Node {
         let Results {
             done,
             mut commands,
-            notices,
+            messages,
             touched,
             used,
             took,
@@ -228,14 +227,14 @@ impl Node {
             return Tried::Ended(HomeReply::Dropped);
         };
         fail_point!("home-ran", |_| std::process::abort());
-        let are_accepted = self.offer(parties, done, (&commit, took)).await;
+        let are_accepted = self.offer(parties, done, &commit, took).await;
         if !are_accepted && !mutant::is(Mutant::HomeCommitsUnaccepted) {
             return Tried::Declined;
         }
         fail_point!("home-accepted", |_| std::process::abort());
         let before_commit = began.elapsed();
         let outcome = self.commit_hosted(commit, time_for_commands(&commands)).await;
-        self.note_commit(&outcome, writes, (&touched, used));
+        self.note_commit(&outcome, writes, &touched, used);
         let (count, whole) = (parties.len(), began.elapsed());
         tracing::debug!(
             count,
@@ -247,17 +246,17 @@ impl Node {
         match outcome {
             Ok(Outcome::Replies(_)) => {
                 fail_point!("home-committed", |_| std::process::abort());
-                self.publish_events(notices).await;
+                self.publish_after_commit(messages).await;
                 traces::command(b"batch", whole);
                 Tried::Ended(HomeReply::Committed)
             }
             Ok(Outcome::Conflict) => Tried::Changed(touched, before_commit),
-            Err(Error::Unknown { id, .. }) if !notices.is_empty() => {
+            Err(Error::Unknown { id, .. }) if !messages.is_empty() => {
                 let node = self.clone();
                 // The gateways may find it committed, and answer their clients.
                 quorate_host::spawn(async move {
                     if node.wait_for(id, UNKNOWN_KEPT).await == Known::Committed {
-                        node.publish_events(notices).await;
+                        node.publish_after_commit(messages).await;
                     }
                 });
                 Tried::Ended(HomeReply::Unknown)
@@ -265,11 +264,6 @@ impl Node {
             Err(error) if !error.is_definite() => Tried::Ended(HomeReply::Unknown),
             Ok(Outcome::Failed(..)) | Err(_) => Tried::Ended(HomeReply::Dropped),
         }
-    }
-
-    async fn publish_events(&self, notices: Vec<Notice>) {
-        let events = events::messages(self.settings(), notices);
-        self.pubsub().publish_all(events, self.router()).await;
     }
 
     async fn run_hosted(&self, parties: &[Party], fresh: Fresh) -> Result<Results> {
@@ -316,7 +310,8 @@ impl Node {
         &self,
         parties: &mut Vec<Party>,
         done: Vec<(Done, Vec<Bytes>)>,
-        (commit, took): (&Commit, Duration),
+        commit: &Commit,
+        took: Duration,
     ) -> bool {
         let number = match commit {
             Commit::Check(_) => None,
@@ -368,11 +363,9 @@ impl Node {
         let ran = match group {
             GroupId::Shard(shard) => {
                 let work = plan.work.remove(&shard).unwrap_or_default();
-                self.write_as(work, asked, (group, number))
-                    .await?
-                    .of_plan(shard)?
+                self.write_as(work, asked, group, number).await?.of_plan(shard)?
             }
-            GroupId::Coordinator(_) => self.transact_as(&plan.work, asked, (group, number)).await?,
+            GroupId::Coordinator(_) => self.transact_as(&plan.work, asked, group, number).await?,
         };
         Ok(match ran {
             Ran::Replies(replies) => Outcome::Replies(plan.merge(&replies)),
@@ -392,15 +385,11 @@ fn results_of(
         // The next run reads what the scripts have found together with the other keys.
         job.keys.extend(found);
         let calls = std::mem::take(&mut *job.calls.lock());
-        let Done::Ran(ran, messages) = done else {
+        let Done::Ran(ran) = done else {
             return None;
         };
         let offered = Offered {
-            messages: if ran.failed.is_none() {
-                messages
-            } else {
-                Vec::new()
-            },
+            messages: Vec::new(),
             replies: ran.replies,
             failed: ran.failed,
             calls: calls.each,

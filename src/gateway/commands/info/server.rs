@@ -212,5 +212,6 @@ pub(crate) fn quorate(source: &Source<'_>) -> Vec<Line> {
         line("clock_off_seconds", status.clock_off_s.unwrap_or(0)),
         line("health", in_words(&readiness)),
         line("sent_home", sent_home.join(",")),
+        line("pubsub_forwarded", node.pubsub().forwarded()),
     ]
 }

@@ -50,11 +50,11 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &Node
         status.backup_age_s.map(|age| (String::new(), age)),
     );
     let log = node.log_figures();
-    write_memory(page, (node, shared, status), log.memory_bytes);
+    write_memory(page, node, shared, status, log.memory_bytes);
     write_log(page, log);
 }
 
-fn write_memory(page: &mut Page, (node, shared, status): (&Node, &Shared, &NodeStatus), log: u64) {
+fn write_memory(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus, log: u64) {
     let by = [
         ("keys", status.memory.used),
         ("log", log),

@@ -27,7 +27,8 @@ impl Collector {
     /// Adds the events of such a command, which has run on `view`. Returns whether this is one.
     pub(super) fn hashes(
         &mut self,
-        (name, args): (&str, &[Bytes]),
+        name: &str,
+        args: &[Bytes],
         reply: &Reply,
         view: &Overlay<'_>,
         touched: &[Touched],

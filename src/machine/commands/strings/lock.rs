@@ -229,7 +229,7 @@ mod tests {
     use crate::commands::parsed;
     use crate::keyspace::Keyspace;
 
-    fn ask(keyspace: &mut Keyspace, (entry, now): (u64, Millis), text: &str) -> Reply {
+    fn ask(keyspace: &mut Keyspace, entry: u64, now: Millis, text: &str) -> Reply {
         let mut view = Overlay::direct(keyspace, entry, now, 1);
         let reply = parsed(text).run(&mut view);
         drop(view.done());
@@ -246,42 +246,42 @@ mod tests {
     #[test]
     fn only_a_new_grant_has_a_new_token() {
         let keyspace = &mut Keyspace::default();
-        let first = token(&ask(keyspace, (1, 1000), "LOCK l ann 100"));
+        let first = token(&ask(keyspace, 1, 1000, "LOCK l ann 100"));
         for text in ["LOCK l ann 50", "LOCKRENEW l ann 300"] {
-            assert_eq!(token(&ask(keyspace, (2, 1050), text)), first, "{text}");
+            assert_eq!(token(&ask(keyspace, 2, 1050, text)), first, "{text}");
         }
-        assert_eq!(ask(keyspace, (3, 1100), "PEXPIRE l 200"), Reply::Int(1));
+        assert_eq!(ask(keyspace, 3, 1100, "PEXPIRE l 200"), Reply::Int(1));
         assert_eq!(
-            ask(keyspace, (3, 1100), &format!("LOCKCHECK l {first}")),
+            ask(keyspace, 3, 1100, &format!("LOCKCHECK l {first}")),
             Reply::ok()
         );
         for text in ["LOCK l bob 100", "LOCKRENEW l bob 100"] {
-            assert_eq!(ask(keyspace, (4, 1299), text), Reply::Nil, "{text}");
+            assert_eq!(ask(keyspace, 4, 1299, text), Reply::Nil, "{text}");
         }
         assert_eq!(
-            ask(keyspace, (5, 1300), "LOCKRENEW l ann 100"),
+            ask(keyspace, 5, 1300, "LOCKRENEW l ann 100"),
             Reply::Nil,
             "it has expired"
         );
-        let second = token(&ask(keyspace, (5, 1300), "LOCK l bob 100"));
-        assert_eq!(ask(keyspace, (5, 1300), "UNLOCK l ann"), Reply::Int(0));
-        assert_eq!(ask(keyspace, (5, 1300), "UNLOCK l bob"), Reply::Int(1));
-        let third = token(&ask(keyspace, (5, 1300), "LOCK l ann 100"));
+        let second = token(&ask(keyspace, 5, 1300, "LOCK l bob 100"));
+        assert_eq!(ask(keyspace, 5, 1300, "UNLOCK l ann"), Reply::Int(0));
+        assert_eq!(ask(keyspace, 5, 1300, "UNLOCK l bob"), Reply::Int(1));
+        let third = token(&ask(keyspace, 5, 1300, "LOCK l ann 100"));
         assert!(first < second && second < third, "also within one log entry");
     }
 
     #[test]
     fn a_lock_of_a_plain_client_gets_its_token_when_the_owner_asks() {
         let keyspace = &mut Keyspace::default();
-        ask(keyspace, (1, 1000), "SET l ann NX PX 100");
-        assert_eq!(ask(keyspace, (2, 1000), "LOCK l bob 100"), Reply::Nil);
-        let first = token(&ask(keyspace, (3, 1000), "LOCK l ann 100"));
-        assert_eq!(ask(keyspace, (4, 1000), "GET l"), Reply::bulk("ann"));
-        assert_eq!(ask(keyspace, (5, 1000), "DELIFEQ l ann"), Reply::Int(1));
-        assert!(token(&ask(keyspace, (6, 1000), "LOCK l ann 100")) > first);
+        ask(keyspace, 1, 1000, "SET l ann NX PX 100");
+        assert_eq!(ask(keyspace, 2, 1000, "LOCK l bob 100"), Reply::Nil);
+        let first = token(&ask(keyspace, 3, 1000, "LOCK l ann 100"));
+        assert_eq!(ask(keyspace, 4, 1000, "GET l"), Reply::bulk("ann"));
+        assert_eq!(ask(keyspace, 5, 1000, "DELIFEQ l ann"), Reply::Int(1));
+        assert!(token(&ask(keyspace, 6, 1000, "LOCK l ann 100")) > first);
         // A copy has no token, since tokens of different keys can't be compared.
-        ask(keyspace, (7, 1000), "COPY l other");
-        let Reply::Map(fields) = ask(keyspace, (8, 1000), "LOCKINFO other") else {
+        ask(keyspace, 7, 1000, "COPY l other");
+        let Reply::Map(fields) = ask(keyspace, 8, 1000, "LOCKINFO other") else {
             panic!("the copy is a lock");
         };
         assert_eq!(fields[1], (Reply::bulk("token"), Reply::Nil));
@@ -290,8 +290,8 @@ mod tests {
     #[test]
     fn only_the_right_token_passes_the_check() {
         let keyspace = &mut Keyspace::default();
-        let right = token(&ask(keyspace, (1, 1000), "LOCK l ann 100"));
-        ask(keyspace, (2, 1000), "SET plain ann PX 100");
+        let right = token(&ask(keyspace, 1, 1000, "LOCK l ann 100"));
+        ask(keyspace, 2, 1000, "SET plain ann PX 100");
         let lost = |reply: &Reply| matches!(reply, Reply::Error(why) if why.starts_with(LOST));
         for (now, text) in [
             (1000, format!("LOCKCHECK l {}", right + 1)),
@@ -299,7 +299,7 @@ mod tests {
             (1000, "LOCKCHECK absent 0".into()),
             (1100, format!("LOCKCHECK l {right}")),
         ] {
-            assert!(lost(&ask(keyspace, (3, now), &text)), "{text} at {now}");
+            assert!(lost(&ask(keyspace, 3, now, &text)), "{text} at {now}");
         }
         let required = |text: &str| match parsed(text).requires() {
             Some(Condition::Held { token, .. }) => Some(token),

@@ -1,0 +1,274 @@
+//! Sends messages to the nodes that have subscribers for them, and receives those of other nodes.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::{PubSub, State, TIMEOUT, kind_of};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::{Kind, PubSubReply, PubSubRequest, Source};
+use crate::rpc::router::Router;
+use quorate_base::{AttemptId, GroupId, NodeId};
+use quorate_machine::{ChannelMessage, Rules};
+
+/// How many transactions over shards are remembered, so that their messages are delivered once.
+const COMMITS_MAX: usize = 1 << 16;
+/// How long the log index of a shard's last messages counts. After that, the shard may be a new one with the same number.
+const INDEX_LASTS: Duration = Duration::from_secs(10);
+
+/// What this node has received lately.
+#[derive(Debug, Default)]
+pub(super) struct Received {
+    indexes: BTreeMap<GroupId, (u64, Instant)>,
+    commits: BTreeSet<AttemptId>,
+    commits_in_order: VecDeque<AttemptId>,
+}
+
+impl Received {
+    /// Whether messages of later log entries have come before, from the shard's next leader.
+    fn is_late(&mut self, group: GroupId, index: u64) -> bool {
+        let newest = self.indexes.get(&group);
+        let is_late = newest.is_some_and(|(newest, at)| index < *newest && at.elapsed() < INDEX_LASTS);
+        if !is_late {
+            self.indexes.insert(group, (index, Instant::now()));
+        }
+        is_late
+    }
+
+    fn is_repeated(&mut self, attempt: AttemptId) -> bool {
+        if !self.commits.insert(attempt) {
+            return true;
+        }
+        self.commits_in_order.push_back(attempt);
+        if self.commits.len() > COMMITS_MAX
+            && let Some(oldest) = self.commits_in_order.pop_front()
+        {
+            self.commits.remove(&oldest);
+        }
+        false
+    }
+}
+
+impl State {
+    /// Queues messages for this node's subscribers. Returns how often it has queued one.
+    pub(super) fn receive(&mut self, source: Source, messages: &[ChannelMessage]) -> u64 {
+        match source {
+            _ if self.names.is_empty() => 0,
+            Source::Commit(attempt) if self.received.is_repeated(attempt) => 0,
+            Source::Log(group, index) if self.received.is_late(group, index) => {
+                let channels = messages.iter().map(|it| (kind_of(it), it.channel.clone()));
+                self.disconnect(Some(channels.collect()));
+                0
+            }
+            _ => messages
+                .iter()
+                .map(|it| self.publish(kind_of(it), &it.channel, &it.text))
+                .sum(),
+        }
+    }
+}
+
+/// Whether all nodes know the requests that came with [`Rules::ORDERED_MESSAGES`].
+pub(super) fn is_upgraded(router: &Router) -> bool {
+    Rules::from(router.map().get().version) >= Rules::ORDERED_MESSAGES
+}
+
+/// All other nodes, and whether each is linked.
+pub(super) fn others(router: &Router) -> BTreeMap<NodeId, bool> {
+    let mut all: BTreeMap<NodeId, bool> = router
+        .map()
+        .get()
+        .nodes
+        .keys()
+        .map(|&node| (node, false))
+        .collect();
+    for node in router.linked() {
+        all.insert(node, true);
+    }
+    all.remove(&router.me());
+    all
+}
+
+/// Sends a request to a node. `None`: it has not answered in time.
+pub(super) async fn ask(node: NodeId, request: PubSubRequest, router: &Router) -> Option<PubSubReply> {
+    let (request, limit) = (PeerRequest::PubSub(request), Instant::now() + TIMEOUT);
+    // Any group will do, because the request isn't about one.
+    match router
+        .ask_member(node, GroupId::Coordinator(0), &request, limit)
+        .await?
+    {
+        PeerReply::PubSub(reply) => Some(reply),
+        _ => None,
+    }
+}
+
+/// As [`ask`], for requests that are answered with a number.
+pub(super) async fn count(node: NodeId, request: PubSubRequest, router: &Router) -> Option<u64> {
+    match ask(node, request, router).await? {
+        PubSubReply::Received(count) => Some(count),
+        PubSubReply::Listening(_) => None,
+    }
+}
+
+/// The requests that deliver these messages to a node of release 0.1.0.
+fn as_before_upgrade(messages: &[ChannelMessage]) -> Vec<PubSubRequest> {
+    let request = |run: &[ChannelMessage]| match run {
+        [one] => PubSubRequest::Publish {
+            kind: kind_of(one),
+            channel: one.channel.clone(),
+            message: one.text.clone(),
+        },
+        _ => PubSubRequest::PublishAll(
+            run.iter()
+                .map(|it| (it.channel.clone(), it.text.clone()))
+                .collect(),
+        ),
+    };
+    messages
+        .chunk_by(|a, b| !a.is_sharded && !b.is_sharded)
+        .map(request)
+        .collect()
+}
+
+impl PubSub {
+    /// Delivers messages in order to the subscribers on all nodes. Returns how often one was delivered, without nodes that didn't answer.
+    pub(crate) async fn deliver(
+        &self,
+        messages: Vec<ChannelMessage>,
+        source: Source,
+        router: &Router,
+    ) -> u64 {
+        if messages.is_empty() {
+            return 0;
+        }
+        let (others, mut parts) = (others(router), Vec::new());
+        let here = {
+            let mut state = self.inner.lock();
+            for (node, is_linked) in others {
+                if !is_linked {
+                    state.note_undelivered(node, &messages);
+                    continue;
+                }
+                let part = state.directory.part_for(node, &messages);
+                state.forwarded += part.len() as u64;
+                parts.extend((!part.is_empty()).then_some((node, part)));
+            }
+            state.receive(source, &messages)
+        };
+        let sent = parts
+            .into_iter()
+            .map(|(node, part)| self.send(node, part, source, router));
+        here + join_all(sent).await.into_iter().sum::<u64>()
+    }
+
+    async fn send(
+        &self,
+        node: NodeId,
+        messages: Vec<ChannelMessage>,
+        source: Source,
+        router: &Router,
+    ) -> u64 {
+        let requests = if is_upgraded(router) {
+            vec![PubSubRequest::Deliver(source, messages.clone())]
+        } else {
+            as_before_upgrade(&messages)
+        };
+        let mut reached = 0;
+        for request in requests {
+            let Some(more) = count(node, request, router).await else {
+                self.inner.lock().note_undelivered(node, &messages);
+                break;
+            };
+            reached += more;
+        }
+        reached
+    }
+
+    /// How many subscribers a message would reach on this node and those whose subscriptions it knows, and the linked nodes that remain.
+    pub(crate) fn known_subscribers(&self, message: &ChannelMessage, router: &Router) -> (u64, Vec<NodeId>) {
+        let (linked, state) = (router.linked(), self.inner.lock());
+        let mut reached = state.subscribers(kind_of(message), &message.channel).len() as u64;
+        let mut unknown = Vec::new();
+        for node in linked {
+            match state.directory.subscribers(node, message) {
+                Some(more) => reached += more,
+                None => unknown.push(node),
+            }
+        }
+        (reached, unknown)
+    }
+
+    /// How many subscribers a message would reach.
+    pub(crate) async fn subscribers(&self, message: &ChannelMessage, router: &Router) -> u64 {
+        let (known, unknown) = self.known_subscribers(message, router);
+        let request = match kind_of(message) {
+            Kind::Channel => PubSubRequest::Subscribers(message.channel.clone()),
+            kind => PubSubRequest::Listening(kind),
+        };
+        let replies = join_all(unknown.into_iter().map(|node| ask(node, request.clone(), router))).await;
+        let counted = |reply| match reply {
+            PubSubReply::Received(count) => count,
+            PubSubReply::Listening(names) => {
+                let found = names.iter().find(|(name, _)| *name == message.channel);
+                found.map_or(0, |(_, count)| *count)
+            }
+        };
+        known + replies.into_iter().flatten().map(counted).sum::<u64>()
+    }
+
+    /// The names of this kind that have subscribers anywhere in the cluster, and how many.
+    pub(crate) async fn listening(&self, kind: Kind, router: &Router) -> BTreeMap<Bytes, u64> {
+        let mut all = self.listening_here(kind);
+        let asked = router
+            .linked()
+            .into_iter()
+            .map(|node| ask(node, PubSubRequest::Listening(kind), router));
+        for reply in join_all(asked).await {
+            if let Some(PubSubReply::Listening(names)) = reply {
+                for (name, count) in names {
+                    *all.entry(name).or_default() += count;
+                }
+            }
+        }
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use quorate_base::TxnId;
+
+    #[tokio::test]
+    async fn repeated_messages_are_dropped_and_late_ones_end_the_subscription() {
+        let hub = PubSub::default();
+        let mut listener = hub.listen(1);
+        listener.subscribe(Kind::Channel, &"c".into());
+        let receive = |source, text| {
+            hub.inner
+                .lock()
+                .receive(source, &[ChannelMessage::new("c", text)])
+        };
+        let txn = TxnId { session: 7, seq: 1 };
+        let commit = Source::Commit(AttemptId {
+            txn,
+            term: 1,
+            number: 1,
+        });
+        let log = |shard, index| Source::Log(GroupId::Shard(shard), index);
+        let all = [
+            (commit, "a"),
+            (commit, "again"),
+            (log(0, 9), "b"),
+            (log(1, 8), "c"),
+            (log(0, 8), "late"),
+        ];
+        assert_eq!(all.map(|(source, text)| receive(source, text)), [1, 0, 1, 1, 0]);
+        assert!(listener.overflowed().now_or_never().is_some());
+    }
+}

@@ -1,0 +1,162 @@
+use super::*;
+use crate::commands::{COMMANDS, Flag, parsed};
+use crate::keyspace::Object;
+
+/// The time at the gateway. The shard's is later.
+const NOW: Millis = 1_000_000;
+
+/// Runs each line as one transaction, and returns what has to be committed.
+fn run(keyspace: &mut Keyspace, lines: &[&str]) -> Vec<Command> {
+    let mut effects = Effects::default();
+    for line in lines {
+        let (mut own, mut view) = (Effects::default(), Overlay::scratch(keyspace, NOW, 1));
+        for command in line.split("; ").map(parsed) {
+            let reply = command.run(&mut view);
+            assert!(!reply.is_error(), "{line}: {reply:?}");
+            own.note(&command, &reply, &mut view);
+        }
+        let writes = std::mem::take(&mut view.writes);
+        effects.extend(own, &writes);
+        writes.apply(keyspace, 1);
+    }
+    effects.commit(keyspace, NOW).0
+}
+
+fn shown(keyspace: &Keyspace) -> Vec<String> {
+    let shown =
+        |(key, object): (&_, &Object)| format!("{key:?} {:?} {:?}", object.value().hash(), object.expires());
+    let all = keyspace
+        .databases()
+        .flat_map(|(_, database)| database.iter().map(shown));
+    let mut all: Vec<String> = all.collect();
+    all.sort();
+    all
+}
+
+/// Checks that the commit of these transactions gives a shard the values that they have left. Returns its size.
+fn committed(before: &Keyspace, lines: &[&str]) -> usize {
+    let (mut here, mut shard) = (before.clone(), before.clone());
+    let commands = run(&mut here, lines);
+    assert!(!commands.is_empty(), "{lines:?} changes nothing");
+    let mut view = Overlay::direct(&mut shard, 2, NOW + 77, 99);
+    for command in &commands {
+        assert!(!command.run(&mut view).is_error(), "{command:?}");
+    }
+    assert_eq!(shown(&shard), shown(&here), "{lines:?}");
+    commands.iter().map(Command::weight).sum()
+}
+
+/// Two values of each type, of more than 10 KB each.
+fn large_values(rules: Rules) -> Keyspace {
+    let long = "x".repeat(10_000);
+    let mut keyspace = Keyspace::default();
+    for n in ["", "2"] {
+        let lines = [
+            format!(
+                "SET b{n} {long} EX 50; RPUSH l{n} a b {long} c d; SADD s{n} {long} 1 2{n} 3 4; HSET h{n} a {long} n 1"
+            ),
+            format!(
+                "HEXPIRE h{n} 50 FIELDS 1 n; ZADD z{n} 1 a 2 b 3 {long} 4 y 5 z; XADD x{n} 1-1 f v; XADD x{n} 2-1 f {long}"
+            ),
+            format!("XADD x{n} 3-1 f v; XGROUP CREATE x{n} g 0; XREADGROUP GROUP g c COUNT 1 STREAMS x{n} >"),
+        ];
+        run(&mut keyspace, &lines.each_ref().map(String::as_str));
+    }
+    keyspace.rules = rules;
+    keyspace
+}
+
+/// Each changes a little of a large value.
+#[rustfmt::skip]
+const EDITS: &[&str] = &[
+    "APPEND b x", "SETRANGE b 5 x", "SETBIT b 7 1", "BITFIELD b SET u8 0 1", "GETEX b PXAT 1900000", "GETEX b PERSIST", "PERSIST b",
+    "EXPIRE b 100 GT", "PEXPIRE z 100 NX", "EXPIREAT z 2000", "PEXPIREAT z 1000050", "RENAME z {z}a", "RENAMENX z {z}a", "MOVE z 1",
+    "COPY z {z}a", "HSET h b 1", "HMSET h b 1", "HSETNX h b 1", "HDEL h n", "HINCRBY h n 1", "HINCRBYFLOAT h n 0.5",
+    "HEXPIRE h 60 GT FIELDS 1 n", "HPEXPIRE h 50 FIELDS 1 n", "HEXPIREAT h 2000 FIELDS 1 n", "HPEXPIREAT h 1000050 FIELDS 1 n",
+    "HPERSIST h FIELDS 1 n", "HGETEX h PXAT 1000050 FIELDS 1 n", "HSETEX h EXAT 2000 FIELDS 1 b 1", "HGETDEL h FIELDS 1 n",
+    "LPUSH l x", "RPUSH l x", "LPUSHX l x", "RPUSHX l x", "LPOP l", "RPOP l 2", "LTRIM l 1 -1", "LSET l 0 x", "LINSERT l AFTER a x",
+    "LREM l 0 a", "LMOVE l l2 LEFT RIGHT", "LMOVE l l LEFT RIGHT", "RPOPLPUSH l l2", "LMPOP 2 none l LEFT", "BLPOP none l 0",
+    "BRPOP l l2 0", "BLMOVE l l2 RIGHT LEFT 0", "BRPOPLPUSH l l2 0", "BLMPOP 0 2 l l2 RIGHT COUNT 2", "SADD s x", "SREM s 1",
+    "SMOVE s s2 2", "SPOP s", "ZADD z 9 x", "ZINCRBY z 1 a", "ZREM z a", "ZPOPMIN z", "ZPOPMAX z", "ZMPOP 2 none z MAX COUNT 2",
+    "BZPOPMIN none z 0", "BZPOPMAX z 0", "BZMPOP 0 2 z z2 MIN", "ZREMRANGEBYRANK z 0 0", "ZREMRANGEBYSCORE z 1 1",
+    "ZREMRANGEBYLEX z [a [a", "GEOADD z 1 1 x", "XADD x * f v", "XADD x IDMPAUTO p * f v", "XDEL x 1-1", "XTRIM x MAXLEN 2",
+    "XSETID x 9-9", "XACK x g 1-1", "XCLAIM x g d 0 1-1", "XAUTOCLAIM x g d 0 0", "XACKDEL x g IDS 1 1-1", "XDELEX x IDS 1 1-1",
+    "XNACK x g FAIL IDS 1 1-1", "XCFGSET x IDMP-MAXSIZE 5", "XIDMPRECORD x p m 1-1", "XGROUP CREATE x other $",
+    "XREADGROUP GROUP g d STREAMS x x2 > >", "XREADGROUP GROUP g d CLAIM 0 STREAMS x >",
+];
+
+/// Their results are new values, which take as long to make as to commit; or their values are always small; or they only remove keys.
+#[rustfmt::skip]
+const REPLACE: &[&str] = &[
+    "set", "setnx", "setex", "psetex", "getset", "mset", "msetnx", "msetex", "restore", "mrestore", "restore-asking", "sort", "bitop",
+    "geosearchstore", "georadius", "georadiusbymember", "sinterstore", "sunionstore", "sdiffstore", "zrangestore", "zunionstore",
+    "zinterstore", "zdiffstore", "incr", "incrby", "incrbyfloat", "decr", "decrby", "increx", "pfadd", "pfmerge", "lock", "lockrenew",
+    "unlock", "getdel", "del", "unlink", "delex", "delifeq", "swapdb", "flushall", "flushdb",
+];
+
+#[test]
+fn every_command_that_edits_a_large_value_is_committed_without_it() {
+    let writes = COMMANDS
+        .iter()
+        .filter(|spec| spec.flag == Flag::Write && spec.group != "scripting");
+    for name in writes
+        .map(|spec| spec.name)
+        .filter(|name| !REPLACE.contains(name))
+    {
+        let is_edited = |edit: &&str| edit.to_lowercase().starts_with(&format!("{name} "));
+        assert!(EDITS.iter().any(is_edited), "add {name} to EDITS or to REPLACE");
+    }
+    let (keyspace, during_upgrade) = (large_values(Rules::NEWEST), large_values(Rules::STAMPS));
+    for edit in EDITS {
+        assert!(committed(&keyspace, &[edit]) < 400, "{edit}");
+    }
+    for edit in ["HSET h b 1", "LMOVE l l2 LEFT RIGHT", "XADD x * f v", "SPOP s"] {
+        assert!(committed(&during_upgrade, &[edit]) < 400, "{edit}");
+    }
+    committed(&during_upgrade, &["XCLAIM x g d 0 1-1; RENAME z {z}a"]);
+}
+
+#[test]
+fn several_transactions_are_committed_as_the_sum_of_their_changes() {
+    let lines = [
+        "RPOPLPUSH l active; LPUSH l e; ZADD z 9 x; ZRANGESTORE top z 0 0",
+        "SET n 5; INCR n; SMOVE s t 1; SMOVE s t 9; PEXPIRE h 1; PERSIST h",
+        "HSET h b 2; RENAME n m; RENAME z2 {z2}a; ZADD z2 1 new; ZREM {z2}a a",
+        "DEL m active; SET gone 1; DEL gone; HINCRBY h n 4; EXPIRE t 100",
+    ];
+    let keyspace = large_values(Rules::NEWEST);
+    assert!(committed(&keyspace, &lines) < 2000);
+    committed(&keyspace, &["LPOP l; SWAPDB 0 1; RPUSH l x", "RPUSH l y"]);
+    committed(
+        &keyspace,
+        &["RENAME z {z}a; MSET z 1 other 1; RENAME l elsewhere"],
+    );
+}
+
+#[test]
+fn a_value_that_has_expired_on_the_shard_is_not_back_at_the_time_of_the_gateway() {
+    let mut shard = Keyspace::default();
+    run(&mut shard, &["RPUSH l old; PEXPIRE l 10"]);
+    let (keys, commands) = (vec!["l".into()], vec![parsed("RPUSH l new")]);
+    let mut view = Overlay::direct(&mut shard, 2, NOW + 20, 1);
+    Command::Redo(Box::new(Redo {
+        keys,
+        time: NOW,
+        commands,
+    }))
+    .run(&mut view);
+    assert_eq!(
+        parsed("LRANGE l 0 -1").run(&mut view),
+        Reply::Array(vec![Reply::bulk("new")])
+    );
+}
+
+#[test]
+fn commands_that_only_remove_something_are_kept_for_a_full_memory() {
+    let mut keyspace = Keyspace::default();
+    run(&mut keyspace, &["RPUSH l a b c"]);
+    let commands = run(&mut keyspace, &["LPOP l"]);
+    assert!(!commands.iter().any(Command::grows), "{commands:?}");
+    let commands = run(&mut keyspace, &["SETNX l x"]);
+    assert!(commands.is_empty(), "it has changed nothing: {commands:?}");
+}

@@ -1,0 +1,76 @@
+//! What an overlay records beside its writes: keyspace events, messages, and which keys a command has written.
+
+use bytes::Bytes;
+
+use super::Overlay;
+use crate::notices::{Before, ChannelMessage, Notice, Publication, Touched};
+
+impl Overlay<'_> {
+    /// Starts or stops recording events.
+    pub fn record(&mut self, wanted: bool) {
+        self.touched = wanted.then(Vec::new);
+    }
+
+    #[must_use]
+    pub fn records(&self) -> bool {
+        self.touched.is_some()
+    }
+
+    /// Takes the writes that were recorded since the last call.
+    pub(crate) fn take_touched(&mut self) -> Vec<Touched> {
+        self.touched.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    pub(crate) fn say(&mut self, notices: Vec<Notice>) {
+        if self.records() {
+            self.published.extend(notices.into_iter().map(Publication::Event));
+        }
+    }
+
+    /// Adds a message, which is published if the writes are committed.
+    pub fn publish(&mut self, message: ChannelMessage) {
+        self.published.push(Publication::Message(message));
+    }
+
+    /// Takes the events and messages since the last call.
+    pub fn take_published(&mut self) -> Vec<Publication> {
+        std::mem::take(&mut self.published)
+    }
+
+    /// As [`Overlay::take_published`], for commands that publish only events.
+    pub fn take_notices(&mut self) -> Vec<Notice> {
+        let event = |publication| match publication {
+            Publication::Event(notice) => Some(notice),
+            Publication::Message(_) => None,
+        };
+        self.take_published().into_iter().filter_map(event).collect()
+    }
+
+    /// Takes the keys that were written since the last call. Only a view from [`Overlay::scratch`] records them.
+    pub(crate) fn take_written(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.written)
+    }
+
+    pub(super) fn touch(&mut self, key: &Bytes, before: Before, after: bool) {
+        if let Some(touched) = &mut self.touched {
+            let key = Bytes::copy_from_slice(key);
+            touched.push(Touched { key, before, after });
+        }
+    }
+
+    /// The current state of a key, for the event of the next write.
+    pub(crate) fn before(&self, key: &[u8]) -> Before {
+        if let Some(write) = self.writes.keys.get(key) {
+            return if write.is_some() {
+                Before::There
+            } else {
+                Before::Absent
+            };
+        }
+        match self.kept(key) {
+            None => Before::Absent,
+            Some(object) if object.expired(self.now) => Before::Expired,
+            Some(_) => Before::There,
+        }
+    }
+}

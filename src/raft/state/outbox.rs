@@ -1,0 +1,88 @@
+//! The messages that applied entries have published, and the responses that wait for them. A response is sent only when all messages up to
+//! its entry are delivered. So whatever its client or coordinator publishes next comes after them (promise P15).
+
+use super::shared::State;
+use super::slow::Applied;
+use crate::group::Group;
+use crate::waiter::Waiter;
+use quorate_base::{Mutant, mutant};
+use quorate_machine::ChannelMessage;
+
+type Answers = Vec<(Waiter<Applied>, Applied)>;
+
+/// The responses that wait for the next [`Outbox`].
+#[derive(Default)]
+pub(super) struct Pending {
+    answers: Answers,
+    index: u64,
+    /// Whether the last outbox is still being delivered.
+    is_delivering: bool,
+}
+
+/// Messages to deliver. Call [`Outbox::answer`] afterwards.
+pub struct Outbox {
+    pub messages: Vec<ChannelMessage>,
+    /// The number of further messages, which didn't fit into the queue.
+    pub lost: usize,
+    /// The messages are of this replica's own log entries, up to this one.
+    pub index: u64,
+    answers: Answers,
+}
+
+impl Outbox {
+    /// Sends the responses that have waited for the messages.
+    pub fn answer(self) {
+        for (waiter, answer) in self.answers {
+            waiter.send(Ok(answer));
+        }
+    }
+}
+
+impl State {
+    /// Returns the answers to the entry that was just applied, unless they have to wait for messages. `own`: it was proposed here.
+    pub(super) fn unless_behind_messages(&mut self, mut answers: Answers, own: bool) -> Answers {
+        let Some(notices) = self.machine.interest().map(|interest| &interest.notices) else {
+            return answers;
+        };
+        if notices.has_prepared() {
+            for (_, answer) in &mut answers {
+                answer.may_have_messages = true;
+            }
+        }
+        if notices.is_empty() && !self.pending.is_delivering {
+            return answers;
+        }
+        if let Some(applied) = self.applied.filter(|_| own) {
+            self.pending.index = applied.index;
+        }
+        if !mutant::is(Mutant::AnswersOvertakeMessages) {
+            self.pending.answers.append(&mut answers);
+        }
+        answers
+    }
+
+    fn take_outbox(&mut self) -> Option<Outbox> {
+        let (messages, lost) = self.machine.interest()?.notices.take();
+        let answers = std::mem::take(&mut self.pending.answers);
+        self.pending.is_delivering = !messages.is_empty() || lost > 0 || !answers.is_empty();
+        self.pending.is_delivering.then_some(Outbox {
+            messages,
+            lost,
+            index: self.pending.index,
+            answers,
+        })
+    }
+}
+
+impl Group {
+    /// Waits for the next messages. Exactly one task has to call this, and again as soon as it has answered the last outbox.
+    pub async fn next_outbox(&self) -> Outbox {
+        loop {
+            self.wait_until_free().await;
+            if let Some(outbox) = self.inner.shared.with(State::take_outbox) {
+                return outbox;
+            }
+            self.inner.shared.noticed.notified().await;
+        }
+    }
+}

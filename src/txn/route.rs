@@ -1,0 +1,175 @@
+//! Decides how a request is executed ([`classify`]).
+
+use super::{Execution, Optimistic, Plan};
+use quorate_machine::{Command, ReplySize, Rules, Touches};
+
+/// Larger transactions are not merged with others.
+const MERGED_BYTES_MAX: usize = 64 << 10;
+
+/// How a request is executed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Route {
+    /// One read on each shard of the plan, if it has any.
+    Read,
+    /// Reads of several shards as of one moment. If their keys keep changing, it takes locks like [`Route::Commit`].
+    Snapshot,
+    /// One entry in the log of the only shard.
+    Write,
+    /// Two-phase commit. With `merges`, transactions that wait at the same time are committed as one.
+    Commit { merges: bool },
+    /// The gateway reads the keys, runs the commands, and commits the result if nothing has changed. With `batches`, it runs them together
+    /// with other requests.
+    Optimistic { batches: bool },
+}
+
+/// What the gateway knows beside the request. It decides only how fast a request is, never its result.
+pub trait Situation {
+    /// The rules that all groups follow.
+    fn rules(&self) -> Rules;
+
+    /// Whether the key's shard has a leader. A request that waits for one would hold up those that run with it.
+    fn is_led(&self, key: &[u8]) -> bool;
+
+    /// Whether transactions take turns on one of the request's keys.
+    fn is_contended(&self, request: &Execution) -> bool;
+
+    /// Whether the client uses `CLIENT TRACKING`. Its writes have to be told apart from those of others.
+    fn is_tracked(&self) -> bool;
+}
+
+/// `plan` is `None` if the commands can't be split by shard.
+#[must_use]
+pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situation) -> Route {
+    let Some(plan) = plan else {
+        return Route::Optimistic {
+            batches: may_share(request, situation),
+        };
+    };
+    let shards = plan.work.len();
+    if shards == 0 || request.only_reads() {
+        // A page of keys needn't be of one moment.
+        let is_page = matches!(&request.commands[..], [one] if matches!(one.plain(), Command::Scan(_)));
+        return match shards {
+            _ if shards < 2 || is_page => Route::Read,
+            _ => Route::Snapshot,
+        };
+    }
+    // This must not depend on the situation: a copy that comes through another node would be executed once more.
+    let by_number = request.is_recorded_by_number() || request.id.is_some() && request.spans_slots();
+    if shards == 1 && !by_number {
+        return Route::Write;
+    }
+    let merges = may_merge(request) && may_share(request, situation);
+    if merges && situation.is_contended(request) {
+        // It takes turns with the scripts on these keys, which it would overtake again and again.
+        return Route::Optimistic { batches: true };
+    }
+    // Under older rules, the large replies of one transaction would displace those of others.
+    let is_short = |command: &Command| command.reply_size() == ReplySize::Short;
+    let fits = situation.rules() >= Rules::WHOLE_REPLIES || request.commands.iter().all(is_short);
+    Route::Commit {
+        merges: merges && fits,
+    }
+}
+
+/// Whether a request may share its commit with others. A commit has only one number, and fails as a whole if a condition does.
+fn may_share(request: &Execution, situation: &impl Situation) -> bool {
+    let are_led = |keys: Vec<bytes::Bytes>| keys.iter().all(|key| situation.is_led(key));
+    request.id.is_none()
+        && request.conditions.is_empty()
+        && !situation.is_tracked()
+        && Optimistic::keys(&request.commands).is_some_and(are_led)
+}
+
+/// Whether the commands can run on their shards in one transaction with those of other clients.
+fn may_merge(request: &Execution) -> bool {
+    !request.is_all_or_nothing()
+        && request
+            .commands
+            .iter()
+            .all(|command| can_join(command) && !command.takes_lock())
+        && request.commands.iter().map(Command::weight).sum::<usize>() <= MERGED_BYTES_MAX
+}
+
+/// Whether a command does the same in a transaction as by itself, and locks only its keys there.
+#[must_use]
+pub fn can_join(command: &Command) -> bool {
+    matches!(command.touches(), Touches::Keys(_))
+        && !matches!(command, Command::Memcached(memcached) if memcached.uses_cas())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_base::RequestId;
+    use quorate_machine::Condition;
+    use quorate_machine::commands::parsed;
+
+    /// A key's shard is its first digit. Shard 9 has no leader, and the key `1hot` is contended.
+    struct Usual;
+
+    impl Situation for Usual {
+        fn rules(&self) -> Rules {
+            Rules::NEWEST
+        }
+
+        fn is_led(&self, key: &[u8]) -> bool {
+            key[0] != b'9'
+        }
+
+        fn is_contended(&self, request: &Execution) -> bool {
+            Optimistic::keys(&request.commands).is_some_and(|keys| keys.contains(&"1hot".into()))
+        }
+
+        fn is_tracked(&self) -> bool {
+            false
+        }
+    }
+
+    fn route(lines: &str, change: impl Fn(&mut Execution)) -> Route {
+        let mut request = Execution {
+            commands: lines.split("; ").map(parsed).collect(),
+            ..Execution::default()
+        };
+        change(&mut request);
+        let plan = Plan::new(&request.commands, &request.conditions, 10, &|key| {
+            u16::from(key[0] - b'0')
+        });
+        classify(&request, plan.as_ref(), &Usual)
+    }
+
+    #[test]
+    fn the_route_follows_from_the_shards_and_the_commands() {
+        for (lines, expected) in [
+            ("MGET 1a 1b", Route::Read),
+            ("MGET 1a 2b", Route::Snapshot),
+            ("RENAME 1a 1hot", Route::Write),
+            ("MSET 1a x 2b x", Route::Commit { merges: true }),
+            ("MSET 1a x 9b x", Route::Commit { merges: false }),
+            ("FLUSHALL", Route::Commit { merges: false }),
+            ("MSET 1hot x 2b x", Route::Optimistic { batches: true }),
+            ("RENAME 1a 2b", Route::Optimistic { batches: true }),
+            ("EVAL x 1 1a", Route::Optimistic { batches: true }),
+            ("EVAL x 1 9a", Route::Optimistic { batches: false }),
+            ("EVAL x 1 1a; DBSIZE", Route::Optimistic { batches: false }),
+        ] {
+            assert_eq!(route(lines, |_| {}), expected, "{lines}");
+        }
+    }
+
+    #[test]
+    fn requests_with_numbers_or_conditions_share_no_commit() {
+        let numbered = |request: &mut Execution| request.id = Some((RequestId { session: 1, seq: 1 }, 1));
+        let watching = |request: &mut Execution| {
+            let key = "1a".into();
+            request.conditions.push(Condition::Key { key, version: 1 });
+        };
+        assert_eq!(route("SET 1a x", numbered), Route::Write);
+        assert_eq!(route("MSET 1a x 1b x", numbered), Route::Commit { merges: false });
+        assert_eq!(route("SET 2a x", watching), Route::Commit { merges: false });
+        assert_eq!(
+            route("EVAL x 1 1a", numbered),
+            Route::Optimistic { batches: false }
+        );
+    }
+}

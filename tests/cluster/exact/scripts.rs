@@ -1,0 +1,140 @@
+//! Scripts can do what they can in Redis.
+
+use super::{assert_error, pipe, say};
+use crate::eventually;
+use crate::nodes::{NODES, Nodes, READY};
+use crate::wire::{Client, Reply, words};
+
+fn eval(client: &mut Client, script: &str) -> Reply {
+    client.call(&["EVAL", script, "0"]).expect("the node answers")
+}
+
+fn bulk(text: &str) -> Reply {
+    Reply::Bulk(text.into())
+}
+
+#[test]
+fn scripts_publish_on_shard_channels_and_ask_about_the_server() {
+    let nodes = Nodes::start(|config| config);
+    let (mut client, mut subscriber) = (nodes.client(1), nodes.client(2));
+    say(&mut subscriber, "SSUBSCRIBE freed");
+    let release = "redis.call('del', 'lock') return redis.call('spublish', 'freed', 0)";
+    assert_eq!(eval(&mut client, release), Reply::Int(1));
+    let message = ["smessage", "freed", "0"].map(bulk);
+    assert_eq!(subscriber.receive().ok(), Some(Reply::Array(message.into())));
+    say(&mut client, "SET k v");
+    for call in [
+        "PUBSUB SHARDNUMSUB freed",
+        "PUBSUB SHARDCHANNELS",
+        "MEMORY USAGE k",
+        "MEMORY USAGE absent",
+        "OBJECT IDLETIME absent",
+        "COMMAND COUNT",
+        "SLOWLOG RESET",
+    ] {
+        let script = format!("return redis.call('{}')", call.replace(' ', "', '"));
+        assert_eq!(eval(&mut client, &script), say(&mut client, call), "{call}");
+    }
+    let own = "redis.call('set', 'new', 1)
+        return redis.call('object', 'idletime', 'new') == 0 and redis.call('memory', 'usage', 'new') > 0
+            and redis.call('lastsave') > 0 and redis.call('info', 'server'):find('redis_version') ~= nil";
+    assert_eq!(eval(&mut client, own), Reply::Int(1));
+    assert_error(
+        &eval(&mut client, "redis.call('config', 'get', 'port')"),
+        "not allowed",
+    );
+    assert_error(&eval(&mut client, "redis.call('pubsub')"), "Wrong number");
+    pipe(
+        &mut client,
+        "ACL SETUSER app on nopass ~* +@all -info; AUTH app any",
+    );
+    assert_error(&eval(&mut client, "redis.call('info')"), "can't run this command");
+}
+
+#[test]
+fn a_transaction_calls_the_scripts_that_it_has_loaded_and_not_those_it_has_flushed() {
+    const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+    let nodes = Nodes::start(|config| config);
+    let mut client = nodes.client(1);
+    let (load, call) = (
+        words(&["SCRIPT", "LOAD", "return 1"]),
+        words(&["EVALSHA", SHA, "0"]),
+    );
+    let all = [
+        call.clone(),
+        load,
+        call.clone(),
+        words(&["SCRIPT", "FLUSH"]),
+        call,
+    ];
+    let Ok(Reply::Array(replies)) = client.multi(&all) else {
+        panic!("the transaction has failed");
+    };
+    assert_error(&replies[0], "NOSCRIPT");
+    assert_eq!(replies[1..3], [bulk(SHA), Reply::Int(1)]);
+    assert_error(&replies[4], "NOSCRIPT");
+}
+
+#[test]
+fn a_full_queue_can_be_drained_by_scripts() {
+    let nodes = Nodes::start(|config| config);
+    let mut client = nodes.client(1);
+    let job = "x".repeat(100_000);
+    for _ in 0..30 {
+        say(&mut client, &format!("RPUSH queue {job}"));
+    }
+    say(
+        &mut client,
+        "CONFIG SET maxmemory-policy noeviction maxmemory 2mb",
+    );
+    let keys = nodes.key_per_shard("k");
+    for key in &keys {
+        let is_full = || matches!(say(&mut client, &format!("SET {key} 1")), Reply::Error(_)).then_some(());
+        eventually("memory is full", READY, is_full);
+    }
+    let take =
+        "redis.call('lpop', 'queue') return redis.call('zadd', 'reserved', 1, redis.call('llen', 'queue'))";
+    assert_eq!(eval(&mut client, take), Reply::Int(1));
+    let count = "return redis.call('incr', 'n')";
+    assert_eq!(
+        eval(&mut client, &format!("#!lua flags=allow-oom\n{count}")),
+        Reply::Int(1)
+    );
+    assert_error(&eval(&mut client, count), "OOM");
+    assert_error(&eval(&mut client, &format!("#!lua\n{take}")), "OOM");
+    assert_eq!(
+        pipe(&mut client, "LLEN queue; GET n"),
+        [Reply::Int(29), bulk("1")]
+    );
+}
+
+#[test]
+fn the_time_limit_of_scripts_is_a_setting() {
+    let nodes = Nodes::start(|config| config);
+    assert!(say(&mut nodes.client(1), "CONFIG SET lua-time-limit 200").is_ok());
+    let mut client = nodes.client(2);
+    let stopped = eval(&mut client, "redis.call('set', 'k', 1) while true do end");
+    assert_error(&stopped, "more than 200 ms");
+    assert_eq!(say(&mut client, "EXISTS k"), Reply::Int(0));
+}
+
+#[test]
+fn loaded_scripts_survive_a_rolling_restart() {
+    let mut nodes = Nodes::start(|config| config);
+    let load = |n: usize| {
+        let text = format!("return {n}");
+        let loaded = nodes.client(1).call(&["SCRIPT", "LOAD", &text]);
+        loaded.ok().and_then(|sha| sha.text()).expect("a name")
+    };
+    let names: Vec<String> = (0..8).map(load).collect();
+    for node in NODES {
+        nodes.kill(node);
+        nodes.start_node(node);
+    }
+    for (n, sha) in (0..).zip(names) {
+        assert_eq!(
+            say(&mut nodes.client(1), &format!("EVALSHA {sha} 0")),
+            Reply::Int(n)
+        );
+    }
+}
