@@ -195,8 +195,8 @@ impl Client {
         let _writes = self.note_writes([request]);
         match request.kind() {
             Kind::Read => self.read(request).instrument(span).await,
-            Kind::Write => self.ask((request, 0), true).instrument(span).await,
-            Kind::Lease => self.ask((request, 0), false).instrument(span).await,
+            Kind::Write => self.ask(request, 0, true).instrument(span).await,
+            Kind::Lease => self.ask(request, 0, false).instrument(span).await,
             Kind::WaitingRead | Kind::WaitingWrite => {
                 request.check_size()?;
                 Box::pin(self.wait_with(|| request)).instrument(span).await
@@ -215,7 +215,7 @@ impl Client {
                 Err(place) => free = Some((cache, place)),
             }
         }
-        let reply = self.ask((request, 0), false).await?;
+        let reply = self.ask(request, 0, false).await?;
         if let Some((cache, place)) = free {
             cache.keep(&place, request, &reply);
         }
@@ -232,22 +232,22 @@ impl Client {
     }
 
     /// Sends a request on a shared connection until it is answered. Of its replies, the one after `skips` others counts.
-    pub(super) async fn ask(&self, request: (&Request, usize), is_write: bool) -> Result<Value> {
-        request.0.check_size()?;
+    pub(super) async fn ask(&self, request: &Request, skips: usize, is_write: bool) -> Result<Value> {
+        request.check_size()?;
         let mut now = Instant::now();
         let nodes = self.nodes();
-        if is_write && nodes.lines.has_one_for(request.0) {
+        if is_write && nodes.lines.has_one_for(request) {
             let deadline = now + self.inner.options.timeout;
-            return Box::pin(nodes.lines.run(self, request.0, deadline)).await;
+            return Box::pin(nodes.lines.run(self, request, deadline)).await;
         }
         let mut tries = Tries::new(self, now, is_write);
         loop {
             if is_write && nodes.lacks_call(now) {
                 // Under the same number, since a copy may have been sent before.
-                return Box::pin(self.send_alone(&[request.0], tries)).await;
+                return Box::pin(self.send_alone(&[request], tries)).await;
             }
             let stamp = tries.number.as_ref().map(|number| number.stamp);
-            let answer = nodes.ask(request, stamp, (now, tries.deadline)).await;
+            let answer = nodes.ask(request, skips, stamp, now, tries.deadline).await;
             if is_write && refuses_call(&answer) {
                 nodes.note_refused_call();
                 continue;
@@ -255,12 +255,12 @@ impl Client {
             if answer.as_ref().is_ok_and(is_cut_off) {
                 nodes.leave_home();
             }
-            match tries.judge(Some(request.0), answer).await {
+            match tries.judge(Some(request), answer).await {
                 Some(Err(error))
                     if is_write && is_conflict(&error) && self.inner.options.conflict_tries > 1 =>
                 {
                     tries.number = None;
-                    return Box::pin(nodes.lines.run(self, request.0, tries.deadline)).await;
+                    return Box::pin(nodes.lines.run(self, request, tries.deadline)).await;
                 }
                 Some(result) => return result,
                 None => now = Instant::now(),

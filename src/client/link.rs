@@ -210,7 +210,8 @@ impl Link {
     /// The request wasn't sent.
     pub(crate) fn send(
         &self,
-        (time, skips): (Duration, usize),
+        time: Duration,
+        skips: usize,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Awaited, Lost> {
         let (caller, answer) = oneshot::channel();

@@ -183,19 +183,20 @@ impl Nodes {
     /// Sends a request and waits for its reply, of which the one after `skips` others counts.
     pub(crate) async fn ask(
         self: &Arc<Self>,
-        (request, skips): (&Request, usize),
+        request: &Request,
+        skips: usize,
         stamp: Option<Stamp>,
-        (now, deadline): (Instant, Instant),
+        mut now: Instant,
+        deadline: Instant,
     ) -> Answer {
         let (lane, slot) = (Lane::of(request), request.slot());
         let encode = |out: &mut Vec<u8>| match stamp {
             Some(stamp) => request.encode_numbered(stamp, out),
             None => request.encode(out),
         };
-        let mut now = now;
         loop {
             let time = deadline.saturating_duration_since(now);
-            if let Some(sent) = self.send(lane, slot, now, (time, skips), encode) {
+            if let Some(sent) = self.send(lane, slot, now, time, skips, encode) {
                 let answer = match sent {
                     Ok(answer) => answer.await,
                     Err(lost) => Err(lost),
@@ -218,7 +219,8 @@ impl Nodes {
         lane: Lane,
         slot: Option<u16>,
         now: Instant,
-        expected: (Duration, usize),
+        time: Duration,
+        skips: usize,
         encode: impl Fn(&mut Vec<u8>) + Copy,
     ) -> Option<Result<Awaited, Lost>> {
         let millis = self.millis(now);
@@ -228,7 +230,7 @@ impl Nodes {
         let table = self.table.read();
         let leader = slot.and_then(|slot| table.leaders.get(usize::from(slot)));
         if let Some(place) = leader.and_then(|leader| table.places.get(usize::from(*leader))) {
-            match place.link(lane).map(|link| link.send(expected, encode)) {
+            match place.link(lane).map(|link| link.send(time, skips, encode)) {
                 None | Some(Err(Lost::Unsent(_))) => self.connect_later(place, lane, millis),
                 sent => return sent,
             }
@@ -237,7 +239,7 @@ impl Nodes {
             .places
             .get(table.home[lane as usize])?
             .link(lane)?
-            .send(expected, encode)
+            .send(time, skips, encode)
         {
             Err(Lost::Unsent(_)) => None,
             sent => Some(sent),
@@ -367,7 +369,7 @@ impl Nodes {
         quorate_host::spawn(async move {
             let now = Instant::now();
             let request = Request::read("QUORATE").arg("ROUTES");
-            let asked = nodes.send(Lane::Reads, None, now, (ROUTES_TIMEOUT, 0), |out| {
+            let asked = nodes.send(Lane::Reads, None, now, ROUTES_TIMEOUT, 0, |out| {
                 request.encode(out);
             });
             let Some(Ok(answer)) = asked else {
@@ -384,7 +386,7 @@ impl Nodes {
     async fn look_by_itself(self: &Arc<Self>, request: &Request) {
         let now = Instant::now();
         if Box::pin(self.find_home(Lane::Reads, now)).await.is_ok()
-            && let Some(Ok(answer)) = self.send(Lane::Reads, None, now, (ROUTES_TIMEOUT, 0), |out| {
+            && let Some(Ok(answer)) = self.send(Lane::Reads, None, now, ROUTES_TIMEOUT, 0, |out| {
                 request.encode(out);
             })
             && let Ok(routes) = answer.await

@@ -63,7 +63,7 @@ impl Client {
         let exec = Request::read("EXEC").after([&multi].into_iter().chain(&reads.requests));
         let span = tracing::debug_span!("quorate", command = "snapshot");
         let reply = self
-            .ask((&exec, 1 + reads.requests.len()), false)
+            .ask(&exec, 1 + reads.requests.len(), false)
             .instrument(span)
             .await?;
         R::from_reply(reply)

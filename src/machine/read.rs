@@ -115,6 +115,14 @@ pub enum ReadOutcome {
     Expired,
 }
 
+/// The fields of [`Read::Run`] beside its commands and conditions.
+#[derive(Clone, Copy)]
+struct RunOptions {
+    seed: u64,
+    versions: bool,
+    misses: bool,
+}
+
 impl Shard {
     pub(super) fn read(&self, read: &Read, now: Millis, asked: u64) -> ReadOutcome {
         match read {
@@ -125,8 +133,12 @@ impl Shard {
                 versions,
                 misses,
             } => {
-                let run = (commands.as_slice(), conditions.as_slice());
-                self.read_run(run, *seed, (*versions, *misses), now, asked)
+                let options = RunOptions {
+                    seed: *seed,
+                    versions: *versions,
+                    misses: *misses,
+                };
+                self.read_run(commands, conditions, options, now, asked)
             }
             Read::Pipeline {
                 commands,
@@ -204,12 +216,17 @@ impl Shard {
 
     fn read_run(
         &self,
-        (commands, conditions): (&[Command], &[Condition]),
-        seed: u64,
-        (versions, misses): (bool, bool),
+        commands: &[Command],
+        conditions: &[Condition],
+        options: RunOptions,
         now: Millis,
         asked: u64,
     ) -> ReadOutcome {
+        let RunOptions {
+            seed,
+            versions,
+            misses,
+        } = options;
         let scope = match self.ready_for(commands, conditions, versions, now, asked) {
             Ok(scope) => scope,
             Err(outcome) => return *outcome,

@@ -66,7 +66,8 @@ impl Scratch {
     /// because another module runs scripts. If it returns `None`, the transaction can't go on here, and has no effect.
     pub fn run(
         &mut self,
-        (commands, strict): (&[Command], bool),
+        commands: &[Command],
+        strict: bool,
         seed: u64,
         effects: &RefCell<Effects>,
         mut execute: impl FnMut(&Command, &mut Overlay<'_>) -> Option<Reply>,
@@ -126,7 +127,7 @@ mod tests {
     fn run(scratch: &mut Scratch, commands: &[&str], strict: bool) -> Option<Ran> {
         let commands: Vec<Command> = commands.iter().map(|text| parsed(text)).collect();
         let effects = RefCell::default();
-        scratch.run((&commands, strict), 1, &effects, |command, view| {
+        scratch.run(&commands, strict, 1, &effects, |command, view| {
             let reply = command.run(view);
             effects.borrow_mut().note(command, &reply, view);
             (*command != parsed("GET stop")).then_some(reply)

@@ -189,7 +189,7 @@ impl Op {
         let mut all = Ran::default();
         for commands in transactions {
             let effects = RefCell::default();
-            let ran = scratch.run((commands, self.strict), seed, &effects, |command, view| {
+            let ran = scratch.run(commands, self.strict, seed, &effects, |command, view| {
                 let reply = command.run(view);
                 effects.borrow_mut().note(command, &reply, view);
                 Some(reply)

@@ -17,7 +17,7 @@ fn linked_to(reach: Arc<Reach>) -> (Link, DuplexStream) {
 
 fn send(link: &Link, word: &str) -> Awaited {
     let request = Request::read("ECHO").arg(word);
-    let sent = link.send((Duration::from_secs(60), 0), |out| request.encode(out));
+    let sent = link.send(Duration::from_secs(60), 0, |out| request.encode(out));
     sent.expect("the link is open")
 }
 
@@ -63,14 +63,14 @@ async fn those_who_wait_hear_that_the_connection_has_ended() {
     expect(&mut node, &["a"]).await;
     drop(node);
     assert!(matches!(answer.await, Err(Lost::Sent(_))));
-    let later = link.send((TICK, 0), |_| {});
+    let later = link.send(TICK, 0, |_| {});
     assert!(matches!(later, Err(Lost::Unsent(_))) && !link.is_open());
 }
 
 #[tokio::test]
 async fn nobody_waits_for_longer_than_the_time_limit() {
     let (link, _node) = linked();
-    let answer = link.send((TICK, 0), |out| out.extend_from_slice(b"x"));
+    let answer = link.send(TICK, 0, |out| out.extend_from_slice(b"x"));
     assert_eq!(answer.expect("the link is open").await, Err(Lost::Late));
     assert!(link.is_open(), "others may still get their replies");
 }
@@ -79,7 +79,7 @@ async fn nobody_waits_for_longer_than_the_time_limit() {
 #[tokio::test(start_paused = true)]
 async fn a_link_on_which_nothing_comes_is_given_up_though_the_node_lives() {
     let (link, _node) = linked_to(reach(true));
-    let wait = |seconds| link.send((Duration::from_secs(seconds), 0), |out| out.push(b'x'));
+    let wait = |seconds| link.send(Duration::from_secs(seconds), 0, |out| out.push(b'x'));
     let (first, second) = (wait(6).expect("it is open"), wait(60).expect("it is open"));
     assert_eq!(first.await, Err(Lost::Late));
     assert!(matches!(second.await, Err(Lost::Sent(_))));
@@ -95,7 +95,7 @@ async fn the_last_of_several_replies_counts_unless_one_before_is_an_error() {
         ),
         ("+OK\r\n-ERR no\r\n-EXECABORT\r\n", Value::Error("ERR no".into())),
     ] {
-        let answer = link.send((Duration::from_secs(60), 2), |out| out.push(b'x'));
+        let answer = link.send(Duration::from_secs(60), 2, |out| out.push(b'x'));
         node.read_exact(&mut [0; 1]).await.expect("a request comes");
         node.write_all(replies.as_bytes()).await.expect("replies");
         assert_eq!(answer.expect("the link is open").await, Ok(expected));

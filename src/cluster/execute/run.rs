@@ -337,8 +337,7 @@ fn run_one(task: &Task, around: &RunContext<'_>, values: &Values, scratch: &mut 
             }
         }
     };
-    let wanted = (task.commands.as_slice(), task.strict);
-    let ran = scratch.run(wanted, task.seed, &around.effects, execute);
+    let ran = scratch.run(&task.commands, task.strict, task.seed, &around.effects, execute);
     match (ran, left) {
         _ if around.stop.load(Ordering::Relaxed) => Done::Killed,
         (Some(ran), _) => Done::Ran(ran),

@@ -161,7 +161,9 @@ impl PubSub {
         let sent = parts
             .into_iter()
             .map(|(node, part)| self.send(node, part, source, router));
-        here + join_all(sent).await.into_iter().sum::<u64>()
+        let there: u64 = join_all(sent).await.into_iter().sum();
+        self.share_notes(router).await;
+        here + there
     }
 
     async fn send(

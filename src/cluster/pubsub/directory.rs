@@ -20,7 +20,7 @@ use crate::rpc::router::Router;
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_machine::ChannelMessage;
 
-/// How often to announce changes that nobody waits for, such as the end of a connection.
+/// How often to repeat announcements that have failed.
 const LOOK: Duration = Duration::from_millis(100);
 /// A node whose subscriptions take more memory doesn't announce them.
 const ANNOUNCED_BYTES_MAX: usize = 4 << 20;
@@ -223,14 +223,17 @@ impl PubSub {
     }
 }
 
-/// Announces this node's subscriptions over new links, and the changes that no client waits for, as long as the node runs.
+/// Announces this node's subscriptions over new links, and when a subscriber's connection ends, as long as the node runs.
 pub(crate) async fn run(pubsub: PubSub, router: Router) {
     let mut new_links = router.watch_links();
     loop {
-        let is_new = match timeout(LOOK, new_links.changed()).await {
-            Ok(Ok(())) => true,
-            Ok(Err(_)) => return,
-            Err(_) => false,
+        let is_new = tokio::select! {
+            biased;
+            linked = new_links.changed() => match linked {
+                Ok(()) => true,
+                Err(_) => return,
+            },
+            _ = timeout(LOOK, pubsub.has_left.notified()) => false,
         };
         let others = others(&router);
         {

@@ -5,12 +5,13 @@
 //!  a node doesn't confirm a message ─▶ its channel is noted ─▶ the node is linked again ─▶ it disconnects the channel's subscribers
 //! ```
 //!
-//! Those that listen to [`MISSED_CHANNEL`] stay, and get a message there instead.
+//! The other nodes get a copy of the note, so that it outlasts a restart. Those that listen to [`MISSED_CHANNEL`] stay, and get a message there instead.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::delivery::ask;
@@ -31,14 +32,22 @@ const CHANNEL_BYTES_MAX: usize = 1024;
 pub(super) struct Undelivered {
     channels: BTreeSet<(Kind, Bytes)>,
     is_all: bool,
+    /// Whether it has grown since the other nodes got a copy.
+    is_news: bool,
 }
 
 impl Undelivered {
     fn add(&mut self, kind: Kind, channel: &[u8]) {
-        self.is_all |= self.channels.len() >= CHANNELS_MAX || channel.len() > CHANNEL_BYTES_MAX;
-        if !self.is_all {
-            self.channels.insert((kind, Bytes::copy_from_slice(channel)));
+        if self.is_all {
+            return;
         }
+        self.is_all = self.channels.len() >= CHANNELS_MAX || channel.len() > CHANNEL_BYTES_MAX;
+        self.is_news |= self.is_all || self.channels.insert((kind, Bytes::copy_from_slice(channel)));
+    }
+
+    /// `None`: all.
+    fn channels(&self) -> Option<Vec<(Kind, Bytes)>> {
+        (!self.is_all).then(|| self.channels.iter().cloned().collect())
     }
 }
 
@@ -63,6 +72,26 @@ impl State {
         for message in messages {
             undelivered.add(kind_of(message), &message.channel);
         }
+    }
+
+    /// Notes what another node could not deliver to `node`, or what this one could not tell it. No copy of that is sent.
+    pub(super) fn note_for_other(&mut self, node: NodeId, channels: Option<Vec<(Kind, Bytes)>>) {
+        let undelivered = self.undelivered.entry(node).or_default();
+        let was_news = undelivered.is_news;
+        undelivered.is_all |= channels.is_none();
+        for (kind, channel) in channels.into_iter().flatten() {
+            undelivered.add(kind, &channel);
+        }
+        undelivered.is_news = was_news;
+    }
+
+    /// The notes that have grown, each with its node.
+    fn take_news(&mut self) -> Vec<(NodeId, PubSubRequest)> {
+        let copy = |(&node, undelivered): (&NodeId, &mut Undelivered)| {
+            std::mem::take(&mut undelivered.is_news)
+                .then(|| (node, PubSubRequest::UndeliveredAt(node, undelivered.channels())))
+        };
+        self.undelivered.iter_mut().filter_map(copy).collect()
     }
 
     pub(super) fn disconnect_clients(&mut self, mut ids: BTreeSet<u64>) -> u64 {
@@ -93,19 +122,22 @@ impl PubSub {
         }
     }
 
+    /// Sends the linked nodes a copy of the notes that have grown. If one doesn't arrive, the note is lost only if this node restarts.
+    pub(super) async fn share_notes(&self, router: &Router) {
+        let news = self.inner.lock().take_news();
+        for (about, copy) in news {
+            let others = router.linked().into_iter().filter(|node| *node != about);
+            join_all(others.map(|node| ask(node, copy.clone(), router))).await;
+        }
+    }
+
     /// Tells a node what it may have missed.
     async fn report(self, node: NodeId, undelivered: Undelivered, router: Router) {
-        let channels = (!undelivered.is_all).then(|| undelivered.channels.iter().cloned().collect());
-        if ask(node, PubSubRequest::Undelivered(channels), &router)
+        if ask(node, PubSubRequest::Undelivered(undelivered.channels()), &router)
             .await
             .is_none()
         {
-            let mut state = self.inner.lock();
-            let again = state.undelivered.entry(node).or_default();
-            again.is_all |= undelivered.is_all;
-            for (kind, channel) in undelivered.channels {
-                again.add(kind, &channel);
-            }
+            self.inner.lock().note_for_other(node, undelivered.channels());
         }
     }
 }

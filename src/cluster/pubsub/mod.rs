@@ -52,14 +52,6 @@ pub struct Message {
 }
 
 impl Message {
-    /// The subscription that this message is for.
-    fn by(&self) -> (Kind, Bytes) {
-        match &self.pattern {
-            Some(pattern) => (Kind::Pattern, pattern.clone()),
-            None => (self.kind, self.channel.clone()),
-        }
-    }
-
     fn weight(&self) -> usize {
         self.channel.len() + self.message.len() + 64
     }
@@ -79,14 +71,19 @@ pub struct Listener {
 impl Listener {
     /// The next message. `None`: some were dropped, because the client reads too slowly or a link was down.
     pub async fn next(&mut self) -> Option<Message> {
-        loop {
-            let message = self.messages.recv().await?;
-            self.bytes.fetch_sub(message.weight(), Ordering::Relaxed);
-            // The client may have unsubscribed after the message was queued.
-            if self.to.contains(&message.by()) {
-                return Some(message);
-            }
-        }
+        let message = self.messages.recv().await?;
+        self.bytes.fetch_sub(message.weight(), Ordering::Relaxed);
+        Some(message)
+    }
+
+    /// Takes the messages that are queued now. Their publishers have counted this client, so it gets them before the end of a
+    /// subscription is confirmed.
+    pub fn take_queued(&mut self) -> Vec<Message> {
+        let queued = (0..self.messages.len()).map_while(|_| self.messages.try_recv().ok());
+        let queued: Vec<Message> = queued.collect();
+        self.bytes
+            .fetch_sub(queued.iter().map(Message::weight).sum(), Ordering::Relaxed);
+        queued
     }
 
     /// Waits until messages are dropped.
@@ -131,6 +128,9 @@ impl Drop for Listener {
             state.forget(key, self.id);
         }
         state.queues.remove(&self.id);
+        if !self.to.is_empty() {
+            self.hub.has_left.notify_one();
+        }
     }
 }
 
@@ -138,6 +138,8 @@ impl Drop for Listener {
 #[derive(Debug, Clone, Default)]
 pub struct PubSub {
     inner: Arc<Mutex<State>>,
+    /// Notified when the connection of a subscriber has ended.
+    has_left: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -348,6 +350,10 @@ impl PubSub {
             }
             PubSubRequest::Listening(kind) => PubSubReply::Listening(state.listening(kind)),
             PubSubRequest::Undelivered(channels) => PubSubReply::Received(state.disconnect(channels)),
+            PubSubRequest::UndeliveredAt(node, channels) => {
+                state.note_for_other(node, channels);
+                PubSubReply::Received(0)
+            }
             PubSubRequest::Deliver(source, messages) => {
                 PubSubReply::Received(state.receive(source, &messages))
             }

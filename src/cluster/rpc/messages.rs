@@ -182,7 +182,10 @@ impl PeerRequest {
         match self {
             PeerRequest::Read(Read::Pipeline { .. } | Read::Settings)
             | PeerRequest::PubSub(
-                PubSubRequest::Undelivered(_) | PubSubRequest::Deliver(..) | PubSubRequest::Announce(..),
+                PubSubRequest::Undelivered(_)
+                | PubSubRequest::UndeliveredAt(..)
+                | PubSubRequest::Deliver(..)
+                | PubSubRequest::Announce(..),
             )
             | PeerRequest::Script(ScriptRequest::EndCalls | ScriptRequest::Loaded)
             | PeerRequest::Pause(_)

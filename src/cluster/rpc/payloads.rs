@@ -257,6 +257,8 @@ pub enum PubSubRequest {
     Deliver(Source, Vec<ChannelMessage>),
     /// What the clients of this node subscribe to. The reply is the number of deliveries that were not sent to it.
     Announce(NodeId, Announcement),
+    /// Send `Undelivered` with these channels to this node as soon as it can be reached, in case the sender has restarted by then.
+    UndeliveredAt(NodeId, Option<Vec<(Kind, Bytes)>>),
 }
 
 /// Where messages come from.

@@ -46,6 +46,9 @@ use quorate_ring::Ring;
 use quorate_storage::archive::{Archive, ArchiveOptions};
 use quorate_storage::{Identity, IdentityError, Journal, Snapshots, Store};
 
+/// How often a starting node waits for its groups to follow the cluster's rules.
+const RULES_WAITS_MAX: usize = 5;
+
 /// Why a node did not start. Existing data is unchanged; an empty data directory may have got its first files.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -325,14 +328,22 @@ impl Node {
         }
     }
 
-    /// Waits until the replicas here follow the cluster's rules. Logs begin with those of the first release. Gives up after
-    /// [`join::SETTLES`], because some groups may have no leader.
+    /// Waits until the replicas here follow the cluster's rules. Logs begin with those of the first release, which keep fewer promises. Gives
+    /// up after [`join::SETTLES`] if a group has no leader.
     pub async fn newest_rules(&self) {
         let groups = self.local_groups();
         let agreed = self.node_state().leader_watch.agreed();
-        let followed = agreed.followed_by(&groups);
-        if tokio::time::timeout(join::SETTLES, followed).await.is_err() {
-            tracing::debug!("some groups still follow older rules");
+        for _ in 0..RULES_WAITS_MAX {
+            if tokio::time::timeout(join::SETTLES, agreed.followed_by(&groups))
+                .await
+                .is_ok()
+            {
+                return;
+            }
+            if groups.iter().any(|group| group.leader().0.is_none()) {
+                break;
+            }
         }
+        tracing::info!("serving clients although some groups still follow older rules");
     }
 }

@@ -74,6 +74,13 @@ impl QueuedScripts {
         self.added.insert(quorate_script::sha1_hex(body), body.clone());
     }
 
+    /// To be called when all commands have run: a `SCRIPT FLUSH` has also removed the scripts of the `EVAL`s behind it.
+    pub(crate) fn restore(self, node: &Node) {
+        for (sha, body) in self.added.iter().filter(|_| self.is_flushed) {
+            node.scripts().learn_passing(sha, body);
+        }
+    }
+
     /// Gives a queued `EVALSHA` its script, if an earlier command of the transaction has it.
     ///
     /// # Errors

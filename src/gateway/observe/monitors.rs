@@ -51,7 +51,7 @@ impl Monitors {
     }
 
     /// Sends a request to all monitoring clients.
-    pub(crate) fn tell(&self, now: Millis, (database, address): (u16, &str), request: &[Bytes]) {
+    pub(crate) fn tell(&self, now: Millis, database: u16, address: &str, request: &[Bytes]) {
         let unseen = |name: &Bytes| {
             UNSEEN
                 .iter()

@@ -75,8 +75,12 @@ impl Session {
     pub(super) fn show_to_monitors(&self, request: &[Bytes]) {
         let monitors = &self.shared.monitors;
         if monitors.is_on() {
-            let from = (self.at().database, self.client.address());
-            monitors.tell(self.node.now(), from, request);
+            monitors.tell(
+                self.node.now(),
+                self.at().database,
+                self.client.address(),
+                request,
+            );
         }
     }
 

@@ -76,7 +76,7 @@ impl Session {
         };
         conditions.extend(checks.iter().filter_map(Command::requires));
         if self.node.commits_messages() {
-            commit_messages(&mut multi.queue);
+            commit_messages(&mut multi.queue, id.is_some());
         }
         if multi.strict {
             let answer = self.exec_strict(multi.queue, conditions, id).await;
@@ -115,6 +115,7 @@ impl Session {
                 Queued::Own(request) => self.own_queued(name, &request).await,
             });
         }
+        multi.scripts.restore(&self.node);
         self.count_queued(&places, &all, begun);
         Reply::Array(all)
     }
@@ -262,8 +263,8 @@ impl Session {
     }
 }
 
-/// Makes each `PUBLISH` a data command, if the transaction has others.
-fn commit_messages(queue: &mut Queue) {
+/// Makes each `PUBLISH` a data command, if the transaction has others or a number.
+fn commit_messages(queue: &mut Queue, is_numbered: bool) {
     if !queue.iter().any(|(name, _)| PUBLISHES.contains(name)) {
         return;
     }
@@ -272,7 +273,7 @@ fn commit_messages(queue: &mut Queue) {
         Touches::Keys(keys) => keys.first().copied().cloned(),
         Touches::Everything | Touches::Shard(_) => None,
     });
-    for (name, queued) in queue.iter_mut().filter(|_| !commands.is_empty()) {
+    for (name, queued) in queue.iter_mut().filter(|_| is_numbered || !commands.is_empty()) {
         if let Queued::Own(request) = queued
             && PUBLISHES.contains(name)
         {

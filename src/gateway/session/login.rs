@@ -29,10 +29,12 @@ const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user i
 
 /// Notes a login that has failed.
 fn note_failure(
-    (shared, accounts): (&Shared, &Accounts),
+    shared: &Shared,
+    accounts: &Accounts,
     client: &Client,
     context: Context,
-    (command, user): (&'static str, &[u8]),
+    command: &'static str,
+    user: &[u8],
 ) {
     let refusal = Refusal {
         reason: "auth",
@@ -90,8 +92,14 @@ impl Session {
             _ => return Reply::syntax(),
         };
         let Some(login) = Login::with(&accounts, user, password) else {
-            let there = (&*self.shared, &*accounts);
-            note_failure(there, &self.client, self.context(), ("AUTH", user));
+            note_failure(
+                &self.shared,
+                &accounts,
+                &self.client,
+                self.context(),
+                "AUTH",
+                user,
+            );
             return Reply::err(WRONG_PASSWORD);
         };
         self.state.login = login;
@@ -106,7 +114,7 @@ impl Session {
         let log_in = |user: &Bytes, password: &Bytes| {
             let login = Login::with(&accounts, user, password);
             if login.is_none() {
-                note_failure((&**shared, &*accounts), client, context, ("HELLO", &user[..]));
+                note_failure(shared, &accounts, client, context, "HELLO", user);
             }
             login.ok_or_else(|| Reply::err(WRONG_PASSWORD))
         };

@@ -310,6 +310,7 @@ impl Session {
                 self.next_number = None;
                 self.stop_monitoring();
                 self.stop_listening();
+                Box::pin(self.node.announce_subscriptions()).await;
                 self.track_no_more();
                 self.muted = 0;
                 self.order.is_by_shard = self.state.in_cluster_mode;

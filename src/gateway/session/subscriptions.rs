@@ -39,7 +39,9 @@ impl Session {
 
     /// Subscribes or unsubscribes. Each name gets its own confirmation. The last one is returned, the others are sent.
     pub(super) fn listen(&mut self, name: &str, args: &[Bytes]) -> Reply {
-        if self.multi.is_some() {
+        if let Some(multi) = &mut self.multi {
+            // It could only begin after the commit, and miss the messages in between.
+            multi.spoil();
             return Reply::err(format!(
                 "ERR {} inside MULTI is not allowed",
                 name.to_ascii_uppercase()
@@ -89,6 +91,9 @@ impl Session {
                 confirm(listener, Reply::Nil);
             }
         }
+        if !subscribes {
+            self.send_queued_messages();
+        }
         self.show_listening();
         self.check_subscriptions();
         replies.extend(full);
@@ -101,8 +106,25 @@ impl Session {
 
     /// Ends all subscriptions.
     pub(super) fn stop_listening(&mut self) {
+        if let Some(listener) = &mut self.listener {
+            for (kind, name) in listener.to.clone() {
+                listener.unsubscribe(kind, &name);
+            }
+        }
+        self.send_queued_messages();
         self.listener = None;
         self.show_listening();
+    }
+
+    fn send_queued_messages(&mut self) {
+        for message in self
+            .listener
+            .as_mut()
+            .map(Listener::take_queued)
+            .unwrap_or_default()
+        {
+            self.send(&shown(message));
+        }
     }
 
     fn show_listening(&self) {

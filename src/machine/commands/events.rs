@@ -144,7 +144,7 @@ fn read_keys<'a>(name: &str, args: &[Bytes], command: &'a Command) -> Vec<&'a By
         }
         Command::Fetch { .. } | Command::RecordedReplies { .. } | Command::Stamp { .. } => false,
         _ => match name {
-            "object" | "hgetex" => false,
+            "object" | "memory|usage" | "hgetex" => false,
             "bitfield" => !args
                 .iter()
                 .any(|arg| is(Some(arg), "set") || is(Some(arg), "incrby")),

@@ -2,7 +2,7 @@
 
 use super::Command;
 
-/// Write commands that run even when memory is full, because Redis allows that too (they lack its `denyoom` flag).
+/// Write commands that run even when memory is full, since they need hardly any. They lack the flag `denyoom`, as in Redis.
 const SHRINK: &[&str] = &[
     "blmpop",
     "blpop",

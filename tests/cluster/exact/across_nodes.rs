@@ -7,6 +7,20 @@ use crate::wire::{Reply, encode};
 
 #[test]
 fn a_subscriber_that_has_missed_a_message_is_disconnected() {
+    miss_a_message(|_| {});
+}
+
+#[test]
+fn a_subscriber_that_has_missed_a_message_is_disconnected_although_the_sender_has_restarted() {
+    miss_a_message(|nodes| {
+        nodes.signal(1, "TERM");
+        nodes.wait_end(1, READY);
+        nodes.launch(1, None);
+    });
+}
+
+/// Node 3 is paused while node 1 publishes, and until `meanwhile` returns.
+fn miss_a_message(meanwhile: impl Fn(&mut Nodes)) {
     let mut nodes = Nodes::start(|config| config);
     let [mut publisher, mut missing, mut idle] = [1, 3, 3].map(|node| nodes.client(node));
     say(&mut missing, "SUBSCRIBE news");
@@ -20,14 +34,17 @@ fn a_subscriber_that_has_missed_a_message_is_disconnected() {
     };
     eventually("the link has ended", READY, is_cut_off);
     assert_eq!(say(&mut publisher, "PUBLISH news lost"), Reply::Int(0));
+    meanwhile(&mut nodes);
     nodes.signal(3, "CONT");
     let end = missing.receive().err();
     assert_eq!(
         end.map(|error| error.kind()),
         Some(std::io::ErrorKind::UnexpectedEof)
     );
-    let hears = || (say(&mut publisher, "PUBLISH other here") == Reply::Int(1)).then_some(());
-    eventually("the other subscriber is still there", READY, hears);
+    let mut publisher = nodes.client(2);
+    let one = Reply::Array(vec![Reply::Bulk("other".into()), Reply::Int(1)]);
+    let is_there = || (say(&mut publisher, "PUBSUB NUMSUB other") == one).then_some(());
+    eventually("the other subscriber is still there", READY, is_there);
 }
 
 #[test]

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::thread::scope;
 
-use super::{pipe, say};
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Reply};
+use super::{assert_error, pipe, say};
+use crate::eventually;
+use crate::nodes::{NODES, Nodes, READY};
+use crate::wire::{Client, Reply, encode};
 
 /// Counts in KEYS[1], also writes the other keys, and publishes ARGV[1].
 const COUNT: &str = "for i = 2, #KEYS do redis.call('set', KEYS[i], 1) end
@@ -98,7 +99,10 @@ fn all_events_of_a_transaction_come_before_those_of_the_next_on_one_of_its_keys(
         if channel.ends_with(":set") {
             sets += 1;
         } else {
-            assert!(sets % 2 == 0, "INCR {key} came between the two events of an MSET");
+            assert!(
+                sets % 2 == 0,
+                "INCR {key} came between the two events of an MSET, after {sets} of those"
+            );
         }
     }
 }
@@ -147,10 +151,18 @@ fn a_message_waits_only_for_nodes_with_subscribers() {
             .find_map(|line| line.strip_prefix("pubsub_forwarded:"));
         count.expect("a count").parse::<u64>().expect("a number")
     };
-    assert_eq!(say(&mut publisher, "PUBLISH other 1"), Reply::Int(0));
-    assert_eq!(sent(&mut publisher), 0);
-    assert_eq!(say(&mut publisher, "PUBLISH news 1"), Reply::Int(1));
-    assert_eq!(sent(&mut publisher), 1);
+    let forwarded = |publisher: &mut Client, channel: &str, subscribers| {
+        let before = sent(publisher);
+        assert_eq!(
+            say(publisher, &format!("PUBLISH {channel} 1")),
+            Reply::Int(subscribers)
+        );
+        sent(publisher) - before
+    };
+    // In a new cluster, nodes get all messages for a moment.
+    let is_known = || (forwarded(&mut publisher, "other", 0) == 0).then_some(());
+    eventually("the nodes have announced their subscriptions", READY, is_known);
+    assert_eq!(forwarded(&mut publisher, "news", 1), 1);
     // A node that has restarted learns of the subscriptions that began without it.
     nodes.kill(1);
     say(&mut gone, "PSUBSCRIBE n*");
@@ -170,7 +182,48 @@ fn a_transaction_that_is_sent_again_under_its_number_publishes_once() {
             &mut nodes.client(node),
             "QUORATE ONCE abc 1 1; MULTI; INCR n; PUBLISH c once; EXEC",
         );
+        pipe(
+            &mut nodes.client(node),
+            "QUORATE ONCE abc 2 1; MULTI; PUBLISH c alone; EXEC",
+        );
     }
     say(&mut nodes.client(1), "PUBLISH c last");
-    assert_eq!([(); 2].map(|()| hear(&mut subscriber).1), ["once", "last"]);
+    assert_eq!(
+        [(); 3].map(|()| hear(&mut subscriber).1),
+        ["once", "alone", "last"]
+    );
+}
+
+#[test]
+fn a_subscriber_gets_each_message_that_has_counted_it_and_no_longer_counts_when_it_has_left() {
+    let nodes = Nodes::start(|config| config);
+    let (mut subscriber, mut publisher) = (nodes.client(1), nodes.client(2));
+    let count = ["EVAL", "return redis.call('publish', 'c', 'x')", "0"];
+    // The busy script keeps the connection from sending what is queued for it.
+    let busy = encode(&[
+        "EVAL",
+        "while redis.call('pubsub', 'numsub', 'go')[2] == 0 do end",
+        "0",
+    ]);
+    say(&mut subscriber, "HELLO 3");
+    for (node, leave) in [(2, "UNSUBSCRIBE"), (3, "RESET")] {
+        say(&mut subscriber, "SUBSCRIBE c");
+        subscriber
+            .send(&[busy.clone(), encode(&[leave])].concat())
+            .expect("the node is up");
+        assert_eq!(say(&mut publisher, "PUBLISH c counted"), Reply::Int(1));
+        let mut go = nodes.client(node);
+        say(&mut go, "SUBSCRIBE go");
+        let replies = [(); 3].map(|()| format!("{:?}", subscriber.receive().expect("a reply")));
+        assert!(
+            replies[..2]
+                .iter()
+                .any(|reply| reply.contains(&format!("{:?}", b"counted"))),
+            "{replies:?}"
+        );
+        assert_eq!(publisher.call(&count).ok(), Some(Reply::Int(0)));
+        say(&mut go, "UNSUBSCRIBE go");
+    }
+    let refused = pipe(&mut subscriber, "MULTI; SUBSCRIBE c; SET a 1; EXEC");
+    assert_error(&refused[3], "EXECABORT");
 }

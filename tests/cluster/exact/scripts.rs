@@ -73,6 +73,9 @@ fn a_transaction_calls_the_scripts_that_it_has_loaded_and_not_those_it_has_flush
     assert_error(&replies[0], "NOSCRIPT");
     assert_eq!(replies[1..3], [bulk(SHA), Reply::Int(1)]);
     assert_error(&replies[4], "NOSCRIPT");
+    let again = [words(&["SCRIPT", "FLUSH"]), words(&["EVAL", "return 1", "0"])];
+    client.multi(&again).expect("the node answers");
+    assert_eq!(say(&mut client, &format!("EVALSHA {SHA} 0")), Reply::Int(1));
 }
 
 #[test]
