@@ -1,7 +1,7 @@
 //! Tests the replicated state machine through its public interface: log entries go in, and the tests check the
 //! answers and the state that they leave. `talk.rs` has the helpers.
 //!
-//! The effects of single commands are tested in `golden.rs`, random faults in `txn_sim.rs`.
+//! `golden.rs` compares the commands that Redis has with its replies, and `txn_sim.rs` has random faults.
 #![expect(clippy::panic, reason = "a test fails by panicking")]
 
 #[path = "machine/collections.rs"]

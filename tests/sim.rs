@@ -2,7 +2,7 @@
 //! simulated network, disk and clock, under crashes, partitions, clock jumps and failing or full disks. Tokio's clock
 //! is paused, so a simulated minute takes about a second. A second test has up to five nodes, which join, leave and are lost. In
 //! a third one, slots move between shards, in a fourth, nodes are upgraded while they come and go, and in a fifth, scripts of all
-//! nodes use the same keys. Two more have clients that send only pipelines, and that publish and subscribe.
+//! nodes use the same keys. Further ones have pipelines, messages, and writes without an answer.
 //!
 //! The seed alone determines a run, so every failure can be replayed.
 //!
@@ -10,7 +10,7 @@
 //! QUORATE_SIM_SEEDS=20000 cargo test --release --test sim     more runs; QUORATE_SIM_FIRST: the first seed,
 //!                                                             QUORATE_SIM_THREADS: how many run in parallel
 //! QUORATE_SIM_SEED=17 cargo test --test sim -- --nocapture    one run of each test; prints its event log if it fails
-//! cargo test --release --features mutants --test sim hunt -- --nocapture
+//! cargo test --test sim every_planted_fault -- --ignored --nocapture
 //!                                                             checks that the simulation finds planted faults
 //!                                                             (src/base/mutant.rs); prints the table in docs/testing.md
 //! ```
@@ -72,6 +72,8 @@ mod strays;
 mod tokens;
 #[path = "sim/trusting.rs"]
 mod trusting;
+#[path = "sim/unanswered.rs"]
+mod unanswered;
 #[path = "sim/upgrading.rs"]
 mod upgrading;
 #[path = "sim/usurp.rs"]
@@ -89,6 +91,7 @@ use std::panic::{self, AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Once;
 
 use profile::Profile;
+use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use world::World;
 
@@ -108,7 +111,7 @@ struct Runs {
 /// Includes seed 8, which found reads that were confirmed by late answers (`late.rs`).
 const USUAL: Runs = Runs {
     test: "clusters_stay_consistent_under_random_faults",
-    seeds: 20,
+    seeds: 32,
     draw: |_, rng| Profile::draw(rng),
 };
 /// Runs in which the cluster's members change. These seeds have each scenario.
@@ -152,6 +155,12 @@ const OF_MESSAGES: Runs = Runs {
     test: "messages_follow_commits",
     seeds: 3,
     draw: Profile::draw_messages,
+};
+/// Runs in which writes are executed without an answer.
+const OF_UNANSWERED: Runs = Runs {
+    test: "writes_without_an_answer_count_once",
+    seeds: 1,
+    draw: Profile::draw_unanswered,
 };
 static HOOK: Once = Once::new();
 
@@ -202,6 +211,12 @@ fn run(runs: &Runs, seed: u64, tell: bool) -> (Vec<String>, Stats) {
     (story, stats)
 }
 
+/// Whether the seed draws the scenario that `QUORATE_SIM_SCENARIO` names, if that is set.
+fn is_wanted(runs: &Runs, seed: u64) -> bool {
+    let drawn = || (runs.draw)(seed, &mut SmallRng::seed_from_u64(seed)).scenario;
+    std::env::var("QUORATE_SIM_SCENARIO").map_or(true, |wanted| format!("{:?}", drawn()) == wanted)
+}
+
 fn trace() {
     if std::env::var_os("QUORATE_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_env("QUORATE_LOG");
@@ -238,6 +253,9 @@ fn run_all(runs: &Runs) -> Option<(Stats, u64)> {
             move || {
                 let mut all = Stats::new();
                 for seed in (first + thread..first + seeds).step_by(usize::try_from(threads).expect("few")) {
+                    if !is_wanted(runs, seed) {
+                        continue;
+                    }
                     let (_, stats) = run(runs, seed, false);
                     for (what, n) in stats {
                         *all.entry(what).or_default() += n;
@@ -341,6 +359,11 @@ fn clusters_stay_consistent_while_scripts_run_at_their_homes() {
         "numbered requests done",
     ];
     check_rare(&OF_SCRIPTS, (&all, seeds), &rare);
+}
+
+#[test]
+fn writes_without_an_answer_count_once() {
+    run_all(&OF_UNANSWERED);
 }
 
 #[test]

@@ -29,12 +29,18 @@ struct Shared {
     acknowledged: Rc<Cell<i64>>,
     sent: Rc<Cell<i64>>,
     stop: Rc<Cell<bool>>,
+    /// Set while the writer has to pause.
+    rests: Rc<Cell<bool>>,
 }
 
 /// Writes increasing numbers, and switches to the next node after each failure.
 async fn write(mut client: Client, nodes: [usize; 3], shared: Shared, history: History) {
     let mut turn = 0;
     while !shared.stop.get() {
+        if shared.rests.get() {
+            tokio::time::sleep(READ_EVERY).await;
+            continue;
+        }
         let n = shared.sent.get() + 1;
         shared.sent.set(n);
         if client.done(&["SET", "voted", &n.to_string()]).await.is_some() {
@@ -94,6 +100,10 @@ impl World<'_> {
         }
         self.run_for(Duration::from_secs(3));
         for _ in 0..3 {
+            // After a pause, the leader's disk says that its whole log is committed. So nothing looks amiss after the restart.
+            shared.rests.set(true);
+            self.run_for(Duration::from_millis(400));
+            shared.rests.set(false);
             self.slow_disk(leader, NEVER_SYNCED_MS);
             let unsynced = self.rng.random_range(20..300);
             self.run_for(Duration::from_millis(unsynced));

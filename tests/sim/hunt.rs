@@ -5,16 +5,30 @@ use std::process::Command;
 
 use quorate::base::mutant::{Hunt, Mutant};
 
+use crate::profile::Scenario;
 use crate::{OF_EMPTIED, OF_MEMBERS, OF_SCRIPTS, OF_SHARDS, USUAL};
 
 /// How many seeds may be tried for each fault; `QUORATE_MUTATION_SEEDS` overrides it.
-const SEEDS: &str = "1000";
+const SEEDS: &str = "400";
 /// How much of the failure's message the table shows.
 const SEEN_CHARS: usize = 70;
+
+/// The scenario that was staged for a fault. The search skips the seeds of others, which hardly ever find it.
+fn scenario_for(mutant: Mutant) -> Option<Scenario> {
+    match mutant.name() {
+        "vote-not-waited-for" | "found-vote-leads" => Some(Scenario::Amnesia),
+        "appends-overlap" => Some(Scenario::Late),
+        "lease-forgotten-at-restart" => Some(Scenario::Usurped),
+        _ => None,
+    }
+}
 
 /// The first seed that fails, and the beginning of its message.
 fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
     let runs = match mutant.hunt() {
+        _ if matches!(mutant, Mutant::RequestsUnnumbered | Mutant::UnknownToldAsRefused) => {
+            &crate::OF_UNANSWERED
+        }
         Hunt::Members => &OF_MEMBERS,
         Hunt::Emptied => &OF_EMPTIED,
         Hunt::Moves => &OF_SHARDS,
@@ -27,6 +41,7 @@ fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
         .args([runs.test, "--exact", "--nocapture"])
         .env("QUORATE_MUTANT", mutant.name())
         .env("QUORATE_SIM_SEEDS", seeds)
+        .envs(scenario_for(mutant).map(|it| ("QUORATE_SIM_SCENARIO", format!("{it:?}"))))
         .env("RUST_BACKTRACE", "0")
         .output()
         .expect("this test can be run");
@@ -56,20 +71,14 @@ fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
 }
 
 #[test]
-#[ignore = "takes minutes: .ci/run and tests/long run it"]
+#[ignore = "takes minutes: .ci/run runs it"]
 fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     let seeds = std::env::var("QUORATE_MUTATION_SEEDS").unwrap_or_else(|_| SEEDS.into());
+    // The other tests of this file hunt the rest.
     let of_nodes = Mutant::ALL.iter().filter(|mutant| {
         matches!(
             mutant.hunt(),
-            Hunt::Nodes
-                | Hunt::Members
-                | Hunt::Both
-                | Hunt::Moves
-                | Hunt::Homes
-                | Hunt::Emptied
-                | Hunt::Pipelines
-                | Hunt::Messages
+            Hunt::Nodes | Hunt::Members | Hunt::Both | Hunt::Moves | Hunt::Homes
         )
     });
     let mut missed = Vec::new();

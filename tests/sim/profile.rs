@@ -49,6 +49,8 @@ pub enum Scenario {
     Pipelining,
     /// Scripts publish messages, while links are held up (`messages.rs`).
     Publishing,
+    /// Nodes hear nothing while their own messages arrive (`unanswered.rs`).
+    Unanswered,
     /// A leader is replaced while it still has a lease (`usurp.rs`).
     Usurped,
     /// A node loses power before its vote or its entries are on disk (`amnesia.rs`).
@@ -117,6 +119,7 @@ impl Profile {
             | Scenario::Crowding
             | Scenario::Pipelining
             | Scenario::Publishing
+            | Scenario::Unanswered
             | Scenario::Moving
             | Scenario::Strayed
             | Scenario::Learning
@@ -172,6 +175,15 @@ impl Profile {
             snapshot_log_bytes: 64 << 10,
             scenario: Scenario::Crowding,
             ..drawn
+        }
+    }
+
+    /// Draws a run in which writes are executed without an answer.
+    pub fn draw_unanswered(seed: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            latency_ms: 20,
+            scenario: Scenario::Unanswered,
+            ..Profile::draw_scripts(seed, rng)
         }
     }
 

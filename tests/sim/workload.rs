@@ -378,7 +378,7 @@ impl Worker {
     }
 
     /// Increments a counter, and retries only if the reply says that nothing happened.
-    async fn count(&mut self) {
+    pub async fn count(&mut self) {
         let key = format!("c:{}", self.rng.random_range(0..COUNTERS));
         for _ in 0..4 {
             let sent = self.send(&[command(&["INCR", &key])]).await;

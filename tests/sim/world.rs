@@ -142,6 +142,7 @@ impl World<'_> {
                 match scenario {
                     Scenario::Crowding => worker.crowd().await,
                     Scenario::Publishing => worker.publish_or_listen().await,
+                    Scenario::Unanswered => worker.keep_counting().await,
                     _ => worker.run().await,
                 }
                 Ok(())
@@ -170,6 +171,7 @@ impl World<'_> {
             Scenario::Crowding => self.have_clients_crowd(),
             Scenario::Pipelining => self.have_clients_pipeline(),
             Scenario::Publishing => self.have_clients_publish(),
+            Scenario::Unanswered => self.have_answers_stay_away(),
             Scenario::Usurped => self.usurp_a_leader(),
             Scenario::Amnesia if self.rng.random_bool(0.5) => self.have_entries_forgotten(),
             Scenario::Amnesia => self.have_a_vote_forgotten(),
