@@ -2,7 +2,7 @@
 //! checkers then judge everything that the clients saw. With the fault `members`, nodes also join, leave and get lost for good. With
 //! `shards`, slots move, because the number of shards changes.
 //!
-//! `cargo test` runs it for half a minute. To run it longer, or with certain faults only:
+//! `cargo test --test nemesis` runs it for half a minute. To run it longer, or with certain faults only:
 //!
 //! ```text
 //! cargo test --release --test nemesis -- --duration 30m --faults kill,pause,partition,clock --seed 7

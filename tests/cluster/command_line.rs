@@ -15,6 +15,7 @@ const SOON: Duration = Duration::from_secs(20);
 const TOLD_IN: Duration = Duration::from_secs(4);
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn every_command_says_soon_which_nodes_do_not_answer_and_what_to_start() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let silent = silent.local_addr().expect("it has an address").to_string();

@@ -154,6 +154,7 @@ fn small_keys_by_the_thousand_are_bounded_too() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn without_a_policy_what_needs_more_is_refused_until_there_is_room() {
     let nodes = start("noeviction");
     let mut client = nodes.client(2);

@@ -194,6 +194,7 @@ fn judge(lock: &str, there: &[String], told: &BTreeSet<String>) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn only_writes_of_the_present_holder_count_while_leaders_die_and_holders_are_stopped() {
     if let Ok(plan) = std::env::var(holders::PLAN) {
         holders::run(&plan);

@@ -59,6 +59,7 @@ fn while_counting(nodes: &Nodes, node: u64, round: usize, body: impl FnOnce()) -
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn leadership_moves_to_the_node_that_most_writes_come_through() {
     let nodes = start("near");
     let mut counters = Vec::new();

@@ -182,6 +182,7 @@ fn with_a_policy_that_evicts_keys_make_room_when_a_nodes_memory_is_nearly_full()
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_limit_that_is_raised_holds_no_longer_when_that_is_answered() {
     let nodes = Nodes::start(|config| config);
     let mut clients = NODES.map(|node| nodes.client(node));

@@ -21,6 +21,7 @@ fn value(text: &str) -> Reply {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn reads_need_three_of_five_replicas() {
     let mut cluster = Cluster::start_with(5, 2, |config| {
         config.cluster.replication = 5;

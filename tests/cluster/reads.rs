@@ -97,6 +97,7 @@ fn reads_over_shards(reads: &str) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn reads_by_index_see_one_moment_of_all_shards() {
     reads_over_shards("index");
 }

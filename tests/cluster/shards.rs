@@ -41,6 +41,7 @@ fn check(nodes: &Nodes, node: u64, shards: u16) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn shards_are_added_while_a_node_is_away_and_all_nodes_get_their_replicas() {
     let mut nodes = Nodes::start(|text| text);
     let sets: Vec<_> = (0..KEYS)

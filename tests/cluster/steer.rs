@@ -123,6 +123,7 @@ fn victim_of(nodes: &Nodes) -> (u64, u64, u16) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn txn_commands_name_a_participant_without_quorum_and_invent_no_outcome() {
     let mut nodes = scattered();
     let (victim, gateway, shard) = victim_of(&nodes);

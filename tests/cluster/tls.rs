@@ -144,6 +144,7 @@ fn a_client_is_the_user_that_its_certificate_names() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn unusable_files_are_named_in_the_log_and_leave_the_old_ones_in_use() {
     let authority = authority();
     let nodes = start(&authority);

@@ -427,6 +427,7 @@ fn keep_copies(
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn no_copy_stays_stale_while_leaders_are_killed() {
     let mut cluster = cluster(3, 4);
     let (hits, _) = keep_copies(&mut cluster, 1, 2, |cluster, go_on| {
@@ -443,6 +444,7 @@ fn no_copy_stays_stale_while_leaders_are_killed() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn clients_of_an_isolated_node_are_told_to_drop_all_copies() {
     let mut cluster = cluster(3, 4);
     let (hits, flushes) = keep_copies(&mut cluster, 1, 2, |cluster, go_on| {

@@ -66,6 +66,7 @@ fn replace_leaves_nothing_from_after_the_backup() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_restore_fails_if_the_cluster_evicts_its_keys() {
     let nodes = Nodes::start(|text| text);
     let folder = nodes.dir.path().join("backups").display().to_string();

@@ -62,6 +62,7 @@ fn move_slots(nodes: &Nodes, node: u64, from: &str, to: &str) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn all_slots_are_served_although_the_shards_have_lost_different_parts_of_their_moves() {
     let mut nodes = Nodes::start(|text| text.replace("\nshards = 4\n", "\nshards = 10\n"));
     join(&mut nodes, "");
@@ -126,6 +127,7 @@ fn all_slots_are_served_although_the_shards_have_lost_different_parts_of_their_m
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn emptied_nodes_of_the_config_file_find_a_survivor_that_has_joined_later() {
     let mut nodes = Nodes::start(|text| text);
     let survivor = join(&mut nodes, "");
