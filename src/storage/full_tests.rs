@@ -219,9 +219,8 @@ fn a_segment_that_does_not_fit_on_the_disk_is_removed() {
     let disk = Directory::open(dir.path()).expect("opens");
     let space = disk.space().expect("told");
     assert!(0 < space.free && space.free <= space.total);
-    let error = disk
-        .create("journal/0001.seg", space.free + (1 << 40))
-        .expect_err("too large");
+    // Beyond the largest file of ext4, which would otherwise fill the whole disk for a moment before it gives up.
+    let error = disk.create("journal/0001.seg", 1 << 62).expect_err("too large");
     assert!(
         super::disk::is_full(&error) || error.kind() == io::ErrorKind::FileTooLarge,
         "{error}"
