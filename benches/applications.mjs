@@ -50,6 +50,7 @@ const RELEASE = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call
 const TEN_KEYS = "for _, key in ipairs(KEYS) do redis.call('INCR', key) redis.call('INCR', key .. ':found') end return 1";
 const scripts = {
   increment: { numberOfKeys: 1, lua: "return redis.call('INCR', KEYS[1])" },
+  twoKeys: { numberOfKeys: 2, lua: "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])" },
   tenKeys: { numberOfKeys: 5, lua: TEN_KEYS },
   slidingWindow: { numberOfKeys: 1, lua: SLIDING_WINDOW },
   tokenBucket: { numberOfKeys: 2, lua: TOKEN_BUCKET },
@@ -142,6 +143,18 @@ async function shards() {
   };
 }
 
+// Scripts and transactions over shards on the same few keys: each kind alone, and both at once.
+async function mixed() {
+  const pair = () => [0, 1].map(side => `${run}:${2 * below(HOT / 2) + side}`);
+  const script = client => client.twoKeys(...pair());
+  const exec = client => pair().reduce((multi, key) => multi.incr(key), client.multi()).exec();
+  return {
+    'eight keys: 32 clients with scripts': await rate(script, CLIENTS / 2),
+    'eight keys: 32 clients with EXEC': await rate(exec, CLIENTS / 2),
+    'eight keys: both together': await rate((client, n) => (n % 2 ? script : exec)(client)),
+  };
+}
+
 // Scripts on one key that further clients write by plain commands.
 async function fairness() {
   const calls = Array(CLIENTS).fill(0);
@@ -212,5 +225,5 @@ async function bullmq() {
   return { 'BullMQ: add': (jobs / (added - begin)) * 1000, 'BullMQ: process': (jobs / (end - ready)) * 1000 };
 }
 
-console.log(JSON.stringify(await { limiters, locks, shards, fairness, waiters, bullmq }[test]()));
+console.log(JSON.stringify(await { limiters, locks, shards, mixed, fairness, waiters, bullmq }[test]()));
 process.exit(0);

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use quorate::client::Client;
+use quorate::client::{Client, Request};
 use quorate::config::Leading;
 use quorate::testing::Cluster;
 use redis::aio::MultiplexedConnection;
@@ -23,6 +23,16 @@ const ROUND: Duration = Duration::from_millis(400);
 const SETTLED: Duration = Duration::from_secs(5);
 const KEYS: usize = 1000;
 const TASKS: [usize; 2] = [1, 64];
+
+const INCR: &str = "return redis.call('INCR', KEYS[1])";
+
+#[derive(Clone, Copy)]
+enum Call {
+    Set,
+    Get,
+    /// A script of one `INCR`, always on the same key.
+    HotScript,
+}
 
 #[derive(Clone)]
 enum Caller {
@@ -47,6 +57,21 @@ impl Caller {
                 set.query_async::<()>(connection).await.expect("SET");
             }
         }
+    }
+
+    async fn count(&mut self) {
+        let count: i64 = match self {
+            Caller::Quorate(client) => {
+                let eval = Request::write("EVAL").arg(INCR).arg("1").key("bench:count");
+                client.call(eval).await.expect("EVAL")
+            }
+            Caller::Redis(connection) => {
+                let mut eval = redis::cmd("EVAL");
+                eval.arg(INCR).arg(1).arg("bench:count");
+                eval.query_async(connection).await.expect("EVAL")
+            }
+        };
+        assert!(count > 0);
     }
 
     async fn get(&mut self, key: &str) {
@@ -77,7 +102,7 @@ async fn callers(address: &str) -> [Caller; 2] {
 }
 
 /// Calls a second by this number of tasks.
-async fn rate(caller: &Caller, tasks: usize, writes: bool) -> f64 {
+async fn rate(caller: &Caller, tasks: usize, call: Call) -> f64 {
     let begun = Instant::now();
     let run = move |task: usize| {
         let mut caller = caller.clone();
@@ -85,10 +110,10 @@ async fn rate(caller: &Caller, tasks: usize, writes: bool) -> f64 {
             let mut calls = 0_u32;
             while begun.elapsed() < ROUND {
                 let key = format!("bench:{}", (task * 37 + calls as usize) % KEYS);
-                if writes {
-                    caller.set(&key).await;
-                } else {
-                    caller.get(&key).await;
+                match call {
+                    Call::Set => caller.set(&key).await,
+                    Call::Get => caller.get(&key).await,
+                    Call::HotScript => caller.count().await,
                 }
                 calls += 1;
             }
@@ -108,15 +133,15 @@ fn median(mut rates: Vec<f64>) -> f64 {
     rates[rates.len() / 2]
 }
 
-/// `SET` and `GET` a second, of each caller.
-async fn compare(callers: &[Caller; 2], tasks: usize) -> [[f64; 2]; 2] {
-    let mut rates: [[Vec<f64>; 2]; 2] = Default::default();
+/// Calls of each kind a second, of each caller.
+async fn compare(callers: &[Caller; 2], tasks: usize) -> [[f64; 3]; 2] {
+    let mut rates: [[Vec<f64>; 3]; 2] = Default::default();
     for round in 0..ROUNDS {
-        for (command, writes) in [true, false].into_iter().enumerate() {
+        for (command, call) in [Call::Set, Call::Get, Call::HotScript].into_iter().enumerate() {
             // The clients take turns at being first, so that the order favours neither.
             for turn in [round, round + 1] {
                 let at = turn % callers.len();
-                rates[at][command].push(rate(&callers[at], tasks, writes).await);
+                rates[at][command].push(rate(&callers[at], tasks, call).await);
             }
         }
     }
@@ -150,9 +175,9 @@ async fn measure(name: &str, address: &str) {
     let callers = callers(address).await;
     for tasks in TASKS {
         let rates = compare(&callers, tasks).await;
-        for (caller, [sets, gets]) in callers.iter().zip(rates) {
+        for (caller, [sets, gets, scripts]) in callers.iter().zip(rates) {
             println!(
-                "{name:>16} {tasks:>6} {:>8} {sets:>10.0} {gets:>10.0}",
+                "{name:>16} {tasks:>6} {:>8} {sets:>10.0} {gets:>10.0} {scripts:>10.0}",
                 caller.name()
             );
         }
@@ -162,8 +187,8 @@ async fn measure(name: &str, address: &str) {
 #[tokio::main]
 async fn main() {
     println!(
-        "{:>16} {:>6} {:>8} {:>10} {:>10}",
-        "connected to", "tasks", "client", "SET/s", "GET/s"
+        "{:>16} {:>6} {:>8} {:>10} {:>10} {:>10}",
+        "connected to", "tasks", "client", "SET/s", "GET/s", "hot EVAL/s"
     );
     if let Ok(addresses) = std::env::var("QUORATE_ADDR") {
         for address in addresses.split(',') {

@@ -240,6 +240,7 @@ fn txn(c: &mut Criterion) {
             commands,
         };
         Txn {
+            members: Vec::new(),
             id: RequestId { session: 1, seq },
             below: seq,
             started: seq,

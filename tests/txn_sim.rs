@@ -5,12 +5,13 @@
 //!
 //! ```text
 //! QUORATE_SIM_SEEDS=200000 cargo test --release --test txn_sim        more runs; QUORATE_SIM_FIRST: the first seed
+//! … --test txn_sim batches_stay                                       only the runs with schedulers
 //! QUORATE_SIM_SEED=17 cargo test --test txn_sim -- --nocapture        one run; prints its event log if it fails
 //! QUORATE_SIM_JUDGE=1 …                                               use only the history checkers (txn_sim/judge.rs)
 //! QUORATE_MUTANT=decided-twice … --features mutants                   plant a fault of src/base/mutant.rs
 //! ```
 //!
-//! `txn_sim/sim.rs` describes a run, `txn_sim/checks.rs` what is checked.
+//! `txn_sim/sim.rs` describes a run, `txn_sim/checks.rs` what is checked. `txn_sim/batches/` does both for the runs with schedulers.
 
 #[allow(dead_code, unused_imports, reason = "each test uses a part of it")]
 #[path = "support/checker/mod.rs"]
@@ -22,9 +23,10 @@ mod query;
 #[path = "txn_sim/sim.rs"]
 mod sim;
 
-use sim::{Failure, Stats, World, digest, judge_alone, run, run_all};
+use sim::{Failure, Simulation, World, batches, digest, judge_alone, run, run_all};
 
 const SEEDS: u64 = 6000;
+const SEEDS_OF_BATCHES: u64 = 3000;
 /// How many of its last events a failing run prints.
 const STORY_LINES: usize = 400;
 
@@ -46,16 +48,33 @@ fn plant() {}
 
 #[test]
 fn transactions_stay_consistent_under_random_faults() {
+    simulate(Simulation::Transactions, SEEDS, TRANSACTION_EVENTS);
+}
+
+#[test]
+fn batches_stay_consistent_under_random_faults() {
+    simulate(Simulation::Batches, SEEDS_OF_BATCHES, BATCH_EVENTS);
+}
+
+/// Runs the seeds that the environment asks for, or else so many `seeds`. Fails unless the runs contained enough of every `wanted` kind of
+/// event: a simulation in which nothing happens proves nothing.
+fn simulate(simulation: Simulation, seeds: u64, wanted: &[&str]) {
     plant();
     judge_alone(std::env::var_os("QUORATE_SIM_JUDGE").is_some());
     if let Some(seed) = number_from("QUORATE_SIM_SEED") {
-        return tell(seed);
+        simulation
+            .run(seed, true)
+            .unwrap_or_else(|failure| fail(&failure));
+        return;
     }
     let first = number_from("QUORATE_SIM_FIRST").unwrap_or(0);
-    let seeds = number_from("QUORATE_SIM_SEEDS").unwrap_or(SEEDS);
-    let stats = run_all(first..first + seeds).unwrap_or_else(|failure| fail(&failure));
+    let seeds = number_from("QUORATE_SIM_SEEDS").unwrap_or(seeds);
+    let stats = run_all(simulation, first..first + seeds).unwrap_or_else(|failure| fail(&failure));
     println!("{seeds} runs: {:?}", stats.0);
-    assert_not_vacuous(&stats, seeds);
+    for what in wanted {
+        let seen = stats.0.get(what).copied().unwrap_or(0);
+        assert!(seen > seeds / 100, "{seeds} runs contain only {seen} {what}");
+    }
 }
 
 #[expect(clippy::panic, reason = "a test fails by panicking")]
@@ -79,77 +98,100 @@ fn fail(failure: &Failure) -> ! {
     panic!("seed {seed}: {}", failure.why);
 }
 
-/// Runs one seed. Prints its last events if it fails.
-fn tell(seed: u64) {
-    if let Err(failure) = run(seed, true) {
-        fail(&failure);
-    }
-}
+const TRANSACTION_EVENTS: &[&str] = &[
+    "commits",
+    "aborts recorded",
+    "aborts",
+    "conflicts",
+    "retries",
+    "votes no",
+    "attempts aborted",
+    "unreachable",
+    "recovered",
+    "elections",
+    "depositions",
+    "deaths between effects",
+    "gateways killed",
+    "restarts",
+    "leaders changed",
+    "replicas compared",
+    "nights",
+    "reads that met a lock",
+    "expiries logged for a read",
+    "snapshots read",
+    "single requests run",
+    "looks",
+    "moves",
+    "shifts",
+    "audits",
+    "pairs",
+    "counts",
+    "lists",
+    "register writes",
+    "set adds",
+    "set reads",
+    "increments",
+    "bumps",
+    "leases",
+    "renewals",
+    "renames",
+    "numbered operations",
+    "numbered operations sent again",
+    "fickle",
+    "failures found",
+    "roll-backs over shards",
+    "roll-backs on one shard",
+    "lock commands",
+    "writes under a lock",
+    "stale tokens",
+    "errors applied",
+    "list elements judged",
+    "calls judged",
+    "groups upgraded",
+    "slots moved",
+    "moves of slots called off",
+    "requests for moved keys",
+    "numbered commands sent to another shard",
+    "hand-overs refused",
+    "backups that died",
+];
 
-/// Fails unless the runs contained enough of every kind of event: a simulation in which nothing happens proves nothing.
-fn assert_not_vacuous(stats: &Stats, seeds: u64) {
-    let wanted = [
-        "commits",
-        "aborts recorded",
-        "aborts",
-        "conflicts",
-        "retries",
-        "votes no",
-        "attempts aborted",
-        "unreachable",
-        "recovered",
-        "elections",
-        "depositions",
-        "deaths between effects",
-        "gateways killed",
-        "restarts",
-        "leaders changed",
-        "replicas compared",
-        "nights",
-        "reads that met a lock",
-        "expiries logged for a read",
-        "snapshots read",
-        "single requests run",
-        "looks",
-        "moves",
-        "shifts",
-        "audits",
-        "pairs",
-        "counts",
-        "lists",
-        "register writes",
-        "set adds",
-        "set reads",
-        "increments",
-        "bumps",
-        "leases",
-        "renewals",
-        "renames",
-        "numbered operations",
-        "numbered operations sent again",
-        "fickle",
-        "failures found",
-        "roll-backs over shards",
-        "roll-backs on one shard",
-        "lock commands",
-        "writes under a lock",
-        "stale tokens",
-        "errors applied",
-        "list elements judged",
-        "calls judged",
-        "groups upgraded",
-        "slots moved",
-        "moves of slots called off",
-        "requests for moved keys",
-        "numbered commands sent to another shard",
-        "hand-overs refused",
-        "backups that died",
-    ];
-    for what in wanted {
-        let seen = stats.0.get(what).copied().unwrap_or(0);
-        assert!(seen > seeds / 100, "{seeds} runs contain only {seen} {what}");
-    }
-}
+const BATCH_EVENTS: &[&str] = &[
+    "merged batches",
+    "computed batches",
+    "keys found",
+    "pipelines over shards",
+    "copies sent",
+    "outcomes asked for",
+    "unknown outcomes that were commits",
+    "numbers settled",
+    "jobs forwarded",
+    "forwarded jobs looked up",
+    "slow batches released",
+    "messages lost",
+    "claims met",
+    "leaders deposed",
+    "gateways killed",
+    "restarts",
+    "silences",
+    "tries that ended",
+    "tries skipped",
+    "tries unfinished",
+    "tries with changed keys",
+    "tries that were late",
+    "tries with unknown outcomes",
+    "tries refused",
+    "commits by a check",
+    "commits by one write",
+    "commits without members",
+    "commits with members",
+    "commits under a job's number",
+    "answers with replies",
+    "conflicts",
+    "strict failures",
+    "definite errors",
+    "unknown outcomes",
+];
 
 #[test]
 fn the_same_seed_replays_the_same_run() {
@@ -162,5 +204,13 @@ fn the_same_seed_replays_the_same_run() {
             logs.map(|log| digest(&log.machine)).collect()
         };
         assert_eq!(digests(&one), digests(&other), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_same_seed_replays_the_same_batches() {
+    let story = |seed| batches::run(seed, true).unwrap_or_else(|failure| fail(&failure));
+    for seed in 0..20 {
+        assert_eq!(story(seed), story(seed), "seed {seed}");
     }
 }

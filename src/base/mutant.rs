@@ -38,6 +38,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub enum Hunt {
     /// `tests/txn_sim`: the deterministic layers, with logs that never fail.
     Logs,
+    /// `tests/txn_sim`, in the runs with schedulers.
+    Batches,
     /// `tests/sim`: whole nodes, with Raft and disks.
     Nodes,
     /// `tests/sim`, in the runs in which the cluster's members change.
@@ -140,8 +142,6 @@ mutants! {
     VersionUsedTwice "version-used-twice" "P1" Logs;
     /// A gateway remembers the version that its batch has given a key, but not the value.
     StampedValueLost "stamped-value-lost" "P1" Nodes;
-    /// The home of contended keys commits a batch although a gateway has not accepted its offer.
-    HomeCommitsUnaccepted "home-commits-unaccepted" "P4" Homes;
     /// A gateway runs its transactions again if their home doesn't tell the outcome.
     SilentHomeTakenForAbort "silent-home-taken-for-abort" "P4" Homes;
     /// A strict transaction is applied although one of its commands has failed.
@@ -150,6 +150,40 @@ mutants! {
     TokensRepeat "tokens-repeat" "P1" Logs;
     /// A lock is renewed for somebody who has lost it.
     LostLocksRenewed "lost-locks-renewed" "P1" Logs;
+
+    // ── The scheduler and its batches
+    /// A batch is staged although one of its numbers is staged already.
+    StagedMembersJoin "staged-members-join" "P4" Batches;
+    /// A batch is staged although one of its numbers has an outcome.
+    RecordedMembersJoin "recorded-members-join" "P4" Batches;
+    /// A number is staged or aborted while a staged batch has it.
+    ClaimsIgnored "claims-ignored" "P5" Batches;
+    /// The commit of a batch records nothing under the numbers of its jobs.
+    MembersUnrecorded "members-unrecorded" "P4" Batches;
+    /// A snapshot lacks the numbers of staged batches.
+    ClaimsLostInSnapshot "claims-lost-in-snapshot" "P4" Batches;
+    /// A batch leaves out the numbers that gateways have given to forwarded jobs.
+    ForwardedUnnumbered "forwarded-unnumbered" "P4" Batches;
+    /// A batch has numbers of several coordinators.
+    CoordinatorsMixed "coordinators-mixed" "P4" Batches;
+    /// A job joins a batch in which an earlier one names a key that it watches.
+    WatchersJoinWriters "watchers-join-writers" "P1" Batches;
+    /// A job runs in a batch in which an earlier script has found and written a key that it watches.
+    WatchedWritesUnseen "watched-writes-unseen" "P1" Batches;
+    /// Jobs with plans and messages are committed together although they share a key.
+    MergedMessagesUnordered "merged-messages-unordered" "P15" Batches;
+    /// The commit of a batch lacks the conditions of its jobs.
+    WatchesLeftOut "watches-left-out" "P1" Batches;
+    /// A batch starts on keys that another one of the same gateway has.
+    BatchesShareKeys "batches-share-keys" "P7" Batches;
+    /// A job that waits for several keys is overtaken on those that are free.
+    WaitingJobsOvertaken "waiting-jobs-overtaken" "P7" Batches;
+    /// A batch keeps its keys after it has ended.
+    BatchKeepsKeys "batch-keeps-keys" "P7" Batches;
+    /// The client of a numbered job is told that it had no effect before that is logged.
+    FailureUnsettled "failure-unsettled" "P5" Batches;
+    /// The jobs of a batch with an unknown outcome run again.
+    UnknownJobsRunAgain "unknown-jobs-run-again" "P4" Batches;
 
     // ── The reply table
     /// A retried request is executed again.

@@ -1,7 +1,6 @@
 //! Sends requests until they are answered, and says what became of those that aren't.
 
 pub(super) mod backoff;
-pub(super) mod contended;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +12,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
 use self::backoff::Backoff;
-use self::contended::is_conflict;
 use super::cache::{Writes, key_of};
 use super::link::{Answer, Lost};
 use super::nodes::Nodes;
@@ -32,6 +30,8 @@ struct Tries<'a> {
     number: Option<Numbered<'a>>,
     /// Whether a copy was sent whose outcome isn't known. It may still be executed.
     sent: bool,
+    conflicts: u32,
+    backoff: Backoff<'a>,
 }
 
 /// True if the request had no effect and may succeed soon. A full disk doesn't count: it may stay full for long.
@@ -46,11 +46,28 @@ impl<'a> Tries<'a> {
             deadline: now + client.inner.options.timeout,
             number: is_write.then(|| client.number()),
             sent: false,
+            conflicts: 0,
+            backoff: Backoff::new(&client.inner.turn),
         }
     }
 
     fn is_last(&self) -> bool {
         Instant::now() + PAUSE >= self.deadline
+    }
+
+    /// Waits for another try after a conflict, and gives the write a new number. Returns the error if there is no such try.
+    async fn renumber(&mut self, error: Error) -> Result<()> {
+        self.conflicts += 1;
+        if self.conflicts >= self.client.inner.options.conflict_tries {
+            return Err(error);
+        }
+        self.backoff.wait(self.conflicts, self.deadline).await;
+        if self.is_last() {
+            return Err(error);
+        }
+        // No copy can happen under the old number any more.
+        (self.number, self.sent) = (Some(self.client.number()), false);
+        Ok(())
     }
 
     /// Takes the outcome of a try, and its last request. Returns the result, or `None` if there is to be another try.
@@ -159,6 +176,14 @@ pub(super) fn is_cut_off(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if text.starts_with(b"CLUSTERDOWN"))
 }
 
+/// Whether a node has rolled a numbered write back because of other writes. It may then succeed under a new number. The texts are compared
+/// because a script that has written may end with any error of its own.
+fn is_conflict(error: &Error) -> bool {
+    matches!(error, Error::Aborted(why) if why == "its keys changed while it ran"
+        || why == "its keys kept changing while it ran"
+        || why.starts_with("the request was aborted under this number before"))
+}
+
 fn broken(why: &str) -> Error {
     Error::Unavailable(format!("the connection broke: {why}"))
 }
@@ -236,10 +261,6 @@ impl Client {
         request.check_size()?;
         let mut now = Instant::now();
         let nodes = self.nodes();
-        if is_write && nodes.lines.has_one_for(request) {
-            let deadline = now + self.inner.options.timeout;
-            return Box::pin(nodes.lines.run(self, request, deadline)).await;
-        }
         let mut tries = Tries::new(self, now, is_write);
         loop {
             if is_write && nodes.lacks_call(now) {
@@ -256,11 +277,9 @@ impl Client {
                 nodes.leave_home();
             }
             match tries.judge(Some(request), answer).await {
-                Some(Err(error))
-                    if is_write && is_conflict(&error) && self.inner.options.conflict_tries > 1 =>
-                {
-                    tries.number = None;
-                    return Box::pin(nodes.lines.run(self, request, tries.deadline)).await;
+                Some(Err(error)) if is_conflict(&error) && tries.number.is_some() => {
+                    Box::pin(tries.renumber(error)).await?;
+                    now = Instant::now();
                 }
                 Some(result) => return result,
                 None => now = Instant::now(),
@@ -297,18 +316,8 @@ impl Client {
         self.send_alone(requests, tries).instrument(span).await
     }
 
-    /// As [`Client::send`] for a write whose time has begun earlier.
-    pub(super) async fn write_until(&self, requests: &[&Request], deadline: Instant) -> Result<Value> {
-        let tries = Tries {
-            deadline,
-            ..Tries::new(self, Instant::now(), true)
-        };
-        self.send_alone(requests, tries).await
-    }
-
     async fn send_alone(&self, requests: &[&Request], mut tries: Tries<'_>) -> Result<Value> {
         let is_multi = requests.first().is_some_and(|first| first.name() == "MULTI");
-        let (mut backoff, mut conflicts) = (Backoff::new(&self.inner.turn), 0);
         loop {
             let answer = match self.open(tries.deadline).await {
                 Ok(mut connection) => {
@@ -338,16 +347,7 @@ impl Client {
             };
             match tries.judge(requests.last().copied(), answer).await {
                 Some(Err(error)) if is_conflict(&error) && tries.number.is_some() => {
-                    conflicts += 1;
-                    if conflicts >= self.inner.options.conflict_tries {
-                        return Err(error);
-                    }
-                    backoff.wait(conflicts, tries.deadline).await;
-                    if tries.is_last() {
-                        return Err(error);
-                    }
-                    // No copy can happen under the old number any more.
-                    (tries.number, tries.sent) = (Some(self.number()), false);
+                    Box::pin(tries.renumber(error)).await?;
                 }
                 // That this copy was refused says nothing of an earlier one, unless the number is aborted.
                 Some(Err(error)) if is_multi && !matches!(error, Error::Aborted(_)) => {

@@ -14,7 +14,6 @@ use parking_lot::RwLock;
 use tokio::runtime;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::calls::contended::Lines;
 use super::connection::{Connection, Reach};
 use super::link::{Answer, Awaited, Link, Lost};
 use super::numbers::Stamp;
@@ -98,7 +97,6 @@ type Routes = (u64, Vec<(u64, String, u16)>, Vec<(u16, u16, u64)>);
 /// The nodes as the tasks of one runtime use them. Each runtime has links of its own, since a link's task runs only while its runtime does.
 pub(super) struct Nodes {
     pub runtime: runtime::Id,
-    pub lines: Arc<Lines>,
     reach: Arc<Reach>,
     begun: Instant,
     table: RwLock<Table>,
@@ -126,7 +124,6 @@ impl Nodes {
     pub(crate) fn new(runtime: runtime::Id, reach: Arc<Reach>, addresses: &[String]) -> Nodes {
         Nodes {
             runtime,
-            lines: Arc::default(),
             reach,
             begun: Instant::now(),
             table: RwLock::new(Table {

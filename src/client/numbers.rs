@@ -16,6 +16,11 @@ use crate::host::random_u64;
 /// How long the caller of a write can ask for an outcome that was unknown, if this client goes on writing.
 const ASKED_WITHIN: Duration = Duration::from_secs(60);
 
+/// The difference between consecutive numbers. A write is recorded by coordinator `(session ^ number) % count`, and writes can share a
+/// commit only at the same one. This is a multiple of all counts up to 16, and the lower half of a session is 0, so all writes of a session
+/// have the same coordinator.
+const STEP: u64 = 720_720;
+
 /// Sequence numbers of this client's writes.
 pub(super) struct Numbers {
     session: SessionId,
@@ -29,8 +34,8 @@ pub(super) struct Numbers {
 impl Default for Numbers {
     fn default() -> Numbers {
         Numbers {
-            // 128 random bits: no two clients may use the same session id.
-            session: SessionId::from(random_u64()) << 64 | SessionId::from(random_u64()),
+            // Random, since no two clients may use the same session id.
+            session: SessionId::from(random_u64()) << 64,
             last: 0,
             open: BTreeSet::new(),
             unknown: VecDeque::new(),
@@ -78,10 +83,10 @@ impl Numbered<'_> {
             known.open.remove(&seq);
         }
         let oldest = known.open.first().copied().unwrap_or(known.last);
-        if known.last - oldest >= SESSION_NUMBERS_MAX as u64 {
+        if known.last - oldest >= STEP * SESSION_NUMBERS_MAX as u64 || known.last > u64::MAX - STEP {
             *known = Numbers::default();
         }
-        known.last += 1;
+        known.last += STEP;
         let seq = known.last;
         known.open.insert(seq);
         let below = known.open.first().copied().unwrap_or(seq);
@@ -130,9 +135,9 @@ mod tests {
     fn the_oldest_open_number_is_the_watermark() {
         let numbers = Mutex::new(Numbers::default());
         let (first, second) = (Numbered::new(&numbers), Numbered::new(&numbers));
-        assert_eq!((first.stamp.below, second.stamp.below), (1, 1));
+        assert_eq!((first.stamp.below, second.stamp.below), (STEP, STEP));
         drop(first);
-        assert_eq!(Numbered::new(&numbers).stamp.below, 2);
+        assert_eq!(Numbered::new(&numbers).stamp.below, 2 * STEP);
         drop(second);
         let next = Numbered::new(&numbers);
         assert_eq!(next.stamp.below, next.stamp.id.seq);
@@ -147,7 +152,7 @@ mod tests {
         }
         let next = Numbered::new(&numbers).stamp;
         assert_ne!(next.id.session, stuck.stamp.id.session);
-        assert_eq!((next.id.seq, next.below), (1, 1));
+        assert_eq!((next.id.seq, next.below), (STEP, STEP));
         drop(stuck);
     }
 
@@ -158,9 +163,9 @@ mod tests {
         let mut lost = Numbered::new(&numbers);
         lost.note_unknown();
         drop(lost);
-        assert_eq!(Numbered::new(&numbers).stamp.below, 1);
+        assert_eq!(Numbered::new(&numbers).stamp.below, STEP);
         tokio::time::advance(ASKED_WITHIN).await;
-        assert_eq!(Numbered::new(&numbers).stamp.below, 3);
+        assert_eq!(Numbered::new(&numbers).stamp.below, 3 * STEP);
     }
 
     #[test]

@@ -207,13 +207,6 @@ impl Request {
             .any(|known| name.eq_ignore_ascii_case(known))
     }
 
-    /// Its first two words: the command with its script, its function or its first key.
-    pub(super) fn subject(&self) -> &[u8] {
-        let mut words = Words(&self.args.encoded);
-        words.nth(1);
-        &self.args.encoded[..self.args.encoded.len() - words.0.len()]
-    }
-
     /// The command with its arguments, which no other command has.
     pub(super) fn encoded(&self) -> &[u8] {
         &self.args.encoded

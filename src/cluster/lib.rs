@@ -1,9 +1,9 @@
 //! Layer 5: a running node. Connects the layers below and does the I/O that the pure ones ask for.
 //!
 //! ```text
-//!  gateway ─▶ Node::execute ─▶ plan ─┬─ one shard ────────────────▶ Router ─▶ leader's Group (here, or over the link to its node)
-//!                                    ├─ reads of several shards ──▶ read all, then check that nothing has changed
-//!                                    └─ writes to several shards ─▶ Router ─▶ the coordinator leader's driver ─▶ two-phase commit
+//!  gateway ─▶ Node::execute ─▶ classify ─┬─ one shard ───────────────▶ Router ─▶ leader's Group (here, or over the link to its node)
+//!                                        ├─ reads of several shards ─▶ read all, then check that nothing has changed
+//!                                        └─ everything else ─────────▶ scheduler ─▶ batch ─▶ one log entry, or two-phase commit
 //!  in the background: start (joins the cluster), upkeep (expiry, snapshots, leaders), commit (transactions without a decision)
 //! ```
 //!
@@ -21,11 +21,10 @@
 //! | `tracking` | invalidations for clients with caches |
 //! | `scripts` | cached and running scripts |
 //! | `profiles` | how scripts have behaved in their last runs |
-//! | `batches` | transactions that wait to run at this gateway |
+//! | `jobs` | this node's scheduler, and the tasks that wait for it |
 //! | `recent` | values that its last transactions have written |
 //! | `time` | the time that clients and scripts see |
 //! | `commit` | two-phase commit: coordinators and recovery |
-//! | `visits` | transactions that other gateways have sent to run here |
 //! | `upkeep` | work in the background |
 //! | `node` | a running node with the state of all of these |
 //! | `map` | the nodes and shards of the cluster, and the groups that change their replicas |
@@ -40,13 +39,13 @@
 // A session's future contains all futures down to the Raft core. Proving that it is `Send` exceeds the default limit of 128.
 #![recursion_limit = "256"]
 
-mod batches;
 mod blocking;
 mod commit;
 mod copies;
 mod execute;
 #[cfg(fuzzing)]
 pub mod fuzzing;
+mod jobs;
 mod joining;
 mod map;
 mod memory;
@@ -62,7 +61,6 @@ mod status;
 mod time;
 mod tracking;
 mod upkeep;
-mod visits;
 
 pub use blocking::queued_client::QueuedClient;
 pub use commit::outcomes::Outcomes;

@@ -11,17 +11,20 @@
 //! attempt may be aborted, or replaced by another attempt, only after a participant has refused it for good. Participants keep their
 //! votes until this log shows that the attempt is no longer staged (`Read::Staged`).
 //!
+//! A transaction may commit the numbered requests of several clients, which then get records of their own (`members.rs`).
+//!
 //! A commit is mostly recorded after all participants have acknowledged it. Such a record is retired from the start.
 //!
 //! **Presumed abort** (Mohan, Lindsay, Obermarck, 1986): a missing record means abort. Before that is reported, an abort is logged, so
 //! that no commit can follow. A commit after the transaction's deadline becomes an abort, so aborts needn't be remembered for ever.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::map::{ClusterMap, MapChange, MapRefusal};
+use super::members::{Claims, Member};
 use super::read::{Read, ReadOutcome, Seen};
 use super::request::{Batch, Body, Decide, Decision, Refusal, Response, Stage, Staged, Ticket};
 use super::rules::Rules;
@@ -52,6 +55,9 @@ pub struct Coordinator {
     /// As the map.
     #[serde(skip)]
     pub(super) settings: Arc<StoredSettings>,
+    /// Also in a section of its own.
+    #[serde(skip)]
+    pub(super) claims: Claims,
 }
 
 /// What the first coordinator stores about the whole cluster. Every node keeps a copy.
@@ -90,7 +96,8 @@ impl Coordinator {
         self.time = self.time.max(batch.time);
         let answer = |(at, request): (u32, super::Request)| {
             let response = match request.body {
-                Body::Stage(stage) => self.stage(*stage, request.below),
+                Body::Stage(stage) => self.stage(*stage, Vec::new(), request.below),
+                Body::StageBatch(stage, members) => self.stage(*stage, members, request.below),
                 Body::Decide(decide) => self.decide(*decide, request.below),
                 Body::Retire(txn) => self.retire(txn),
                 Body::Rules(rules) => {
@@ -224,25 +231,70 @@ impl Coordinator {
     }
 
     /// Stages an attempt. An earlier one stays staged instead, unless a participant has refused it.
-    fn stage(&mut self, stage: Stage, below: u64) -> Response {
+    fn stage(&mut self, stage: Stage, members: Vec<Member>, below: u64) -> Response {
         let Stage { staged, refused } = stage;
         let txn = staged.attempt.txn;
         if let Some(decision) = self.unretired.get(&txn) {
             return Response::Decision(decision.clone());
         }
+        if self.is_claimed(txn) {
+            return Response::Refused(Refusal::Claimed);
+        }
         match self.staged.get(&txn) {
             Some(before) if !covers(refused, before) => return Response::Staged(before.clone()),
-            _ => self.staged.remove(&txn),
-        };
-        let late = self.is_past(staged.deadline);
+            _ => self.unstage(txn, &Decision::Abort),
+        }
         match self.outcomes.look_up(txn, below, self.time) {
-            Known::Seen(decision) => Response::Decision(decision.clone()),
-            Known::Finished => Response::Decision(Decision::Abort),
-            Known::Full => Response::Refused(Refusal::Full),
-            Known::New if late => self.record(txn, Decision::Abort),
-            Known::New => {
-                self.staged.insert(txn, staged.clone());
-                Response::Staged(staged)
+            Known::Seen(decision) => return Response::Decision(decision.clone()),
+            Known::Finished => return Response::Decision(Decision::Abort),
+            Known::Full => return Response::Refused(Refusal::Full),
+            Known::New => {}
+        }
+        if self.is_past(staged.deadline) || !self.are_new(&members) {
+            return self.record(txn, Decision::Abort);
+        }
+        self.claims.claim(txn, members);
+        self.staged.insert(txn, staged.clone());
+        Response::Staged(staged)
+    }
+
+    /// Whether nothing is staged or recorded under these numbers, and none comes twice.
+    fn are_new(&mut self, members: &[Member]) -> bool {
+        let mut seen = BTreeSet::new();
+        members.iter().all(|&Member { id, below, .. }| {
+            let is_staged = self.claims.contains(id) || self.staged.contains_key(&id) || !seen.insert(id);
+            let is_recorded =
+                self.unretired.contains_key(&id) || self.outcomes.look_up(id, below, self.time) != Known::New;
+            (!is_staged || mutant::is(Mutant::StagedMembersJoin))
+                && (!is_recorded || mutant::is(Mutant::RecordedMembersJoin))
+        })
+    }
+
+    /// Whether the outcome of this number depends on that of a staged batch.
+    fn is_claimed(&self, id: TxnId) -> bool {
+        !mutant::is(Mutant::ClaimsIgnored) && self.claims.contains(id)
+    }
+
+    /// Removes a staged attempt. If it is committed, so are its members. Otherwise they can join another batch.
+    fn unstage(&mut self, txn: TxnId, decision: &Decision) {
+        self.staged.remove(&txn);
+        let members = self.claims.release(txn);
+        let Decision::Commit {
+            attempt,
+            participants,
+            deadline,
+        } = decision
+        else {
+            return;
+        };
+        for member in members.iter().filter(|_| !mutant::is(Mutant::MembersUnrecorded)) {
+            if self.outcomes.look_up(member.id, 0, self.time) != Known::Finished {
+                let own = Decision::Commit {
+                    attempt: *attempt,
+                    participants: member.replies(participants),
+                    deadline: *deadline,
+                };
+                self.outcomes.record(member.id, own);
             }
         }
     }
@@ -260,6 +312,9 @@ impl Coordinator {
         if let Some(decision) = self.unacknowledged(txn) {
             return Response::Decision(decision.clone());
         }
+        if self.is_claimed(txn) {
+            return Response::Refused(Refusal::Claimed);
+        }
         let known = self.outcomes.look_up(txn, below, self.time);
         if let Some(staged) = staged_attempt(&self.staged, txn) {
             let commits = matches!(&decision, Decision::Commit { attempt, .. } if *attempt == staged.attempt);
@@ -267,11 +322,11 @@ impl Coordinator {
                 return Response::Staged(staged.clone());
             }
             let finished = matches!(known, Known::Finished);
-            self.staged.remove(&txn);
             let decision = if commits { decision } else { Decision::Abort };
             if !finished {
                 self.outcomes.record(txn, decision.clone());
             }
+            self.unstage(txn, &decision);
             return self.queue(txn, decision, acknowledged);
         }
         if let Some(response) = unrecorded(&known, &decision, acknowledged) {
@@ -300,6 +355,9 @@ impl Coordinator {
         }
         if let Some(staged) = self.staged.get(&txn) {
             return Response::Staged(staged.clone());
+        }
+        if self.is_claimed(txn) {
+            return Response::Refused(Refusal::Claimed);
         }
         // If the session may have been forgotten, so may a commit, and an abort now would prove nothing. Checked before `look_up`, which
         // creates the session.

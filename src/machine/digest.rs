@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::keyspace::Object;
+use super::members::Claims;
 use super::settings::StoredSettings;
 use super::slots::SlotState;
 use super::users::Users;
@@ -101,7 +102,8 @@ impl Machine {
                 rest: hash_of(coordinator)?
                     ^ coordinator.map().map_or(Ok(0), hash_of)?
                     ^ hash_of_users(coordinator.users())?
-                    ^ hash_of_settings(coordinator.settings())?,
+                    ^ hash_of_settings(coordinator.settings())?
+                    ^ hash_of_claims(&coordinator.claims)?,
             },
         })
     }
@@ -113,6 +115,14 @@ fn hash_of_libraries(libraries: &Libraries) -> Result<u64, CodecError> {
         return Ok(0);
     }
     hash_of(libraries)
+}
+
+/// 0 if there are none.
+fn hash_of_claims(claims: &Claims) -> Result<u64, CodecError> {
+    if claims.is_empty() {
+        return Ok(0);
+    }
+    hash_of(claims)
 }
 
 /// 0 if none were ever stored.

@@ -105,6 +105,12 @@ impl Effects {
         self.steps.clear();
     }
 
+    /// Whether the key may have been written.
+    #[must_use]
+    pub fn includes(&self, key: &[u8]) -> bool {
+        self.written.contains(key) || !self.databases.is_unchanged()
+    }
+
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.written.is_empty() && self.databases.is_unchanged()

@@ -25,6 +25,7 @@ mod items;
 pub mod keyspace;
 pub mod locks;
 pub mod map;
+mod members;
 mod notices;
 pub mod overlay;
 pub mod rdb;
@@ -53,6 +54,7 @@ pub use keyspace::interest::WriteWatch;
 pub use keyspace::tally::Tally;
 pub use keyspace::tracked::{Changes, Tracked, TrackerId};
 pub use locks::{Scope, scope_of};
+pub use members::Member;
 pub use notices::{ChannelMessage, Notice, Notices, Publication};
 pub use read::{Held, Moment, Part, PartStart, Read, ReadOutcome, Seen, ShardCopy};
 pub use request::{

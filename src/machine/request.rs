@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::keyspace::object::{EXPIRY_COST, KEY_COST};
 use super::map::{MapChange, MapRefusal};
+use super::members::Member;
 use super::settings::SettingsChange;
 use super::slots::SlotStep;
 use super::users::UsersChange;
@@ -96,6 +97,8 @@ pub enum Body {
     Settings(Box<SettingsChange>),
     /// First coordinator, after `quorate recover`: take each part of this state that is newer than its own.
     Recovered(Box<ClusterState>),
+    /// Coordinator: as [`Body::Stage`], for a transaction that commits these numbered requests. It is aborted unless all of them are new.
+    StageBatch(Box<Stage>, Vec<Member>),
 }
 
 /// How the commands of a [`Body::Run`] depend on each other.
@@ -247,6 +250,17 @@ pub struct Stage {
     pub refused: Option<AttemptId>,
 }
 
+impl Stage {
+    /// The request that stages the attempt of a transaction with these members.
+    #[must_use]
+    pub fn into_body(self: Box<Self>, members: Vec<Member>) -> Body {
+        if members.is_empty() {
+            return Body::Stage(self);
+        }
+        Body::StageBatch(self, members)
+    }
+}
+
 /// The outcome of a transaction. The first one recorded is final.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Decision {
@@ -310,6 +324,8 @@ pub enum Refusal {
     Misdirected,
     /// It touches slots that another shard has or is about to get. The cluster map tells which one, now or in a moment.
     Moved,
+    /// Coordinator: a staged batch has a request with this number. Ask again when that is decided.
+    Claimed,
 }
 
 /// The response to a request.
@@ -440,6 +456,9 @@ impl Request {
             Body::Prepare(prepare) => 2 * (commands(&prepare.commands) + holding(&prepare.conditions)),
             Body::Decide(decide) => 256 + decide.decision.weight(),
             Body::Stage(_) => 256,
+            Body::StageBatch(_, members) => {
+                256 + members.iter().map(|one| 32 + 16 * one.share.len()).sum::<usize>()
+            }
             Body::Forget(attempts) => attempts.len() * 32,
             Body::Evict(keys) => keys.iter().map(|(key, _)| key.len() + 16).sum(),
             Body::Functions(change) => change.weight(),

@@ -58,6 +58,8 @@ impl Rules {
     pub const ORDERED_MESSAGES: Rules = Rules::WHOLE_REPLIES;
     /// [`Command::Redo`] and [`Condition::AllowsOom`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const REDO: Rules = Rules::WHOLE_REPLIES;
+    /// [`Body::StageBatch`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const NUMBERED_BATCHES: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -115,6 +117,7 @@ impl Request {
             Body::Slots(_) => return Rules::MOVING_SLOTS,
             Body::Settings(_) => return Rules::STORED_SETTINGS,
             Body::Recovered(_) => return Rules::RECOVERY,
+            Body::StageBatch(..) => return Rules::NUMBERED_BATCHES,
             Body::Map(_) | Body::Users(_) if self.id.is_some() => return Rules::NUMBERED_CHANGES,
             _ => return Rules::FIRST,
         };

@@ -12,9 +12,8 @@
 //! Wait-die (Rosenkrantz, Stearns, Lewis, 1978): a prepare waits only for younger transactions, so waits cannot form a cycle. A `Run`
 //! holds no locks while it waits, so it may wait for any.
 //!
-//! Submodules: `run`, `replies` and `strict` execute commands, `first_phase` prepares transactions, `second_phase` commits and aborts them. `parked`,
-//! `finished` and `removals` are parts of the state. `eviction` also removes expired keys. `serving` is for blocking commands, `listing`
-//! for `TXN`. `slots` and `departing` move slots to other shards, `recovery` repairs them. `stamps` has the versions of commits.
+//! `run`, `replies` and `strict` execute commands; `first_phase`, `second_phase` and `stamps` transactions. `eviction` also removes expired
+//! keys. `serving` is for blocking commands, `listing` for `TXN`. `slots`, `departing` and `recovery` move and repair slots.
 
 pub(crate) mod departing;
 pub(crate) mod eviction;
@@ -328,6 +327,7 @@ impl Shard {
             }
             Body::Decide(_)
             | Body::Stage(_)
+            | Body::StageBatch(..)
             | Body::Retire(_)
             | Body::Map(_)
             | Body::Users(_)

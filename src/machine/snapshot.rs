@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::keyspace::object::warm_strings;
 use super::keyspace::{FrozenDatabase, Key, Keyspace, Object, Slot, Value};
 use super::map::ClusterMap;
+use super::members::Claims;
 use super::settings::StoredSettings;
 use super::shard::{Head, Shard};
 use super::slots::SlotState;
@@ -18,7 +19,7 @@ use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
 use quorate_base::{Mutant, mutant};
 
 /// The version of the format. Older ones are still read: 4 had a slot in one section, 5 a value, 6 no streams, 7 no functions, 8 no
-/// rules, 9 one database, no map, no users and no slots that move, 10 no settings. All others are refused.
+/// rules, 9 one database, no map, no users and no slots that move, 10 no settings and no batches. All others are refused.
 const FORMAT_VERSION: u32 = 11;
 /// A state that needs nothing newer is written in an older format, so that the program from before an upgrade can still read it.
 const FORMAT_WITHOUT_SETTINGS: u32 = 10;
@@ -56,6 +57,8 @@ enum Section<S, H, C, M, L> {
     Slots(SlotState),
     /// The stored settings, if the first coordinator has ever had any.
     Settings(Arc<StoredSettings>),
+    /// The numbered requests in a coordinator's staged batches, if there are any.
+    Claims(Claims),
 }
 
 /// An immutable copy of the state.
@@ -140,6 +143,9 @@ fn remembered_by_coordinator(mut coordinator: Coordinator) -> Coordinator {
     if mutant::is(Mutant::OutcomesLostInSnapshot) {
         drop(std::mem::take(&mut coordinator.outcomes));
     }
+    if mutant::is(Mutant::ClaimsLostInSnapshot) {
+        drop(std::mem::take(&mut coordinator.claims));
+    }
     coordinator
 }
 
@@ -164,7 +170,11 @@ impl Frozen {
     /// The oldest format that has all that this state needs.
     fn format(&self) -> u32 {
         match self {
-            Frozen::Coordinator(coordinator) if coordinator.settings().version() > 0 => FORMAT_VERSION,
+            Frozen::Coordinator(coordinator)
+                if coordinator.settings().version() > 0 || !coordinator.claims.is_empty() =>
+            {
+                FORMAT_VERSION
+            }
             Frozen::Shard { databases, slots, .. }
                 if !databases.iter().all(FrozenDatabase::is_plain) || !slots.is_new() =>
             {
@@ -212,6 +222,9 @@ impl Frozen {
                 }
                 if coordinator.settings().version() > 0 {
                     write(&Section::Settings(Arc::clone(coordinator.settings())))?;
+                }
+                if !coordinator.claims.is_empty() {
+                    write(&Section::Claims(coordinator.claims.clone()))?;
                 }
                 Ok(())
             }
@@ -306,6 +319,7 @@ pub struct Thaw {
     map: Option<Box<ClusterMap>>,
     users: Arc<Users>,
     settings: Arc<StoredSettings>,
+    claims: Claims,
 }
 
 impl Thaw {
@@ -340,6 +354,7 @@ impl Thaw {
                 Section::Map(map) => self.map = Some(Box::new(map)),
                 Section::Users(users) => self.users = users,
                 Section::Settings(settings) => self.settings = settings,
+                Section::Claims(claims) => self.claims = claims,
                 Section::Slots(slots) => self.slots = slots,
                 Section::Rules(rules) if rules.are_known() => self.rules = Some(rules),
                 Section::Rules(rules) => return Err(rules.unknown()),
@@ -366,6 +381,7 @@ impl Thaw {
                 coordinator.map = self.map;
                 coordinator.users = self.users;
                 coordinator.settings = self.settings;
+                coordinator.claims = self.claims;
                 Machine::Coordinator(Box::new(coordinator))
             }
             _ => return Err("the snapshot has not exactly one head".into()),

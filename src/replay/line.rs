@@ -173,7 +173,7 @@ impl Line {
         if let Some(coordinator) = self.machine.as_coordinator() {
             let ahead = self.ahead.iter().flatten().flat_map(|batch| &batch.requests);
             let ahead = ahead.filter_map(|request| match &request.body {
-                Body::Stage(stage) => Some(&stage.staged),
+                Body::Stage(stage) | Body::StageBatch(stage, _) => Some(&stage.staged),
                 _ => None,
             });
             let staged = coordinator.staged().values().chain(ahead);

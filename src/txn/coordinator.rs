@@ -13,7 +13,7 @@ use super::resolving::Resolving;
 use quorate_base::limits::REPLIES_BYTES_MAX;
 use quorate_base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
 use quorate_machine::{
-    Command, Condition, Decide, Failed, Finish, No, Prepare, Scope, Stage, Staged, Vote, are_long,
+    Command, Condition, Decide, Failed, Finish, Member, No, Prepare, Scope, Stage, Staged, Vote, are_long,
 };
 
 /// Pause after an attempt that found a key locked. It doubles with each attempt, up to [`RETRY_MAX_MS`].
@@ -33,6 +33,9 @@ pub struct Txn {
     pub parts: Vec<Part>,
     /// `MULTI STRICT`: if one command fails, nothing is committed.
     pub strict: bool,
+    /// The numbered requests that it commits, if it is a batch. Release 0.1.0 lacks this field, so it travels beside the others.
+    #[serde(skip)]
+    pub members: Vec<Member>,
 }
 
 impl Txn {
@@ -73,6 +76,7 @@ pub enum Answer {
 pub enum Effect {
     Stage {
         stage: Box<Stage>,
+        members: Vec<Member>,
         below: u64,
     },
     Prepare {

@@ -27,6 +27,14 @@ impl Coordinator {
             .collect()
     }
 
+    fn abort_current(&self, txn: TxnId) -> Vec<Effect> {
+        let Some(active) = self.active.get(&txn) else {
+            return Vec::new();
+        };
+        let (term, number) = (self.term, active.number);
+        self.abort_attempt(AttemptId { txn, term, number })
+    }
+
     /// Lets the log decide on an attempt, because a participant that didn't vote yes may have committed it.
     pub(super) fn leave_to_log(&mut self, attempt: AttemptId) -> Vec<Effect> {
         let Some(active) = self.active.get_mut(&attempt.txn) else {
@@ -106,6 +114,15 @@ impl Coordinator {
         let resolved = self.resolving.end(txn);
         self.moved.remove(&txn);
         match decision {
+            // A copy of the request was committed in a batch, whose own transaction informs the participants.
+            Decision::Commit {
+                attempt,
+                participants,
+                ..
+            } if attempt.txn != txn => {
+                effects.extend(self.abort_current(txn));
+                effects.extend(self.leave(txn, Answer::Committed(participants.clone()), now));
+            }
             Decision::Commit {
                 attempt,
                 participants,
@@ -125,14 +142,7 @@ impl Coordinator {
                 // The log also says Abort for a committed transaction whose record another leader wrote and
                 // whose session has finished it.
                 effects.extend(self.note_record(txn));
-                if let Some(active) = self.active.get(&txn) {
-                    let attempt = AttemptId {
-                        txn,
-                        term: self.term,
-                        number: active.number,
-                    };
-                    effects.extend(self.abort_attempt(attempt));
-                }
+                effects.extend(self.abort_current(txn));
                 if let Some(staged) = resolved {
                     effects.extend(abort_staged(&staged));
                 }

@@ -1,5 +1,7 @@
 //! A request of a client as one transaction ([`Execution`]), and its result ([`Outcome`]).
 
+use serde::{Deserialize, Serialize};
+
 use quorate_base::slot::slot_of;
 use quorate_base::{Mutant, Reply, RequestId, mutant};
 use quorate_machine::{Command, Condition, Touches};
@@ -22,7 +24,7 @@ pub struct Execution {
     pub is_pipeline: bool,
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
     /// One reply for each command.
     Replies(Vec<Reply>),

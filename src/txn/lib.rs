@@ -1,5 +1,5 @@
-//! Transactions over several shards: splits commands by shard, and runs two-phase commit as a state machine,
-//! `step(event) → effects`.
+//! Transactions: splits commands by shard (`plan.rs`), chooses their route (`route.rs`), batches them (`scheduler/`), and runs two-phase
+//! commit as a state machine, `step(event) → effects`.
 //!
 //! ```text
 //!  begin ─▶ Queued ─admitted─▶ Preparing ─staged, all voted yes─▶ answer, Committing ─acknowledged and recorded─▶ removed
@@ -29,6 +29,7 @@ mod optimistic;
 mod plan;
 mod resolving;
 mod route;
+mod scheduler;
 mod scratch;
 mod stamped;
 mod starting;
@@ -39,5 +40,6 @@ pub use now::Now;
 pub use optimistic::Optimistic;
 pub use plan::{Gather, Plan, Work};
 pub use route::{Route, Situation, can_join, classify};
+pub use scheduler::{BatchId, Commit, Forwarded, Job, Needs, Next, Number, Protocol, Scheduler, Tried};
 pub use scratch::{Ran, Scratch};
 pub use stamped::{Stamped, Used};

@@ -204,6 +204,7 @@ mod tests {
             below: 0,
             started: 100 + seq,
             strict: false,
+            members: Vec::new(),
             deadline: 1000,
             parts: (0..).zip(keys).map(part).collect(),
         }

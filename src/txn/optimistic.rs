@@ -16,15 +16,8 @@ use quorate_base::{Mutant, Reply, mutant};
 use quorate_machine::commands::SplitCommand;
 use quorate_machine::{Command, Condition, Touches};
 
-/// The result of running such a transaction once.
-#[derive(Debug)]
-pub struct Optimistic {
-    /// The commands to commit, with absolute expiries. The first one, `RecordedReplies`, stores the replies. Its key
-    /// doesn't depend on what the run wrote, so that a retried request finds them.
-    pub commands: Vec<Command>,
-    /// For a strict transaction: index and reply of the command that failed. Nothing is to be committed then.
-    pub failed: Option<(usize, Reply)>,
-}
+/// The steps of such a transaction that don't depend on its batch.
+pub struct Optimistic;
 
 impl Optimistic {
     /// All keys that `commands` touch. `None` if one touches a whole shard or the whole keyspace, which
@@ -51,33 +44,19 @@ impl Optimistic {
         }
     }
 
-    /// The transaction for such a command, given the replies `seen` to its reads.
+    /// The result of such a command and the commands to commit, given the replies `seen` to its reads.
     ///
     /// # Errors
     /// Replies of an unexpected form.
-    pub fn moves(split: &SplitCommand, strict: bool, seen: &[Reply]) -> Result<Optimistic, String> {
+    pub fn moves(split: &SplitCommand, strict: bool, seen: &[Reply]) -> Result<(Ran, Vec<Command>), String> {
         let moves = split.moves(seen);
-        let (reply, moves) = moves.ok_or_else(|| format!("unexpected replies: {seen:?}"))?;
-        let key = split.key().clone();
+        let (reply, mut moves) = moves.ok_or_else(|| format!("unexpected replies: {seen:?}"))?;
         let replies = vec![reply];
         let failed = Self::rolls_back(strict, &replies);
-        let recall = Command::RecordedReplies { key, replies };
-        Ok(Optimistic {
-            commands: std::iter::once(recall).chain(moves).collect(),
-            failed,
-        })
-    }
-
-    /// The transaction that commits what `ran` has done. Its replies are recorded with `key`.
-    #[must_use]
-    pub fn recorded(key: Bytes, ran: Ran, commands: Vec<Command>) -> Optimistic {
-        let Ran { replies, failed } = ran;
-        Optimistic {
-            commands: std::iter::once(Command::RecordedReplies { key, replies })
-                .chain(commands)
-                .collect(),
-            failed,
+        if failed.is_some() {
+            moves.clear();
         }
+        Ok((Ran { replies, failed }, moves))
     }
 
     /// The first error among the replies, with its index.

@@ -1,7 +1,7 @@
 //! Decides how a request is executed ([`classify`]).
 
-use super::{Execution, Optimistic, Plan};
-use quorate_machine::{Command, ReplySize, Rules, Touches};
+use super::{Execution, Plan};
+use quorate_machine::{Command, Condition, ReplySize, Rules, Touches};
 
 /// Larger transactions are not merged with others.
 const MERGED_BYTES_MAX: usize = 64 << 10;
@@ -15,11 +15,12 @@ pub enum Route {
     Snapshot,
     /// One entry in the log of the only shard.
     Write,
-    /// Two-phase commit. With `merges`, transactions that wait at the same time are committed as one.
-    Commit { merges: bool },
-    /// The gateway reads the keys, runs the commands, and commits the result if nothing has changed. With `batches`, it runs them together
-    /// with other requests.
-    Optimistic { batches: bool },
+    /// Two-phase commit, as a transaction of its own.
+    Commit,
+    /// A job of the scheduler, whose commands run at their shards in one transaction with those of other jobs.
+    Merge,
+    /// A job of the scheduler that runs at the gateway, on values that were read before. The result is committed if they haven't changed.
+    Compute { is_alone: bool },
 }
 
 /// What the gateway knows beside the request. It decides only how fast a request is, never its result.
@@ -35,14 +36,17 @@ pub trait Situation {
 
     /// Whether the client uses `CLIENT TRACKING`. Its writes have to be told apart from those of others.
     fn is_tracked(&self) -> bool;
+
+    /// See [`Scheduler::trusts_watches`](crate::Scheduler::trusts_watches).
+    fn trusts_watches(&self) -> bool;
 }
 
 /// `plan` is `None` if the commands can't be split by shard.
 #[must_use]
 pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situation) -> Route {
     let Some(plan) = plan else {
-        return Route::Optimistic {
-            batches: may_share(request, situation),
+        return Route::Compute {
+            is_alone: !may_share(request, situation),
         };
     };
     let shards = plan.work.len();
@@ -59,26 +63,34 @@ pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situa
     if shards == 1 && !by_number {
         return Route::Write;
     }
-    let merges = may_merge(request) && may_share(request, situation);
-    if merges && situation.is_contended(request) {
-        // It takes turns with the scripts on these keys, which it would overtake again and again.
-        return Route::Optimistic { batches: true };
+    if !may_merge(request) || !may_share(request, situation) {
+        return Route::Commit;
+    }
+    // The record of a number has the same form for all copies of a request, so a numbered one stays as it is.
+    if request.id.is_none() && request.conditions.is_empty() && situation.is_contended(request) {
+        // It joins the scripts on these keys, which it would overtake again and again.
+        return Route::Compute { is_alone: false };
     }
     // Under older rules, the large replies of one transaction would displace those of others.
     let is_short = |command: &Command| command.reply_size() == ReplySize::Short;
-    let fits = situation.rules() >= Rules::WHOLE_REPLIES || request.commands.iter().all(is_short);
-    Route::Commit {
-        merges: merges && fits,
+    if situation.rules() < Rules::WHOLE_REPLIES && !request.commands.iter().all(is_short) {
+        return Route::Commit;
     }
+    Route::Merge
 }
 
-/// Whether a request may share its commit with others. A commit has only one number, and fails as a whole if a condition does.
+/// Whether a request may share its commit with others.
 fn may_share(request: &Execution, situation: &impl Situation) -> bool {
-    let are_led = |keys: Vec<bytes::Bytes>| keys.iter().all(|key| situation.is_led(key));
-    request.id.is_none()
-        && request.conditions.is_empty()
+    let is_led = |command: &Command| match command.touches() {
+        Touches::Keys(keys) => keys.iter().all(|key| situation.is_led(key)),
+        Touches::Everything | Touches::Shard(_) => false,
+    };
+    let is_on_led_key = |condition: &Condition| condition.key().is_some_and(|key| situation.is_led(key));
+    (request.id.is_none() || situation.rules() >= Rules::NUMBERED_BATCHES)
+        && (request.conditions.is_empty() || situation.trusts_watches())
         && !situation.is_tracked()
-        && Optimistic::keys(&request.commands).is_some_and(are_led)
+        && request.commands.iter().all(is_led)
+        && request.conditions.iter().all(is_on_led_key)
 }
 
 /// Whether the commands can run on their shards in one transaction with those of other clients.
@@ -101,8 +113,8 @@ pub fn can_join(command: &Command) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Optimistic;
     use quorate_base::RequestId;
-    use quorate_machine::Condition;
     use quorate_machine::commands::parsed;
 
     /// A key's shard is its first digit. Shard 9 has no leader, and the key `1hot` is contended.
@@ -124,6 +136,10 @@ mod tests {
         fn is_tracked(&self) -> bool {
             false
         }
+
+        fn trusts_watches(&self) -> bool {
+            true
+        }
     }
 
     fn route(lines: &str, change: impl Fn(&mut Execution)) -> Route {
@@ -144,32 +160,29 @@ mod tests {
             ("MGET 1a 1b", Route::Read),
             ("MGET 1a 2b", Route::Snapshot),
             ("RENAME 1a 1hot", Route::Write),
-            ("MSET 1a x 2b x", Route::Commit { merges: true }),
-            ("MSET 1a x 9b x", Route::Commit { merges: false }),
-            ("FLUSHALL", Route::Commit { merges: false }),
-            ("MSET 1hot x 2b x", Route::Optimistic { batches: true }),
-            ("RENAME 1a 2b", Route::Optimistic { batches: true }),
-            ("EVAL x 1 1a", Route::Optimistic { batches: true }),
-            ("EVAL x 1 9a", Route::Optimistic { batches: false }),
-            ("EVAL x 1 1a; DBSIZE", Route::Optimistic { batches: false }),
+            ("MSET 1a x 2b x", Route::Merge),
+            ("MSET 1a x 9b x", Route::Commit),
+            ("FLUSHALL", Route::Commit),
+            ("MSET 1hot x 2b x", Route::Compute { is_alone: false }),
+            ("RENAME 1a 2b", Route::Compute { is_alone: false }),
+            ("EVAL x 1 1a", Route::Compute { is_alone: false }),
+            ("EVAL x 1 9a", Route::Compute { is_alone: true }),
+            ("EVAL x 1 1a; DBSIZE", Route::Compute { is_alone: true }),
         ] {
             assert_eq!(route(lines, |_| {}), expected, "{lines}");
         }
     }
 
     #[test]
-    fn requests_with_numbers_or_conditions_share_no_commit() {
+    fn requests_with_numbers_or_conditions_share_commits_too() {
         let numbered = |request: &mut Execution| request.id = Some((RequestId { session: 1, seq: 1 }, 1));
         let watching = |request: &mut Execution| {
             let key = "1a".into();
             request.conditions.push(Condition::Key { key, version: 1 });
         };
         assert_eq!(route("SET 1a x", numbered), Route::Write);
-        assert_eq!(route("MSET 1a x 1b x", numbered), Route::Commit { merges: false });
-        assert_eq!(route("SET 2a x", watching), Route::Commit { merges: false });
-        assert_eq!(
-            route("EVAL x 1 1a", numbered),
-            Route::Optimistic { batches: false }
-        );
+        assert_eq!(route("MSET 1a x 1b x", numbered), Route::Merge);
+        assert_eq!(route("SET 2a x", watching), Route::Merge);
+        assert_eq!(route("EVAL x 1 1a", numbered), Route::Compute { is_alone: false });
     }
 }

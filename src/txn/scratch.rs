@@ -13,7 +13,7 @@ use super::Optimistic;
 use quorate_base::{Millis, Mutant, Reply, mutant};
 use quorate_machine::keyspace::{Keyspace, Object};
 use quorate_machine::overlay::Overlay;
-use quorate_machine::{Command, Effects, Held, Publication, Rules};
+use quorate_machine::{Command, Condition, Effects, Held, Publication, Rules};
 
 /// The result of one transaction.
 #[derive(Debug, Default)]
@@ -86,6 +86,14 @@ impl Scratch {
             }
         }
         Some(Ran { replies, failed })
+    }
+
+    /// Whether a transaction with these conditions may run now. They are checked at the commit, which doesn't see the writes of the
+    /// transactions that have run here.
+    #[must_use]
+    pub fn may_run(&self, conditions: &[Condition]) -> bool {
+        let mut keys = conditions.iter().filter_map(Condition::key);
+        mutant::is(Mutant::WatchedWritesUnseen) || !keys.any(|key| self.effects.includes(key))
     }
 
     /// Whether any transaction has written something.

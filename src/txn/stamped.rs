@@ -73,10 +73,10 @@ impl Used {
         used
     }
 
-    /// The commands that ask each shard for its stamp. They have to be the last ones. There are none unless the commit needs two phases.
-    #[must_use]
-    pub fn ask(&self) -> Vec<Command> {
-        if self.shards.len() < 2 || self.written().next().is_none() {
+    /// The commands that ask each shard for its stamp. They have to be the last ones. There are none unless the commit needs two phases,
+    /// as it does for several shards or if it `has_members`.
+    pub(crate) fn ask(&self, has_members: bool) -> Vec<Command> {
+        if self.shards.len() < 2 && !has_members || self.written().next().is_none() {
             return Vec::new();
         }
         let firsts = self.shards.values().filter_map(|keys| keys.first());
@@ -97,7 +97,7 @@ impl Used {
         written.map(|key| &key.name)
     }
 
-    /// What each key is like after the commit; `None` if that isn't known. `replies` are those to the commands of [`Used::ask`].
+    /// What each key is like after the commit; `None` if that isn't known. `replies` are from [`Commit::stamps`](crate::Commit::stamps).
     pub fn stamped(self, replies: &[Reply]) -> impl Iterator<Item = (Bytes, Option<Stamped>)> {
         self.shards.into_values().zip(replies).flat_map(|(keys, reply)| {
             let stamp = Stamp::from_reply(reply);

@@ -104,8 +104,12 @@ impl Active {
             staged: self.staged_as(attempt),
             refused: self.refused,
         });
-        let below = self.txn.below;
-        Some(Effect::Stage { stage, below })
+        let (members, below) = (self.txn.members.clone(), self.txn.below);
+        Some(Effect::Stage {
+            stage,
+            members,
+            below,
+        })
     }
 }
 

@@ -10,8 +10,8 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
         "cluster",
         &[
             "settings", "rpc", "copies", "joining", "memory", "pubsub", "blocking", "tracking", "scripts",
-            "profiles", "batches", "recent", "time", "commit", "visits", "upkeep", "node", "map", "execute",
-            "status", "start", "fuzzing",
+            "profiles", "jobs", "recent", "time", "commit", "upkeep", "node", "map", "execute", "status",
+            "start", "fuzzing",
         ],
     ),
     (

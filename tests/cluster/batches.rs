@@ -76,7 +76,7 @@ fn scripts_on_one_key_through_all_nodes_run_one_after_another_beside_plain_write
 }
 
 #[test]
-fn a_slow_script_holds_up_no_others_on_its_key_and_is_not_starved_by_them() {
+fn a_slow_script_is_not_starved_by_quick_ones_on_its_key() {
     let nodes = Nodes::start(|text| text);
     let (mut slow, mut quick) = (nodes.client(1), nodes.client(1));
     // Some tenths of a second.
@@ -85,17 +85,17 @@ fn a_slow_script_holds_up_no_others_on_its_key_and_is_not_starved_by_them() {
         .expect("the node is up");
     slow.wait_for(Duration::from_millis(1))
         .expect("a time-out can be set");
-    let (mut before, mut answer) = (0, None);
+    let (mut quick_ones, mut answer) = (0, None);
     while answer.is_none() {
         assert!(matches!(
             call(&mut quick, &["EVAL", COUNT, "1", "n"]),
             Reply::Int(_)
         ));
-        before += 1;
+        quick_ones += 1;
         answer = slow.receive().ok();
     }
     assert!(matches!(answer, Some(Reply::Int(_))), "{answer:?}");
-    assert!(before > 3, "only {before} scripts ran beside the slow one");
+    assert_eq!(call(&mut quick, &["GET", "n"]).number(), Some(quick_ones + 1));
 }
 
 /// A script that has been quick runs in the thread that serves clients and groups.

@@ -87,13 +87,26 @@ fn clients_of(nodes: &Nodes, gateways: &[u64]) -> Vec<Client> {
         .collect()
 }
 
+/// One of the gateways may be the home itself, and then forwards nothing.
 fn wait_for_home(nodes: &Nodes, gateways: &[u64]) {
-    for &node in gateways {
-        let before = sent_home(nodes, node, "committed");
-        eventually("a home commits scripts", TIMEOUT, || {
-            (sent_home(nodes, node, "committed") > before).then_some(())
-        });
-    }
+    let committed = || {
+        gateways
+            .iter()
+            .map(|&node| sent_home(nodes, node, "committed"))
+            .sum::<u64>()
+    };
+    let before = committed();
+    eventually("a home commits scripts", TIMEOUT, || {
+        (committed() > before).then_some(())
+    });
+}
+
+/// A node that is not the home of the key, and the other two.
+fn guest_and_others(nodes: &Nodes, key: &str) -> (u64, Vec<u64>) {
+    let shard = format!("shard-{}", nodes.config.ring().shard_of(key.as_bytes()));
+    let home = eventually("the shard has a leader", TIMEOUT, || nodes.leader(1, &shard));
+    let guest = home % 3 + 1;
+    (guest, NODES.into_iter().filter(|&node| node != guest).collect())
 }
 
 /// The home dies at `point` of its first batch. The scripts write to so many shards.
@@ -124,13 +137,8 @@ fn home_dies_at(point: &str, shards: usize) -> u64 {
 }
 
 #[test]
-fn scripts_run_once_if_their_home_dies_after_it_has_run_them() {
-    home_dies_at("home-ran", 2);
-}
-
-#[test]
 fn scripts_run_once_if_their_home_dies_before_it_commits_them() {
-    assert!(home_dies_at("home-accepted", 2) > 0, "no outcome was looked up");
+    assert!(home_dies_at("home-visited", 2) > 0, "no outcome was looked up");
 }
 
 #[test]
@@ -144,9 +152,9 @@ fn scripts_run_once_and_are_answered_if_their_home_dies_after_it_has_committed_t
 }
 
 #[test]
-fn a_gateway_that_dies_with_an_offer_holds_up_nobody_and_its_scripts_are_not_committed() {
+fn a_gateway_that_dies_after_forwarding_holds_up_nobody() {
     let mut nodes = Nodes::prepare(|text| text);
-    let dies = start_with_failing_leader(&mut nodes, GroupId::Shard(1), "guest-offered");
+    let dies = start_with_failing_leader(&mut nodes, GroupId::Shard(1), "gateway-forwarded");
     let key = nodes.key_per_shard("a").remove(0);
     let others: Vec<u64> = NODES.into_iter().filter(|&node| node != dies).collect();
     let numbers = counting(clients_of(&nodes, &NODES), &[&key], || {
@@ -155,7 +163,7 @@ fn a_gateway_that_dies_with_an_offer_holds_up_nobody_and_its_scripts_are_not_com
     });
     let count = call(&mut nodes.client(others[0]), &["GET", &key]).number();
     let unanswered = count.expect("a number") - i64::try_from(numbers.len()).expect("few");
-    // Each of its clients may have had a script under way at the node itself.
+    // Each of its clients may have had a script under way.
     assert!(
         (0..=3).contains(&unanswered),
         "{unanswered} scripts have no reply"
@@ -174,27 +182,28 @@ fn through_home(nodes: &Nodes, (node, client): (u64, &mut Client), request: &[&s
 #[test]
 fn a_script_has_its_clients_database_and_rights_at_the_home() {
     let nodes = Nodes::start(|text| text);
+    let (guest, others) = guest_and_others(&nodes, "n");
     let rights = [
         "ACL", "SETUSER", "app", "on", ">secret", "~n", "~own:*", "&news", "+@all",
     ];
-    assert!(call(&mut nodes.client(3), &rights).is_ok());
+    assert!(call(&mut nodes.client(guest), &rights).is_ok());
     let in_database = |mut client: Client| {
         assert!(call(&mut client, &["SELECT", "2"]).is_ok());
         client
     };
-    let counters = clients_of(&nodes, &[1, 2]).into_iter().map(in_database);
-    let (mut app, mut admin) = (in_database(nodes.client(3)), in_database(nodes.client(3)));
+    let counters = clients_of(&nodes, &others).into_iter().map(in_database);
+    let (mut app, mut admin) = (in_database(nodes.client(guest)), in_database(nodes.client(guest)));
     assert!(call(&mut app, &["AUTH", "app", "secret"]).is_ok());
     let copy =
         "redis.call('set', ARGV[1], redis.call('get', KEYS[1]) or 0) return redis.call('get', ARGV[1])";
     counting(counters.collect(), &["n"], || {
         let allowed = ["EVAL", copy, "1", "n", "own:copy"];
-        let copied = through_home(&nodes, (3, &mut app), &allowed, "committed");
+        let copied = through_home(&nodes, (guest, &mut app), &allowed, "committed");
         assert!(copied.number().is_some_and(|n| n > 0), "{copied:?}");
         assert_eq!(call(&mut admin, &["GET", "own:copy"]), copied);
 
         let forbidden = ["EVAL", copy, "1", "n", "other"];
-        let refused = through_home(&nodes, (3, &mut app), &forbidden, "returned");
+        let refused = through_home(&nodes, (guest, &mut app), &forbidden, "returned");
         assert!(
             matches!(&refused, Reply::Error(why) if why.contains("can't access")),
             "{refused:?}"
@@ -207,11 +216,17 @@ fn a_script_has_its_clients_database_and_rights_at_the_home() {
 #[test]
 fn a_script_at_the_home_publishes_once_and_an_endless_one_is_killed_at_its_gateway() {
     let nodes = Nodes::start(|text| text);
-    let (mut client, mut hears) = (nodes.client(3), nodes.client(1));
+    let (guest, others) = guest_and_others(&nodes, "n");
+    let (mut client, mut hears) = (nodes.client(guest), nodes.client(others[0]));
     call(&mut hears, &["SUBSCRIBE", "news"]);
-    counting(clients_of(&nodes, &[1, 2]), &["n"], || {
+    counting(clients_of(&nodes, &others), &["n"], || {
         let tell = "local n = redis.call('incr', KEYS[1]) redis.call('publish', 'news', n) return n";
-        let told = through_home(&nodes, (3, &mut client), &["EVAL", tell, "1", "n"], "committed");
+        let told = through_home(
+            &nodes,
+            (guest, &mut client),
+            &["EVAL", tell, "1", "n"],
+            "committed",
+        );
         call(&mut client, &["PUBLISH", "news", "end"]);
         let heard = std::iter::from_fn(|| match hears.receive().expect("the node is up") {
             Reply::Array(message) => message[2].number(),
@@ -221,9 +236,8 @@ fn a_script_at_the_home_publishes_once_and_an_endless_one_is_killed_at_its_gatew
 
         let endless = ["EVAL", "redis.call('del', KEYS[1]) while true do end", "1", "n"];
         client.send(&encode(&endless)).expect("the node is up");
-        wait_for_home(&nodes, &[1, 2]);
         eventually("the script is found", TIMEOUT, || {
-            call(&mut nodes.client(3), &["SCRIPT", "KILL"])
+            call(&mut nodes.client(guest), &["SCRIPT", "KILL"])
                 .is_ok()
                 .then_some(())
         });
@@ -233,4 +247,35 @@ fn a_script_at_the_home_publishes_once_and_an_endless_one_is_killed_at_its_gatew
             "{killed:?}"
         );
     });
+}
+
+/// Calls a script under the number `seq` of a session.
+fn call_once(client: &mut Client, session: usize, seq: u64, script: &[&str]) -> Reply {
+    let (session, seq) = (format!("{session:x}"), seq.to_string());
+    assert!(call(client, &["QUORATE", "ONCE", &session, &seq, &seq]).is_ok());
+    call(client, script)
+}
+
+#[test]
+fn numbered_scripts_on_a_busy_key_never_abort_and_their_copies_get_the_same_reply() {
+    const CALLS: u64 = 30;
+    let nodes = Nodes::start(|text| text);
+    let script = ["EVAL", COUNT, "1", "n"];
+    let count = |(session, node): (usize, u64)| {
+        let (mut first, mut second) = (nodes.client(node), nodes.client(node % 3 + 1));
+        for seq in 1..=CALLS {
+            let reply = call_once(&mut first, session + 1, seq, &script);
+            assert!(matches!(reply, Reply::Int(_)), "{reply:?}");
+            if seq % 10 == 0 {
+                assert_eq!(call_once(&mut second, session + 1, seq, &script), reply);
+            }
+        }
+    };
+    scope(|scope| {
+        for client in NODES.repeat(4).into_iter().enumerate() {
+            scope.spawn(move || count(client));
+        }
+    });
+    let total = call(&mut nodes.client(1), &["GET", "n"]).number();
+    assert_eq!(total, i64::try_from(12 * CALLS).ok());
 }

@@ -81,6 +81,7 @@ fn all_leaders_decide_alike_on_votes_that_are_too_large_together() {
             commands: commands_of(&text),
         };
         let begun = Txn {
+            members: Vec::new(),
             id: txn(1),
             below: 0,
             started: 0,

@@ -159,6 +159,7 @@ fn a_failure_on_one_shard_undoes_the_transaction_on_all_shards() {
         }
     };
     let txn = Txn {
+        members: Vec::new(),
         id: txn(1),
         below: 0,
         started: 1000,

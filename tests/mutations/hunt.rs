@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use quorate::base::mutant::{self, Hunt, Mutant};
 
 use super::moving::run_seed;
-use super::sim::{Failure, judge_alone, run, run_all};
+use super::sim::{Failure, Simulation, judge_alone, run_all};
 
 /// Prints the table for the docs.
 const COMMAND: &str =
@@ -47,9 +47,13 @@ struct Catch {
 /// Activates a fault and looks for the first seed that fails.
 fn hunt(mutant: Mutant, seeds: u64) -> Option<Catch> {
     mutant::activate(mutant.name()).expect("a mutant's name");
-    let caught = run_all(0..seeds).err().map(|failure| Catch {
+    let simulation = match mutant.hunt() {
+        Hunt::Batches => Simulation::Batches,
+        _ => Simulation::Transactions,
+    };
+    let caught = run_all(simulation, 0..seeds).err().map(|failure| Catch {
         seed: failure.seed,
-        check: check_of(&failure),
+        check: check_of(simulation, &failure),
     });
     mutant::deactivate();
     caught
@@ -76,8 +80,11 @@ fn hunt_by_history(mutant: Mutant) -> String {
 }
 
 /// The name of the check that failed. Runs the seed again, which must fail with the same message.
-fn check_of(failure: &Failure) -> String {
-    let again = run(failure.seed, false).err().map(|failure| failure.why);
+fn check_of(simulation: Simulation, failure: &Failure) -> String {
+    let again = simulation
+        .run(failure.seed, false)
+        .err()
+        .map(|failure| failure.why);
     assert_eq!(
         again.as_ref(),
         Some(&failure.why),
@@ -126,19 +133,23 @@ fn seeds() -> u64 {
 
 #[test]
 fn the_simulation_fails_with_every_mutant_and_passes_without() {
+    let hunts = [Hunt::Logs, Hunt::Both, Hunt::SlotsAndLogs, Hunt::Moves];
+    finds_all(Simulation::Transactions, &hunts);
+}
+
+#[test]
+fn the_simulation_of_batches_fails_with_every_mutant_and_passes_without() {
+    finds_all(Simulation::Batches, &[Hunt::Batches]);
+}
+
+/// Fails unless the simulation finds all faults of these hunts, and passes the same seeds without a fault.
+#[expect(clippy::panic, reason = "a test fails by panicking")]
+fn finds_all(simulation: Simulation, hunts: &[Hunt]) {
     let _one_at_a_time = hunting();
-    let of_logs: Vec<Mutant> = Mutant::ALL
-        .iter()
-        .copied()
-        .filter(|mutant| {
-            matches!(
-                mutant.hunt(),
-                Hunt::Logs | Hunt::Both | Hunt::SlotsAndLogs | Hunt::Moves
-            )
-        })
-        .collect();
-    assert!(of_logs.len() >= 15, "{} mutants", of_logs.len());
-    let reported = report(&of_logs, seeds());
+    let is_hunted = |mutant: &Mutant| hunts.contains(&mutant.hunt());
+    let mutants: Vec<Mutant> = Mutant::ALL.iter().copied().filter(is_hunted).collect();
+    assert!(mutants.len() >= 10, "{} mutants", mutants.len());
+    let reported = report(&mutants, seeds());
     let (table, last) = match reported {
         Ok(reported) => reported,
         Err(missed) => {
@@ -149,7 +160,7 @@ fn the_simulation_fails_with_every_mutant_and_passes_without() {
     if prints_table() {
         println!("{table}");
     }
-    let clean = run_all(0..CLEAN_SEEDS.max(last + 1)).err();
+    let clean = run_all(simulation, 0..CLEAN_SEEDS.max(last + 1)).err();
     assert!(clean.is_none(), "without a mutant: {clean:?}");
 }
 

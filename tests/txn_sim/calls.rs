@@ -1,4 +1,4 @@
-//! Single commands under their client's number, as `src/cluster/execute/numbered.rs` runs them. The key's shard records the reply, so the
+//! Single commands under their client's number. The key's shard records the reply, so the
 //! record has to move with the slot: the client often misses the reply, and sends the command again through any gateway.
 
 use quorate::base::RequestId;

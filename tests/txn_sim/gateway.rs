@@ -272,6 +272,7 @@ impl World {
             deadline: asked.deadline,
             parts: asked.parts.clone(),
             strict: asked.strict,
+            members: Vec::new(),
         });
         let ask = asked.asks;
         self.send(Message::Begin { op, ask, txn });

@@ -144,7 +144,8 @@ impl World {
             let Some(leader) = self.leader(term) else { return };
             let group = leader.group;
             match effect {
-                Effect::Stage { stage, below } => {
+                // Only the transactions of `batches/` have members.
+                Effect::Stage { stage, below, .. } => {
                     let key = Delivery::Stage(stage.staged.attempt);
                     self.deliver_until_answered(term, key, Message::Stage { term, below, stage });
                 }

@@ -87,19 +87,19 @@ impl Log {
             });
         }
     }
+}
 
-    /// The state as a replica restores it from a snapshot that arrives in pieces of this size.
-    fn thawed(&self, piece: usize) -> Machine {
-        let mut thaw = Thaw::default();
-        let taken = self.machine.freeze().sections(|section| {
-            for part in section.chunks(piece) {
-                thaw.take(part).expect("a piece of a snapshot is taken");
-            }
-            Ok::<(), CodecError>(())
-        });
-        taken.expect("a snapshot is encoded");
-        thaw.finish().expect("a snapshot ends with its last piece")
-    }
+/// The state as a replica restores it from a snapshot that arrives in pieces of this size.
+pub fn thawed(machine: &Machine, piece: usize) -> Machine {
+    let mut thaw = Thaw::default();
+    let taken = machine.freeze().sections(|section| {
+        for part in section.chunks(piece) {
+            thaw.take(part).expect("a piece of a snapshot is taken");
+        }
+        Ok::<(), CodecError>(())
+    });
+    taken.expect("a snapshot is encoded");
+    thaw.finish().expect("a snapshot ends with its last piece")
 }
 
 /// The checksum of the whole state, and the running digest.
@@ -337,7 +337,7 @@ impl World {
         let log = self.log(group);
         log.ahead = ahead;
         let before = digest(&log.machine);
-        log.machine = log.thawed(piece);
+        log.machine = thawed(&log.machine, piece);
         check(before == digest(&log.machine), "snapshots", || {
             format!("{group} has another state after restarting from its snapshot")
         });

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate::base::{GroupId, Millis, Reply, RequestId};
 use quorate::machine::keyspace::{Blob, Value};
 use quorate::machine::{Command, Condition, scope_of};
-use quorate::txn::{Optimistic, Part, Plan, Ran, Scratch};
+use quorate::txn::{Optimistic, Part, Plan, Scratch};
 
 use super::keys::Keys;
 use super::model::Expect;
@@ -154,8 +154,10 @@ impl Op {
         };
         let touched: Vec<Condition> = self.seen.iter().map(touched).collect();
         let (commands, conditions) = if self.kind.is_optimistic() {
-            let run = self.run_at_gateway(now, seed);
-            (run.commands, Optimistic::conditions(&[], touched))
+            (
+                self.run_at_gateway(now, seed),
+                Optimistic::conditions(&[], touched),
+            )
         } else {
             let mut conditions = if self.watches { touched } else { Vec::new() };
             conditions.extend(self.commands.iter().filter_map(Command::requires));
@@ -176,7 +178,7 @@ impl Op {
 
     /// Runs the commands at the gateway, as `src/cluster/execute/run.rs` does for those that need the data of several shards. Unless the
     /// operation is strict, each command stands for a transaction of its own, and all are committed together.
-    fn run_at_gateway(&self, now: Millis, seed: u64) -> Optimistic {
+    fn run_at_gateway(&self, now: Millis, seed: u64) -> Vec<Command> {
         let mut scratch = Scratch::new(now, false);
         for (key, look) in &self.seen {
             let value = look.value.as_ref();
@@ -186,7 +188,7 @@ impl Op {
         let transactions = self
             .commands
             .chunks(if self.strict { self.commands.len() } else { 1 });
-        let mut all = Ran::default();
+        let mut replies = Vec::new();
         for commands in transactions {
             let effects = RefCell::default();
             let ran = scratch.run(commands, self.strict, seed, &effects, |command, view| {
@@ -195,11 +197,14 @@ impl Op {
                 Some(reply)
             });
             let ran = ran.expect("no command gives up");
-            all.replies.extend(ran.replies);
-            all.failed = ran.failed;
+            replies.extend(ran.replies);
         }
-        let record = self.seen.keys().next().expect("it has read something").clone();
-        Optimistic::recorded(record, all, scratch.commit().0)
+        let key = self.seen.keys().next().expect("it has read something").clone();
+        [
+            vec![Command::RecordedReplies { key, replies }],
+            scratch.commit().0,
+        ]
+        .concat()
     }
 
     /// Combines the shards' replies into one reply for each command.

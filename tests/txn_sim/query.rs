@@ -27,6 +27,7 @@ fn txn(seq: u64) -> Txn {
         deadline: 1000,
         parts: SHARDS.map(part).to_vec(),
         strict: false,
+        members: Vec::new(),
     }
 }
 

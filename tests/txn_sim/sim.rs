@@ -11,9 +11,12 @@
 //! snapshot; ends a gateway; or lets so much time pass that idle sessions expire. The gateways and leaders here
 //! imitate `src/cluster`, whose own code needs sockets. In some runs slots move between the shards all the time.
 //!
+//! `batches/` is a second, smaller world, in which gateways commit their jobs through the scheduler.
+//!
 //! Not covered: Raft, disks and sockets (`tests/sim.rs`), eviction.
 
 mod barriers;
+pub mod batches;
 mod calls;
 mod checks;
 mod deadlock;
@@ -71,8 +74,25 @@ pub fn run(seed: u64, traced: bool) -> Result<World, Failure> {
     }
 }
 
+/// One of the two worlds.
+#[derive(Debug, Clone, Copy)]
+pub enum Simulation {
+    Transactions,
+    Batches,
+}
+
+impl Simulation {
+    /// Runs one seed. Returns how often each kind of event occurred.
+    pub fn run(self, seed: u64, traced: bool) -> Result<Stats, Failure> {
+        match self {
+            Simulation::Transactions => run(seed, traced).map(|world| world.stats),
+            Simulation::Batches => batches::run(seed, traced).map(|(stats, _)| stats),
+        }
+    }
+}
+
 /// Runs all these seeds in parallel. Returns how often each kind of event occurred, or the failure of the smallest seed that fails.
-pub fn run_all(seeds: Range<u64>) -> Result<Stats, Failure> {
+pub fn run_all(simulation: Simulation, seeds: Range<u64>) -> Result<Stats, Failure> {
     let (next, end) = (AtomicU64::new(seeds.start), AtomicU64::new(seeds.end));
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let (sender, results) = sync_channel(threads);
@@ -87,8 +107,8 @@ pub fn run_all(seeds: Range<u64>) -> Result<Stats, Failure> {
                     if seed >= end.load(Ordering::Relaxed) {
                         break;
                     }
-                    match run(seed, false) {
-                        Ok(world) => stats.merge(&world.stats),
+                    match simulation.run(seed, false) {
+                        Ok(more) => stats.merge(&more),
                         Err(failure) => {
                             end.fetch_min(seed, Ordering::Relaxed);
                             sender.send(Err(failure)).expect("the collector waits for all");

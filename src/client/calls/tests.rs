@@ -166,12 +166,12 @@ async fn a_script_that_always_conflicts_is_given_up() {
     let ended = client.eval::<()>("return 1", "k", ()).await;
     assert!(matches!(ended, Err(Error::Aborted(_))), "{ended:?}");
     let heard = nodes.heard.lock();
-    let numbers = heard.iter().filter(|line| line.contains("QUORATE ONCE"));
+    let numbers = heard.iter().filter(|line| line.contains("QUORATE CALL"));
     let numbers: std::collections::BTreeSet<_> = numbers.collect();
     assert_eq!(numbers.len(), 64, "each try has a number of its own");
 }
 
-/// Fails if scripts that may have been committed together count as refused: they would be sent again one by one.
+/// Fails if a transaction that may have been committed counts as refused.
 #[tokio::test(start_paused = true)]
 async fn a_refused_copy_leaves_the_outcome_of_the_first_one_unknown() {
     static WAS_SENT: AtomicBool = AtomicBool::new(false);
@@ -182,8 +182,7 @@ async fn a_refused_copy_leaves_the_outcome_of_the_first_one_unknown() {
     })
     .await;
     let (multi, exec) = (Request::read("MULTI"), Request::read("EXEC"));
-    let deadline = Instant::now() + client.inner.options.timeout;
-    let ended = client.write_until(&[&multi, &exec], deadline).await;
+    let ended = client.send(&[&multi, &exec], true).await;
     assert!(matches!(ended, Err(Error::Unknown { .. })), "{ended:?}");
 }
 

@@ -16,7 +16,9 @@ use crate::rpc::payloads::Source;
 use crate::rpc::router::Router;
 use quorate_base::{AttemptId, GroupId, Millis, TxnId};
 use quorate_host::elsewhere;
-use quorate_machine::{Body, ChannelMessage, Decide, Finish, Prepare, Refusal, Request, Response, Stage};
+use quorate_machine::{
+    Body, ChannelMessage, Decide, Finish, Member, Prepare, Refusal, Request, Response, Stage,
+};
 use quorate_txn::Effect;
 
 /// Timeout of one try. Most deliveries are then tried again.
@@ -72,7 +74,7 @@ impl Delivery {
         let ask = PeerRequest::Propose(request);
         loop {
             match self.router.ask(group, &ask, Instant::now() + DELIVERY).await {
-                Ok(PeerReply::Response(Response::Refused(Refusal::Full))) | Err(_) => {
+                Ok(PeerReply::Response(Response::Refused(Refusal::Full | Refusal::Claimed))) | Err(_) => {
                     tokio::time::sleep(TICK).await;
                 }
                 Ok(reply) => {
@@ -146,12 +148,12 @@ impl Driver {
         });
     }
 
-    pub(super) fn deliver_stage(&self, stage: Box<Stage>, below: u64) {
+    pub(super) fn deliver_stage(&self, stage: Box<Stage>, members: Vec<Member>, below: u64) {
         fail_point!("txn-unstaged", |_| {
             crate::rpc::failpoints::die_after_delivery("txn-unstaged");
         });
         let attempt = stage.staged.attempt;
-        self.insist(Body::Stage(stage), below, move |response| match response {
+        self.insist(stage.into_body(members), below, move |response| match response {
             Response::Staged(staged) => Some(Report::Staged(attempt, staged)),
             Response::Decision(decision) => Some(Report::Decided(attempt.txn, decision)),
             _ => None,

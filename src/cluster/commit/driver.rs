@@ -397,7 +397,11 @@ impl Driver {
         let mut told_one = false;
         for effect in effects {
             match effect {
-                Effect::Stage { stage, below } => self.deliver_stage(stage, below),
+                Effect::Stage {
+                    stage,
+                    members,
+                    below,
+                } => self.deliver_stage(stage, members, below),
                 Effect::Prepare { shard, prepare } => {
                     self.leave_queue(prepare.attempt.txn);
                     self.deliver_prepare(shard, prepare);

@@ -1,24 +1,22 @@
 //! Runs clients' requests ([`Execution`]): finds the shards of the keys, and reads or writes them atomically, on the route that
 //! [`classify`] chooses.
 
-mod alone;
-mod batch;
+mod attempt;
 mod changes;
 pub(super) mod copying;
 mod far_time;
 mod fetching;
 mod first_failure;
+mod forward;
 mod full_disks;
 mod functions;
-mod home;
 mod independent;
 mod moved;
-mod numbered;
 mod outcome;
 mod reads;
 mod recall;
 mod run;
-mod together;
+mod schedule;
 mod transact;
 mod turns;
 mod unanswered;
@@ -27,7 +25,6 @@ mod whole;
 mod writes;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,8 +44,8 @@ use crate::tracking;
 use quorate_base::{GroupId, Mutant, Reply, RequestId, Result, mutant};
 use quorate_host::BoxFuture;
 use quorate_machine::{Body, Command, Condition, Failed, Mode, Read, Request, Rules};
+use quorate_txn::{Commit, Optimistic, Plan, Route, Situation, Work, classify};
 pub use quorate_txn::{Execution, Outcome};
-use quorate_txn::{Optimistic, Plan, Route, Situation, Work, classify};
 
 /// Maximum number of tries to read several shards without locks.
 const SNAPSHOT_TRIES: usize = 3;
@@ -82,8 +79,6 @@ pub(crate) struct WriteOptions {
 
 pub(crate) enum Number {
     Ours(Numbered),
-    /// One of ours that other nodes know, too. It stays open as long as one of them may ask for it.
-    Shared(Arc<Numbered>),
     Clients(RequestId, u64),
 }
 
@@ -91,7 +86,6 @@ impl Number {
     pub(crate) fn id(&self) -> RequestId {
         match self {
             Number::Ours(numbered) => numbered.id,
-            Number::Shared(numbered) => numbered.id,
             Number::Clients(id, _) => *id,
         }
     }
@@ -107,7 +101,6 @@ impl Number {
     pub(crate) fn below(&self) -> u64 {
         match self {
             Number::Ours(numbered) => numbered.below,
-            Number::Shared(numbered) => numbered.below,
             Number::Clients(_, below) => *below,
         }
     }
@@ -119,13 +112,13 @@ impl Node {
     /// # Errors
     /// After every error except `Unknown`, nothing was executed.
     pub fn execute(&self, request: Execution) -> BoxFuture<'_, Result<Outcome>> {
-        Box::pin(self.plan_and_execute(request))
+        let deadline = self.write_options(&request).deadline;
+        Box::pin(self.route(request, true, deadline))
     }
 
-    async fn plan_and_execute(&self, request: Execution) -> Result<Outcome> {
+    fn write_options(&self, request: &Execution) -> WriteOptions {
         let more = time_for_commands(&request.commands);
-        let deadline = Instant::now() + self.request_timeout() + more;
-        let asked = WriteOptions {
+        WriteOptions {
             id: request.id,
             mode: if request.is_all_or_nothing() {
                 Mode::Strict
@@ -133,28 +126,48 @@ impl Node {
                 Mode::Together
             },
             more,
+            deadline: Instant::now() + self.request_timeout() + more,
+        }
+    }
+
+    /// Executes a request on the route that [`classify`] chooses. `may_merge` is false after its batch has failed.
+    async fn route(&self, request: Execution, may_merge: bool, deadline: Instant) -> Result<Outcome> {
+        let asked = WriteOptions {
             deadline,
+            ..self.write_options(&request)
         };
-        let mut waits = Waits::until(deadline);
-        loop {
+        let (mut waits, watches) = (Waits::until(deadline), !request.conditions.is_empty());
+        let done = loop {
             let mut plan = self.plan_for(&request.commands, &request.conditions);
             if let (Some(plan), Some(shards)) = (&mut plan, &request.shards) {
                 plan.keep_to(shards);
             }
-            let done = match classify(&request, plan.as_ref(), self) {
-                Route::Optimistic { batches } => {
-                    // Boxed, because this future has space for the largest one that it may await.
-                    return Box::pin(self.execute_at_gateway(request, batches, deadline)).await;
+            // Boxed, because this future has space for the largest one that it may await.
+            let route = match classify(&request, plan.as_ref(), self) {
+                Route::Merge if may_merge => {
+                    break Box::pin(self.schedule(request, plan, false, deadline)).await;
                 }
-                route => {
-                    self.execute_planned(&request, plan.unwrap_or_default(), route, asked)
-                        .await
+                Route::Compute { is_alone } => {
+                    break Box::pin(self.schedule(request, None, is_alone, deadline)).await;
                 }
+                Route::Merge => Route::Commit,
+                route => route,
             };
-            if !is_moved(&done) || !waits.wait(self).await {
+            let done = self
+                .execute_planned(&request, plan.unwrap_or_default(), route, asked)
+                .await;
+            if is_moved(&done) && waits.wait(self).await {
+                continue;
+            }
+            if route != Route::Commit {
                 return done;
             }
+            break done;
+        };
+        if watches && let Ok(outcome) = &done {
+            self.node_state().jobs.note_watches(*outcome != Outcome::Conflict);
         }
+        done
     }
 
     /// The rules that all groups follow, or are about to.
@@ -183,7 +196,7 @@ impl Node {
         if !read_only {
             Work::check_size(plan.work.values())?;
         }
-        if request.is_pipeline && matches!(route, Route::Commit { .. }) {
+        if request.is_pipeline && route == Route::Commit {
             self.limit_replies(&mut plan.work, PIPELINE_VOTE_BYTES);
         }
         let ran = match route {
@@ -195,12 +208,11 @@ impl Node {
             }
             Route::Snapshot => match self.read_snapshot(&plan, asked.deadline).await? {
                 Some(ran) => ran,
-                None => Box::pin(self.transact(&plan.work, asked)).await?,
+                None => Box::pin(self.transact_plan(&mut plan, asked)).await?,
             },
             Route::Write => self.write_only(std::mem::take(&mut plan.work), asked).await?,
-            Route::Commit { merges: true } => Box::pin(self.transact_together(&plan.work, asked)).await?,
-            Route::Commit { merges: false } | Route::Optimistic { .. } => {
-                self.transact(&plan.work, asked).await?
+            Route::Commit | Route::Merge | Route::Compute { .. } => {
+                Box::pin(self.transact_plan(&mut plan, asked)).await?
             }
         };
         Ok(match ran {
@@ -224,6 +236,13 @@ impl Node {
                 }
             }
         })
+    }
+
+    async fn transact_plan(&self, plan: &mut Plan, asked: WriteOptions) -> Result<Ran> {
+        let commit = Commit::of(std::mem::take(&mut plan.work));
+        let ran = self.transact(&commit, asked).await;
+        plan.work = commit.work;
+        ran
     }
 
     pub(crate) fn plan_for(&self, commands: &[Command], conditions: &[Condition]) -> Option<Plan> {
@@ -311,6 +330,10 @@ impl Situation for Node {
 
     fn is_tracked(&self) -> bool {
         tracking::is_tracking()
+    }
+
+    fn trusts_watches(&self) -> bool {
+        self.node_state().jobs.trusts_watches()
     }
 }
 

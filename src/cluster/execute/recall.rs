@@ -1,24 +1,17 @@
-//! Retries of numbered requests that run at the gateway: they get the replies of the first run.
+//! Finds the recorded replies of a numbered job, for a retry or for a job whose home didn't answer.
 //!
-//! ```text
-//!  retry ─▶ recorded? ─yes─▶ the recorded replies; nothing runs
-//!               └─no─▶ run ─┬─ done ──▶ commit under the number: the coordinator keeps its first record
-//!                           └─ error ─▶ log an abort under the number ─ committed before? ─▶ the recorded replies
-//! ```
-//!
-//! The check before the run avoids a second run, which would also publish its messages again. Correctness
-//! depends on the commit alone, because another gateway may be running the same request and have no record of
-//! it yet.
+//! Correctness doesn't depend on looking before a run, since another gateway may be running a copy and have no record of it yet. The
+//! coordinator refuses a commit under a number that has an outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::{ShardOutcome, WriteOptions};
+use super::transact::by_shard;
+use super::{Number, ShardOutcome};
 use crate::node::Node;
 use crate::rpc::errors::{busy, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
@@ -26,70 +19,52 @@ use crate::rpc::router::RouteError;
 use quorate_base::slot::slot_of;
 use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, Result, mutant};
 use quorate_machine::map::ClusterMap;
-use quorate_machine::{Command, Decision, Fate, Mode, Read, Seen};
+use quorate_machine::{Decision, Fate, Read, ReadOutcome, Rules, Seen};
 use quorate_ring::Ring;
-use quorate_txn::{Answer, Execution, Optimistic, Outcome, Plan, Work};
+use quorate_txn::{Answer, Execution, Job, Optimistic, Outcome, Plan, Work};
 
 impl Node {
-    /// The recorded outcome of an earlier copy of a numbered request; `None` if there is no record.
+    /// The recorded outcome of an earlier copy of a numbered job; `None` if there is no record.
     ///
     /// # Errors
     /// [`Error::Aborted`] if the earlier copy was aborted, which is final; otherwise as for a read.
-    pub(crate) async fn recall(
-        &self,
-        request: &Execution,
-        keys: &[Bytes],
-        deadline: Instant,
-    ) -> Result<Option<Outcome>> {
-        if mutant::is(Mutant::RecordsFollowKeys) {
-            return Ok(None);
-        }
-        let Some((id, _)) = request.id else {
+    pub(super) async fn recall(&self, job: &Job, deadline: Instant) -> Result<Option<Outcome>> {
+        let Some(number) = job.number.filter(|_| !mutant::is(Mutant::RecordsFollowKeys)) else {
             return Ok(None);
         };
-        let coordinator = self.coordinator_of(Some(id), std::iter::empty());
-        let (seen, on_shard) = tokio::join!(
-            self.status_in(coordinator, id, deadline),
-            self.recall_from_shards(request, keys, deadline)
-        );
-        match seen? {
+        match self.status_in(number.coordinator, number.id, deadline).await? {
             Seen::Decision(Decision::Commit { participants, .. }) => {
-                Ok(Some(self.recorded(&participants, keys.first())))
+                Ok(Some(self.recorded(&by_shard(participants), job)))
             }
             Seen::Decision(Decision::Abort) => Err(Error::Aborted(
                 "the request was aborted under this number before: send it with a new one".into(),
             )),
-            _ => on_shard,
+            _ => Ok(None),
         }
     }
 
-    /// Looks for the record on the shards of `keys`, where older releases stored those of scripts that touched
-    /// a single shard. The data directory may still contain such records.
-    async fn recall_from_shards(
-        &self,
-        request: &Execution,
-        keys: &[Bytes],
-        deadline: Instant,
-    ) -> Result<Option<Outcome>> {
-        let Some((id, _)) = request.id else {
+    /// Looks for the record on the shards of the job's keys, where the first release stored those of scripts that touched a single shard.
+    pub(super) async fn recall_from_shards(&self, job: &Job, deadline: Instant) -> Result<Option<Outcome>> {
+        let Some((id, _)) = job.request.id else {
             return Ok(None);
         };
         let ring = self.ring();
-        let shards: BTreeSet<u16> = keys.iter().map(|key| ring.shard_of(key)).collect();
+        let keys = job
+            .keys
+            .iter()
+            .map(|key| &key[..])
+            .chain(job.keys.is_empty().then_some(&[][..]));
+        let mut shards: BTreeSet<u16> = keys.map(|key| ring.shard_of(key)).collect();
+        shards.retain(|&shard| self.may_have_old_record(shard, id));
         let looks = shards
             .into_iter()
             .map(|shard| async move { (shard, self.status_in(GroupId::Shard(shard), id, deadline).await) });
         for (shard, seen) in join_all(looks).await {
-            if matches!(seen?, Seen::Nothing | Seen::Request(Fate::Unknown)) {
+            if is_unknown(&seen?) {
                 continue;
             }
             // The shard knows the number, so it returns the recorded replies and runs nothing.
-            let asked = WriteOptions {
-                id: request.id,
-                mode: Mode::Together,
-                more: Duration::ZERO,
-                deadline,
-            };
+            let asked = self.write_options(&job.request);
             return match self.write_one(shard, Work::default(), asked).await? {
                 ShardOutcome::Replies(replies, _) => Ok(Some(Outcome::Replies(Optimistic::replies(replies)))),
                 ShardOutcome::Conflict => Err(Error::Aborted("its keys changed while it ran".into())),
@@ -98,10 +73,25 @@ impl Node {
                     Ok(failed.map(|(at, reply)| Outcome::Failed(at, reply)))
                 }
                 // There is no record any more, so the request is run.
-                ShardOutcome::Moved(_) => Err(Error::moved()),
+                ShardOutcome::Moved(_) => Ok(None),
             };
         }
         Ok(None)
+    }
+
+    /// A replica that follows later rules has applied all entries of the first release, so it knows without asking its leader.
+    fn may_have_old_record(&self, shard: u16, id: RequestId) -> bool {
+        let Some(group) = self
+            .group(GroupId::Shard(shard))
+            .filter(|group| !group.is_occupied())
+        else {
+            return true;
+        };
+        let now = group.now();
+        !group.peek(|machine| {
+            let status = machine.read(&Read::Status(id), now, u64::MAX);
+            machine.rules() > Rules::FIRST && matches!(&status, ReadOutcome::Ready(seen) if is_unknown(seen))
+        })
     }
 
     async fn status_in(&self, group: GroupId, id: RequestId, deadline: Instant) -> Result<Seen> {
@@ -119,13 +109,12 @@ impl Node {
         }
     }
 
-    /// Extracts the replies from the record of a commit. They are those of the `first` key's shard at that time.
-    fn recorded(&self, participants: &[(GroupId, Vec<Reply>)], first: Option<&Bytes>) -> Outcome {
-        let of = |group: GroupId| {
-            let of_group = participants.iter().find(|(other, _)| *other == group);
-            of_group.and_then(|(_, replies)| replies.first().cloned())
-        };
-        let recalled = first.and_then(|key| self.record_with(key, |shard| of(GroupId::Shard(shard))));
+    /// Extracts the replies of a computed job from the record of its commit. A retry of `EXEC` may have other keys than the copy that
+    /// was committed.
+    pub(super) fn recorded(&self, replies: &BTreeMap<u16, Vec<Reply>>, job: &Job) -> Outcome {
+        let first = |shard| replies.get(&shard)?.first().cloned();
+        let elsewhere = || replies.keys().find_map(|&shard| first(shard).filter(is_record));
+        let recalled = self.record_with(&job.record_key(), first).or_else(elsewhere);
         Outcome::Replies(Optimistic::replies(recalled.into_iter().collect()))
     }
 
@@ -138,8 +127,6 @@ impl Node {
             .chain(earlier)
             .chain([self.first_ring().shard_of(key)])
             .collect();
-        // Other replies of a transaction are rarely arrays.
-        let is_record = |reply: &Reply| matches!(reply, Reply::Array(_));
         let record = shards.iter().find_map(|&shard| of(shard).filter(is_record));
         record.or_else(|| shards.iter().find_map(|&shard| of(shard)))
     }
@@ -154,11 +141,6 @@ impl Node {
         if plan.fits(replies) {
             return plan.merge(replies);
         }
-        if let Some(Command::RecordedReplies { key, .. }) = request.commands.first() {
-            // The replies to the other commands aren't needed.
-            let record = self.record_with(key, |shard| replies.get(&shard)?.first().cloned());
-            return record.into_iter().collect();
-        }
         let plan_by = |map: Arc<ClusterMap>| {
             let ring = Ring::from_map(self.first_ring(), &map.slots);
             let shard_of = |key: &[u8]| ring.shard_of(key);
@@ -169,26 +151,42 @@ impl Node {
         fitting.as_ref().unwrap_or(plan).merge(replies)
     }
 
-    /// The result of a request that could not be run. If the client has numbered it, another copy of it may
-    /// have been committed, or may be soon. So an abort is logged under the number first; if it was committed,
-    /// its recorded replies are the result. `record` is the key that the replies are stored with.
-    pub(crate) async fn settle_failed(
-        &self,
-        request: &Execution,
-        record: Option<&Bytes>,
-        error: Error,
-    ) -> Result<Outcome> {
-        let Some((id, _)) = request.id else {
-            return Err(error);
+    /// The result of a job that had no effect. Another copy of it may have been committed, or may be soon.
+    pub(super) async fn settle_failed(&self, job: &Job, result: Result<Outcome>) -> Result<Outcome> {
+        let Some(number) = job.number else {
+            return result;
         };
-        let coordinator = self.coordinator_of(Some(id), std::iter::empty());
-        let number = self.number(request.id, coordinator);
+        let why = result
+            .as_ref()
+            .map_or_else(Error::to_string, |_| "it had no effect here".into());
+        let open = self.number(job.request.id, number.coordinator);
+        self.settle_number(job, open, number.coordinator, why)
+            .await?
+            .map_or(result, Ok)
+    }
+
+    /// Logs an abort under the number of a job, unless it is committed. Then its recorded outcome is returned.
+    pub(super) async fn settle_number(
+        &self,
+        job: &Job,
+        number: Number,
+        coordinator: GroupId,
+        why: String,
+    ) -> Result<Option<Outcome>> {
         let ends = self.now() + self.txn_timeout().as_millis() as u64;
         let limit = Instant::now() + self.request_timeout();
-        let settled = self.resolve(coordinator, number, ends, limit, error.to_string());
-        match settled.await? {
-            Answer::Committed(participants) => Ok(self.recorded(&participants, record)),
-            _ => Err(error),
-        }
+        Ok(match self.resolve(coordinator, number, ends, limit, why).await? {
+            Answer::Committed(participants) => Some(self.recorded(&by_shard(participants), job)),
+            _ => None,
+        })
     }
+}
+
+fn is_unknown(status: &Seen) -> bool {
+    matches!(status, Seen::Nothing | Seen::Request(Fate::Unknown))
+}
+
+/// Other replies of a transaction are rarely arrays.
+fn is_record(reply: &Reply) -> bool {
+    matches!(reply, Reply::Array(_))
 }

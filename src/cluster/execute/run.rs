@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::values::{SMALL_BYTES, Values};
 use super::whole::Whole;
+use crate::jobs::Scheduled;
 use crate::node::Node;
 use crate::profiles::{ScriptProfile, ScriptProfiles};
 use crate::rpc::sent::{self, Sent};
@@ -45,11 +46,26 @@ thread_local! {
 /// A transaction to run.
 pub(super) struct Task {
     pub commands: Vec<Command>,
+    pub conditions: Vec<Condition>,
     pub strict: bool,
     pub seed: u64,
     /// Set if its scripts are killed.
     pub stop: Arc<AtomicBool>,
     pub profile: ScriptProfile,
+}
+
+impl Task {
+    pub(super) fn of(one: &Scheduled) -> Task {
+        let (request, running) = (&one.job.request, one.running.as_ref());
+        Task {
+            commands: request.commands.clone(),
+            conditions: request.conditions.clone(),
+            strict: request.strict,
+            seed: one.seed,
+            profile: one.profile,
+            stop: running.map_or_else(Arc::<AtomicBool>::default, |running| Arc::clone(&running.stop)),
+        }
+    }
 }
 
 /// What became of a transaction.
@@ -58,13 +74,14 @@ pub(super) enum Done {
     Left(Left),
     /// Its script was killed, or has taken too long.
     Killed,
-    /// The batch had no time for it.
+    /// The batch had no time for it, or has written a key that it watches.
     Waits,
 }
 
 type Found = (Done, Vec<Bytes>);
 
 /// The result of a batch.
+#[derive(Default)]
 pub(super) struct Results {
     /// For each transaction, what became of it, and the keys that its scripts have found.
     pub done: Vec<Found>,
@@ -103,40 +120,8 @@ enum Place {
 }
 
 impl Node {
-    /// Runs a batch.
-    ///
-    /// # Errors
-    /// The thread has failed.
-    pub(super) async fn run_together(
-        &self,
-        tasks: Vec<Task>,
-        values: Values,
-        libraries: Arc<Libraries>,
-    ) -> Result<Results> {
-        self.new_run(tasks, libraries, true)
-            .perform(self, values, None)
-            .await
-    }
-
-    /// Runs a transaction that may take long. `whole` has the keys of all shards, for commands that need them.
-    ///
-    /// # Errors
-    /// The thread has failed.
-    pub(super) async fn run_single(
-        &self,
-        task: Task,
-        mut values: Values,
-        whole: Option<Whole>,
-        libraries: Arc<Libraries>,
-    ) -> Result<Results> {
-        // A script may run for longer than a request waits for a shard.
-        values.deadline = None;
-        self.new_run(vec![task], libraries, false)
-            .perform(self, values, whole)
-            .await
-    }
-
-    fn new_run(&self, tasks: Vec<Task>, libraries: Arc<Libraries>, shared: bool) -> Run {
+    /// `shared`: others wait for the end, so that no transaction may take long.
+    pub(super) fn new_run(&self, tasks: Vec<Task>, libraries: Arc<Libraries>, shared: bool) -> Run {
         Run {
             tasks,
             libraries,
@@ -151,7 +136,18 @@ impl Node {
 }
 
 impl Run {
-    async fn perform(self, node: &Node, values: Values, whole: Option<Whole>) -> Result<Results> {
+    /// `whole` has the keys of all shards, for commands that need them.
+    ///
+    /// # Errors
+    /// The thread has failed.
+    pub(super) async fn perform(
+        self,
+        node: &Node,
+        mut values: Values,
+        whole: Option<Whole>,
+    ) -> Result<Results> {
+        // A script that runs alone may take longer than a request waits for a shard.
+        values.deadline = values.deadline.filter(|_| self.shared);
         let began = Instant::now();
         let results = match whole.is_none().then(|| self.in_place(&values)).flatten() {
             Some(results) => Results {
@@ -269,7 +265,7 @@ impl Run {
         let (mut spent, mut needs_memory) = (0, false);
         let mut done = Vec::with_capacity(self.tasks.len());
         for task in &self.tasks {
-            if spent > BATCH_INSTRUCTIONS_MAX {
+            if spent > BATCH_INSTRUCTIONS_MAX || !scratch.may_run(&task.conditions) {
                 done.push((Done::Waits, Vec::new()));
                 continue;
             }

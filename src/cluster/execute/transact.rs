@@ -1,6 +1,6 @@
 //! Hands transactions over several shards to their coordinator.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
 
@@ -13,26 +13,60 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::RouteError;
 use crate::rpc::steps;
 use crate::tracking;
-use quorate_base::{Error, GroupId, Result};
+use quorate_base::{Error, GroupId, NodeId, Reply, Result};
 use quorate_machine::{Mode, scope_of};
-use quorate_txn::{Answer, Part, Txn, Work};
+use quorate_txn::{Answer, Commit, Part, Txn, Work};
 
 /// Maximum number of tries for a transaction that was aborted although its conditions held, for example by recovery.
 const ABORT_TRIES: usize = 3;
 
+/// The replies in the record of a commit.
+pub(super) fn by_shard(participants: Vec<(GroupId, Vec<Reply>)>) -> BTreeMap<u16, Vec<Reply>> {
+    let of_shard = |(group, replies)| match group {
+        GroupId::Shard(shard) => Some((shard, replies)),
+        GroupId::Coordinator(_) => None,
+    };
+    participants.into_iter().filter_map(of_shard).collect()
+}
+
 impl Node {
-    /// Commits a transaction over these shards, under a new number if it was aborted although its conditions held.
-    pub(super) async fn transact(&self, work: &BTreeMap<u16, Work>, asked: WriteOptions) -> Result<Ran> {
+    /// Whether the shard has a leader, as far as this node knows.
+    pub(super) fn has_leader(&self, shard: u16) -> bool {
+        let group = self.group(GroupId::Shard(shard));
+        group.is_none_or(|group| group.leader().0.is_some())
+    }
+
+    /// Whether a transaction over these shards can be expected to end soon: they have leaders, and this node reaches a majority of each and
+    /// of their coordinator.
+    #[must_use]
+    pub fn can_transact(&self, shards: &BTreeSet<u16>) -> bool {
+        let (linked, map) = (self.router().linked(), self.router().map().get());
+        let has_majority = |group: GroupId| {
+            let replicas = map.groups.get(&group).map_or(&[][..], Vec::as_slice);
+            let is_there = |node: &&NodeId| **node == self.id() || linked.contains(node);
+            2 * replicas.iter().filter(is_there).count() > replicas.len()
+        };
+        let serves = |&shard: &u16| self.has_leader(shard) && has_majority(GroupId::Shard(shard));
+        shards.iter().all(serves) && has_majority(self.coordinator_of(None, shards.iter().copied()))
+    }
+
+    /// Commits a transaction, under a new number if it was aborted although its conditions held.
+    pub(super) async fn transact(&self, commit: &Commit, asked: WriteOptions) -> Result<Ran> {
+        // An abort is final for a client's number. That of a batch may be for one of its members.
+        let tries_max = if asked.id.is_none() && commit.members.is_empty() {
+            ABORT_TRIES
+        } else {
+            1
+        };
         let mut tries = 0;
         loop {
             tries += 1;
-            let coordinator = self.coordinator_of(asked.id.map(|(id, _)| id), work.keys().copied());
-            let number = self.number(asked.id, coordinator);
-            match self.transact_as(work, asked, coordinator, number).await {
-                // If the client has numbered the request, the abort is final for that number, and the client needs a new one.
-                Err(Error::Aborted(why))
-                    if asked.id.is_none() && tries < ABORT_TRIES && Instant::now() < asked.deadline =>
-                {
+            let chosen = || self.coordinator_of(asked.id.map(|(id, _)| id), commit.work.keys().copied());
+            match self
+                .transact_at(commit.coordinator.unwrap_or_else(chosen), commit, asked)
+                .await
+            {
+                Err(Error::Aborted(why)) if tries < tries_max && Instant::now() < asked.deadline => {
                     tracing::debug!("transaction is tried again: {why}");
                 }
                 ended => return ended,
@@ -40,16 +74,10 @@ impl Node {
         }
     }
 
-    /// Commits a transaction under a number for its coordinator.
-    pub(super) async fn transact_as(
-        &self,
-        work: &BTreeMap<u16, Work>,
-        asked: WriteOptions,
-        coordinator: GroupId,
-        number: Number,
-    ) -> Result<Ran> {
+    async fn transact_at(&self, coordinator: GroupId, commit: &Commit, asked: WriteOptions) -> Result<Ran> {
+        let (work, number) = (&commit.work, self.number(asked.id, coordinator));
         let (id, begun) = (number.id(), Instant::now());
-        let answer = self.transact_once(work, asked, coordinator, number).await;
+        let answer = self.transact_once(commit, asked, coordinator, number).await;
         let took = begun.elapsed();
         let outcome = self.node_state().outcomes.note(&answer, took);
         steps::transaction(id, coordinator, outcome, took);
@@ -62,11 +90,7 @@ impl Node {
                     .iter()
                     .map(|(&shard, work)| (GroupId::Shard(shard), &work.commands[..]));
                 tracking::wrote(id, tracking::writes(of_shards));
-                let of_shard = |(group, replies)| match group {
-                    GroupId::Shard(shard) => Some((shard, replies)),
-                    GroupId::Coordinator(_) => None,
-                };
-                Ok(Ran::Replies(parts.into_iter().filter_map(of_shard).collect()))
+                Ok(Ran::Replies(by_shard(parts)))
             }
             Answer::Moved => Err(Error::moved()),
             Answer::Aborted(why) => {
@@ -80,7 +104,7 @@ impl Node {
 
     async fn transact_once(
         &self,
-        work: &BTreeMap<u16, Work>,
+        commit: &Commit,
         asked: WriteOptions,
         coordinator: GroupId,
         number: Number,
@@ -103,15 +127,19 @@ impl Node {
             below: number.below(),
             started: self.now(),
             deadline: self.latest_time() + timeout.as_millis() as u64,
-            parts: work.iter().map(part).collect(),
+            parts: commit.work.iter().map(part).collect(),
             strict: mode == Mode::Strict,
+            members: Vec::new(),
         };
         let txn_deadline = txn.deadline;
-        if let Some(why) = self.router().no_room_for(work) {
+        if let Some(why) = self.router().no_room_for(&commit.work) {
             let decided = self.resolve(coordinator, number, txn_deadline, deadline, why.clone());
             return refuse_for_room(why, id.is_some(), decided).await;
         }
-        let ask = PeerRequest::Begin(Box::new(txn));
+        let ask = match &commit.members[..] {
+            [] => PeerRequest::Begin(Box::new(txn)),
+            members => PeerRequest::BeginBatch(Box::new(txn), members.to_vec()),
+        };
         let limit = deadline.min(Instant::now() + timeout);
         failpoints::taken();
         failpoints::handed_over();

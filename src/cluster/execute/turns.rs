@@ -1,20 +1,25 @@
-//! Orders transactions that run at gateways and keep changing each other's keys, and protects them from plain writes. Without that, those
-//! on busy keys would fail again and again. Correctness doesn't depend on it.
+//! Orders the batches of nodes that keep changing each other's keys, and protects them from plain writes. Without that, those on busy keys
+//! would fail again and again. Correctness doesn't depend on it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
+use super::attempt::READ;
+use super::fetching::Fresh;
 use crate::blocking::queued_client::QueuedClient;
+use crate::jobs::Scheduled;
 use crate::node::Node;
 use crate::rpc::messages::PeerRequest;
 use quorate_base::GroupId;
 use quorate_machine::Condition;
 use quorate_machine::commands::{Need, Waits};
 
+/// A batch waits for a turn for as long as a script may run, and this.
+const TURN: Duration = Duration::from_secs(1);
 /// Time for other nodes to hear of contended keys.
 const TELL: Duration = Duration::from_millis(200);
 /// Time for shards to reserve keys. That takes up to two log entries.
@@ -23,36 +28,82 @@ const RESERVE: Duration = Duration::from_secs(2);
 const MORE: Duration = Duration::from_millis(20);
 
 impl Node {
-    /// Waits for a turn among all transactions of the cluster on this group of contended keys, but not longer than
-    /// until `deadline`. The turn ends when the returned value is dropped.
-    pub(super) async fn take_turn(&self, group: &Bytes, deadline: Instant) -> QueuedClient {
+    /// If any of a batch's keys is contended, waits for a turn among all batches of the cluster on its group. The turn ends when it is
+    /// dropped. Also returns where the batch's values may come from.
+    pub(super) async fn take_turn(
+        &self,
+        batch: &[Box<Scheduled>],
+        keys: &[Bytes],
+    ) -> (Option<QueuedClient>, Fresh) {
+        let has_failed = batch.iter().any(|one| one.job.is_alone || one.job.conflicts > 0);
+        let Some(group) = self.contention().group_of(keys) else {
+            return (None, if has_failed { Fresh::Newest } else { Fresh::Likely });
+        };
+        // A home prevents conflicts, so nothing else shows that several gateways still use the keys.
+        if batch.iter().any(|one| one.gateway != batch[0].gateway) {
+            self.renew_contention(self.contention().ending(keys.iter()));
+        }
+        let is_usual = !has_failed && self.home_node(&group) == self.id();
+        let has_queue = self.has_leader(self.ring().shard_of(&group));
         // Blocking commands wait for the same key in queues of their own.
-        let key = group.clone();
-        let has_queue = self.has_leader(self.ring().shard_of(&key));
         let waits = Waits {
-            keys: vec![(key, Need::Turn)],
+            keys: vec![(group, Need::Turn)],
             timeout_ms: None,
         };
         let mut client = self.join_wait_queues(&waits, Instant::now());
-        if !has_queue {
-            return client;
+        if has_queue {
+            // Without a turn, the batch runs as if its keys weren't contended.
+            let _ = timeout(self.settings().script_time_limit() + TURN, client.turn()).await;
         }
-        // Without a turn, the transaction runs as if its keys weren't contended.
-        let _ = timeout_at(deadline, client.turn()).await;
-        client
+        (Some(client), if is_usual { Fresh::Turn } else { Fresh::Newest })
     }
 
-    /// Lets the transactions on these keys take turns, on all nodes.
-    pub(super) fn note_contention(&self, keys: Vec<Bytes>) {
-        if self.contention().note(&keys) {
-            self.tell_contention(keys);
+    /// Improves the chances of the jobs of a batch whose conditions didn't hold. `took`: how long it needed until its commit.
+    pub(super) async fn learn_from_conflict(
+        &self,
+        batch: &[Box<Scheduled>],
+        touched: &[Condition],
+        took: Duration,
+        had_turn: bool,
+    ) {
+        let is_alone = batch.iter().any(|one| one.job.is_alone);
+        let conflicts = batch.iter().map(|one| one.job.conflicts).max().unwrap_or(0);
+        let watches = batch.iter().any(|one| !one.job.request.conditions.is_empty());
+        if watches || !had_turn {
+            let changed = self.changed_keys(touched).await;
+            if watches && changed.is_empty() {
+                return;
+            }
+            self.lagging().note(&changed);
+            // After the first run, the values may only have been too old.
+            if (is_alone || conflicts > 0) && self.contention().note(&changed) {
+                self.tell_contention(changed);
+            }
+        } else if conflicts == 1 {
+            // Plain writes are held back by now, so the second conflict is probably with a gateway that takes no turns.
+            self.renew_contention(touched.iter().filter_map(Condition::key).cloned().collect());
+        }
+        if had_turn || is_alone {
+            self.reserve(touched, took).await;
         }
     }
 
-    /// As [`Node::note_contention`], also if this node knows of it: the others may have forgotten it, or be about to.
-    pub(super) fn renew_contention(&self, mut keys: Vec<Bytes>) {
-        keys.sort_unstable();
-        keys.dedup();
+    /// The keys that have changed since a run has read them.
+    async fn changed_keys(&self, touched: &[Condition]) -> Vec<Bytes> {
+        let keys: Vec<Bytes> = touched.iter().filter_map(Condition::key).cloned().collect();
+        let Ok(now) = self.fetch(&keys, Fresh::Newest, Instant::now() + READ).await else {
+            return keys;
+        };
+        let has_changed = |condition: &&Condition| {
+            let now = condition.key().and_then(|key| now.get(key));
+            now.is_some_and(|(_, now)| now.clone().for_commit() != (*condition).clone().for_commit())
+        };
+        let changed = touched.iter().filter(has_changed).filter_map(Condition::key);
+        changed.cloned().collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Lets the batches on these keys take turns on all nodes, also if this node knows of it: the others may have forgotten it.
+    fn renew_contention(&self, keys: Vec<Bytes>) {
         if !keys.is_empty() {
             self.contention().note(&keys);
             self.tell_contention(keys);
@@ -78,7 +129,7 @@ impl Node {
     }
 
     /// Holds back plain writes of what a transaction has read, until it has run again. `took`: how long its last run took.
-    pub(super) async fn reserve(&self, touched: &[Condition], took: Duration) {
+    async fn reserve(&self, touched: &[Condition], took: Duration) {
         let ring = self.ring();
         let mut shards: BTreeMap<u16, Option<Vec<Bytes>>> = BTreeMap::new();
         for condition in touched {
@@ -89,7 +140,10 @@ impl Node {
                     .for_each(|keys| keys.push(key.clone()));
             }
         }
-        if touched.iter().any(|condition| condition.key().is_none()) {
+        if touched
+            .iter()
+            .any(|condition| matches!(condition, Condition::Whole { .. }))
+        {
             shards = (0..ring.shards()).map(|shard| (shard, None)).collect();
         }
         let ms = u64::try_from((took * 2 + MORE).as_millis()).unwrap_or(u64::MAX);

@@ -46,7 +46,9 @@ impl Node {
                     return Ok(Answer::Aborted(why));
                 }
                 // Its leader will soon record the outcome, or else the next leader will find it out.
-                Ok(PeerReply::Response(Response::Staged(_))) if Instant::now() + STAGED_PAUSE < deadline => {
+                Ok(PeerReply::Response(Response::Staged(_) | Response::Refused(Refusal::Claimed)))
+                    if Instant::now() + STAGED_PAUSE < deadline =>
+                {
                     tokio::time::sleep(STAGED_PAUSE).await;
                 }
                 _ => {
@@ -72,7 +74,7 @@ impl Node {
             });
             while Instant::now() < kept
                 && !matches!(router.ask(group, &ask, kept).await, Ok(PeerReply::Response(response))
-                    if !matches!(response, Response::Refused(Refusal::Full) | Response::Staged(_)))
+                    if !matches!(response, Response::Refused(Refusal::Full | Refusal::Claimed) | Response::Staged(_)))
             {
                 tokio::time::sleep(SETTLE_PAUSE).await;
             }

@@ -106,12 +106,6 @@ impl Values {
         self.found.take()
     }
 
-    /// Whether the values of all these keys were read before the run.
-    pub(crate) fn has_all(&self, keys: &[Bytes]) -> bool {
-        let ready = self.ready.borrow();
-        keys.iter().all(|key| ready.contains_key(key))
-    }
-
     /// Lets the next script see a later time.
     pub(crate) fn end_script(&self) {
         self.script_time.set(None);

@@ -12,44 +12,27 @@ use quorate_base::{Error, GroupId, Mutant, Result, mutant};
 use quorate_machine::{Body, Command, Refusal, Request, Response};
 use quorate_txn::Work;
 
-impl ShardOutcome {
-    /// The result of a plan that has only this shard.
-    pub(super) fn of_plan(self, shard: u16) -> Result<Ran> {
-        Ok(match self {
+impl Node {
+    pub(super) async fn write_only(&self, mut work: BTreeMap<u16, Work>, asked: WriteOptions) -> Result<Ran> {
+        let Some((shard, work)) = work.pop_first() else {
+            return Ok(Ran::Replies(BTreeMap::new()));
+        };
+        Ok(match self.write_one(shard, work, asked).await? {
             ShardOutcome::Replies(replies, _) => Ran::Replies(BTreeMap::from([(shard, replies)])),
             ShardOutcome::Conflict => Ran::Conflict,
             ShardOutcome::Failed(failed) => Ran::Failed(shard, failed),
             ShardOutcome::Moved(_) => return Err(Error::moved()),
         })
     }
-}
 
-impl Node {
-    pub(super) async fn write_only(&self, mut work: BTreeMap<u16, Work>, asked: WriteOptions) -> Result<Ran> {
-        let Some((shard, work)) = work.pop_first() else {
-            return Ok(Ran::Replies(BTreeMap::new()));
-        };
-        self.write_one(shard, work, asked).await?.of_plan(shard)
-    }
-
-    pub(crate) fn write_one(
+    pub(crate) async fn write_one(
         &self,
         shard: u16,
         work: Work,
         asked: WriteOptions,
-    ) -> impl Future<Output = Result<ShardOutcome>> {
-        let group = GroupId::Shard(shard);
-        self.write_as(work, asked, group, self.number(asked.id, group))
-    }
-
-    /// Writes to a shard under a number for that shard.
-    pub(super) async fn write_as(
-        &self,
-        work: Work,
-        asked: WriteOptions,
-        group: GroupId,
-        number: Number,
     ) -> Result<ShardOutcome> {
+        let group = GroupId::Shard(shard);
+        let number = self.number(asked.id, group);
         let written = tracking::writes(std::iter::once((group, &work.commands[..])));
         let timeout = self.request_timeout() + asked.more;
         let ask = PeerRequest::Propose(Request {

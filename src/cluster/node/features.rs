@@ -72,6 +72,12 @@ impl Node {
         let _ = self.node_state().server_commands.set(commands);
     }
 
+    /// Lets scripts that other gateways forward run with the rights of their users.
+    pub fn guard_scripts_by(&self, guards: super::state::Guards) {
+        // Can't fail: this is called once.
+        let _ = self.node_state().guards.set(guards);
+    }
+
     /// Delivers a message that belongs to no transaction. Returns the number of subscribers that got it.
     pub async fn publish(&self, message: ChannelMessage) -> u64 {
         self.pubsub()

@@ -15,7 +15,6 @@ use futures::future::join_all;
 use tokio::sync::watch;
 
 use self::state::NodeState;
-use crate::batches::Batches;
 use crate::blocking::contention::Contention;
 use crate::commit::numbering::Numbering;
 use crate::rpc::payloads::WaiterId;
@@ -44,7 +43,6 @@ pub(super) struct Inner {
     pub router: Router,
     pub numbering: Numbering,
     pub node_state: NodeState,
-    pub batches: Batches,
     /// Number of [`WaiterId`]s given so far.
     pub waits: AtomicU64,
     pub boot: u32,
@@ -196,10 +194,6 @@ impl Node {
     /// Keys that were written so lately that the values of followers were too old.
     pub(crate) fn lagging(&self) -> &Contention {
         &self.inner.node_state.lagging
-    }
-
-    pub(crate) fn batches(&self) -> &Batches {
-        &self.inner.batches
     }
 
     /// An id for a client that is about to join wait queues.

@@ -15,6 +15,7 @@ use crate::rpc::incoming::{Service, reply_of};
 use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
 use crate::rpc::payloads::{About, Release, ShardLoad, Size};
 use crate::rpc::router::Router;
+use crate::rpc::visits::Visited;
 use quorate_base::slot::SLOTS;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId, TxnId};
 use quorate_host::{Urgency, background};
@@ -22,6 +23,7 @@ use quorate_machine::map::ClusterMap;
 use quorate_machine::{ClusterState, Machine, Rules, Shard};
 use quorate_raft::{Group, GroupError, newest_wire_version};
 use quorate_ring::relief::Load;
+use quorate_txn::Forwarded;
 
 impl Service for NodeState {
     fn answer<'a>(
@@ -66,10 +68,13 @@ impl Service for NodeState {
                 PeerReply::Set
             }),
             PeerRequest::Copy(request) => Box::pin(self.copies.answer(router, id, request)),
-            PeerRequest::Home(request) => {
-                let leads = router.group(id).is_some_and(|group| group.is_leader());
-                Box::pin(self.visits.answer(request, leads).map(PeerReply::Home))
-            }
+            PeerRequest::Visit(visit) => match self.host.get().and_then(|host| host(*visit)) {
+                Some(visited) => Box::pin(visited.map(PeerReply::Visited)),
+                None => done(PeerReply::Visited(Visited::Ended(
+                    Forwarded::Returned,
+                    Vec::new(),
+                ))),
+            },
             request => match (self.known(router, &request), router.group(id)) {
                 (Some(reply), _) => done(reply),
                 (None, Some(group)) => self.answer_for(group, router, request),
@@ -133,6 +138,11 @@ impl NodeState {
             PeerRequest::Begin(txn) => self
                 .drivers
                 .ask(&group, |answer| DriverCall::Begin { txn, answer }),
+            PeerRequest::BeginBatch(mut txn, members) => {
+                txn.members = members;
+                self.drivers
+                    .ask(&group, |answer| DriverCall::Begin { txn, answer })
+            }
             PeerRequest::Query { attempt, deadline } => self.query(&group, attempt, deadline),
             PeerRequest::Settle { txn, now } => {
                 let settle = |answer| DriverCall::Settle { txn, now, answer };

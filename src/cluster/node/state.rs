@@ -15,6 +15,7 @@ use crate::blocking::contention::Contention;
 use crate::commit::drivers::Drivers;
 use crate::commit::outcomes::Outcomes;
 use crate::copies::Copies;
+use crate::jobs::Jobs;
 use crate::memory::Memory;
 use crate::profiles::ScriptProfiles;
 use crate::pubsub::events::{self, Missed};
@@ -24,6 +25,7 @@ use crate::rpc::known_map::KnownMap;
 use crate::rpc::known_users::KnownUsers;
 use crate::rpc::payloads::ClientPause;
 use crate::rpc::router::Router;
+use crate::rpc::visits::{Visit, Visited};
 use crate::scripts::Scripts;
 use crate::settings::Settings;
 use crate::time::HybridClock;
@@ -31,11 +33,11 @@ use crate::tracking::{Sources, Tracking};
 use crate::upkeep::coverage::Coverage;
 use crate::upkeep::leader_watch::LeaderWatch;
 use crate::upkeep::moving::Progress;
-use crate::visits::Visits;
 use quorate_base::{Millis, NodeId, Reply};
 use quorate_config::Config;
 use quorate_host::tls::Credentials;
 use quorate_host::{BoxFuture, LookAtMemory};
+use quorate_machine::commands::Guard;
 use quorate_raft::{Clocks, Group};
 
 /// Begins or ends a pause of a node's clients. The future ends when the requests that were running have.
@@ -43,6 +45,12 @@ pub(crate) type Pauser = Box<dyn Fn(Option<ClientPause>) -> BoxFuture<'static, (
 
 /// Answers a command about the server, such as `INFO`, that a script has called.
 pub(crate) type ServerCommands = Box<dyn Fn(Node, Vec<Bytes>) -> BoxFuture<'static, Reply> + Send + Sync>;
+
+/// Makes the guard for scripts of the user with this name. `None`: there is no such user.
+pub(crate) type Guards = Box<dyn Fn(&Node, &Bytes) -> Option<Guard> + Send + Sync>;
+
+/// Runs a job that another gateway has forwarded. `None`: the node has stopped.
+type Host = Box<dyn Fn(Visit) -> Option<BoxFuture<'static, Visited>> + Send + Sync>;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -62,8 +70,9 @@ pub(crate) struct NodeState {
     pub time: Arc<HybridClock>,
     /// How scripts have behaved in their last runs.
     pub profiles: Arc<ScriptProfiles>,
-    /// Transactions that gateways have sent here, because this node is the home of their keys.
-    pub visits: Arc<Visits>,
+    pub jobs: Arc<Jobs>,
+    /// Set when the node has started.
+    pub host: Arc<OnceLock<Host>>,
     /// The latest replicated time that a group without a replica here has told, and when.
     pub far_time: Arc<Mutex<Option<(Millis, Instant)>>>,
     /// Loaded scripts, and those that are running.
@@ -72,6 +81,8 @@ pub(crate) struct NodeState {
     pub pauser: Arc<OnceLock<Pauser>>,
     /// Set at the same time.
     pub server_commands: Arc<OnceLock<ServerCommands>>,
+    /// Set at the same time.
+    pub guards: Arc<OnceLock<Guards>>,
     /// Subscriptions of this node's clients.
     pub pubsub: PubSub,
     /// Gateways that get reports of writes, for `CLIENT TRACKING`.
@@ -128,7 +139,9 @@ impl NodeState {
             settled: Arc::default(),
             time: Arc::default(),
             profiles: Arc::default(),
-            visits: Arc::default(),
+            jobs: Arc::default(),
+            host: Arc::default(),
+            guards: Arc::default(),
             far_time: Arc::default(),
             scripts: Scripts::default(),
             pauser: Arc::default(),

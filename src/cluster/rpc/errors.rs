@@ -14,7 +14,7 @@ pub(crate) fn refused(refusal: Refusal, id: RequestId) -> Error {
         Refusal::Deadline => {
             Error::Retry("a transaction held a key too long, or this request number was given up".into())
         }
-        Refusal::Full => Error::Retry("a shard is overloaded (backpressure)".into()),
+        Refusal::Full | Refusal::Claimed => Error::Retry("a shard is overloaded (backpressure)".into()),
         Refusal::Finished => Error::Unknown {
             id,
             why: "the request number was finished before".into(),

@@ -55,6 +55,11 @@ pub(crate) fn handed_over() {
     ));
 }
 
+/// A job is on its way to the home of its keys.
+pub(crate) fn forwarded() {
+    fail_point!("gateway-forwarded", |_| die_after_delivery("gateway-forwarded"));
+}
+
 /// The gateway knows the outcome but has not answered its client.
 pub(crate) async fn answered() {
     fail_point!("gateway-answered", |_| std::process::abort());

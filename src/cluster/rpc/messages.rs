@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::home::{HomeReply, HomeRequest};
 use super::payloads::About;
 use super::payloads::LogEnd;
 use super::payloads::MemoryRequest;
@@ -22,18 +21,19 @@ use super::payloads::{Admission, Applicant, ClientPause};
 use super::payloads::{CopyReply, CopyRequest};
 use super::payloads::{PubSubReply, PubSubRequest};
 use super::payloads::{TrackReply, TrackRequest};
+use super::visits::{Visit, Visited};
 use crate::settings::Setting;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId, Reply, TxnId};
 use quorate_machine::commands::Need;
 use quorate_machine::settings::StoredSettings;
 use quorate_machine::users::Users;
 use quorate_machine::{
-    ChannelMessage, ClusterState, Command, Decision, Digest, Holdings, Listing, Read, Request, Response,
-    Seen, SlotState, Vote,
+    ChannelMessage, ClusterState, Command, Decision, Digest, Holdings, Listing, Member, Read, Request,
+    Response, Seen, SlotState, Vote,
 };
 use quorate_raft::{DiskLevel, GroupError, SlowStep};
 use quorate_ring::relief::Load;
-use quorate_txn::{Answer, Txn};
+use quorate_txn::{Answer, Forwarded, Outcome, Txn};
 
 /// A request to a node, mostly to the leader of a group. Each may be sent again without harm.
 ///
@@ -138,8 +138,8 @@ pub enum PeerRequest {
     SlotLoads,
     /// Any replica: the time that its group's next log entry would have.
     Time,
-    /// Shard: transactions on contended keys, for their home. Unlike the others, it must not be sent again.
-    Home(HomeRequest),
+    /// How release 0.1.0 has forwarded jobs. It gets an error, and then runs them itself.
+    Home,
     /// Any node: `CLIENT PAUSE`, or with `None`, `CLIENT UNPAUSE`.
     Pause(Option<ClientPause>),
     /// Any node: the stored settings that it knows, if they are newer than this version.
@@ -155,12 +155,16 @@ pub enum PeerRequest {
     ClusterState,
     /// Shard: the slots of which it has keys.
     Holdings,
+    /// As `Begin`, with the transaction's members.
+    BeginBatch(Box<Txn>, Vec<Member>),
+    /// Any node: run this job with the others on its keys.
+    Visit(Box<Visit>),
 }
 
 impl PeerRequest {
     /// Copies the parts that refer to the received message, so that its buffer can be freed.
     pub fn detach(&mut self) {
-        if let PeerRequest::Begin(txn) = self {
+        if let PeerRequest::Begin(txn) | PeerRequest::BeginBatch(txn, _) = self {
             let commands = txn.parts.iter_mut().flat_map(|part| &mut part.commands);
             commands.for_each(Command::detach);
         }
@@ -193,6 +197,8 @@ impl PeerRequest {
             | PeerRequest::NewSettings(_)
             | PeerRequest::Archiving { .. }
             | PeerRequest::ClusterState
+            | PeerRequest::BeginBatch(..)
+            | PeerRequest::Visit(_)
             | PeerRequest::Holdings => 18,
             PeerRequest::Settings(all) if all.iter().any(|(one, _)| *one >= Setting::ScriptTimeLimit) => 18,
             PeerRequest::Propose(_)
@@ -229,7 +235,7 @@ impl PeerRequest {
             | PeerRequest::Copy(_)
             | PeerRequest::SlowSteps { .. }
             | PeerRequest::SlotLoads => 16,
-            PeerRequest::Time | PeerRequest::Home(_) => 17,
+            PeerRequest::Time | PeerRequest::Home => 17,
         }
     }
 
@@ -258,7 +264,8 @@ impl PeerRequest {
     pub fn weight(&self) -> usize {
         match self {
             PeerRequest::Propose(request) => request.weight(),
-            PeerRequest::Begin(txn) => {
+            PeerRequest::Visit(visit) => visit.commands.iter().map(|(command, _)| command.weight()).sum(),
+            PeerRequest::Begin(txn) | PeerRequest::BeginBatch(txn, _) => {
                 let commands = txn.parts.iter().flat_map(|part| &part.commands);
                 commands.map(Command::weight).sum()
             }
@@ -318,7 +325,8 @@ pub enum PeerReply {
     SlowSteps(Vec<SlowStep>),
     SlotLoads(Vec<(u16, Load)>),
     Time(Millis),
-    Home(HomeReply),
+    /// Only release 0.1.0 sends it.
+    Home,
     /// `None`: it knows no newer ones.
     StoredSettings(Option<Arc<StoredSettings>>),
     LogEnds(Vec<LogEnd>),
@@ -327,6 +335,7 @@ pub enum PeerReply {
     /// A participant's vote, with the messages that the coordinator publishes if it commits.
     Vote(Vote, Vec<ChannelMessage>),
     ScriptNames(Vec<String>),
+    Visited(Visited),
 }
 
 impl PeerReply {
@@ -344,6 +353,7 @@ impl PeerReply {
     pub fn weight(&self) -> usize {
         match self {
             PeerReply::Response(Response::Replies(replies))
+            | PeerReply::Visited(Visited::Ended(Forwarded::Ended(Outcome::Replies(replies)), _))
             | PeerReply::Seen(Seen::Run { replies, .. } | Seen::Pipeline { replies, .. }) => {
                 replies.iter().map(Reply::weight).sum()
             }
@@ -432,7 +442,7 @@ mod tests {
             (slow, &[1, 3, 32, 1, 7, 2, 1, 1, 4, 9]),
             (PeerRequest::SlotLoads, &[1, 3, 33]),
             (PeerRequest::Time, &[1, 3, 34]),
-            (PeerRequest::Home(HomeRequest::Accept(9)), &[1, 3, 35, 1, 9]),
+            (PeerRequest::Home, &[1, 3, 35]),
             (PeerRequest::Pause(None), &[1, 3, 36, 0]),
             (PeerRequest::StoredSettings(9), &[1, 3, 37, 9]),
             (PeerRequest::NewSettings(Arc::default()), &[1, 3, 38, 0, 0, 0]),

@@ -4,7 +4,6 @@
 pub(crate) mod disks;
 pub(crate) mod errors;
 pub(crate) mod failpoints;
-pub(crate) mod home;
 pub(crate) mod incoming;
 pub(crate) mod known_map;
 pub(crate) mod known_users;
@@ -16,5 +15,6 @@ pub(crate) mod router;
 pub mod sent;
 pub(crate) mod steps;
 pub mod traces;
+pub(crate) mod visits;
 pub(crate) mod work_time;
 pub(crate) mod writers;

@@ -5,11 +5,13 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use quorate_base::limits::SENT_MAX;
 use quorate_base::{GroupId, TxnId};
 
 /// Something that a command has waited for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sent {
     /// A write or a transaction of its own.
     Write(TxnId),

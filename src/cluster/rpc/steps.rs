@@ -88,7 +88,7 @@ fn step(request: &Request) -> Option<(&'static str, TxnId)> {
     match &request.body {
         Body::Run { .. } => Some(("run", request.id?)),
         Body::Prepare(prepare) => Some(("prepare", prepare.attempt.txn)),
-        Body::Stage(stage) => Some(("stage", stage.staged.attempt.txn)),
+        Body::Stage(stage) | Body::StageBatch(stage, _) => Some(("stage", stage.staged.attempt.txn)),
         Body::Decide(decide) => Some(("decide", decide.txn)),
         Body::Finish(finish) if finish.commit => Some(("commit", finish.attempt.txn)),
         Body::Finish(finish) => Some(("abort", finish.attempt.txn)),

@@ -42,7 +42,9 @@ impl PeerRequest {
                 }
                 _ => time_for(request.weight()),
             },
-            PeerRequest::Begin(txn) => time_for_commands(txn.parts.iter().flat_map(|part| &part.commands)),
+            PeerRequest::Begin(txn) | PeerRequest::BeginBatch(txn, _) => {
+                time_for_commands(txn.parts.iter().flat_map(|part| &part.commands))
+            }
             PeerRequest::Read(Read::Run {
                 commands, conditions, ..
             }) => time_for_commands(commands) + time_for_keys(conditions.len()),

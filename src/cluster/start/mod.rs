@@ -25,7 +25,6 @@ use self::env::Env;
 use self::following::removal;
 use self::opened::Opened;
 use self::replicas::Replicas;
-use crate::batches::Batches;
 use crate::commit::numbering::Numbering;
 use crate::joining::host::Callers;
 use crate::joining::remembered::{keep_map, last_map, last_settings};
@@ -228,7 +227,6 @@ impl Node {
                 links,
                 router,
                 node_state,
-                batches: Batches::default(),
                 waits: AtomicU64::new(0),
                 boot,
                 fatal,

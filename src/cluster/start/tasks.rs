@@ -167,7 +167,18 @@ impl Node {
         quorate_host::spawn(bootstrap::run(Arc::clone(&inner.config), router.clone()));
         let memory = inner.node_state.memory.clone();
         quorate_host::spawn(memory.run(Arc::clone(groups), router.clone(), inner.id));
-        quorate_host::spawn(self.clone().receive_visits());
+        quorate_host::spawn(self.clone().start_batches());
+        let node = Arc::downgrade(inner);
+        let host = move |visit| {
+            Some(Box::pin(
+                Node {
+                    inner: node.upgrade()?,
+                }
+                .host(visit),
+            ) as _)
+        };
+        // Can't fail: this is called once.
+        let _ = inner.node_state.host.set(Box::new(host));
         let coverage = inner.node_state.coverage.clone();
         quorate_host::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
         self.start_housekeeping(fatal);

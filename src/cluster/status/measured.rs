@@ -124,7 +124,7 @@ impl Node {
     /// How many transactions of this node's clients were sent to the homes of their keys, by what became of them.
     #[must_use]
     pub fn sent_home(&self) -> [(&'static str, u64); 3] {
-        let sent = &self.node_state().visits.sent;
+        let sent = &self.node_state().jobs.sent_home;
         [
             ("committed", sent.committed.get()),
             ("returned", sent.returned.get()),

@@ -156,7 +156,7 @@ impl Login {
     }
 
     /// A user who has proved who it is.
-    fn of(accounts: &Accounts, account: &Arc<Account>) -> Login {
+    pub(super) fn of(accounts: &Accounts, account: &Arc<Account>) -> Login {
         Login {
             account: Arc::clone(account),
             version: accounts.version,

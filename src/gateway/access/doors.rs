@@ -195,6 +195,12 @@ impl Doors {
         login.account.user.check(request).map_err(Refused::Denied)
     }
 
+    /// The login of the user with this name, for a script whose client has logged in at another node.
+    pub(crate) fn login_of(&self, known: &KnownUsers, name: &[u8]) -> Option<Login> {
+        let accounts = self.accounts(known);
+        Some(Login::of(&accounts, accounts.get(name)?))
+    }
+
     /// Counts a request that has passed [`Doors::check`] towards the limits of its user.
     ///
     /// # Errors

@@ -224,15 +224,19 @@ impl Running<'_> {
         }
     }
 
-    /// Runs the next numbered commands at the same time, in no particular order: each is a request of its own, since the cluster records
-    /// their replies one by one.
+    /// Runs the next numbered commands at the same time, in no particular order: each is a request of its own, which the scheduler may
+    /// commit together with others.
     async fn run_numbered(&mut self) {
         let mut runs = Vec::new();
         for item in self.items[self.at..].iter_mut().take(NUMBERED_MAX) {
             match std::mem::replace(item, Item::Ready(Reply::Nil)) {
                 Item::Numbered(command, number) => {
                     note_writes(self.node, std::slice::from_ref(&command), self.wrote);
-                    runs.push(Box::pin(self.node.execute_numbered(command, number)));
+                    runs.push(self.node.execute(Execution {
+                        commands: vec![command],
+                        id: Some(number),
+                        ..Execution::default()
+                    }));
                 }
                 other => {
                     *item = other;

@@ -31,6 +31,7 @@ use quorate_cluster::{Env, Node, NodeOptions, StartError};
 use quorate_config::{Config, NodeSection, Port};
 use quorate_host::tls::FileError;
 use quorate_host::{Listener, Network, files};
+use quorate_machine::commands::Guard;
 
 /// How long to wait for threads that still work for the node after it has ended. Until they finish, its data directory is in use.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(10);
@@ -398,6 +399,15 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
     node.pause_clients_by(Box::new(move |pause| {
         let shared = Arc::clone(&paused);
         Box::pin(async move { shared.pause_clients(pause).await })
+    }));
+    let guarded = Arc::clone(&shared);
+    node.guard_scripts_by(Box::new(move |node, name| {
+        let (shared, users) = (Arc::clone(&guarded), node.users().clone());
+        let login = shared.doors.login_of(&users, name)?;
+        Some(Guard::new(name.clone(), move |request, _| {
+            let checked = shared.doors.check(&users, &mut login.clone(), request);
+            checked.map_err(|refused| refused.reply_to_script())
+        }))
     }));
     let asked = Arc::clone(&shared);
     node.answer_scripts_by(Box::new(move |node, request| {

@@ -230,7 +230,7 @@ impl Session {
         }
         let (shared, client) = (Arc::clone(&self.shared), Arc::clone(&self.client));
         let login = self.state.login.clone();
-        Some(Guard::new(move |request, calls| {
+        Some(Guard::new(login.account.name.clone(), move |request, calls| {
             let (mut login, doors) = (login.clone(), &shared.doors);
             let checked = doors.check(&users, &mut login, request);
             checked.map_err(|refused| {

@@ -15,12 +15,25 @@ type Check = dyn Fn(&[Bytes], bool) -> Result<(), Reply> + Send + Sync;
 
 /// Decides which commands a script may call. The gateway makes it of the rights of the client that calls the script.
 #[derive(Clone)]
-pub struct Guard(Arc<Check>);
+pub struct Guard {
+    user: Bytes,
+    check: Arc<Check>,
+}
 
 impl Guard {
     /// `check` gets a command, and whether the script calls it or only asks.
-    pub fn new(check: impl Fn(&[Bytes], bool) -> Result<(), Reply> + Send + Sync + 'static) -> Guard {
-        Guard(Arc::new(check))
+    pub fn new(
+        user: Bytes,
+        check: impl Fn(&[Bytes], bool) -> Result<(), Reply> + Send + Sync + 'static,
+    ) -> Guard {
+        let check = Arc::new(check);
+        Guard { user, check }
+    }
+
+    /// The name of the user whose rights it checks.
+    #[must_use]
+    pub fn user(&self) -> &Bytes {
+        &self.user
     }
 
     /// Checks a command, which begins with its name.
@@ -28,13 +41,13 @@ impl Guard {
     /// # Errors
     /// The reply to the script if it may not call it.
     pub fn check(&self, command: &[Bytes]) -> Result<(), Reply> {
-        (self.0)(command, true)
+        (self.check)(command, true)
     }
 
     /// Whether the script may call a command. It doesn't call it now, so a refusal isn't logged.
     #[must_use]
     pub fn allows(&self, command: &[Bytes]) -> bool {
-        (self.0)(command, false).is_ok()
+        (self.check)(command, false).is_ok()
     }
 }
 

@@ -1,0 +1,235 @@
+//! Forwards jobs on contended keys to one node, so that those of all gateways share batches instead of taking turns. That node, the *home*
+//! of a group of keys, is the leader of the shard that has the group's name.
+//!
+//! The job travels with a number: its client's, or one of its gateway. The commit records the replies under it. So if the home doesn't
+//! answer, the gateway settles the number, and then answers its client or runs the job itself. A job that has to run alone is returned.
+//!
+//! Two nodes may both take themselves for the home. That costs only speed: their batches take turns, and the commits' conditions decide.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use fail::fail_point;
+use tokio::time::{Instant, timeout_at};
+
+use super::moved::Waits;
+use super::schedule::evals;
+use super::{Execution, Outcome};
+use crate::jobs::Scheduled;
+use crate::node::Node;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::sent;
+use crate::rpc::visits::{Visit, Visited};
+use quorate_base::{GroupId, NodeId, Result};
+use quorate_machine::commands::Guard;
+use quorate_machine::{Command, Rules};
+use quorate_txn::{Forwarded, Job, Next, Number};
+
+/// Texts of scripts up to this size are always sent. Longer ones are sent only if the home asks for them.
+const SHORT_BYTES: usize = 128;
+/// Larger jobs run at their gateways. The texts of their scripts don't count.
+const JOB_BYTES_MAX: usize = 128 << 10;
+
+/// The node that seems to be the home, and the shard that it leads.
+#[derive(Clone, Copy)]
+pub(super) struct Home {
+    node: NodeId,
+    shard: u16,
+}
+
+fn may_leave(request: &Execution) -> bool {
+    let texts: usize = evals(request).flat_map(|eval| &eval.body).map(Bytes::len).sum();
+    request.commands.iter().map(Command::weight).sum::<usize>() <= JOB_BYTES_MAX + texts
+        && evals(request).all(|eval| eval.refuse.is_none())
+}
+
+/// `text_bytes_max`: scripts with longer texts are sent without them.
+fn visit_of(one: &Scheduled, number: Number, text_bytes_max: usize) -> PeerRequest {
+    let request = &one.job.request;
+    let sent = |command: &Command| {
+        let mut command = command.clone();
+        let Command::Eval(eval) = &mut command else {
+            return (command, 0);
+        };
+        eval.body.take_if(|body| body.len() > text_bytes_max);
+        let database = eval.database;
+        (command, database)
+    };
+    PeerRequest::Visit(Box::new(Visit {
+        gateway: one.gateway,
+        commands: request.commands.iter().map(sent).collect(),
+        conditions: request.conditions.clone(),
+        strict: request.strict,
+        keys: one.job.keys.clone(),
+        seed: one.seed,
+        number,
+        user: evals(request).find_map(|eval| Some(eval.guard.as_ref()?.user().clone())),
+    }))
+}
+
+impl Node {
+    /// The node that is the home of this group of contended keys.
+    pub(super) fn home_node(&self, group: &[u8]) -> NodeId {
+        self.router().leader(GroupId::Shard(self.ring().shard_of(group)))
+    }
+
+    /// Where to forward a job. `None`: it runs here.
+    pub(super) fn home_of(&self, job: &Job) -> Option<Home> {
+        if job.plan.is_some() || job.is_alone || job.stays {
+            return None;
+        }
+        let group = self.contention().group_of(&job.keys)?;
+        let (node, shard) = (self.home_node(&group), self.ring().shard_of(&group));
+        let leaves =
+            node != self.id() && self.agreed_rules() >= Rules::NUMBERED_BATCHES && may_leave(&job.request);
+        leaves.then_some(Home { node, shard })
+    }
+
+    pub(super) async fn forward(
+        &self,
+        mut one: Box<Scheduled>,
+        home: Home,
+    ) -> Result<(Box<Scheduled>, Next)> {
+        let coordinator = match one.job.number {
+            Some(number) => number.coordinator,
+            None => self.coordinator_of(None, std::iter::once(home.shard)),
+        };
+        let open = self.number(one.job.request.id, coordinator);
+        let number = Number {
+            id: open.id(),
+            below: open.below(),
+            coordinator,
+            is_clients: one.job.number.is_some(),
+        };
+        crate::rpc::failpoints::forwarded();
+        let mut visited = self.ask_home(home, visit_of(&one, number, SHORT_BYTES)).await;
+        if matches!(visited, Some(Visited::NeedsScripts)) {
+            visited = self.ask_home(home, visit_of(&one, number, usize::MAX)).await;
+        }
+        let forwarded = match visited {
+            Some(Visited::Ended(forwarded, sent)) => {
+                sent::add(&sent);
+                forwarded
+            }
+            Some(Visited::NeedsScripts) => Forwarded::Returned,
+            None => Forwarded::Unknown,
+        };
+        let counts = &self.node_state().jobs.sent_home;
+        counts
+            .looked_up
+            .add(u64::from(matches!(forwarded, Forwarded::Unknown)));
+        let next = match one.job.after_forwarding(forwarded) {
+            Next::LookUp => {
+                let why = format!(
+                    "node {} was asked to execute the request, and did not report the outcome",
+                    home.node
+                );
+                let recorded = self.settle_number(&one.job, open, coordinator, why).await?;
+                recorded.map_or(Next::Again, |outcome| Next::Answer(Ok(outcome)))
+            }
+            next => next,
+        };
+        match next {
+            Next::Again => counts.returned.add(1),
+            _ => counts.committed.add(1),
+        }
+        Ok((one, next))
+    }
+
+    /// How long a gateway waits for an answer of the home: the time of an election. By then, a home that has failed has a successor.
+    fn home_timeout(&self) -> Duration {
+        Duration::from_millis(self.config().timeouts.election_max_ms)
+    }
+
+    /// `None` if there is no answer in time.
+    async fn ask_home(&self, home: Home, request: PeerRequest) -> Option<Visited> {
+        let (shard, limit) = (GroupId::Shard(home.shard), Instant::now() + self.home_timeout());
+        match self
+            .router()
+            .ask_member(home.node, shard, &request, limit)
+            .await?
+        {
+            PeerReply::Visited(visited) => Some(visited),
+            _ => None,
+        }
+    }
+
+    /// Runs a job that another gateway has forwarded.
+    pub(crate) async fn host(self, visit: Visit) -> Visited {
+        let deadline = Instant::now() + self.home_timeout();
+        let one = match self.admit(visit, deadline) {
+            Ok(one) => one,
+            Err(refused) => return refused,
+        };
+        sent::remembering(async {
+            // By then the gateway has stopped waiting.
+            let ended = timeout_at(deadline, self.host_job(one)).await;
+            let forwarded = ended.ok().and_then(Result::ok).unwrap_or(Forwarded::Unknown);
+            if matches!(forwarded, Forwarded::Ended(Outcome::Replies(_))) {
+                fail_point!("home-committed", |_| std::process::abort());
+            }
+            Visited::Ended(forwarded, sent::shared().to_vec())
+        })
+        .await
+    }
+
+    async fn host_job(&self, mut one: Box<Scheduled>) -> Result<Forwarded> {
+        fail_point!("home-visited", |_| std::process::abort());
+        let mut waits = Waits::until(one.deadline);
+        loop {
+            let next;
+            (one, next) = self.try_job(one).await?;
+            let next = self.prepare_again(&one, next, &mut waits).await;
+            if let Some(forwarded) = one.job.at_home(&next) {
+                return Ok(forwarded);
+            }
+        }
+    }
+
+    /// Makes a job of a visit, with the texts of its scripts and the rights of its user.
+    fn admit(&self, visit: Visit, deadline: Instant) -> std::result::Result<Box<Scheduled>, Visited> {
+        let complete = |(mut command, database): (Command, u16)| {
+            if let Command::Eval(eval) = &mut command {
+                eval.database = database;
+                match (&eval.function, &eval.body) {
+                    (Some(_), _) => {}
+                    (None, Some(body)) => self.scripts().learn_passing(&eval.sha, body),
+                    (None, None) => eval.body = Some(self.scripts().find(&eval.sha)?),
+                }
+            }
+            Some(command)
+        };
+        let commands: Option<_> = visit.commands.into_iter().map(complete).collect();
+        let request = Execution {
+            commands: commands.ok_or(Visited::NeedsScripts)?,
+            conditions: visit.conditions,
+            strict: visit.strict,
+            ..Execution::default()
+        };
+        let mut one = self.scheduled(Job::new(request, None, Some(visit.number)), deadline);
+        (one.job.keys, one.seed, one.gateway) = (visit.keys, visit.seed, visit.gateway);
+        if let (Some(user), Some(running)) = (visit.user, &one.running) {
+            let guard = self.guest_guard(user, Arc::clone(&running.stop));
+            let guard = guard.ok_or(Visited::Ended(Forwarded::Returned, Vec::new()))?;
+            for command in &mut one.job.request.commands {
+                if let Command::Eval(eval) = command {
+                    eval.guard = Some(guard.clone());
+                }
+            }
+        }
+        Ok(one)
+    }
+
+    /// A guard that stops a script at the first call that its user may not make. The script then runs at its gateway, which logs the
+    /// refusal with the client. `None` if the user isn't known here.
+    fn guest_guard(&self, user: Bytes, stop: Arc<AtomicBool>) -> Option<Guard> {
+        let rights = self.node_state().guards.get()?(self, &user)?;
+        Some(Guard::new(user, move |command, calls| {
+            let checked = rights.check(command);
+            stop.fetch_or(calls && checked.is_err(), Ordering::Relaxed);
+            checked
+        }))
+    }
+}

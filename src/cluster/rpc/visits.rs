@@ -1,0 +1,32 @@
+//! A job that a gateway forwards to the home of its keys, and the answer. `execute/forward.rs` has the protocol.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::sent::Sent;
+use quorate_base::NodeId;
+use quorate_machine::{Command, Condition};
+use quorate_txn::{Forwarded, Number};
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Visit {
+    pub gateway: NodeId,
+    /// Each with its database, which a script doesn't encode. Scripts may lack their text.
+    pub commands: Vec<(Command, u16)>,
+    pub conditions: Vec<Condition>,
+    pub strict: bool,
+    /// The keys to read before the run.
+    pub keys: Vec<Bytes>,
+    pub seed: u64,
+    pub number: Number,
+    /// The user whose rights its scripts have. `None`: they may call everything.
+    pub user: Option<Bytes>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Visited {
+    /// With what the home has sent to groups for the job, for the slow log.
+    Ended(Forwarded, Vec<Sent>),
+    /// Nothing was run, because the home lacks the text of a script.
+    NeedsScripts,
+}

@@ -1,0 +1,164 @@
+//! The one transaction that commits a batch ([`Commit`]).
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::{Job, Number};
+use crate::{Optimistic, Plan, Ran, Used, Work};
+use quorate_base::{GroupId, Mutant, Reply, RequestId, mutant};
+use quorate_machine::{Command, Condition, Member};
+
+/// Which replies of each shard belong to one part of a commit.
+type Share = Vec<(u16, Range<usize>)>;
+
+/// How a batch is committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    /// It has no commands. It is valid if all its conditions hold at one moment.
+    Check,
+    /// One entry in the log of its only shard.
+    Write,
+    /// Two-phase commit under a number of the gateway, by this coordinator if it has members.
+    Shared(Option<GroupId>),
+    /// Two-phase commit under the number and watermark of its only job. The replies may be those to an earlier copy.
+    Own(RequestId, u64),
+}
+
+#[derive(Debug, Default)]
+pub struct Commit {
+    pub work: BTreeMap<u16, Work>,
+    pub members: Vec<Member>,
+    /// The conditions of a batch that was computed, as they were before they were split by shard.
+    pub conditions: Vec<Condition>,
+    /// The coordinator that records the members, if there are any.
+    pub coordinator: Option<GroupId>,
+    own: Option<Number>,
+    shares: Vec<Share>,
+    /// The plan of the effects without its work, and how many commands precede those that ask for stamps.
+    effects: Option<(Plan, usize)>,
+}
+
+impl Commit {
+    /// The commit of one request.
+    #[must_use]
+    pub fn of(work: BTreeMap<u16, Work>) -> Commit {
+        Commit {
+            work,
+            ..Commit::default()
+        }
+    }
+
+    /// The commit of jobs that have plans. Each shard runs their commands in the order of the jobs.
+    #[must_use]
+    pub fn of_plans<'a>(jobs: impl Iterator<Item = &'a Job>) -> Commit {
+        let mut commit = Commit::default();
+        for job in jobs {
+            let mut work = job
+                .plan
+                .as_ref()
+                .map(|plan| plan.work.clone())
+                .unwrap_or_default();
+            if mutant::is(Mutant::WatchesLeftOut) {
+                for work in work.values_mut() {
+                    work.conditions.clear();
+                }
+            }
+            commit.add(work, job.number);
+        }
+        commit
+    }
+
+    /// The commit of computed jobs. They have read what `touched` names, and `commands` repeat their effects. `plan` splits commands and
+    /// conditions by shard; `None` is returned if it can't.
+    #[must_use]
+    pub fn of_run(
+        jobs: &[(&Job, &Ran)],
+        mut commands: Vec<Command>,
+        touched: &[Condition],
+        used: &Used,
+        plan: impl Fn(&[Command], &[Condition]) -> Option<Plan>,
+    ) -> Option<Commit> {
+        let mut commit = Commit::default();
+        // Without an effect, a record matters only if another copy of the job may come.
+        let is_recorded = |number: &Number| {
+            number.is_clients || !commands.is_empty() && !mutant::is(Mutant::ForwardedUnnumbered)
+        };
+        for (job, ran) in jobs.iter().filter(|(_, ran)| ran.failed.is_none()) {
+            let Some(number) = job.number.filter(is_recorded) else {
+                continue;
+            };
+            let (key, replies) = (job.record_key(), ran.replies.clone());
+            let record = plan(&[Command::RecordedReplies { key, replies }], &[])?;
+            commit.own = job.has_own_txn.then_some(number);
+            commit.add(record.work, (!job.has_own_txn).then_some(number));
+        }
+        let watched = jobs.iter().filter(|_| !mutant::is(Mutant::WatchesLeftOut));
+        let watched: Vec<Condition> = watched
+            .flat_map(|(job, _)| job.request.conditions.clone())
+            .collect();
+        commit.conditions = Optimistic::conditions(&watched, touched.to_vec());
+        let writes = commands.len();
+        commands.extend(used.ask(!commit.members.is_empty()));
+        let mut effects = plan(&commands, &commit.conditions)?;
+        commit.add(std::mem::take(&mut effects.work), None);
+        commit.effects = (commands.len() > writes).then_some((effects, writes));
+        Some(commit)
+    }
+
+    fn add(&mut self, work: BTreeMap<u16, Work>, number: Option<Number>) {
+        let append = |(shard, part): (u16, Work)| {
+            let all = self.work.entry(shard).or_default();
+            let first = all.commands.len();
+            all.commands.extend(part.commands);
+            all.conditions.extend(part.conditions);
+            (shard, first..all.commands.len())
+        };
+        let share: Share = work.into_iter().map(append).collect();
+        if let Some(number) = number {
+            let of_group = |(shard, range): &(u16, Range<usize>)| (GroupId::Shard(*shard), range.clone());
+            self.coordinator = Some(number.coordinator);
+            self.members.push(Member {
+                id: number.id,
+                below: number.below,
+                share: share.iter().map(of_group).collect(),
+            });
+        }
+        self.shares.push(share);
+    }
+
+    #[must_use]
+    pub fn protocol(&self) -> Protocol {
+        match self.own {
+            Some(number) => Protocol::Own(number.id, number.below),
+            None if self.work.values().all(|work| work.commands.is_empty()) => Protocol::Check,
+            None if self.work.len() == 1 && self.members.is_empty() => Protocol::Write,
+            None => Protocol::Shared(self.coordinator),
+        }
+    }
+
+    /// Takes the replies to the job with this index in [`Commit::of_plans`] from those of the shards.
+    #[must_use]
+    pub fn take_share(
+        &self,
+        index: usize,
+        replies: &mut BTreeMap<u16, Vec<Reply>>,
+    ) -> BTreeMap<u16, Vec<Reply>> {
+        let take = |(shard, range): &(u16, Range<usize>)| {
+            let own = replies.get_mut(shard).and_then(|all| all.get_mut(range.clone()));
+            let own = own
+                .into_iter()
+                .flatten()
+                .map(|reply| std::mem::replace(reply, Reply::Nil));
+            (*shard, own.collect())
+        };
+        self.shares.get(index).into_iter().flatten().map(take).collect()
+    }
+
+    /// Takes the stamps for [`Used::stamped`] from the replies of the shards. `None`: the commit has asked for none.
+    #[must_use]
+    pub fn stamps(&self, replies: &mut BTreeMap<u16, Vec<Reply>>) -> Option<Vec<Reply>> {
+        let (plan, writes) = self.effects.as_ref()?;
+        let share = self.take_share(self.shares.len() - 1, replies);
+        Some(plan.merge(&share).split_off(*writes))
+    }
+}

@@ -1,0 +1,294 @@
+//! A request in the scheduler ([`Job`]), and what becomes of it after each try.
+
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Lane, Needs, Shards};
+use crate::{Execution, Optimistic, Outcome, Plan};
+use quorate_base::limits::OPTIMISTIC_TRIES_MAX;
+use quorate_base::{Error, GroupId, Mutant, RequestId, Result, mutant};
+use quorate_machine::{Command, Condition};
+
+/// After so many tries that failed because keys had changed or were moving, a job runs alone: the cause may be the key of another.
+const SHARED_TRIES_MAX: u32 = 12;
+
+/// The number under which a job's outcome is recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Number {
+    pub id: RequestId,
+    pub below: u64,
+    pub coordinator: GroupId,
+    /// Whether the client has chosen it, and may send further copies. A gateway numbers a job that it forwards, and sends it only once.
+    pub is_clients: bool,
+}
+
+#[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub struct Job {
+    pub request: Execution,
+    /// The commands by shard, if the shards can run them. `None`: the job is *computed*, by running it on values that were read before.
+    pub plan: Option<Plan>,
+    /// The keys that the commands name, and behind them those that earlier runs have found. Replies are recorded with the first one.
+    pub keys: Vec<Bytes>,
+    pub number: Option<Number>,
+    /// Whether it shares its batch with no other job. Only then it may take long.
+    pub is_alone: bool,
+    /// Whether its transaction has the job's own number. That finds an earlier copy's outcome, but allows only one try.
+    pub has_own_txn: bool,
+    /// Whether its writes cause keyspace events.
+    pub has_events: bool,
+    /// Whether it needs all keys of all shards.
+    pub needs_all: bool,
+    /// Whether it runs on this node even if its keys have another home.
+    pub stays: bool,
+    /// Tries that failed because keys had changed or were moving.
+    pub conflicts: u32,
+    /// The last tries that failed because a shard didn't answer in time.
+    pub timeouts: u32,
+}
+
+/// What one batch has made of a job.
+#[derive(Debug, Clone)]
+pub enum Tried {
+    /// The batch is committed.
+    Ended(Outcome),
+    /// It has not run, for example because the batch had no time left or had written a key that it watches.
+    Skipped,
+    /// It can't run beside others, or without the keys that it has found.
+    Unfinished,
+    NeedsAll,
+    /// It can't run at all, for example because its script was killed.
+    Failed(Error),
+    /// Nothing was committed, because a condition of the batch didn't hold.
+    Changed,
+    /// Nothing was run, because a shard didn't answer in time.
+    Late(Error),
+    /// The batch has ended with this error.
+    Error(Error),
+}
+
+/// What the home of a job's keys has made of it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Forwarded {
+    Ended(Outcome),
+    /// The home never commits it.
+    Returned,
+    /// The home may have committed it, or may still do so.
+    Unknown,
+}
+
+/// What to do with a job.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Next {
+    Answer(Result<Outcome>),
+    /// This copy had no effect, but another one may have. Log an abort under the number, and then answer this or the recorded replies.
+    Settle(Result<Outcome>),
+    /// Log an abort under the gateway's number. Answer the recorded replies if there are any, and otherwise go on as for `Again`.
+    LookUp,
+    Again,
+    /// As `Again`, unless one of its own conditions doesn't hold any more. Then go on with [`Job::ended`] and a conflict.
+    CheckConditions,
+    /// As `Again`, when its keys have moved.
+    AwaitMove,
+    /// Commit its plan as a transaction of its own.
+    Leave,
+}
+
+fn hash_of(what: &(impl Hash + ?Sized)) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    what.hash(&mut hasher);
+    hasher.finish()
+}
+
+impl Job {
+    #[must_use]
+    pub fn new(request: Execution, plan: Option<Plan>, number: Option<Number>) -> Job {
+        let keys = Optimistic::keys(&request.commands);
+        Job {
+            // Commands on all keys name none.
+            is_alone: keys.is_none(),
+            keys: keys.unwrap_or_default(),
+            request,
+            plan,
+            number,
+            has_own_txn: false,
+            has_events: false,
+            needs_all: false,
+            stays: false,
+            conflicts: 0,
+            timeouts: 0,
+        }
+    }
+
+    /// The key that the replies of a computed job are recorded with. It doesn't depend on what a run finds, so a retry has the same.
+    #[must_use]
+    pub fn record_key(&self) -> Bytes {
+        let named = Optimistic::keys(&self.request.commands).unwrap_or_default();
+        named.into_iter().next().unwrap_or_default()
+    }
+
+    /// `finds_keys`: its scripts are expected to use keys that they don't name. Such jobs of one lane don't run in different batches at once.
+    #[must_use]
+    pub fn needs(&self, finds_keys: bool, shard_of: impl Fn(&[u8]) -> u16) -> Needs {
+        let watched = self.request.conditions.iter().filter_map(Condition::key);
+        let named = || self.keys.iter().chain(watched.clone());
+        let shards: BTreeSet<u16> = named().map(|key| shard_of(key)).collect();
+        let is_late = self.timeouts > 0;
+        let shards = match shards.first() {
+            _ if is_late => Shards::Late(shards),
+            Some(&only) if shards.len() == 1 => Shards::One(only),
+            _ => Shards::Several,
+        };
+        let unknown = finds_keys.then(|| hash_of(&shards));
+        // A job that waits for a shard holds no keys, or it would hold up those that need only the others.
+        let keys = named().map(hash_of).chain(unknown).filter(|_| !is_late);
+        // Conditions are checked before all commands of a commit, so they would miss the writes of earlier jobs. And messages of plans
+        // are published shard by shard, not in the order of the jobs.
+        let publishes = |command: &Command| self.has_events || matches!(command, Command::Publish { .. });
+        let is_ordered = self.plan.is_some() && self.request.commands.iter().any(publishes);
+        let own = self
+            .keys
+            .iter()
+            .filter(|_| is_ordered && !mutant::is(Mutant::MergedMessagesUnordered));
+        Needs {
+            keys: keys.collect(),
+            is_alone: self.is_alone || is_late && !self.request.conditions.is_empty(),
+            own: own.chain(watched.clone()).map(hash_of).collect(),
+            lane: Lane {
+                is_computed: self.plan.is_none(),
+                coordinator: self.number.map(|number| number.coordinator),
+                shards,
+            },
+        }
+    }
+
+    fn has_clients_number(&self) -> bool {
+        self.number.is_some_and(|number| number.is_clients)
+    }
+
+    /// What to do with a job that has this result.
+    #[must_use]
+    pub fn ended(&self, result: Result<Outcome>) -> Next {
+        let had_no_effect = !matches!(result, Ok(Outcome::Replies(_)));
+        if had_no_effect && self.has_clients_number() && !mutant::is(Mutant::FailureUnsettled) {
+            return Next::Settle(result);
+        }
+        Next::Answer(result)
+    }
+
+    /// Decides how the job goes on after a batch. `is_overdue`: its deadline has passed.
+    pub fn after(&mut self, tried: Tried, is_overdue: bool) -> Next {
+        if !matches!(tried, Tried::Late(_) | Tried::Error(_)) {
+            self.timeouts = 0;
+        }
+        match tried {
+            Tried::Ended(outcome) => self.ended(Ok(outcome)),
+            Tried::Error(error) if !error.is_definite() => self.after_unknown(error),
+            _ if self.plan.is_some() => Next::Leave,
+            Tried::Failed(error) => self.ended(Err(error)),
+            Tried::Skipped => Next::Again,
+            Tried::Unfinished if self.is_alone && is_overdue => self.give_up(),
+            Tried::Unfinished | Tried::NeedsAll => {
+                self.needs_all |= matches!(tried, Tried::NeedsAll);
+                self.is_alone = true;
+                Next::Again
+            }
+            Tried::Changed => self.after_conflict(is_overdue),
+            Tried::Late(error) if is_overdue => Next::Answer(Err(error)),
+            Tried::Late(_) => {
+                self.timeouts += 1;
+                Next::Again
+            }
+            Tried::Error(error) => self.after_refusal(error, is_overdue),
+        }
+    }
+
+    fn after_unknown(&self, error: Error) -> Next {
+        if mutant::is(Mutant::UnknownJobsRunAgain) && self.plan.is_none() {
+            return Next::Again;
+        }
+        Next::Answer(Err(match (error, self.number) {
+            (Error::Unknown { why, .. }, Some(Number { id, .. })) => Error::Unknown { id, why },
+            (error, _) => error,
+        }))
+    }
+
+    fn after_conflict(&mut self, is_overdue: bool) -> Next {
+        if self.has_own_txn {
+            // If a strict job has failed, its conditions were only checked, and nothing is logged under its number yet.
+            return self.ended(Err(Error::Aborted("its keys changed while it ran".into())));
+        }
+        if self.is_alone && (is_overdue || self.conflicts >= OPTIMISTIC_TRIES_MAX) {
+            return self.give_up();
+        }
+        self.count_conflict(is_overdue);
+        if self.request.conditions.is_empty() {
+            return Next::Again;
+        }
+        Next::CheckConditions
+    }
+
+    fn count_conflict(&mut self, is_overdue: bool) {
+        self.conflicts += 1;
+        self.is_alone |= is_overdue || self.conflicts >= SHARED_TRIES_MAX;
+    }
+
+    fn give_up(&self) -> Next {
+        self.ended(Err(Error::Aborted("its keys kept changing while it ran".into())))
+    }
+
+    /// The job runs alone next, so that an error concerns only the job that causes it.
+    fn after_refusal(&mut self, error: Error, is_overdue: bool) -> Next {
+        if error.is_moved() {
+            self.count_conflict(false);
+            return Next::AwaitMove;
+        }
+        if self.has_clients_number() && !self.has_own_txn {
+            // The batch may have been refused because an earlier copy has an outcome.
+            (self.has_own_txn, self.is_alone) = (true, true);
+            return Next::Again;
+        }
+        match error {
+            // The shards are slow, or another job's number was known. Alone, the jobs would make the cluster slower still.
+            Error::Aborted(_) if !self.is_alone && !is_overdue && self.number.is_none() => {
+                self.count_conflict(false);
+            }
+            _ if !self.is_alone => self.is_alone = true,
+            Error::Invalid(_) => return self.ended(Err(error)),
+            error => return Next::Answer(Err(error)),
+        }
+        Next::Again
+    }
+
+    /// Decides how the job goes on after it was sent to the home of its keys. It had a number there in any case.
+    pub fn after_forwarding(&mut self, forwarded: Forwarded) -> Next {
+        self.stays = true;
+        match forwarded {
+            Forwarded::Ended(outcome) => self.ended(Ok(outcome)),
+            // If the job went on here, it might end with an error that says that it had no effect, and the home might still commit it.
+            Forwarded::Unknown if self.has_clients_number() => self.ended(Err(Error::Aborted(
+                "the request was aborted under this number before its home answered: send it with a new one"
+                    .into(),
+            ))),
+            Forwarded::Unknown if !mutant::is(Mutant::SilentHomeTakenForAbort) => Next::LookUp,
+            Forwarded::Returned | Forwarded::Unknown => Next::Again,
+        }
+    }
+
+    /// At the home of a forwarded job: what to tell its gateway. `None`: the home goes on with `next`. Jobs that have to run alone are
+    /// returned, and their gateways settle their numbers.
+    #[must_use]
+    pub fn at_home(&self, next: &Next) -> Option<Forwarded> {
+        match next {
+            Next::Answer(Ok(outcome)) | Next::Settle(Ok(outcome)) => Some(Forwarded::Ended(outcome.clone())),
+            Next::Answer(Err(error)) if !error.is_definite() => Some(Forwarded::Unknown),
+            Next::Again | Next::CheckConditions | Next::AwaitMove if !self.is_alone && self.timeouts == 0 => {
+                None
+            }
+            _ => Some(Forwarded::Returned),
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Decides which jobs of a node run together and when ([`Scheduler`]), what their commit consists of ([`Commit`]), and what becomes of each
+//! job afterwards ([`Job::after`]). `cluster/execute/` does the I/O.
+//!
+//! ```text
+//!  Job ─▶ one queue ─keys are free, and the lane has room─▶ batch ─▶ Commit ─▶ Tried ─▶ Next ─┬─ answer
+//!   ▲                                                                                         └─ again, perhaps alone
+//!   └─────────────────────────────────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! Batches that run at the same time have no key in common, so those of one node don't make each other fail. A job that has to wait is not
+//! overtaken on its keys, except by jobs that join a batch which has these keys already. That only affects speed and fairness: the
+//! conditions of a commit decide whether it is valid.
+
+mod commit;
+mod job;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_base::{GroupId, Mutant, mutant};
+
+pub use self::commit::{Commit, Protocol};
+pub use self::job::{Forwarded, Job, Next, Number, Tried};
+
+/// Most jobs in one batch.
+const JOBS_MAX: usize = 256;
+/// After a watched key has changed, so many jobs with conditions have to succeed before such jobs share commits again.
+const WATCHES_TO_TRUST: u32 = 64;
+
+/// Jobs that usually need the same groups, so that a group which doesn't answer holds up only those that need it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Lane {
+    is_computed: bool,
+    /// The coordinator that records the jobs' numbers.
+    coordinator: Option<GroupId>,
+    shards: Shards,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Shards {
+    One(u16),
+    Several,
+    /// Exactly these, of which one may be down.
+    Late(BTreeSet<u16>),
+}
+
+impl Lane {
+    /// Most batches that run at the same time. With fewer, batches are larger, and a job waits longer for the next one.
+    fn width(&self) -> usize {
+        match (&self.shards, self.is_computed) {
+            (Shards::Late(_), _) => 1,
+            // Such batches can share a log entry.
+            (Shards::One(_), true) => 8,
+            _ => 2,
+        }
+    }
+}
+
+/// What the scheduler knows of a job ([`Job::needs`]). Keys are hashes: a collision only makes a job wait.
+#[derive(Debug)]
+pub struct Needs {
+    lane: Lane,
+    keys: Vec<u64>,
+    /// Those of the keys that no earlier job of its batch may have.
+    own: Vec<u64>,
+    is_alone: bool,
+}
+
+/// Names a batch until [`Scheduler::release`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BatchId(u64);
+
+/// What a batch has taken.
+#[derive(Debug)]
+struct Taken {
+    /// `None` for a job that runs alone, which takes no room in its lane.
+    lane: Option<Lane>,
+    keys: Vec<u64>,
+}
+
+/// A batch that still takes jobs.
+struct Forming<T> {
+    id: BatchId,
+    taken: Taken,
+    coordinator: Option<GroupId>,
+    jobs: Vec<T>,
+}
+
+impl<T> Forming<T> {
+    fn admits(&self, needs: &Needs) -> bool {
+        let coordinators = self.coordinator.zip(needs.lane.coordinator);
+        let is_alike = |lane: &Lane| lane.is_computed == needs.lane.is_computed;
+        !needs.is_alone
+            && self.taken.lane.as_ref().is_some_and(is_alike)
+            && self.jobs.len() < JOBS_MAX
+            && (coordinators.is_none_or(|(ours, its)| ours == its) || mutant::is(Mutant::CoordinatorsMixed))
+    }
+}
+
+/// The jobs of a node that wait, each with a `T`, and the keys of the batches that run.
+#[derive(Debug)]
+pub struct Scheduler<T> {
+    /// By the order of the jobs.
+    waiting: BTreeMap<u64, (Needs, T)>,
+    running: BTreeMap<BatchId, Taken>,
+    owners: BTreeMap<u64, BatchId>,
+    /// The number of batches in each lane that has any.
+    lanes: BTreeMap<Lane, usize>,
+    batches: u64,
+    /// Whether a job may have become ready since the last [`Scheduler::start`].
+    has_news: bool,
+    /// See [`WATCHES_TO_TRUST`].
+    doubt: u32,
+}
+
+impl<T> Default for Scheduler<T> {
+    fn default() -> Self {
+        Scheduler {
+            waiting: BTreeMap::new(),
+            running: BTreeMap::new(),
+            owners: BTreeMap::new(),
+            lanes: BTreeMap::new(),
+            batches: 0,
+            has_news: false,
+            doubt: 0,
+        }
+    }
+}
+
+impl<T> Scheduler<T> {
+    /// Adds a job. Its `order` is unique, and stays the same if it comes again, so that it keeps its place in the queue. Returns whether to
+    /// call [`Scheduler::start`].
+    pub fn enter(&mut self, order: u64, needs: Needs, job: T) -> bool {
+        let is_free = !needs.keys.iter().any(|&key| self.owner(key).is_some());
+        let may_start = is_free && self.has_room(&needs);
+        self.has_news |= may_start;
+        self.waiting.insert(order, (needs, job));
+        may_start
+    }
+
+    /// Frees the keys of a batch and its room in its lane, because it has ended or takes too long. Returns whether to call
+    /// [`Scheduler::start`].
+    pub fn release(&mut self, batch: BatchId) -> bool {
+        let Some(taken) = self.running.remove(&batch) else {
+            return false;
+        };
+        for key in taken.keys.iter().filter(|_| !mutant::is(Mutant::BatchKeepsKeys)) {
+            self.owners.remove(key);
+        }
+        if let Some(lane) = taken.lane
+            && let Some(count) = self.lanes.get_mut(&lane)
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.lanes.remove(&lane);
+            }
+        }
+        self.has_news = !self.waiting.is_empty();
+        self.has_news
+    }
+
+    /// Forms batches of all jobs that can start now. The jobs of each are in their order.
+    pub fn start(&mut self) -> Vec<(BatchId, Vec<T>)> {
+        if !std::mem::take(&mut self.has_news) {
+            return Vec::new();
+        }
+        let (mut forming, mut wanted) = (Vec::new(), BTreeSet::new());
+        for (order, (needs, job)) in std::mem::take(&mut self.waiting) {
+            let Some(at) = self.place(&needs, &mut forming, &wanted) else {
+                wanted.extend(needs.keys.iter().filter(|&&key| self.owner(key).is_none()));
+                self.waiting.insert(order, (needs, job));
+                continue;
+            };
+            let batch = &mut forming[at];
+            let is_new = |key: &u64| self.owners.insert(*key, batch.id).is_none();
+            let keys: Vec<u64> = needs.keys.into_iter().filter(is_new).collect();
+            batch.taken.keys.extend(keys);
+            batch.coordinator = batch.coordinator.or(needs.lane.coordinator);
+            batch.jobs.push(job);
+        }
+        let begin = |batch: Forming<T>| {
+            self.running.insert(batch.id, batch.taken);
+            (batch.id, batch.jobs)
+        };
+        forming.into_iter().map(begin).collect()
+    }
+
+    /// The index of the batch that a job joins, which may be a new one. `None`: it has to wait. `wanted` are the free keys that earlier
+    /// jobs wait for.
+    fn place(
+        &mut self,
+        needs: &Needs,
+        forming: &mut Vec<Forming<T>>,
+        wanted: &BTreeSet<u64>,
+    ) -> Option<usize> {
+        let mut owner = None;
+        for &key in &needs.keys {
+            match self.owner(key) {
+                Some(batch) if *owner.get_or_insert(batch) != batch => return None,
+                None if wanted.contains(&key) && !mutant::is(Mutant::WaitingJobsOvertaken) => return None,
+                _ => {}
+            }
+        }
+        if let Some(owner) = owner {
+            let is_taken = |&key: &u64| self.owner(key).is_some() && !mutant::is(Mutant::WatchersJoinWriters);
+            let at = forming.iter().position(|batch| batch.id == owner)?;
+            return (forming[at].admits(needs) && !needs.own.iter().any(is_taken)).then_some(at);
+        }
+        let suits =
+            |batch: &Forming<T>| batch.taken.lane.as_ref() == Some(&needs.lane) && batch.admits(needs);
+        forming.iter().position(suits).or_else(|| {
+            let batch = self.has_room(needs).then(|| self.open(needs))?;
+            forming.push(batch);
+            Some(forming.len() - 1)
+        })
+    }
+
+    fn open(&mut self, needs: &Needs) -> Forming<T> {
+        let lane = (!needs.is_alone).then(|| needs.lane.clone());
+        if let Some(lane) = &lane {
+            *self.lanes.entry(lane.clone()).or_default() += 1;
+        }
+        self.batches += 1;
+        Forming {
+            id: BatchId(self.batches),
+            taken: Taken {
+                lane,
+                keys: Vec::new(),
+            },
+            coordinator: None,
+            jobs: Vec::new(),
+        }
+    }
+
+    fn owner(&self, key: u64) -> Option<BatchId> {
+        let owner = self.owners.get(&key).copied();
+        owner.filter(|batch| !(mutant::is(Mutant::BatchesShareKeys) && self.running.contains_key(batch)))
+    }
+
+    fn has_room(&self, needs: &Needs) -> bool {
+        needs.is_alone || self.lanes.get(&needs.lane).copied().unwrap_or(0) < needs.lane.width()
+    }
+
+    /// Notes whether the conditions of a job have held.
+    pub fn note_watches(&mut self, have_held: bool) {
+        self.doubt = if have_held {
+            self.doubt.saturating_sub(1)
+        } else {
+            WATCHES_TO_TRUST
+        };
+    }
+
+    /// Whether jobs with conditions should share commits. A condition that doesn't hold costs all jobs of its batch another round.
+    #[must_use]
+    pub fn trusts_watches(&self) -> bool {
+        self.doubt == 0
+    }
+}

@@ -1,0 +1,166 @@
+//! How a gateway commits work, and settles numbers, like `src/cluster/execute/transact.rs` and `unanswered.rs`.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use quorate::base::{Error, GroupId, Reply, RequestId, Result};
+use quorate::machine::{
+    Body, Condition, Decide, Decision, Member, Mode, Read, Request, Response, Seen, scope_of,
+};
+use quorate::txn::{Answer, Number, Part, Txn, Work};
+
+use super::gateway::Gateway;
+use super::ops::plan;
+use super::{ANSWER_MS, COORDINATORS, World};
+
+/// The replies of each shard.
+pub type Replies = BTreeMap<u16, Vec<Reply>>;
+/// The end of a commit. `Ok(None)`: a condition didn't hold.
+pub type Committed = Result<Option<Replies>>;
+
+pub fn with_watermark(body: Body, below: u64) -> Request {
+    Request {
+        below,
+        ..Request::anonymous(body)
+    }
+}
+
+/// The request that logs an abort under a number, unless it has an outcome.
+pub fn abort(txn: RequestId, below: u64) -> Request {
+    let decide = Decide {
+        txn,
+        deadline: 0,
+        decision: Decision::Abort,
+        refused: None,
+        acknowledged: false,
+    };
+    with_watermark(Body::Decide(Box::new(decide)), below)
+}
+
+pub fn by_shard(participants: Vec<(GroupId, Vec<Reply>)>) -> Replies {
+    let of_shard = |(GroupId::Shard(n) | GroupId::Coordinator(n), replies)| (n, replies);
+    participants.into_iter().map(of_shard).collect()
+}
+
+pub fn unavailable() -> Error {
+    Error::Unavailable("a group has no leader".into())
+}
+
+fn unknown(id: RequestId) -> Error {
+    Error::Unknown {
+        id,
+        why: "no answer".into(),
+    }
+}
+
+impl World {
+    pub fn some_coordinator(&self) -> GroupId {
+        GroupId::Coordinator(self.below(COORDINATORS.into()) as u16)
+    }
+
+    /// Whether the conditions hold. They have all held before, so then they have held at one moment.
+    pub async fn check(self: &Rc<Self>, conditions: &[Condition]) -> Committed {
+        for (shard, Work { commands, conditions }) in plan(&[], conditions).unwrap_or_default().work {
+            let read = Read::Run {
+                commands,
+                conditions,
+                seed: 0,
+                versions: false,
+                misses: false,
+            };
+            if self.read(shard, &read).await.ok_or_else(unavailable)? == Seen::Conflict {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Replies::new()))
+    }
+
+    /// Commits the work of a single shard as one log entry.
+    pub async fn write(self: &Rc<Self>, gateway: &Gateway, work: &BTreeMap<u16, Work>) -> Committed {
+        let (&shard, work) = work.first_key_value().expect("one shard has work");
+        let (Work { commands, conditions }, group) = (work.clone(), GroupId::Shard(shard));
+        let (Number { id, below, .. }, deadline) = (gateway.number(group), self.now() + self.profile.timeout);
+        let body = Body::Run {
+            commands,
+            conditions,
+            mode: Mode::Together,
+        };
+        let request = Request {
+            id: Some(id),
+            below,
+            deadline,
+            body,
+        };
+        let response = self
+            .ask(group, request, deadline, |_| true)
+            .await
+            .ok_or_else(|| unknown(id))?;
+        gateway.finish(id);
+        match response {
+            Response::Replies(replies) => Ok(Some([(shard, replies)].into())),
+            Response::Conflict => Ok(None),
+            other => Err(Error::Retry(format!("{other:?}"))),
+        }
+    }
+
+    /// Two-phase commit under a number of the gateway, or of a client.
+    pub async fn transact(
+        self: &Rc<Self>,
+        gateway: &Gateway,
+        number: Number,
+        work: &BTreeMap<u16, Work>,
+        members: &[Member],
+    ) -> Committed {
+        let part = |(&shard, work): (&u16, &Work)| Part {
+            shard: GroupId::Shard(shard),
+            scope: scope_of(&work.commands, &work.conditions),
+            conditions: work.conditions.clone(),
+            commands: work.commands.clone(),
+        };
+        let txn = Txn {
+            id: number.id,
+            below: number.below,
+            started: self.now(),
+            deadline: self.now() + self.profile.timeout,
+            parts: work.iter().map(part).collect(),
+            strict: false,
+            members: members.to_vec(),
+        };
+        if self.leader(number.coordinator).is_none() && self.chance(300) {
+            gateway.finish(number.id);
+            return Err(unavailable());
+        }
+        let (slot, mut answer, mut asks) = (self.tasks.slot(), None, 0);
+        while answer.is_none() && self.now() < txn.deadline {
+            let (txn, copy) = (txn.clone(), slot.clone());
+            self.send(move |world| world.begin(number.coordinator, txn, copy));
+            answer = self.tasks.wait(&slot, 2 * ANSWER_MS).await;
+            asks += 1;
+        }
+        // A refusal is final only if no other copy of the transaction can be under way.
+        let is_final = answer.is_some() && asks == 1 && !number.is_clients;
+        let replies = match &answer {
+            Some(Answer::Committed(participants)) => Some(by_shard(participants.clone())),
+            _ if is_final => None,
+            _ => self.settle(number).await?,
+        };
+        gateway.finish(number.id);
+        if replies.is_none() && answer != Some(Answer::Conflict) {
+            return Err(Error::Aborted("the transaction was aborted".into()));
+        }
+        Ok(replies)
+    }
+
+    /// Logs an abort under a number. Returns the recorded replies if it is committed instead.
+    pub async fn settle(self: &Rc<Self>, number: Number) -> Result<Option<Replies>> {
+        let (request, until) = (abort(number.id, number.below), self.now() + self.profile.timeout);
+        let is_decision = |response: &Response| matches!(response, Response::Decision(_));
+        match self.ask(number.coordinator, request, until, is_decision).await {
+            Some(Response::Decision(Decision::Commit { participants, .. })) => {
+                Ok(Some(by_shard(participants)))
+            }
+            Some(_) => Ok(None),
+            None => Err(unknown(number.id)),
+        }
+    }
+}

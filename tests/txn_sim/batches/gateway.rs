@@ -1,0 +1,350 @@
+//! A gateway: takes each job through its scheduler, or forwards it, until it has an answer. Also checks the batches that are formed.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use quorate::base::{Error, GroupId, Millis, RequestId, Result};
+use quorate::machine::{Condition, Held, Rules};
+use quorate::txn::{
+    BatchId, Execution, Forwarded, Job, Next, Number, Optimistic, Outcome, Route, Scheduler, Situation,
+    Tried, classify,
+};
+
+use super::super::checks::check;
+use super::commits::Replies;
+use super::groups::place_of;
+use super::ops::{Op, number_of, shard_of};
+use super::tasks::{Process, Slot};
+use super::{ANSWER_MS, HEALING_MS, World};
+
+/// A set of keys, with one bit for each.
+type KeySet = u16;
+
+/// A job, with what a gateway keeps beside it.
+#[derive(Clone)]
+pub struct Ticket {
+    pub job: Job,
+    pub ops: Rc<[Op]>,
+    pub mark: u8,
+    order: u64,
+    deadline: Millis,
+}
+
+/// A job in the queue, and where it goes after its batch.
+type Queued = (Ticket, Slot<(Ticket, Tried)>);
+
+#[derive(Default)]
+pub struct Gateway {
+    pub name: u64,
+    pub process: Process,
+    /// Values that were read or written before, with their versions. They may be stale.
+    pub recent: RefCell<BTreeMap<usize, (Held, Condition)>>,
+    scheduler: RefCell<Scheduler<Queued>>,
+    /// For the checks: the keys of the jobs that wait, by their order, and those of the batches that are not released.
+    waiting: RefCell<BTreeMap<u64, KeySet>>,
+    running: RefCell<BTreeMap<BatchId, KeySet>>,
+    /// The number of jobs without an answer.
+    jobs: Cell<u64>,
+    numbers: Cell<u64>,
+    unfinished: RefCell<BTreeSet<RequestId>>,
+}
+
+impl Gateway {
+    pub fn new(name: u64) -> Rc<Gateway> {
+        Rc::new(Gateway {
+            name,
+            ..Gateway::default()
+        })
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.jobs.get() == 0
+    }
+
+    /// A new number for a request to this group. Its session tells the group. It holds the watermark back until [`Gateway::finish`].
+    pub fn number(&self, coordinator: GroupId) -> Number {
+        let seq = self.numbers.replace(self.numbers.get() + 1);
+        let id = RequestId {
+            session: u128::from(self.name) << 8 | place_of(coordinator) as u128,
+            seq,
+        };
+        let mut unfinished = self.unfinished.borrow_mut();
+        unfinished.insert(id);
+        let below = unfinished
+            .range(RequestId { seq: 0, ..id }..)
+            .next()
+            .map_or(seq, |first| first.seq);
+        Number {
+            id,
+            below,
+            coordinator,
+            is_clients: false,
+        }
+    }
+
+    pub fn finish(&self, id: RequestId) {
+        self.unfinished.borrow_mut().remove(&id);
+    }
+
+    /// Checks a batch that starts. `jobs` has the order and the keys of each.
+    fn check_start(&self, batch: BatchId, jobs: &[(u64, KeySet)]) {
+        let keys = |wanted: &dyn Fn(u64) -> bool| {
+            jobs.iter()
+                .filter(|(order, _)| wanted(*order))
+                .fold(0, |all, (_, keys)| all | keys)
+        };
+        let (all, mut running) = (keys(&|_| true), self.running.borrow_mut());
+        check(
+            running.values().all(|other| other & all == 0),
+            "separate batches",
+            || format!("{batch:?} starts on the keys {all:b} beside {running:?}"),
+        );
+        running.insert(batch, all);
+        check(jobs.is_sorted(), "queue", || {
+            format!("{batch:?} has its jobs in the order {jobs:?}")
+        });
+        for (&order, wanted) in self.waiting.borrow().iter() {
+            let taken = wanted & all & !keys(&|other| other < order);
+            check(taken == 0, "queue", || {
+                format!("{batch:?} overtakes job {order} on the keys {taken:b}")
+            });
+        }
+    }
+}
+
+/// What a gateway knows when it classifies a request.
+struct Known<'a>(&'a World, &'a Gateway);
+
+impl Situation for Known<'_> {
+    fn rules(&self) -> Rules {
+        Rules::NEWEST
+    }
+
+    fn is_led(&self, key: &[u8]) -> bool {
+        self.0.is_led(GroupId::Shard(shard_of(key)))
+    }
+
+    fn is_contended(&self, _: &Execution) -> bool {
+        self.0.chance(self.0.profile.scripted / 3)
+    }
+
+    fn is_tracked(&self) -> bool {
+        self.0.chance(30)
+    }
+
+    /// The scheduler would lose its trust for the rest of so short a run, so it is mostly not asked.
+    fn trusts_watches(&self) -> bool {
+        self.0.chance(850) || self.1.scheduler.borrow().trusts_watches()
+    }
+}
+
+/// The outcome of a job, from the replies that are recorded under its number.
+pub fn recorded(job: &Job, mut replies: Replies) -> Outcome {
+    Outcome::Replies(match &job.plan {
+        Some(plan) => plan.merge(&replies),
+        None => Optimistic::replies(replies.remove(&shard_of(&job.record_key())).unwrap_or_default()),
+    })
+}
+
+impl World {
+    pub fn some_gateway(&self) -> Rc<Gateway> {
+        self.gateways.borrow()[self.below(self.profile.gateways) as usize].clone()
+    }
+
+    /// Executes a client's request.
+    pub async fn serve(
+        self: &Rc<Self>,
+        gateway: &Rc<Gateway>,
+        job: Job,
+        ops: Rc<[Op]>,
+        mark: u8,
+    ) -> Result<Outcome> {
+        let (order, deadline) = (self.unique(), self.now() + 3 * self.profile.timeout);
+        let mut ticket = Ticket {
+            job,
+            ops,
+            mark,
+            order,
+            deadline,
+        };
+        gateway.jobs.set(gateway.jobs.get() + 1);
+        let mut next = match classify(
+            &ticket.job.request,
+            ticket.job.plan.as_ref(),
+            &Known(self, gateway),
+        ) {
+            Route::Merge => Next::Again,
+            Route::Write | Route::Commit => Next::Leave,
+            Route::Compute { is_alone } => {
+                (ticket.job.plan, ticket.job.is_alone) = (None, is_alone);
+                Next::Again
+            }
+            other => unreachable!("a job that writes has the route {other:?}"),
+        };
+        loop {
+            let Job {
+                plan,
+                is_alone,
+                stays,
+                ..
+            } = &ticket.job;
+            let may_leave = next == Next::Again && plan.is_none() && !is_alone && !stays;
+            next = match next {
+                Next::Answer(result) => {
+                    gateway.jobs.set(gateway.jobs.get() - 1);
+                    return result;
+                }
+                _ if may_leave && self.chance(self.profile.forwarded) => {
+                    self.forward(gateway, &mut ticket).await
+                }
+                next => self.go_on(gateway, &mut ticket, next).await,
+            };
+        }
+    }
+
+    async fn go_on(self: &Rc<Self>, gateway: &Rc<Gateway>, ticket: &mut Ticket, next: Next) -> Next {
+        self.note(|| format!("gateway {}, job {}: {next:?}", gateway.name, ticket.mark));
+        let job = &ticket.job;
+        match next {
+            Next::AwaitMove if self.now() > ticket.deadline => Next::Answer(Err(Error::moved())),
+            Next::Again | Next::AwaitMove => {
+                let tried;
+                (*ticket, tried) = self.schedule(gateway, ticket.clone()).await;
+                self.note(|| format!("gateway {}, job {}: {tried:?}", gateway.name, ticket.mark));
+                ticket.job.after(tried, self.now() > ticket.deadline)
+            }
+            Next::CheckConditions => match self.check(&job.request.conditions).await {
+                Ok(held) => {
+                    gateway.scheduler.borrow_mut().note_watches(held.is_some());
+                    held.map_or_else(|| job.ended(Ok(Outcome::Conflict)), |_| Next::Again)
+                }
+                Err(error) => Next::Answer(Err(error)),
+            },
+            Next::Leave => Next::Answer(self.commit_plan(gateway, job).await),
+            Next::Settle(result) => {
+                self.count("numbers settled");
+                Next::Answer(match self.settle(job.number.expect("a client's number")).await {
+                    Ok(None) => result,
+                    Ok(Some(replies)) => Ok(recorded(job, replies)),
+                    Err(error) => Err(error),
+                })
+            }
+            Next::Answer(_) | Next::LookUp => unreachable!("the caller deals with {next:?}"),
+        }
+    }
+
+    /// Sends a job to another gateway as its home.
+    async fn forward(self: &Rc<Self>, gateway: &Gateway, ticket: &mut Ticket) -> Next {
+        self.count("jobs forwarded");
+        let number = ticket
+            .job
+            .number
+            .unwrap_or_else(|| gateway.number(self.some_coordinator()));
+        let (home, slot, mut copy) = (self.some_gateway(), self.tasks.slot(), ticket.clone());
+        self.note(|| {
+            format!(
+                "gateway {} sends job {} to {} as {number:?}",
+                gateway.name, ticket.mark, home.name
+            )
+        });
+        copy.job.number = Some(number);
+        let answer = slot.clone();
+        self.send(move |world| {
+            copy.order = world.unique();
+            world.spawn(&home.process.clone(), async move |world| {
+                home.jobs.set(home.jobs.get() + 1);
+                let mut next = Next::Again;
+                while copy.job.at_home(&next).is_none() {
+                    next = world.go_on(&home, &mut copy, next).await;
+                }
+                world.reply(answer, copy.job.at_home(&next));
+                home.jobs.set(home.jobs.get() - 1);
+            });
+        });
+        let forwarded = self.tasks.wait(&slot, self.profile.timeout).await.flatten();
+        let mut next = ticket
+            .job
+            .after_forwarding(forwarded.unwrap_or(Forwarded::Unknown));
+        if next == Next::LookUp {
+            self.count("forwarded jobs looked up");
+            next = match self.settle(number).await {
+                Ok(None) => Next::Again,
+                Ok(Some(replies)) => Next::Answer(Ok(recorded(&ticket.job, replies))),
+                Err(error) => return Next::Answer(Err(error)),
+            };
+        }
+        gateway.finish(number.id);
+        next
+    }
+
+    /// Puts a job into the queue, and waits until a batch has tried it.
+    async fn schedule(self: &Rc<Self>, gateway: &Rc<Gateway>, ticket: Ticket) -> (Ticket, Tried) {
+        let (job, slot) = (&ticket.job, self.tasks.slot());
+        let named = job
+            .keys
+            .iter()
+            .chain(job.request.conditions.iter().filter_map(Condition::key));
+        // A job that waits for a shard holds no keys.
+        let keys = named
+            .filter(|_| job.timeouts == 0)
+            .fold(0, |all, key| all | 1 << number_of(key));
+        gateway.waiting.borrow_mut().insert(ticket.order, keys);
+        let finds_keys = ticket.ops.iter().any(|op| matches!(op, Op::Find(_))) && self.chance(300);
+        let needs = job.needs(finds_keys, shard_of);
+        if gateway
+            .scheduler
+            .borrow_mut()
+            .enter(ticket.order, needs, (ticket, slot.clone()))
+        {
+            self.start_soon(gateway);
+        }
+        self.tasks
+            .wait(&slot, 3 * HEALING_MS)
+            .await
+            .expect("a run ends before")
+    }
+
+    fn start_soon(self: &Rc<Self>, gateway: &Rc<Gateway>) {
+        let (process, gateway) = (&gateway.process, gateway.clone());
+        self.spawn(process, async move |world| {
+            world.tasks.sleep(world.below(world.profile.linger)).await;
+            let batches = gateway.scheduler.borrow_mut().start();
+            let leave = |(ticket, _): &(Ticket, _)| gateway.waiting.borrow_mut().remove_entry(&ticket.order);
+            let keys: Vec<Vec<_>> = batches
+                .iter()
+                .map(|(_, jobs)| jobs.iter().filter_map(leave).collect())
+                .collect();
+            for ((batch, jobs), keys) in batches.into_iter().zip(keys) {
+                gateway.check_start(batch, &keys);
+                world.run_batch(&gateway, batch, jobs);
+            }
+        });
+    }
+
+    /// Runs a batch, and releases it when it has ended or is slow.
+    fn run_batch(self: &Rc<Self>, gateway: &Rc<Gateway>, batch: BatchId, jobs: Vec<Queued>) {
+        let (process, gateway) = (&gateway.process, gateway.clone());
+        self.spawn(process, async move |world| {
+            let (ended, own) = (world.tasks.slot(), gateway.clone());
+            let end = ended.clone();
+            world.spawn(&gateway.process, async move |world| {
+                let (mut all, slots): (Vec<_>, Vec<_>) = jobs.into_iter().unzip();
+                let marks = || all.iter().map(|ticket| ticket.mark).collect::<Vec<_>>();
+                world.note(|| format!("gateway {} starts the jobs {:?}", own.name, marks()));
+                let tried = world.attempt(&own, &mut all).await;
+                for (slot, result) in slots.iter().zip(all.into_iter().zip(tried)) {
+                    world.tasks.fill(slot, result);
+                }
+                world.tasks.fill(&end, ());
+            });
+            if world.tasks.wait(&ended, 2 * ANSWER_MS).await.is_none() {
+                world.count("slow batches released");
+            }
+            gateway.running.borrow_mut().remove(&batch);
+            if gateway.scheduler.borrow_mut().release(batch) {
+                world.start_soon(&gateway);
+            }
+        });
+    }
+}
