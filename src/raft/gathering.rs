@@ -53,19 +53,18 @@ struct State {
 }
 
 /// Counts one or more requests as present until it is dropped.
-pub struct Presence {
+pub(crate) struct Presence {
     gathering: Arc<Gathering>,
     count: usize,
 }
 
 impl Gathering {
-    /// Counts a new request. It may end a wait.
-    #[must_use]
-    pub fn come(self: &Arc<Self>) -> Presence {
+    #[cfg(test)]
+    pub(crate) fn come(self: &Arc<Self>) -> Presence {
         self.come_as(1)
     }
 
-    /// As [`Gathering::come`], for a request that stands for those of `count` clients.
+    /// Counts a new request, which stands for those of `count` clients. It may end a wait.
     #[must_use]
     pub(crate) fn come_as(self: &Arc<Self>, count: usize) -> Presence {
         let mut state = self.state.lock();
@@ -90,7 +89,7 @@ impl Gathering {
 
     /// Waits for further requests; see the module for how long. `waiting` is how many the group has for its next entry, and `took` how
     /// long the last entry took.
-    pub async fn gather(&self, waiting: usize, took: Duration) {
+    pub(crate) async fn gather(&self, waiting: usize, took: Duration) {
         if waiting >= ENOUGH {
             return;
         }
@@ -139,7 +138,7 @@ impl State {
 
 impl Presence {
     /// Takes over the requests that `other` counts.
-    pub fn add(&mut self, mut other: Presence) {
+    pub(crate) fn add(&mut self, mut other: Presence) {
         self.count += std::mem::take(&mut other.count);
     }
 }

@@ -26,6 +26,7 @@ use super::gathering::{Gathering, Presence};
 use super::group::GroupError;
 use super::hibernation::Hibernation;
 use super::options::GroupOptions;
+use super::precedence::{self, Precedence};
 use super::state::figures::Figures;
 use super::state::shared::{Proposed, Shared, State};
 use super::state::slow::Applied;
@@ -80,6 +81,7 @@ pub(crate) struct Proposer {
     /// Writes that wait for the end of a reservation, and when it ends.
     held: Vec<Proposal>,
     reserved: Option<Instant>,
+    precedence: Precedence,
     /// Follow-up requests that are delayed, and until when.
     lingering: Vec<Proposal>,
     until: Instant,
@@ -132,6 +134,7 @@ impl Proposer {
             figures: options.figures.clone(),
             held: Vec::new(),
             reserved: None,
+            precedence: Precedence::default(),
             lingering: Vec::new(),
             until: Instant::now(),
         }
@@ -175,9 +178,13 @@ impl Proposer {
                 () = until(self.reserved), if free && self.reserved.is_some() => {
                     self.reserved = self.shared.reservations.hold_back(&mut waiting, &mut self.held);
                 }
+                () = until(self.precedence.holds_any().then(|| Instant::now() + precedence::LOOK)), if free => {}
                 Ok(()) = self.hurry.changed(), if lingers => {}
                 () = tokio::time::sleep_until(self.until), if lingers => {}
             }
+            self.shared.occupation.over().await;
+            self.shared
+                .with(|state| self.precedence.arrange(&state.machine, &mut waiting));
             let due = *self.hurry.borrow_and_update() || Instant::now() >= self.until;
             if waiting.is_empty() && !due && self.lingering.len() < BATCH_REQUESTS_MAX {
                 continue;

@@ -390,3 +390,32 @@ fn clients_of_a_killed_node_leave_the_wait_queues() {
     );
     assert_eq!(answer(&mut second), bulks(&[&key, "x"]));
 }
+
+#[test]
+fn a_write_behind_the_push_does_not_take_the_element_of_a_blocked_client() {
+    let nodes = start();
+    let keys = nodes.key_per_shard("q");
+    let (mut blocked, mut pusher) = (nodes.client(2), nodes.client(3));
+    let (list, other) = (keys[0].as_str(), keys[1].as_str());
+    let takers: [(&[&str], Reply); 3] = [
+        (&["LPOP", list], Reply::Nil),
+        (&["DEL", list], Reply::Int(0)),
+        (&["LREM", list, "0", "job"], Reply::Int(0)),
+    ];
+    for (taker, finds) in takers {
+        for wait in [&["BLPOP", list, "20"][..], &["BLPOP", other, list, "20"]] {
+            wait_in_line(&nodes, &NODES, 0);
+            blocked.send(&encode(wait)).expect("the node is up");
+            wait_in_line(&nodes, &NODES, wait.len() as u64 - 2);
+            let pipeline = [encode(&["RPUSH", list, "job"]), encode(taker)].concat();
+            pusher.send(&pipeline).expect("the node is up");
+            let replies = [(); 2].map(|()| pusher.receive().expect("the node is up"));
+            assert_eq!(
+                replies,
+                [Reply::Int(1), finds.clone()],
+                "{taker:?} beside {wait:?}"
+            );
+            assert_eq!(blocked.receive().expect("the node is up"), bulks(&[list, "job"]));
+        }
+    }
+}

@@ -2,7 +2,8 @@
 //! keys. Calls them when the keys are written.
 //!
 //! The queues are only in memory. A call just means that there may be something for the client, which then runs its
-//! command like any other. So a client that dies takes no element with it. When the leader changes, clients join the
+//! command like any other. So a client that dies takes no element with it. Until then, the leader holds back
+//! writes that would take the client's element (`raft/precedence.rs`). When the leader changes, clients join the
 //! queues of the next one, in the order in which they began to wait.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,7 +84,6 @@ impl BlockedClients {
         {
             let mut all = self.inner.queues.lock();
             let queues = all.entry(group.id()).or_default();
-            group.interest(|interest, _| keys.iter().for_each(|(key, _)| interest.want(key)));
             let time = (self.inner.clock)();
             let refused = anew
                 && group.peek(|machine| {
@@ -147,7 +147,13 @@ impl BlockedClients {
 
 fn serve(queues: &mut WaitQueues<oneshot::Sender<()>>, group: &Group, keys: &BTreeSet<Bytes>, now: Millis) {
     for key in keys {
-        let called = Instant::now();
+        let (called, clients) = (Instant::now(), queues.clients(key));
+        if clients.is_empty() {
+            group.interest(|interest, _| interest.forget(key));
+            continue;
+        }
+        // Before the key is looked at, so that no write is missed.
+        group.interest(|interest, _| interest.want(key, clients));
         let calls = group.peek(|machine| {
             let shard = machine.as_shard();
             queues.serve(key, called, |need| {
@@ -157,9 +163,6 @@ fn serve(queues: &mut WaitQueues<oneshot::Sender<()>>, group: &Group, keys: &BTr
         for call in calls {
             // Fails if the client is just leaving. Its `Leave` request follows.
             let _ = call.send(());
-        }
-        if !queues.wants(key) {
-            group.interest(|interest, _| interest.forget(key));
         }
     }
 }

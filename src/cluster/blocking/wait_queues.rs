@@ -175,11 +175,14 @@ impl<A> WaitQueues<A> {
         queues.map(|(key, _)| key.clone()).collect()
     }
 
-    /// True if any client waits for the key or was called to it.
+    /// How many clients wait for the key or were called to it, by their need.
     #[must_use]
-    pub(crate) fn wants(&self, key: &Bytes) -> bool {
-        let mut from = self.queues.range((key.clone(), Need::FIRST)..);
-        from.next().is_some_and(|((other, _), _)| other == key)
+    pub(crate) fn clients(&self, key: &Bytes) -> Vec<(Need, usize)> {
+        let from = self.queues.range((key.clone(), Need::FIRST)..);
+        let of_key = from.take_while(|((other, _), _)| other == key);
+        of_key
+            .map(|((_, need), queue)| (need.clone(), queue.waiting.len() + queue.called))
+            .collect()
     }
 
     #[must_use]
@@ -245,7 +248,7 @@ mod tests {
         queues.leave(id(2));
         assert_eq!(queues.serve(&key("a"), now, |_| 1), [3]);
         queues.leave(id(3));
-        assert!(queues.is_empty() && !queues.wants(&key("a")) && queues.queues.is_empty());
+        assert!(queues.is_empty() && queues.clients(&key("a")).is_empty() && queues.queues.is_empty());
     }
 
     #[test]

@@ -1,18 +1,19 @@
 //! Records writes that this node wants to hear of: of keys that blocking commands wait for, of keys that clients cache, and keyspace
 //! events. It isn't part of the replicated state. Replicas differ in it, and digests and snapshots leave it out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::tracked::Tracked;
+use crate::commands::Need;
 use crate::notices::Notices;
 
 /// The recorded writes; see the module.
 #[derive(Debug, Clone, Default)]
 pub struct WriteWatch {
-    /// Keys that blocking commands wait for.
-    wanted: BTreeSet<Bytes>,
+    /// Keys that blocking commands wait for, with how many clients need what there.
+    pub(crate) wanted: BTreeMap<Bytes, Vec<(Need, usize)>>,
     /// Those of them that were written since [`WriteWatch::take_written`].
     written: BTreeSet<Bytes>,
     /// Keys that clients cache (`CLIENT TRACKING`).
@@ -22,9 +23,9 @@ pub struct WriteWatch {
 }
 
 impl WriteWatch {
-    /// Records writes of a key from now on.
-    pub fn want(&mut self, key: &Bytes) {
-        self.wanted.insert(key.clone());
+    /// Records writes of a key from now on. `clients` are those that wait for it or were called to it.
+    pub fn want(&mut self, key: &Bytes, clients: Vec<(Need, usize)>) {
+        self.wanted.insert(key.clone(), clients);
     }
 
     pub fn forget(&mut self, key: &[u8]) {
@@ -35,7 +36,7 @@ impl WriteWatch {
     /// To be called for each key that is written.
     pub fn note(&mut self, key: &[u8]) {
         if !self.wanted.is_empty()
-            && let Some(key) = self.wanted.get(key)
+            && let Some((key, _)) = self.wanted.get_key_value(key)
         {
             self.written.insert(key.clone());
         }
@@ -50,7 +51,7 @@ impl WriteWatch {
 
     /// To be called when any key may have been written.
     pub(crate) fn note_all(&mut self) {
-        self.written.clone_from(&self.wanted);
+        self.written = self.wanted.keys().cloned().collect();
         self.tracked.note_all();
     }
 
