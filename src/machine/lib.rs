@@ -67,7 +67,7 @@ pub use shard::eviction::{Candidate, Walk};
 pub use shard::listing::{Listing, Row, State, Wait};
 pub use shard::recovery::{Holdings, SlotRepair};
 pub use shard::replies::{LARGE_VOTE, ReplySize};
-pub use shard::serving::Preview;
+pub use shard::serving::{Ahead, Preview};
 pub use shard::stamps::Stamp;
 pub use shard::strict::Failed;
 pub use shard::{Fate, Shard};

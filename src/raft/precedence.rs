@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use super::proposer::Proposal;
-use quorate_machine::{Machine, Shard};
+use quorate_machine::{Ahead, Machine, Shard};
 
 /// Pause before the writes that are held back are looked at again, if no request comes.
 pub(crate) const LOOK: Duration = Duration::from_millis(1);
@@ -19,10 +19,16 @@ pub(crate) const LOOK: Duration = Duration::from_millis(1);
 /// entries on slow disks, too.
 const LOOKS_MAX: u32 = 200;
 
-/// The writes that are held back, each with the number of looks at it.
+struct Held {
+    proposal: Proposal,
+    ahead: Ahead,
+    looks: u32,
+}
+
+/// The writes that are held back.
 #[derive(Default)]
 pub(crate) struct Precedence {
-    held: Vec<(u32, Proposal)>,
+    held: Vec<Held>,
 }
 
 impl Precedence {
@@ -33,22 +39,28 @@ impl Precedence {
     /// Takes the proposals that have to wait from `waiting`, and adds those that need not wait any more.
     pub(crate) fn arrange(&mut self, machine: &Machine, waiting: &mut Vec<Proposal>) {
         let Some(mut preview) = machine.as_shard().and_then(Shard::preview) else {
-            waiting.extend(self.held.drain(..).map(|(_, proposal)| proposal));
+            waiting.extend(self.held.drain(..).map(|held| held.proposal));
             return;
         };
-        // Those that are held back come before further pushes, which would hold them back again.
-        let mut all = Vec::with_capacity(waiting.len() + self.held.len());
-        if self.holds_any() {
-            let called = waiting.extract_if(.., |proposal| proposal.request.is_of_called_client());
-            all.extend(called.map(|proposal| (0, proposal)));
-            all.append(&mut self.held);
+        let (before, new) = (std::mem::take(&mut self.held), std::mem::take(waiting));
+        for mut proposal in new {
+            match preview.add(&mut proposal.request) {
+                Some(ahead) => self.held.push(Held {
+                    proposal,
+                    ahead,
+                    looks: 0,
+                }),
+                None => waiting.push(proposal),
+            }
         }
-        all.extend(waiting.drain(..).map(|proposal| (0, proposal)));
-        for (looks, mut proposal) in all {
-            if looks >= LOOKS_MAX || preview.admits(&mut proposal.request) {
-                waiting.push(proposal);
+        // Behind the new ones, among which are the commands that they wait for.
+        for mut held in before {
+            held.looks += 1;
+            let is_over = held.looks >= LOOKS_MAX || preview.has_passed(&held.ahead);
+            if is_over || preview.add(&mut held.proposal.request).is_none() {
+                waiting.push(held.proposal);
             } else {
-                self.held.push((looks + 1, proposal));
+                self.held.push(held);
             }
         }
     }

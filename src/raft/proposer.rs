@@ -185,7 +185,9 @@ impl Proposer {
             self.shared.occupation.over().await;
             self.shared
                 .with(|state| self.precedence.arrange(&state.machine, &mut waiting));
-            let due = *self.hurry.borrow_and_update() || Instant::now() >= self.until;
+            let due = *self.hurry.borrow_and_update()
+                || self.precedence.holds_any()
+                || Instant::now() >= self.until;
             if waiting.is_empty() && !due && self.lingering.len() < BATCH_REQUESTS_MAX {
                 continue;
             }

@@ -419,3 +419,25 @@ fn a_write_behind_the_push_does_not_take_the_element_of_a_blocked_client() {
         }
     }
 }
+
+#[test]
+fn the_element_of_a_transaction_over_shards_goes_to_the_blocked_client() {
+    let nodes = start();
+    let keys = nodes.key_per_shard("q");
+    let (list, other, mut pusher) = (keys[0].as_str(), keys[1].as_str(), nodes.client(3));
+    for _ in 0..5 {
+        wait_in_line(&nodes, &NODES, 0);
+        let mut blocked = waiting(&nodes, 2, &["BLPOP", list, "20"]);
+        wait_in_line(&nodes, &NODES, 1);
+        let push: [&[&str]; 5] = [
+            &["MULTI"],
+            &["INCR", other],
+            &["RPUSH", list, "job"],
+            &["EXEC"],
+            &["LPOP", list],
+        ];
+        let replies = pusher.pipeline(&push.map(words)).expect("the node is up");
+        assert_eq!(replies.last(), Some(&Reply::Nil));
+        assert_eq!(answer(&mut blocked), bulks(&[list, "job"]));
+    }
+}

@@ -9,11 +9,20 @@ use super::tracked::Tracked;
 use crate::commands::Need;
 use crate::notices::Notices;
 
+/// The blocked clients at a key.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Wanted {
+    /// How many wait for the key or were called to it, by their need.
+    pub clients: Vec<(Need, usize)>,
+    /// How many have left since there was none.
+    pub left: usize,
+}
+
 /// The recorded writes; see the module.
 #[derive(Debug, Clone, Default)]
 pub struct WriteWatch {
-    /// Keys that blocking commands wait for, with how many clients need what there.
-    pub(crate) wanted: BTreeMap<Bytes, Vec<(Need, usize)>>,
+    /// Keys that blocking commands wait for.
+    pub(crate) wanted: BTreeMap<Bytes, Wanted>,
     /// Those of them that were written since [`WriteWatch::take_written`].
     written: BTreeSet<Bytes>,
     /// Keys that clients cache (`CLIENT TRACKING`).
@@ -25,7 +34,10 @@ pub struct WriteWatch {
 impl WriteWatch {
     /// Records writes of a key from now on. `clients` are those that wait for it or were called to it.
     pub fn want(&mut self, key: &Bytes, clients: Vec<(Need, usize)>) {
-        self.wanted.insert(key.clone(), clients);
+        let count = |clients: &[(Need, usize)]| clients.iter().map(|(_, count)| count).sum::<usize>();
+        let wanted = self.wanted.entry(key.clone()).or_default();
+        wanted.left += count(&wanted.clients).saturating_sub(count(&clients));
+        wanted.clients = clients;
     }
 
     pub fn forget(&mut self, key: &[u8]) {

@@ -2,6 +2,7 @@
 //! leader which writes would take that away ([`Preview`]).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -30,6 +31,7 @@ impl Shard {
     #[must_use]
     pub fn preview(&self) -> Option<Preview<'_>> {
         (!self.keyspace.interest.wanted.is_empty()).then(|| Preview {
+            shard: self,
             view: Overlay::new(&self.keyspace, self.head.time, 0),
             served: BTreeMap::new(),
         })
@@ -43,72 +45,114 @@ impl Shard {
 }
 
 /// Runs the requests of the next log entry on the keys that clients wait for, without any effect. It only decides the order of requests, so
-/// it may ignore locks and conditions.
+/// it may ignore conditions, and expect prepared transactions to commit.
 pub struct Preview<'a> {
+    shard: &'a Shard,
     view: Overlay<'a>,
     /// How many called clients have run their commands on each key.
     served: BTreeMap<Bytes, usize>,
 }
 
+/// The clients that a write has to let go first: it waits until the number of those that have left the key is no longer in the range.
+#[derive(Debug)]
+pub struct Ahead {
+    key: Bytes,
+    left: Range<usize>,
+}
+
 impl Request {
     /// Whether this is how a blocked client runs its command when it was called.
-    #[must_use]
-    pub fn is_of_called_client(&self) -> bool {
+    fn is_of_called_client(&self) -> bool {
         matches!(&self.body, Body::Run { commands, mode: Mode::Each, .. }
             if matches!(&commands[..], [only] if only.waits().is_some()))
     }
 }
 
 impl Preview<'_> {
-    /// Adds the next request, unless it would take something that is due to a blocked client. Of independent commands, those before the
-    /// first such one are added, and the request loses the others: its gateway sends them again.
-    pub fn admits(&mut self, request: &mut Request) -> bool {
-        let Body::Run { commands, mode, .. } = &request.body else {
-            return true;
+    /// Whether these clients have left. A write doesn't wait for those that have come after it, or it might wait for ever.
+    #[must_use]
+    pub fn has_passed(&self, ahead: &Ahead) -> bool {
+        let wanted = self.view.base().interest.wanted.get(&ahead.key);
+        wanted.is_none_or(|wanted| !ahead.left.contains(&wanted.left))
+    }
+
+    /// Adds the next request, unless it would take something that is due to blocked clients: these are returned then. Of independent
+    /// commands, those before the first such one are added, and the request loses the others: its gateway sends them again.
+    ///
+    /// A prepare is always added, since it may hold locks elsewhere. So is a request with conditions, which waiting would only make fail.
+    pub fn add(&mut self, request: &mut Request) -> Option<Ahead> {
+        let (commands, mode) = match &request.body {
+            Body::Run {
+                commands,
+                conditions,
+                mode,
+            } => (commands, conditions.is_empty().then_some(*mode)),
+            Body::Prepare(prepare) => (&prepare.commands, None),
+            _ => return None,
         };
         if commands.iter().all(|command| self.wanted_by(command).is_empty()) || request.is_long() {
-            return true;
+            return None;
         }
         if request.is_of_called_client() {
-            commands[0].run(&mut self.view);
             for key in self.wanted_by(&commands[0]) {
                 *self.served.entry(key).or_default() += 1;
             }
-            return true;
+            return self.run(commands, false);
         }
-        let may_split = *mode == Mode::Each && self.view.rules() >= Rules::WHOLE_REPLIES;
-        let mut steps = commands.chunks(if may_split { 1 } else { commands.len() });
-        let first_held = steps.position(|step| !self.add(step));
-        if let (Some(count @ 1..), Body::Run { commands, .. }) = (first_held, &mut request.body) {
+        let may_split = mode == Some(Mode::Each) && self.view.rules() >= Rules::WHOLE_REPLIES;
+        let mut steps = commands
+            .chunks(if may_split { 1 } else { commands.len() })
+            .enumerate();
+        let (count, ahead) = steps.find_map(|(at, step)| Some((at, self.run(step, mode.is_some())?)))?;
+        if let (1.., Body::Run { commands, .. }) = (count, &mut request.body) {
             commands.truncate(count);
         }
-        first_held != Some(0)
+        (count == 0).then_some(ahead)
     }
 
-    /// Runs commands that are atomic. Takes them back and returns false if less is due afterwards.
-    fn add(&mut self, commands: &[Command]) -> bool {
+    /// Runs commands that are atomic. If they `may_wait` and less is due afterwards, takes them back and returns whom they wait for.
+    fn run(&mut self, commands: &[Command], may_wait: bool) -> Option<Ahead> {
         let keys: Vec<Bytes> = commands
             .iter()
             .flat_map(|command| self.wanted_by(command))
             .collect();
         if keys.is_empty() {
-            return true;
+            return None;
         }
-        let (before, writes) = (self.due(&keys), self.view.writes.clone());
+        for key in &keys {
+            self.expect_commit(key);
+        }
+        let before: Vec<usize> = keys.iter().map(|key| self.due(key)).collect();
+        let writes = self.view.writes.clone();
         for command in commands {
             if !self.wanted_by(command).is_empty() {
                 command.run(&mut self.view);
             }
         }
-        let keeps = self
-            .due(&keys)
-            .iter()
-            .zip(&before)
-            .all(|(after, before)| after >= before);
-        if !keeps {
-            self.view.writes = writes;
+        let (key, due) = keys
+            .into_iter()
+            .zip(before)
+            .find(|(key, due)| may_wait && self.due(key) < *due)?;
+        self.view.writes = writes;
+        let left = self.view.base().interest.wanted.get(&key)?.left;
+        let served = self.served.get(&key).copied().unwrap_or(0);
+        Some(Ahead {
+            key,
+            left: left..left + served + due,
+        })
+    }
+
+    /// Shows the key as the transaction that has locked it will leave it.
+    fn expect_commit(&mut self, key: &Bytes) {
+        let head = &self.shard.head;
+        let intent = head.locks.owner(key).and_then(|owner| head.prepared.get(&owner));
+        if let Some(write) = intent.and_then(|intent| intent.writes.keys.get(key)) {
+            self.view
+                .writes
+                .keys
+                .entry(key.clone())
+                .or_insert_with(|| write.clone());
         }
-        keeps
     }
 
     /// The keys that the command may write and that clients wait for.
@@ -124,22 +168,19 @@ impl Preview<'_> {
         }
     }
 
-    /// For each queue at these keys, how many of its clients would find something now. Locks are granted by their own rules.
-    fn due(&self, keys: &[Bytes]) -> Vec<usize> {
-        let mut due = Vec::new();
-        for key in keys {
-            let (value, served) = (
-                self.view.get(key).map(|(value, _)| value),
-                self.served.get(key).copied().unwrap_or(0),
-            );
-            let queues = self.view.base().interest.wanted.get(key).into_iter().flatten();
-            for (need, clients) in queues.filter(|(need, _)| !matches!(need, Need::Turn | Need::Lock(_))) {
-                due.push(
-                    need.served_by(value, self.view.now())
-                        .min(clients.saturating_sub(served)),
-                );
-            }
-        }
-        due
+    /// How many clients at the key would find something now. Locks are granted by their own rules.
+    fn due(&self, key: &[u8]) -> usize {
+        let Some(((value, _), wanted)) = self.view.get(key).zip(self.view.base().interest.wanted.get(key))
+        else {
+            return 0;
+        };
+        let served = self.served.get(key).copied().unwrap_or(0);
+        let takes =
+            |(need, _): &&(Need, usize)| !matches!(need, Need::Turn | Need::Lock(_)) && need.suits(value);
+        let due = |(need, clients): &(Need, usize)| {
+            need.served_by(Some(value), self.view.now())
+                .min(clients.saturating_sub(served))
+        };
+        wanted.clients.iter().filter(takes).map(due).sum()
     }
 }
