@@ -50,6 +50,8 @@ struct Inner {
 struct Run {
     stop: Arc<AtomicBool>,
     began: Instant,
+    /// Whether it has begun to run alone, as slow scripts do. The others only wait or are about to end.
+    is_alone: bool,
     /// The first function among them, if there is one.
     function: Option<Box<Eval>>,
 }
@@ -128,6 +130,15 @@ pub struct Running {
     pub seed: u64,
 }
 
+impl Running {
+    /// Lets `SCRIPT KILL` stop it from now on.
+    pub(crate) fn note_alone(&self) {
+        if let Some(run) = self.scripts.inner.running.lock().get_mut(&self.number) {
+            run.is_alone = true;
+        }
+    }
+}
+
 impl Drop for Running {
     fn drop(&mut self) {
         self.scripts.inner.running.lock().remove(&self.number);
@@ -175,6 +186,7 @@ impl Scripts {
         let run = Run {
             stop: Arc::clone(&stop),
             began: Instant::now(),
+            is_alone: false,
             function: function.map(|eval| Box::new(eval.clone())),
         };
         self.inner.running.lock().insert(number, run);
@@ -186,11 +198,13 @@ impl Scripts {
         }
     }
 
-    /// Stops all running scripts, or all running functions. Returns their number.
+    /// Stops all scripts, or all functions, that run alone. Returns their number.
     #[must_use]
     pub fn kill(&self, functions: bool) -> usize {
         let running = self.inner.running.lock();
-        let meant = running.values().filter(|run| run.function.is_some() == functions);
+        let meant = running
+            .values()
+            .filter(|run| run.is_alone && run.function.is_some() == functions);
         meant.map(|run| run.stop.store(true, Ordering::Relaxed)).count()
     }
 

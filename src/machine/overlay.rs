@@ -167,7 +167,7 @@ impl<'a> Overlay<'a> {
         self.base().database(source)?.get(name)
     }
 
-    fn write(&mut self, key: &Bytes, write: Option<(Value, Option<Millis>)>) {
+    pub(crate) fn write(&mut self, key: &Bytes, write: Option<(Value, Option<Millis>)>) {
         if self.records() {
             self.touch(key, self.before(key), write.is_some());
         }

@@ -56,7 +56,8 @@ impl Rules {
     pub const RECOVERY: Rules = Rules::WHOLE_REPLIES;
     /// [`Command::Publish`], and coordinators publish the messages of their transactions. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const ORDERED_MESSAGES: Rules = Rules::WHOLE_REPLIES;
-    /// [`Command::Redo`] and [`Condition::AllowsOom`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`Command::Redo`] and [`Condition::AllowsOom`], and [`Command::Put`] records the removal of an absent key.
+    /// Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const REDO: Rules = Rules::WHOLE_REPLIES;
     /// [`Body::StageBatch`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const NUMBERED_BATCHES: Rules = Rules::WHOLE_REPLIES;

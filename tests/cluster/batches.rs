@@ -277,3 +277,37 @@ fn a_script_sees_what_was_written_through_another_node_since_the_script_before_i
         call(&mut plain, &["INCRBY", "n", "10"]);
     }
 }
+
+#[test]
+fn watch_notices_a_key_that_a_script_creates_and_deletes() {
+    let nodes = Nodes::start(|text| text);
+    let (mut watcher, mut other) = (nodes.client(1), nodes.client(2));
+    assert!(call(&mut watcher, &["WATCH", "k"]).is_ok());
+    let script = "redis.call('set', KEYS[1], 1) return redis.call('del', KEYS[1])";
+    assert_eq!(call(&mut other, &["EVAL", script, "1", "k"]), Reply::Int(1));
+    call(&mut watcher, &["MULTI"]);
+    call(&mut watcher, &["SET", "out", "1"]);
+    call(&mut watcher, &["EXEC"]);
+    assert_eq!(call(&mut other, &["EXISTS", "out"]), Reply::Int(0));
+}
+
+#[test]
+fn script_kill_spares_the_scripts_that_wait_for_the_slow_one() {
+    let nodes = Nodes::start(|text| text);
+    let (mut slow, mut quick, mut admin) = (nodes.client(1), nodes.client(1), nodes.client(1));
+    let endless = ["EVAL", "redis.call('incr', KEYS[1]) while true do end", "1", "n"];
+    slow.send(&encode(&endless)).expect("the node is up");
+    // Calls a script until one has to wait.
+    quick
+        .wait_for(Duration::from_millis(500))
+        .expect("a time-out can be set");
+    while quick.call(&["EVAL", COUNT, "1", "n"]).is_ok() {}
+    eventually("the script is found", Duration::from_secs(60), || {
+        call(&mut admin, &["SCRIPT", "KILL"]).is_ok().then_some(())
+    });
+    quick
+        .wait_for(Duration::from_secs(60))
+        .expect("a time-out can be set");
+    let counted = quick.receive().expect("the node is up");
+    assert!(matches!(counted, Reply::Int(_)), "{counted:?}");
+}

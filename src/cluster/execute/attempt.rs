@@ -25,6 +25,7 @@ use crate::jobs::Scheduled;
 use crate::node::Node;
 use crate::rpc::payloads::Source;
 use crate::rpc::work_time::time_for_commands;
+use crate::scripts::Running;
 use crate::tracking;
 use quorate_base::{Error, GroupId, Reply, Result};
 use quorate_machine::{Condition, Mode};
@@ -39,12 +40,24 @@ const VOTE_BYTES_MAX: u64 = 2 << 20;
 type Batch = [Box<Scheduled>];
 type Replies = BTreeMap<u16, Vec<Reply>>;
 
+fn keys_of(batch: &Batch) -> Vec<Bytes> {
+    let keys: BTreeSet<&Bytes> = batch.iter().flat_map(|one| &one.job.keys).collect();
+    keys.into_iter().cloned().collect()
+}
+
 impl Node {
     /// Returns what to do with each job.
     pub(super) async fn attempt(&self, batch: &mut Batch) -> Vec<Next> {
+        let has_plans = batch.iter().any(|one| one.job.plan.is_some());
+        // Otherwise they would keep changing the keys of scripts.
+        let _turn = if has_plans && !self.contention().is_over() {
+            Some(Box::pin(self.take_turn(batch, &keys_of(batch))).await)
+        } else {
+            None
+        };
         let tried = match batch {
-            [one] if one.job.plan.is_some() => return vec![self.commit_alone(&mut one.job).await],
-            [first, ..] if first.job.plan.is_some() => self.merge(batch).await,
+            [one] if has_plans => return vec![self.commit_alone(&mut one.job).await],
+            _ if has_plans => self.merge(batch).await,
             _ => Box::pin(self.compute(batch)).await,
         };
         let tried = tried.unwrap_or_else(|all| vec![all; batch.len()]);
@@ -88,8 +101,7 @@ impl Node {
         {
             return Err(recalled.map_or_else(Tried::Error, Tried::Ended));
         }
-        let keys: BTreeSet<&Bytes> = batch.iter().flat_map(|one| &one.job.keys).collect();
-        let keys: Vec<Bytes> = keys.into_iter().cloned().collect();
+        let keys = keys_of(batch);
         let (turn, fresh) = self.take_turn(batch, &keys).await;
         let began = Instant::now();
         let mut results = self.run(batch, &keys, fresh).await.map_err(|error| match error {
@@ -165,6 +177,7 @@ impl Node {
             && one.job.is_alone
         {
             limit = latest;
+            one.running.iter().for_each(Running::note_alone);
             if let Some(moved) = self.run_split(&one.job, limit).await? {
                 return Ok(moved);
             }

@@ -227,7 +227,7 @@ impl Node {
             }
             Ran::Replies(replies) => {
                 let replies = match request.id {
-                    Some(_) => self.recorded_replies(request, &plan, &replies),
+                    Some(_) => self.recorded_replies(request, &plan, &replies).await,
                     None => plan.merge(&replies),
                 };
                 match Optimistic::failed(&replies).filter(|_| read_only && request.strict) {

@@ -131,8 +131,8 @@ impl Node {
         record.or_else(|| shards.iter().find_map(|&shard| of(shard)))
     }
 
-    /// The replies to a numbered request. They may be those to an earlier copy, from before slots have moved.
-    pub(super) fn recorded_replies(
+    /// The replies to a numbered request. They may be those to another copy, which was planned by an older or a newer map.
+    pub(super) async fn recorded_replies(
         &self,
         request: &Execution,
         plan: &Plan,
@@ -146,9 +146,16 @@ impl Node {
             let shard_of = |key: &[u8]| ring.shard_of(key);
             Plan::new(&request.commands, &request.conditions, ring.shards(), &shard_of)
         };
-        let mut earlier = self.router().map().past().into_iter().filter_map(plan_by);
-        let fitting = earlier.find(|earlier| earlier.fits(replies));
-        fitting.as_ref().unwrap_or(plan).merge(replies)
+        let fitting = || {
+            let maps = std::iter::once(self.router().map().get()).chain(self.router().map().past());
+            maps.filter_map(plan_by).find(|other| other.fits(replies))
+        };
+        let (mut found, limit) = (fitting(), Instant::now() + self.request_timeout());
+        if found.is_none() {
+            Box::pin(self.router().look_for_map(limit)).await;
+            found = fitting();
+        }
+        found.as_ref().unwrap_or(plan).merge(replies)
     }
 
     /// The result of a job that had no effect. Another copy of it may have been committed, or may be soon.

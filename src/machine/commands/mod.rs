@@ -452,6 +452,8 @@ impl Command {
 fn put(view: &mut Overlay<'_>, key: &Bytes, value: Option<&(Value, Option<Millis>)>) -> Reply {
     match value {
         Some((value, expires)) => view.put(key, value.clone(), *expires),
+        // An absent key was created and deleted again, which `WATCH` has to notice.
+        None if view.rules() >= crate::Rules::REDO => view.write(key, None),
         None => drop(view.remove(key)),
     }
     Reply::ok()
