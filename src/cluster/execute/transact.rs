@@ -29,6 +29,15 @@ pub(super) fn by_shard(participants: Vec<(GroupId, Vec<Reply>)>) -> BTreeMap<u16
     participants.into_iter().filter_map(of_shard).collect()
 }
 
+fn part_of((&shard, work): (&u16, &Work)) -> Part {
+    Part {
+        shard: GroupId::Shard(shard),
+        scope: scope_of(&work.commands, &work.conditions),
+        conditions: work.conditions.clone(),
+        commands: work.commands.clone(),
+    }
+}
+
 impl Node {
     /// Whether the shard has a leader, as far as this node knows.
     pub(super) fn has_leader(&self, shard: u16) -> bool {
@@ -115,19 +124,13 @@ impl Node {
             more,
             deadline,
         } = asked;
-        let part = |(&shard, work): (&u16, &Work)| Part {
-            shard: GroupId::Shard(shard),
-            scope: scope_of(&work.commands, &work.conditions),
-            conditions: work.conditions.clone(),
-            commands: work.commands.clone(),
-        };
         let timeout = self.txn_timeout() + more;
         let txn = Txn {
             id: number.id(),
             below: number.below(),
             started: self.now(),
             deadline: self.latest_time() + timeout.as_millis() as u64,
-            parts: commit.work.iter().map(part).collect(),
+            parts: commit.work.iter().map(part_of).collect(),
             strict: mode == Mode::Strict,
             members: Vec::new(),
         };

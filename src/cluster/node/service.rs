@@ -20,10 +20,10 @@ use quorate_base::slot::SLOTS;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId, TxnId};
 use quorate_host::{Urgency, background};
 use quorate_machine::map::ClusterMap;
-use quorate_machine::{ClusterState, Machine, Rules, Shard};
+use quorate_machine::{ClusterState, Machine, Member, Rules, Shard};
 use quorate_raft::{Group, GroupError, newest_wire_version};
 use quorate_ring::relief::Load;
-use quorate_txn::Forwarded;
+use quorate_txn::{Forwarded, Txn};
 
 impl Service for NodeState {
     fn answer<'a>(
@@ -135,14 +135,8 @@ impl NodeState {
             PeerRequest::Confirm => {
                 Box::pin(async move { reply_of(group.confirmed_index().await.map(PeerReply::Index)) })
             }
-            PeerRequest::Begin(txn) => self
-                .drivers
-                .ask(&group, |answer| DriverCall::Begin { txn, answer }),
-            PeerRequest::BeginBatch(mut txn, members) => {
-                txn.members = members;
-                self.drivers
-                    .ask(&group, |answer| DriverCall::Begin { txn, answer })
-            }
+            PeerRequest::Begin(txn) => self.begin(&group, txn, Vec::new()),
+            PeerRequest::BeginBatch(txn, members) => self.begin(&group, txn, members),
             PeerRequest::Query { attempt, deadline } => self.query(&group, attempt, deadline),
             PeerRequest::Settle { txn, now } => {
                 let settle = |answer| DriverCall::Settle { txn, now, answer };
@@ -254,6 +248,13 @@ impl NodeState {
             writes: router.writers().rate(group.id()),
             progress: self.slot_moves.of(group.id()),
         }))
+    }
+
+    /// Hands a transaction to a coordinator's driver.
+    fn begin(&self, group: &Group, mut txn: Box<Txn>, members: Vec<Member>) -> BoxFuture<'static, PeerReply> {
+        txn.members = members;
+        self.drivers
+            .ask(group, |answer| DriverCall::Begin { txn, answer })
     }
 
     /// Asks a coordinator's driver for the outcome of an attempt.
