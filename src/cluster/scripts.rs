@@ -131,7 +131,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// Lets `SCRIPT KILL` stop it from now on.
+    /// Lets `SCRIPT KILL` stop this run instead of those that wait for it.
     pub(crate) fn note_alone(&self) {
         if let Some(run) = self.scripts.inner.running.lock().get_mut(&self.number) {
             run.is_alone = true;
@@ -198,13 +198,14 @@ impl Scripts {
         }
     }
 
-    /// Stops all scripts, or all functions, that run alone. Returns their number.
+    /// Stops the scripts, or the functions, that run alone. If there are none, it stops all, since a slow one may just have begun. Returns
+    /// their number.
     #[must_use]
     pub fn kill(&self, functions: bool) -> usize {
         let running = self.inner.running.lock();
-        let meant = running
-            .values()
-            .filter(|run| run.is_alone && run.function.is_some() == functions);
+        let all = || running.values().filter(|run| run.function.is_some() == functions);
+        let any_alone = all().any(|run| run.is_alone);
+        let meant = all().filter(|run| run.is_alone || !any_alone);
         meant.map(|run| run.stop.store(true, Ordering::Relaxed)).count()
     }
 
