@@ -8,6 +8,7 @@ use crate::burst::{self, Item};
 use crate::connections::tracking_options::ToRemember;
 use crate::observe::stats::StatsSlot;
 use quorate_base::{Mutant, Reply, mutant};
+use quorate_cluster::Node;
 use quorate_machine::commands::{Need, Spec, Waits};
 use quorate_machine::{Command, Condition};
 
@@ -32,6 +33,22 @@ impl Blocking {
             arrived: Instant::now(),
         })
     }
+
+    /// Replaces `$` in `XREAD` by the streams' last ids, so that it means the same moment each time the command is run.
+    pub(super) async fn resolve(self, node: &Node) -> Result<Blocking, Reply> {
+        let looks = self.command.looks_before_waiting();
+        if looks.is_empty() {
+            return Ok(self);
+        }
+        let replies = burst::run_all(node, looks.into_iter().map(Item::Run).collect()).await;
+        let command = self.command.resolved(replies)?;
+        let waits = command.waits().ok_or_else(Reply::syntax)?;
+        Ok(Blocking {
+            command,
+            waits,
+            ..self
+        })
+    }
 }
 
 impl Session {
@@ -41,7 +58,7 @@ impl Session {
             return reply;
         }
         let mut remember = ToRemember::default();
-        remember.add(self.tracking.as_ref(), name, command);
+        remember.add(self.tracker.on(), name, command);
         let mut items = vec![Item::Run(command.clone())];
         let mut replies = Box::pin(self.run_items(&mut items, &remember)).await;
         replies.pop().unwrap_or(Reply::Nil)
@@ -63,31 +80,15 @@ impl Session {
         }
         self.run_waiting(name, command).await
     }
+}
 
-    /// Replaces `$` in `XREAD` by the streams' last ids, so that it means the same moment each time the command is run.
-    pub(super) async fn resolve(&self, blocking: Blocking) -> Result<Blocking, Reply> {
-        let looks = blocking.command.looks_before_waiting();
-        if looks.is_empty() {
-            return Ok(blocking);
-        }
-        let replies = burst::run_all(&self.node, looks.into_iter().map(Item::Run).collect()).await;
-        let command = blocking.command.resolved(replies)?;
-        let waits = command.waits().ok_or_else(Reply::syntax)?;
-        Ok(Blocking {
-            command,
-            waits,
-            ..blocking
-        })
-    }
-
-    /// Undoes a command whose client has disconnected before it got the reply.
-    pub(super) async fn put_back(&self, command: &Command, reply: &Reply) {
-        let Some(undo) = command.undone(reply) else { return };
-        let replies = burst::run_all(&self.node, vec![Item::Run(undo)]).await;
-        if let Some(Reply::Error(why)) = replies.first() {
-            tracing::warn!(
-                "a client disconnected before it got the elements that it had popped, and they cannot be put back: {why}"
-            );
-        }
+/// Undoes a command whose client has disconnected before it got the reply.
+pub(super) async fn put_back(node: &Node, command: &Command, reply: &Reply) {
+    let Some(undo) = command.undone(reply) else { return };
+    let replies = burst::run_all(node, vec![Item::Run(undo)]).await;
+    if let Some(Reply::Error(why)) = replies.first() {
+        tracing::warn!(
+            "a client disconnected before it got the elements that it had popped, and they cannot be put back: {why}"
+        );
     }
 }

@@ -3,19 +3,22 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::blocking::Blocking;
-use super::numbered;
+use super::numbered::{self, WORDS};
 use super::requests::{SELECT, Session};
 use super::socket::Stop;
-use crate::burst::{Burst, Item, is_failure};
+use crate::burst::{self, Burst, Item, is_failure};
 use crate::catalogue::facts;
 use crate::catalogue::table::{self, GatewayCommand};
-use crate::commands::{object, scripts};
+use crate::commands::{cluster, object, scripts};
 use crate::connections::tracking_options::ToRemember;
 use crate::observe::stats::StatsSlot;
 use quorate_base::Reply;
+use quorate_cluster::run_for_client;
+use quorate_machine::Command;
 use quorate_machine::commands::{self, Spec, with_keys};
 
 /// What a request is to a burst.
@@ -55,7 +58,7 @@ impl Session {
         let mut burst = Burst::for_requests(requests.len());
         let (mut command, mut count, mut stop) = (None, 0, None);
         while stop.is_none()
-            && !self.closing
+            && !self.replies.is_closing()
             && let Some(request) = requests.pop_front()
         {
             if request.is_empty() {
@@ -76,7 +79,7 @@ impl Session {
                 break;
             }
             if is_paused_or_monitored {
-                self.show_to_monitors(&request);
+                self.books.show_to_monitors(self.at().database, &request);
             }
             count += 1;
             match kind {
@@ -94,13 +97,13 @@ impl Session {
                     command = table::full_name(&request).or(command);
                     self.show(command);
                     self.answer(&request).await;
-                    if self.multi.is_some() || request[0].eq_ignore_ascii_case(b"client") {
+                    if self.transaction.is_open() || request[0].eq_ignore_ascii_case(b"client") {
                         continue;
                     }
                 }
             }
             if stop.is_none() {
-                self.forget_caching();
+                self.tracker.forget_caching();
             }
         }
         self.shared.stats.commands.add(count);
@@ -110,10 +113,10 @@ impl Session {
     }
 
     fn kind_of(&self, request: &[Bytes]) -> Kind {
-        let gathers = self.multi.is_none()
-            && self.next_number.is_none()
+        let gathers = !self.transaction.is_open()
+            && self.transaction.number().is_none()
             && !self.only_listens()
-            && !self.monitors
+            && !self.subscriptions.monitors()
             && !self.state.no_database
             && !self.refused_state.holds_up_data();
         if !gathers {
@@ -131,6 +134,19 @@ impl Session {
                 .filter(|own| own.name == SELECT)
                 .map_or(Kind::Other, Kind::Select),
         }
+    }
+
+    /// Returns a stop if a request has to wait for the end of `CLIENT PAUSE`. `CLIENT` never waits, since `CLIENT UNPAUSE` must work.
+    fn is_held_up(&self, request: &[Bytes]) -> Option<Stop> {
+        let lets_go = |name: &Bytes| name.eq_ignore_ascii_case(b"client");
+        if !self.shared.pause.is_on() || request.first().is_none_or(lets_go) {
+            return None;
+        }
+        let may_write = self.transaction.may_write(request);
+        self.shared
+            .pause
+            .holds(may_write)
+            .then_some(Stop::Paused { may_write })
     }
 
     /// Checks a request for a burst. Returns false if it is refused, and then adds the error to the burst.
@@ -157,8 +173,47 @@ impl Session {
             let reply = self.select(&args[0]);
             burst.push(Item::Ready(reply), Some(place), request);
         } else {
-            self.refuse_database(args);
+            self.state.refuse_database(args);
         }
+    }
+
+    /// Adds the command inside `QUORATE CALL` to the burst. Returns its name for `CLIENT LIST`.
+    async fn take_call(&mut self, mut request: Vec<Bytes>, burst: &mut Burst) -> Option<&'static str> {
+        let number = self
+            .check_rights(&request)
+            .map_err(|refused| refused.reply())
+            .and_then(|()| numbered::clients_number(&self.node, "CALL", &request[2..WORDS]));
+        let request = request.split_off(WORDS);
+        let Some(spec) = commands::find(&request[0]) else {
+            let why = "ERR CALL takes only commands that read or write keys";
+            burst.push(Item::Ready(Reply::err(why)), None, request);
+            return None;
+        };
+        let (place, args) = (StatsSlot::of(spec), &request[1..]);
+        let name = facts::full_name(spec.name, args);
+        let allowed = number.and_then(|number| {
+            commands::check_arity(spec, args)?;
+            self.check_rights(&request).map_err(|refused| refused.reply())?;
+            Ok(number)
+        });
+        let number = match allowed {
+            Ok(number) => number,
+            Err(reply) => {
+                self.shared.stats.rejected(place);
+                burst.push(Item::Ready(reply), None, request);
+                return Some(name);
+            }
+        };
+        scripts::look_up(&self.node, spec, args).await;
+        let item = match self.parse(spec, args) {
+            Ok(command) => {
+                burst.remember.add(self.tracker.on(), spec.name, &command);
+                Item::Numbered(command, number)
+            }
+            Err(reply) => Item::Ready(reply),
+        };
+        burst.push(item, Some(place), request);
+        Some(name)
     }
 
     /// Adds a data command to the burst, or returns it if it is a blocking one.
@@ -191,7 +246,7 @@ impl Session {
                 self.keep_blocked(&request);
                 return Some(Stop::Waits(Box::new(blocking)));
             }
-            burst.remember.add(self.tracking.as_ref(), spec.name, command);
+            burst.remember.add(self.tracker.on(), spec.name, command);
         }
         let item = match parsed {
             Ok(command) => self.item(command),
@@ -202,24 +257,51 @@ impl Session {
         None
     }
 
+    /// A data command outside `MULTI`, as it has to run for this client.
+    fn item(&self, command: Command) -> Item {
+        if self.state.in_cluster_mode {
+            cluster::confined(&self.node, &self.shared, command)
+        } else {
+            Item::Run(command)
+        }
+    }
+
     /// Runs the commands of the burst, and leaves it empty. `begun` is the current time.
     async fn flush(&mut self, begun: Instant, burst: &mut Burst) {
         if burst.items.is_empty() {
             return;
         }
-        self.note_keys(&burst.items);
+        self.books.note_keys(&burst.items);
         let replies = self.run_items(&mut burst.items, &burst.remember).await;
         let took = begun.elapsed();
         self.shared.history.took(took, replies.len());
-        self.count(&burst.places[..replies.len()], &replies, took);
-        self.note_if_slow(&burst.first, replies.len() - 1, took);
+        self.books.count(&burst.places[..replies.len()], &replies, took);
+        self.books
+            .note_if_slow(&self.state.name, &burst.first, replies.len() - 1, took);
         burst.places.drain(..replies.len());
         if burst.items.is_empty() {
             burst.remember = ToRemember::default();
         } else {
             self.unfinished = Some(Box::new(std::mem::take(burst)));
         }
-        self.reply_to_all(replies).await;
+        for reply in replies {
+            self.reply(&reply);
+            // A client that reads very much must not hold up others.
+            if self.replies.out.set_aside() {
+                yield_now().await;
+            }
+        }
         self.tell_stale();
+    }
+
+    /// Runs a burst for this client, and tracks what it reads.
+    pub(super) async fn run_items(&mut self, items: &mut Vec<Item>, remember: &ToRemember) -> Vec<Reply> {
+        let asker = self.tracker.asker(remember).await;
+        let (node, order, wrote) = (&self.node, &mut self.order, &mut self.wrote);
+        if asker.is_none() {
+            return burst::run(node, items, order, wrote).await;
+        }
+        // Boxed, because otherwise the future would be larger for clients that don't track, too.
+        Box::pin(run_for_client(asker, burst::run(node, items, order, wrote))).await
     }
 }

@@ -81,6 +81,12 @@ impl ClientState {
         }
     }
 
+    /// Notes that a `SELECT` with these arguments had no effect.
+    pub(super) fn refuse_database(&mut self, args: &[Bytes]) {
+        let is_selected = matches!(args, [index] if parse_i64(index) == Some(self.database.into()));
+        self.no_database |= !is_selected;
+    }
+
     fn set_name(&mut self, name: &Bytes) -> Result<(), Reply> {
         if name.iter().any(|b| !(b'!'..=b'~').contains(b)) {
             return Err(Reply::err(

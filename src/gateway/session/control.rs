@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::{OptionFuture, join};
 
 use super::client_state::switch;
-use super::replies::ALWAYS;
+use super::debug::debug;
 use super::requests::Session;
 use crate::catalogue::errors::text;
 use crate::commands::{cluster, sentinel, server};
@@ -27,20 +27,22 @@ impl Session {
             b"list" => clients.list(rest, self.state.id, there),
             b"info" => clients.info(self.state.id),
             b"unblock" => clients.unblock(rest),
-            b"tracking" => self.track(rest).await,
-            b"caching" => self.caching(&rest[0]),
-            b"getredir" => self.redirect(),
-            b"trackinginfo" => self.tracking_info(),
+            b"tracking" => self.tracker.track(clients, rest).await,
+            b"caching" => self.tracker.caching(&rest[0]),
+            b"getredir" => self.tracker.redirect(),
+            b"trackinginfo" => self.tracker.tracking_info(),
             b"pause" => self.pause(rest).await,
             b"unpause" => {
                 self.pause_all(None).await;
                 Reply::ok()
             }
-            b"reply" => self.switch_replies(&args[1]),
+            b"reply" => self.replies.switch(&args[1]),
             b"no-evict" => self.set_no_evict(&args[1]),
             b"kill" => {
                 let (reply, me) = clients.kill(rest, self.state.id, there);
-                self.closing |= me;
+                if me {
+                    self.replies.close();
+                }
                 reply
             }
             _ => {
@@ -91,35 +93,25 @@ impl Session {
         Reply::ok()
     }
 
-    /// `CLIENT REPLY ON | OFF | SKIP`.
-    pub(super) fn switch_replies(&mut self, how: &Bytes) -> Reply {
-        match how.to_ascii_lowercase().as_slice() {
-            b"on" => self.muted = 0,
-            b"off" => self.muted = ALWAYS,
-            // Skips this reply and the next one.
-            b"skip" if self.muted == ALWAYS => {}
-            b"skip" => self.muted = 2,
-            _ => return Reply::syntax(),
-        }
-        Reply::ok()
-    }
-
     /// The commands about the server that `MULTI` can queue.
     pub(super) async fn server_command(&mut self, name: &str, args: &[Bytes]) -> Reply {
+        let node = &self.node;
         match name {
-            "debug" => Box::pin(self.debug(args)).await,
+            "debug" => Box::pin(debug(node, &self.shared, &self.state, &mut self.replies, args)).await,
             "wait" => self.wait_for_replicas(args, true).await,
             "waitaof" => self.wait_for_disks(args, true).await,
             "monitor" => Reply::err("ERR MONITOR isn't allowed for DENY BLOCKING client"),
-            "replconf" | "sync" | "psync" => Box::pin(self.replicate(name, args)).await,
-            "sentinel" => sentinel::sentinel(&self.node, &self.shared, self.client.address(), args),
+            "replconf" | "sync" | "psync" => {
+                Box::pin(self.state.replica.replicate(node, name, args, &mut self.replies)).await
+            }
+            "sentinel" => sentinel::sentinel(node, &self.shared, self.client.address(), args),
             _ => {
                 if self.state.in_cluster_mode
-                    && let Some(reply) = Box::pin(cluster::run(&self.node, &self.shared, name, args)).await
+                    && let Some(reply) = Box::pin(cluster::run(node, &self.shared, name, args)).await
                 {
                     return reply;
                 }
-                server::run(&self.node, &self.shared, name, args).await
+                server::run(node, &self.shared, name, args).await
             }
         }
     }
@@ -203,8 +195,8 @@ impl Session {
             }
         }
         tracing::info!(client = self.state.id, "SHUTDOWN: stopping");
-        self.muted = 1;
-        self.closing = true;
+        self.replies.skip(1);
+        self.replies.close();
         self.shared.shutdown.notify_one();
         Reply::Nil
     }

@@ -6,10 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
-use super::requests::Session;
+use super::client_state::ClientState;
+use super::replies::Replies;
 use crate::burst::{self, Item};
 use crate::catalogue::errors::{self, text};
 use crate::catalogue::help;
+use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_base::database::key_in;
 use quorate_base::limits::{DEBUG_DIGEST_KEYS_MAX, DEBUG_SLEEP_MS_MAX};
@@ -27,91 +29,94 @@ const TYPES: &str = "ERR Wrong protocol type name. Please use one of the followi
 /// Longest string for `DEBUG STRINGMATCH-LEN`, in bytes.
 const MATCHED_BYTES_MAX: i64 = 1 << 20;
 
-impl Session {
-    /// `DEBUG SLEEP | OBJECT | SET-ACTIVE-EXPIRE | DIGEST | DIGEST-VALUE | RELOAD | STRINGMATCH-LEN | PROTOCOL | ERROR | LOG | HELP`.
-    pub(super) async fn debug(&mut self, args: &[Bytes]) -> Reply {
-        if !self.node.config().cluster.debug_commands {
-            return Reply::err(OFF);
-        }
-        let node = &self.node;
-        match (args[0].to_ascii_lowercase().as_slice(), &args[1..]) {
-            (b"help", []) => help::reply("debug"),
-            (b"sleep", [seconds]) => {
-                let seconds = parse_f64(seconds).unwrap_or(0.0);
-                // All clients of this node wait, as in Redis.
-                let time = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-                let time = time.min(Duration::from_millis(DEBUG_SLEEP_MS_MAX));
-                self.shared.pause.begin(time, false);
-                tokio::time::sleep(time).await;
-                Reply::ok()
-            }
-            (b"set-active-expire", [on]) => {
-                let on = u64::from(parse_i64(on).is_some_and(|on| on != 0));
-                node.change_until_restart(vec![(Setting::ActiveExpire, on)]).await;
-                Reply::ok()
-            }
-            (b"reload", _) => node
-                .save()
-                .await
-                .map_or_else(|why| Reply::err(format!("ERR {why}")), |()| Reply::ok()),
-            (b"object", [name]) => object(node, &key_in(self.state.database, name)).await,
-            (b"digest", []) => whole_digest(node).await,
-            (b"digest-value", keys) => {
-                let mut digests = Vec::with_capacity(keys.len());
-                for name in keys {
-                    let key = key_in(self.state.database, name);
-                    digests.push(match value_digest(node, &key).await {
-                        Ok(digest) => Reply::Simple(hex(digest).into()),
-                        Err(reply) => reply,
-                    });
-                }
-                Reply::Array(digests)
-            }
-            (b"stringmatch-len", [length, pattern]) => {
-                let length = parse_i64(length).unwrap_or(0).clamp(0, MATCHED_BYTES_MAX);
-                let string = vec![b'A'; usize::try_from(length).unwrap_or(0)];
-                Reply::Int(i64::from(matches(pattern, &string)))
-            }
-            (b"error", [error]) => Reply::err(text(error)),
-            (b"log", [message]) => {
-                tracing::warn!("DEBUG LOG: {}", text(message));
-                Reply::ok()
-            }
-            (b"protocol", [kind]) => self.protocol_sample(kind),
-            _ => errors::unknown_or_arity("DEBUG", &text(&args[0])),
-        }
+/// `DEBUG SLEEP | OBJECT | SET-ACTIVE-EXPIRE | DIGEST | DIGEST-VALUE | RELOAD | STRINGMATCH-LEN | PROTOCOL | ERROR | LOG | HELP`.
+pub(super) async fn debug(
+    node: &Node,
+    shared: &Shared,
+    state: &ClientState,
+    replies: &mut Replies,
+    args: &[Bytes],
+) -> Reply {
+    if !node.config().cluster.debug_commands {
+        return Reply::err(OFF);
     }
-
-    fn protocol_sample(&mut self, kind: &Bytes) -> Reply {
-        let numbers = || (0..3).map(Reply::Int);
-        let resp3 = self.state.protocol == Protocol::Resp3;
-        let truth = |truth: bool| Reply::Int(i64::from(truth));
-        match kind.to_ascii_lowercase().as_slice() {
-            b"string" => Reply::bulk("Hello World"),
-            b"integer" => Reply::Int(12345),
-            b"double" => Reply::Number("3.141".into()),
-            // Quorate never uses RESP3's big numbers, booleans and attributes, so their samples are those of RESP2.
-            b"bignum" => Reply::bulk("1234567999999999999999999999999999999"),
-            b"null" => Reply::Nil,
-            b"array" => Reply::Array(numbers().collect()),
-            b"set" => Reply::Set(numbers().collect()),
-            b"map" => Reply::Map(
-                numbers()
-                    .map(|n| (n.clone(), truth(n == Reply::Int(1))))
-                    .collect(),
-            ),
-            b"attrib" => Reply::bulk("Some real reply following the attribute"),
-            b"push" if resp3 => {
-                let push = vec![Reply::bulk("server-cpu-usage"), Reply::Int(42)];
-                self.reply(&Reply::Push(push));
-                Reply::bulk("Some real reply following the push reply")
-            }
-            b"push" => Reply::err("ERR RESP2 is not supported by this command"),
-            b"verbatim" => Reply::Verbatim("This is a verbatim\nstring".into()),
-            b"true" => truth(true),
-            b"false" => truth(false),
-            _ => Reply::err(TYPES),
+    match (args[0].to_ascii_lowercase().as_slice(), &args[1..]) {
+        (b"help", []) => help::reply("debug"),
+        (b"sleep", [seconds]) => {
+            let seconds = parse_f64(seconds).unwrap_or(0.0);
+            // All clients of this node wait, as in Redis.
+            let time = Duration::try_from_secs_f64(seconds).unwrap_or_default();
+            let time = time.min(Duration::from_millis(DEBUG_SLEEP_MS_MAX));
+            shared.pause.begin(time, false);
+            tokio::time::sleep(time).await;
+            Reply::ok()
         }
+        (b"set-active-expire", [on]) => {
+            let on = u64::from(parse_i64(on).is_some_and(|on| on != 0));
+            node.change_until_restart(vec![(Setting::ActiveExpire, on)]).await;
+            Reply::ok()
+        }
+        (b"reload", _) => node
+            .save()
+            .await
+            .map_or_else(|why| Reply::err(format!("ERR {why}")), |()| Reply::ok()),
+        (b"object", [name]) => object(node, &key_in(state.database, name)).await,
+        (b"digest", []) => whole_digest(node).await,
+        (b"digest-value", keys) => {
+            let mut digests = Vec::with_capacity(keys.len());
+            for name in keys {
+                let key = key_in(state.database, name);
+                digests.push(match value_digest(node, &key).await {
+                    Ok(digest) => Reply::Simple(hex(digest).into()),
+                    Err(reply) => reply,
+                });
+            }
+            Reply::Array(digests)
+        }
+        (b"stringmatch-len", [length, pattern]) => {
+            let length = parse_i64(length).unwrap_or(0).clamp(0, MATCHED_BYTES_MAX);
+            let string = vec![b'A'; usize::try_from(length).unwrap_or(0)];
+            Reply::Int(i64::from(matches(pattern, &string)))
+        }
+        (b"error", [error]) => Reply::err(text(error)),
+        (b"log", [message]) => {
+            tracing::warn!("DEBUG LOG: {}", text(message));
+            Reply::ok()
+        }
+        (b"protocol", [kind]) => protocol_sample(kind, replies, state.protocol),
+        _ => errors::unknown_or_arity("DEBUG", &text(&args[0])),
+    }
+}
+
+fn protocol_sample(kind: &Bytes, replies: &mut Replies, protocol: Protocol) -> Reply {
+    let numbers = || (0..3).map(Reply::Int);
+    let resp3 = protocol == Protocol::Resp3;
+    let truth = |truth: bool| Reply::Int(i64::from(truth));
+    match kind.to_ascii_lowercase().as_slice() {
+        b"string" => Reply::bulk("Hello World"),
+        b"integer" => Reply::Int(12345),
+        b"double" => Reply::Number("3.141".into()),
+        // Quorate never uses RESP3's big numbers, booleans and attributes, so their samples are those of RESP2.
+        b"bignum" => Reply::bulk("1234567999999999999999999999999999999"),
+        b"null" => Reply::Nil,
+        b"array" => Reply::Array(numbers().collect()),
+        b"set" => Reply::Set(numbers().collect()),
+        b"map" => Reply::Map(
+            numbers()
+                .map(|n| (n.clone(), truth(n == Reply::Int(1))))
+                .collect(),
+        ),
+        b"attrib" => Reply::bulk("Some real reply following the attribute"),
+        b"push" if resp3 => {
+            let push = vec![Reply::bulk("server-cpu-usage"), Reply::Int(42)];
+            replies.reply(&Reply::Push(push), protocol);
+            Reply::bulk("Some real reply following the push reply")
+        }
+        b"push" => Reply::err("ERR RESP2 is not supported by this command"),
+        b"verbatim" => Reply::Verbatim("This is a verbatim\nstring".into()),
+        b"true" => truth(true),
+        b"false" => truth(false),
+        _ => Reply::err(TYPES),
     }
 }
 

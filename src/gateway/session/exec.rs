@@ -38,11 +38,10 @@ type Queue = Vec<(&'static str, Queued)>;
 
 impl Session {
     pub(super) async fn exec(&mut self) -> Reply {
-        let id = self.next_number.take();
-        let Some(mut multi) = self.multi.take() else {
+        let id = self.transaction.take_number();
+        let Some((mut multi, conditions, refused)) = self.transaction.end() else {
             return Reply::err("ERR EXEC without MULTI");
         };
-        let (conditions, refused) = (std::mem::take(&mut self.watched), self.refused_state.watch.take());
         if multi.is_over_limit || refused.as_ref().is_some_and(Reply::is_error) {
             self.order.fail(None);
         }
@@ -92,8 +91,8 @@ impl Session {
             shards: None,
             is_pipeline: false,
         };
-        let remember = remember(self.tracking.as_ref(), &multi.queue);
-        let asker = self.asker(&remember).await;
+        let remember = remember(self.tracker.on(), &multi.queue);
+        let asker = self.tracker.asker(&remember).await;
         burst::note_writes(&self.node, &execution.commands, &mut self.wrote);
         self.shared.hot_keys.look_at(&execution.commands);
         let mut replies = match run_for_client(asker, self.node.execute(execution)).await {
@@ -150,7 +149,7 @@ impl Session {
 
     fn count_queued(&self, places: &[Option<StatsSlot>], replies: &[Reply], begun: Instant) {
         let took = begun.elapsed();
-        self.count(places, replies, took);
+        self.books.count(places, replies, took);
         self.shared.history.took(took, replies.len());
         for reply in replies {
             if let Reply::Error(why) = reply {
@@ -160,10 +159,10 @@ impl Session {
     }
 
     async fn own_queued(&mut self, name: &str, request: &[Bytes]) -> Reply {
-        let tracked = self.tracking.is_some();
+        let tracked = self.tracker.on().is_some();
         let reply = Box::pin(self.simple(name, request.get(1..).unwrap_or_default())).await;
         self.note_outcome(name, request, &reply);
-        if self.tracking.is_some() && !tracked {
+        if self.tracker.on().is_some() && !tracked {
             // The data commands ran before tracking was on, so the client must not cache what they have read.
             self.node.tracking().distrust(self.state.id);
         }
@@ -178,11 +177,12 @@ impl Session {
         conditions: Vec<Condition>,
         id: Option<(RequestId, u64)>,
     ) -> Reply {
-        let before = (self.state.clone(), self.next_number);
+        let (state, number) = (self.state.clone(), self.transaction.number());
         let answer = self.try_strict(queue, conditions, id).await;
         if !matches!(answer, Reply::Array(_)) {
-            (self.state, self.next_number) = before;
-            self.unwatch();
+            self.state = state;
+            self.transaction.set_number(number);
+            self.transaction.unwatch();
             // Among others the user, by whom a change of the users decides which connections to close.
             self.show_state();
         }
@@ -225,8 +225,8 @@ impl Session {
             shards: None,
             is_pipeline: false,
         };
-        let remember = remember(self.tracking.as_ref(), &queue);
-        let asker = self.asker(&remember).await;
+        let remember = remember(self.tracker.on(), &queue);
+        let asker = self.tracker.asker(&remember).await;
         let begun = Instant::now();
         burst::note_writes(&self.node, &execution.commands, &mut self.wrote);
         self.shared.hot_keys.look_at(&execution.commands);

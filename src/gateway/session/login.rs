@@ -54,7 +54,7 @@ impl Session {
     }
 
     fn context(&self) -> Context {
-        if self.multi.is_some() {
+        if self.transaction.is_open() {
             Context::Multi
         } else {
             Context::TopLevel
@@ -127,7 +127,9 @@ impl Session {
         let doors = &self.shared.doors;
         let checked = doors.check(self.node.users(), &mut self.state.login, request);
         if let Err(refused) = &checked {
-            self.closing |= *refused == Refused::Gone;
+            if *refused == Refused::Gone {
+                self.replies.close();
+            }
             if let Some(refusal) = refused.logged(&self.state.login, context) {
                 doors.refusals.note(refusal, self.client.describe());
             }
@@ -165,12 +167,14 @@ impl Session {
         counted.inspect_err(|refused| {
             // The commands that were sent with it would run all the same, without their number or one by one.
             let is_followed = numbered::is_once(request)
-                || (*refused == Refused::Unsure || self.next_number.is_some())
+                || (*refused == Refused::Unsure || self.transaction.number().is_some())
                     && request[0].eq_ignore_ascii_case(b"multi");
             // The client would cache values that nothing invalidates, or wait for other replies than it gets.
             let sets_mode = refused.is_temporary()
                 && index::called(request).is_some_and(|entry| MODES.contains(&entry.name));
-            self.closing |= refused.is_last() || is_followed || sets_mode;
+            if refused.is_last() || is_followed || sets_mode {
+                self.replies.close();
+            }
         })
     }
 
@@ -252,9 +256,11 @@ impl Session {
         let accounts = self.shared.doors.accounts(known);
         let is_there = self.state.login.follow(&accounts);
         let user = &self.state.login.account.user;
-        let mut listened = self.listener.iter().flat_map(|listener| &listener.to);
+        let mut listened = self.subscriptions.names();
         let may_listen = listened.all(|(kind, name)| user.may_listen(name, *kind == Kind::Pattern));
-        self.closing |= !is_there || !may_listen;
+        if !is_there || !may_listen {
+            self.replies.close();
+        }
     }
 
     /// Whether a client that has to authenticate first sends too large a request, which would take memory. It is told so.

@@ -6,6 +6,8 @@
 //!                    └▶ requests ─┬▶ MULTI: multi ─▶ exec
 //!                                 └▶ the gateway's own commands: here, or in `commands/`
 //! ```
+//!
+//! [`Session`] dispatches. Its parts own their state: `transaction`, `subscriptions`, `tracking`, `replies`, `refused_state` and `leases`.
 
 mod blocking;
 mod bookkeeping;
@@ -17,7 +19,6 @@ mod exec;
 mod input;
 mod leases;
 mod login;
-mod monitor;
 mod multi;
 mod numbered;
 mod quorate;
@@ -28,6 +29,6 @@ mod requests;
 mod socket;
 mod subscriptions;
 mod tracking;
-mod watch;
+mod transaction;
 
 pub(crate) use requests::Session;

@@ -10,21 +10,23 @@
 //! A Redis gets no later writes. It is kept connected, because it would load everything again after each new connection.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::requests::Session;
+use super::replies::Replies;
 use super::socket::sleep_until;
 use crate::catalogue::errors::text;
 use crate::commands::export::{Content, Export, named};
-use crate::connections::output::Exchanged;
+use crate::connections::clients::Client;
+use crate::connections::output::{Exchanged, Output};
+use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_base::limits::INLINE_BYTES_MAX;
 use quorate_base::resp::RequestReader;
+use quorate_cluster::Node;
 use quorate_host::{Stream, random_u64};
 
 /// Parts of the file that wait for the client.
@@ -48,6 +50,41 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
+    /// `SYNC`, `PSYNC replicationid offset` and `REPLCONF`. After the first two, no further requests are run, and [`Replica::feed`] sends
+    /// the data.
+    pub(super) async fn replicate(
+        &mut self,
+        node: &Node,
+        name: &str,
+        args: &[Bytes],
+        replies: &mut Replies,
+    ) -> Reply {
+        if name == "replconf" {
+            let configured = self.configure(args);
+            return configured.map_or_else(|refused| refused, |()| Reply::ok());
+        }
+        if !self.finds_mark {
+            let why = "ERR REPLCONF capa eof must come first: the length of the data is not known before it is sent";
+            return Reply::err(why);
+        }
+        match Export::prepare(node, self.content).await {
+            Ok(export) => self.due = Some(Box::new(export)),
+            Err(error) => return Reply::err(error.to_string()),
+        }
+        replies.close();
+        // Only PSYNC has a reply before the data.
+        replies.skip(u8::from(name == "sync"));
+        Reply::Simple(format!("FULLRESYNC {} 0", random_mark()).into())
+    }
+
+    /// Sends the data, if the client has asked for it.
+    pub(super) async fn feed(&mut self, mut feed: Feed<'_>, stream: &mut Stream) -> io::Result<()> {
+        match self.due.take() {
+            Some(export) => Box::pin(feed.send(&export, self.wants_only_file, stream)).await,
+            None => Ok(()),
+        }
+    }
+
     /// `REPLCONF option value …`.
     fn configure(&mut self, args: &[Bytes]) -> Result<(), Reply> {
         for pair in args.chunks(2) {
@@ -95,41 +132,21 @@ fn is_ack(request: &[Bytes]) -> bool {
     is(0, b"replconf") && is(1, b"ack")
 }
 
-impl Session {
-    /// `SYNC`, `PSYNC replicationid offset` and `REPLCONF`. After the first two, no further requests are run, and [`Session::leave`] sends
-    /// the data.
-    pub(super) async fn replicate(&mut self, name: &str, args: &[Bytes]) -> Reply {
-        if name == "replconf" {
-            let configured = self.state.replica.configure(args);
-            return configured.map_or_else(|refused| refused, |()| Reply::ok());
-        }
-        if !self.state.replica.finds_mark {
-            let why = "ERR REPLCONF capa eof must come first: the length of the data is not known before it is sent";
-            return Reply::err(why);
-        }
-        match Export::prepare(&self.node, self.state.replica.content).await {
-            Ok(export) => self.state.replica.due = Some(Box::new(export)),
-            Err(error) => return Reply::err(error.to_string()),
-        }
-        self.closing = true;
-        // Only PSYNC has a reply before the data.
-        self.muted = u8::from(name == "sync");
-        Reply::Simple(format!("FULLRESYNC {} 0", random_mark()).into())
-    }
+/// The connection of a client that gets the data.
+pub(super) struct Feed<'a> {
+    pub node: &'a Node,
+    pub shared: &'a Shared,
+    pub client: &'a Client,
+    pub id: u64,
+    pub out: &'a mut Output,
+}
 
-    /// Ends the connection, after the data if the client has asked for it.
-    pub(super) async fn leave(&mut self, stream: &mut Stream) -> io::Result<()> {
-        if let Some(export) = self.state.replica.due.take() {
-            Box::pin(self.feed(&export, stream)).await?;
-        }
-        self.out.end(stream).await
-    }
-
-    async fn feed(&mut self, export: &Export, stream: &mut Stream) -> io::Result<()> {
-        let (client, node, id) = (Arc::clone(&self.client), self.node.clone(), self.state.id);
+impl Feed<'_> {
+    async fn send(&mut self, export: &Export, only_file: bool, stream: &mut Stream) -> io::Result<()> {
+        let (client, node, id) = (self.client, self.node, self.id);
         let mark = random_mark();
         let (to, mut parts) = mpsc::channel(PARTS_AHEAD);
-        let writing = Box::pin(export.write(&node, to));
+        let writing = Box::pin(export.write(node, to));
         let sending = async {
             self.pass_on(format!("$EOF:{mark}\r\n").as_bytes(), stream)
                 .await?;
@@ -143,7 +160,7 @@ impl Session {
             () = client.killed() => None,
             sent = async { tokio::try_join!(writing, sending) } => Some(sent),
         };
-        export.end(&node).await;
+        export.end(node).await;
         let Some(sent) = sent else {
             return Ok(());
         };
@@ -153,7 +170,7 @@ impl Session {
             return Err(why);
         }
         self.pass_on(mark.as_bytes(), stream).await?;
-        if self.state.replica.wants_only_file {
+        if only_file {
             return Ok(());
         }
         tracing::info!(
@@ -176,7 +193,7 @@ impl Session {
 
     /// Keeps the connection of a client that has got the data, until either side ends it.
     async fn accompany(&mut self, stream: &mut Stream) -> io::Result<()> {
-        let client = Arc::clone(&self.client);
+        let client = self.client;
         let (mut reader, mut buffer) = (RequestReader::default(), BytesMut::new());
         let mut next_ping = None;
         loop {

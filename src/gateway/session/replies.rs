@@ -1,48 +1,74 @@
 //! Encodes replies and messages for the client, unless `CLIENT REPLY` suppresses them. A client that reads very much must not hold up
-//! others: large values aren't copied, and between many replies other tasks have their turn.
+//! others, so large values aren't copied.
 
-use tokio::task::yield_now;
+use bytes::Bytes;
 
-use super::requests::Session;
-use crate::connections::output::VALUE_BYTES_MIN;
+use crate::connections::output::{Output, VALUE_BYTES_MIN};
 use quorate_base::Reply;
-use quorate_base::resp::{encode, header};
+use quorate_base::resp::{Protocol, encode, header};
 
 /// All replies are suppressed (`CLIENT REPLY OFF`).
-pub(crate) const ALWAYS: u8 = u8::MAX;
+const ALWAYS: u8 = u8::MAX;
 
-impl Session {
-    pub(super) async fn reply_to_all(&mut self, replies: Vec<Reply>) {
-        for reply in replies {
-            self.reply(&reply);
-            if self.out.set_aside() {
-                yield_now().await;
-            }
+pub(super) struct Replies {
+    pub out: Output,
+    /// Number of replies to suppress (`CLIENT REPLY`), or [`ALWAYS`].
+    muted: u8,
+    /// No further requests are run, and the connection ends when the replies are sent.
+    closing: bool,
+}
+
+impl Replies {
+    pub(super) fn new(out: Output) -> Replies {
+        Replies {
+            out,
+            muted: 0,
+            closing: false,
         }
     }
 
-    /// Replies to a request, unless `CLIENT REPLY` suppresses that.
-    pub(super) fn reply(&mut self, reply: &Reply) {
-        let mut explained = None;
-        if let Reply::Error(why) = reply {
-            self.shared.stats.error(why);
-            explained = self.node.explain(why).map(Reply::Error);
+    pub(super) fn is_closing(&self) -> bool {
+        self.closing
+    }
+
+    pub(super) fn close(&mut self) {
+        self.closing = true;
+    }
+
+    /// Suppresses so many of the next replies, whatever `CLIENT REPLY` has set.
+    pub(super) fn skip(&mut self, replies: u8) {
+        self.muted = replies;
+    }
+
+    /// `CLIENT REPLY ON | OFF | SKIP`.
+    pub(super) fn switch(&mut self, how: &Bytes) -> Reply {
+        match how.to_ascii_lowercase().as_slice() {
+            b"on" => self.muted = 0,
+            b"off" => self.muted = ALWAYS,
+            // Skips this reply and the next one.
+            b"skip" if self.muted == ALWAYS => {}
+            b"skip" => self.muted = 2,
+            _ => return Reply::syntax(),
         }
-        let reply = explained.as_ref().unwrap_or(reply);
+        Reply::ok()
+    }
+
+    /// Replies to a request, unless `CLIENT REPLY` suppresses that.
+    pub(super) fn reply(&mut self, reply: &Reply, protocol: Protocol) {
         match self.muted {
             // Confirmations of subscriptions are always sent.
             _ if matches!(reply, Reply::Push(_)) => {
-                self.send(reply);
+                self.send(reply, protocol);
                 self.muted -= u8::from((1..ALWAYS).contains(&self.muted));
             }
-            0 => self.send(reply),
+            0 => self.send(reply, protocol),
             ALWAYS => {}
             _ => self.muted -= 1,
         }
     }
 
     /// Adds a reply or a push message to the output buffer.
-    pub(super) fn send(&mut self, reply: &Reply) {
+    pub(super) fn send(&mut self, reply: &Reply, protocol: Protocol) {
         match reply {
             Reply::Bulk(value) if value.len() >= VALUE_BYTES_MIN => {
                 header(&mut self.out.fresh, '$', value.len());
@@ -53,12 +79,12 @@ impl Session {
             Reply::Array(items) => {
                 header(&mut self.out.fresh, '*', items.len());
                 for item in items {
-                    self.send(item);
+                    self.send(item, protocol);
                     self.out.set_aside();
                 }
             }
             _ => {
-                if let Err(e) = encode(reply, self.state.protocol, &mut self.out.fresh) {
+                if let Err(e) = encode(reply, protocol, &mut self.out.fresh) {
                     tracing::error!("a reply cannot be encoded: {e}");
                     self.closing = true;
                 }

@@ -7,22 +7,29 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::bookkeeping::Bookkeeper;
 use super::client_state::ClientState;
 use super::leases::Leases;
 use super::multi::{Multi, Queued};
+use super::quorate::quorate;
 use super::refused_state::RefusedState;
+use super::replies::Replies;
+use super::subscriptions::Subscriptions;
+use super::tracking::Tracker;
+use super::transaction::Transaction;
 use crate::burst::{self, Burst, Order};
 use crate::catalogue::table::{self, GatewayCommand};
 use crate::catalogue::{command, errors};
 use crate::commands::{acl, cluster, functions, pubsub, scripts, txn};
 use crate::connections::clients::{self, Client};
 use crate::connections::output::Output;
-use crate::connections::tracking_options::On;
+use crate::connections::tracking_options::ToRemember;
 use crate::observe::stats::StatsSlot;
 use crate::shared::Shared;
-use quorate_base::{Reply, RequestId};
-use quorate_cluster::{Listener, Node};
-use quorate_machine::{Command, Condition, commands};
+use quorate_base::Reply;
+use quorate_cluster::{Execution, Node, run_for_client};
+use quorate_machine::Command;
+use quorate_machine::commands::{self, Where};
 
 pub(crate) struct Session {
     pub(super) node: Node,
@@ -30,19 +37,11 @@ pub(crate) struct Session {
     /// The part of the state that other tasks see.
     pub(super) client: Arc<Client>,
     pub(super) state: ClientState,
-    pub(super) multi: Option<Multi>,
-    pub(super) listener: Option<Listener>,
-    pub(super) watched: Vec<Condition>,
-    /// Set by `CLIENT TRACKING ON`.
-    pub(super) tracking: Option<On>,
-    /// The client's number for its next write.
-    pub(super) next_number: Option<(RequestId, u64)>,
-    pub(super) out: Output,
-    pub(super) closing: bool,
-    /// Set by `MONITOR`. Then `listener` gets the requests of all clients.
-    pub(super) monitors: bool,
-    /// Number of replies to suppress (`CLIENT REPLY`), or [`ALWAYS`](super::replies::ALWAYS).
-    pub(super) muted: u8,
+    pub(super) transaction: Transaction,
+    pub(super) subscriptions: Subscriptions,
+    pub(super) tracker: Tracker,
+    pub(super) replies: Replies,
+    pub(super) books: Bookkeeper,
     /// Shards that this connection has written to, for `WAIT`.
     pub(super) wrote: BTreeSet<u16>,
     pub(super) order: Order,
@@ -72,25 +71,74 @@ impl Session {
         let out = Output::new(Arc::clone(&shared.outputs), Arc::clone(&client));
         Session {
             leases: Leases::new(&node),
+            books: Bookkeeper::new(node.clone(), Arc::clone(&shared), Arc::clone(&client)),
+            subscriptions: Subscriptions::new(Arc::clone(&shared), Arc::clone(&client), id),
+            tracker: Tracker::new(node.clone(), Arc::clone(&client), id),
             node,
             shared,
             client,
             state,
-            multi: None,
-            listener: None,
-            watched: Vec::new(),
-            tracking: None,
-            next_number: None,
-            out,
-            closing: false,
-            monitors: false,
-            muted: 0,
+            transaction: Transaction::default(),
+            replies: Replies::new(out),
             wrote: BTreeSet::new(),
             order: Order::default(),
             refused_state: RefusedState::default(),
             unfinished: None,
             refused: false,
             blocked: None,
+        }
+    }
+
+    /// The session of a client at the port for cluster mode.
+    #[must_use]
+    pub(crate) fn in_cluster_mode(mut self) -> Session {
+        self.state.in_cluster_mode = true;
+        self.order.is_by_shard = true;
+        self
+    }
+
+    /// The database for the next command.
+    pub(super) fn at(&self) -> Where {
+        let queued = self.transaction.multi().map(Multi::database);
+        Where {
+            database: queued.unwrap_or(self.state.database),
+            databases: self.state.databases(self.node.databases()),
+        }
+    }
+
+    /// Updates the name, library and protocol that `CLIENT LIST` shows.
+    pub(super) fn show_state(&self) {
+        self.client.note(|seen| {
+            seen.name = self.state.name.clone();
+            seen.library = self.state.library.clone();
+            seen.protocol = self.state.protocol;
+            seen.database = self.state.database;
+            seen.account = Arc::clone(&self.state.login.account);
+        });
+    }
+
+    pub(super) fn only_listens(&self) -> bool {
+        self.subscriptions.only_listens(self.state.protocol)
+    }
+
+    /// Replies to a request, and counts the reply if it is an error.
+    pub(super) fn reply(&mut self, reply: &Reply) {
+        let mut explained = None;
+        if let Reply::Error(why) = reply {
+            self.shared.stats.error(why);
+            explained = self.node.explain(why).map(Reply::Error);
+        }
+        self.replies
+            .reply(explained.as_ref().unwrap_or(reply), self.state.protocol);
+    }
+
+    /// Sends the gathered invalidation messages. Must not be called between a request and its reply, which may contain an outdated copy.
+    #[inline]
+    pub(super) fn tell_stale(&mut self) {
+        if self.client.inbox.has_some() {
+            let (protocol, only_listens) = (self.state.protocol, self.only_listens());
+            self.tracker
+                .empty_inbox(&mut self.replies, protocol, only_listens);
         }
     }
 
@@ -102,14 +150,14 @@ impl Session {
 
     /// Runs one request and replies. Counts it, unless `MULTI` has only queued it.
     pub(super) async fn answer(&mut self, request: &[Bytes]) {
-        let (begun, queues) = (Instant::now(), self.multi.is_some());
+        let (begun, queues) = (Instant::now(), self.transaction.is_open());
         let reply = self.dispatch(request).await;
         let took = begun.elapsed();
         let args = &request[1..];
         let data = commands::find(&request[0]);
-        if data.is_some() && self.multi.is_none() {
+        if data.is_some() && !self.transaction.is_open() {
             // The number belonged to this command, even if the command was refused.
-            self.next_number = None;
+            self.transaction.set_number(None);
         }
         let own = table::find(&request[0]).filter(|_| data.is_none());
         if let Some(own) = own.filter(|own| !queues || own.immediate || reply.is_error()) {
@@ -127,24 +175,29 @@ impl Session {
             if let Some(place) = place {
                 self.shared.stats.rejected(place);
             }
-        } else if !(queues && self.multi.is_some()) {
-            self.count(&[place], std::slice::from_ref(&reply), took);
-            self.note_if_slow(request, 0, took);
+        } else if !(queues && self.transaction.is_open()) {
+            self.books.count(&[place], std::slice::from_ref(&reply), took);
+            self.books.note_if_slow(&self.state.name, request, 0, took);
         }
         self.reply(&reply);
         self.tell_stale();
     }
 
+    pub(super) fn note_outcome(&mut self, name: &str, request: &[Bytes], reply: &Reply) {
+        self.refused_state
+            .note_outcome(&mut self.state, &mut self.transaction, name, request, reply);
+    }
+
     /// Updates what `CLIENT LIST` shows of the last command. Returns the current time.
     pub(super) fn show(&self, command: Option<&'static str>) -> Instant {
         let now = Instant::now();
-        let queued = self.multi.as_ref().map_or(0, Multi::memory);
-        let replies = self.out.unwritten();
+        let queued = self.transaction.multi().map_or(0, Multi::memory);
+        let replies = self.replies.out.unwritten();
         self.client.buffers.note_run(now, queued, replies);
         self.client.note(|seen| {
             seen.command = command.unwrap_or(seen.command);
             seen.at = now;
-            seen.queued = self.multi.as_ref().map(Multi::len);
+            seen.queued = self.transaction.multi().map(Multi::len);
         });
         now
     }
@@ -156,7 +209,7 @@ impl Session {
             scan.find_shard(ring.shards(), |slot| ring.shard_of_slot(slot));
         }
         if let Command::Eval(eval) = &mut command {
-            if let Some(multi) = &mut self.multi {
+            if let Some(multi) = self.transaction.multi_mut() {
                 multi.scripts.resolve(eval)?;
             }
             scripts::resolve(&self.node, eval)?;
@@ -188,7 +241,9 @@ impl Session {
         if let Err(reply) = arity.and_then(|()| self.permit(request)) {
             return self.refuse(own, reply);
         }
-        if self.monitors && (data.is_some() || own.is_some_and(|own| own.name.ends_with("subscribe"))) {
+        if self.subscriptions.monitors()
+            && (data.is_some() || own.is_some_and(|own| own.name.ends_with("subscribe")))
+        {
             return Reply::err("ERR Replica can't interact with the keyspace");
         }
         if self.only_listens() && !own.is_some_and(|own| table::LISTENERS_MAY.contains(&own.name)) {
@@ -201,11 +256,11 @@ impl Session {
                  context"
             ));
         }
-        if let Err(reply) = self.check_refused_state(request) {
+        if let Err(reply) = self.refused_state.check(&self.state, &self.transaction, request) {
             return self.refuse(own, reply);
         }
-        let is_queued = self.multi.is_some() && !own.is_some_and(|own| own.immediate);
-        if self.order.has_failed() && !is_queued && self.may_write(request) {
+        let is_queued = self.transaction.is_open() && !own.is_some_and(|own| own.immediate);
+        if self.order.has_failed() && !is_queued && self.transaction.may_write(request) {
             return self.refuse(own, burst::after_failure());
         }
         self.run_or_queue(data, own, request).await
@@ -222,7 +277,7 @@ impl Session {
             (Some(spec), _) => {
                 scripts::look_up(&self.node, spec, args).await;
                 let command = self.parse(spec, args);
-                match &mut self.multi {
+                match self.transaction.multi_mut() {
                     Some(multi) => {
                         let queued = multi.push_data(spec, command, request);
                         queued.map_or_else(|reply| reply, |()| Reply::Simple("QUEUED".into()))
@@ -233,22 +288,41 @@ impl Session {
                     },
                 }
             }
-            (None, Some(own)) if self.multi.is_some() && NOT_IN_MULTI.contains(&own.name) => {
-                self.spoil();
+            (None, Some(own)) if self.transaction.is_open() && NOT_IN_MULTI.contains(&own.name) => {
+                self.transaction.spoil();
                 Reply::err("ERR Command not allowed inside a transaction")
             }
-            (None, Some(own)) if self.multi.is_some() && !own.immediate => match &mut self.multi {
-                Some(multi) => {
-                    if own.name == SELECT {
-                        multi.selects(&args[0], self.state.databases(self.node.databases()));
+            (None, Some(own)) if self.transaction.is_open() && !own.immediate => {
+                match self.transaction.multi_mut() {
+                    Some(multi) => {
+                        if own.name == SELECT {
+                            multi.selects(&args[0], self.state.databases(self.node.databases()));
+                        }
+                        let queued = multi.push(own.name, Queued::Own(request.to_vec()), request);
+                        queued.map_or_else(|reply| reply, |()| Reply::Simple("QUEUED".into()))
                     }
-                    let queued = multi.push(own.name, Queued::Own(request.to_vec()), request);
-                    queued.map_or_else(|reply| reply, |()| Reply::Simple("QUEUED".into()))
+                    None => Reply::ok(),
                 }
-                None => Reply::ok(),
-            },
+            }
             (None, Some(own)) => self.own(own.name, args).await,
             (None, None) => errors::unknown_command(name, args),
+        }
+    }
+
+    /// Runs a command that can't join a burst, under the number that `QUORATE ONCE` has set, if there is one.
+    async fn run_numbered(&mut self, name: &str, command: Command) -> Reply {
+        let mut remember = ToRemember::default();
+        remember.add(self.tracker.on(), name, &command);
+        let asker = self.tracker.asker(&remember).await;
+        burst::note_writes(&self.node, std::slice::from_ref(&command), &mut self.wrote);
+        let execution = Execution {
+            commands: vec![command],
+            id: self.transaction.take_number(),
+            ..Execution::default()
+        };
+        match run_for_client(asker, self.node.execute(execution)).await {
+            Err(error) => self.order.reply_to(&error, None),
+            outcome => burst::only(outcome),
         }
     }
 
@@ -256,8 +330,8 @@ impl Session {
     fn refuse(&mut self, own: Option<&GatewayCommand>, reply: Reply) -> Reply {
         self.refused = true;
         if own.is_some_and(|own| own.name == "exec") {
-            self.end_multi();
-            self.next_number = None;
+            self.transaction.discard();
+            self.transaction.set_number(None);
             let why = if let Reply::Error(text) = &reply {
                 text.trim_start_matches("ERR ")
             } else {
@@ -265,54 +339,49 @@ impl Session {
             };
             return Reply::err(format!("EXECABORT Transaction discarded because of: {why}"));
         }
-        self.spoil();
+        self.transaction.spoil();
         reply
-    }
-
-    fn spoil(&mut self) {
-        if let Some(multi) = &mut self.multi {
-            multi.spoil();
-        }
-    }
-
-    pub(super) fn end_multi(&mut self) -> Option<Multi> {
-        self.unwatch();
-        self.multi.take()
     }
 
     async fn own(&mut self, name: &'static str, args: &[Bytes]) -> Reply {
         match name {
-            "multi" if self.multi.is_some() => Reply::err("ERR MULTI calls can not be nested"),
+            "multi" if self.transaction.is_open() => Reply::err("ERR MULTI calls can not be nested"),
             "multi" => {
                 let large = self.shared.large.clone();
-                self.multi = Some(Multi::new(!args.is_empty(), &self.state, large));
+                self.transaction
+                    .begin(Multi::new(!args.is_empty(), &self.state, large));
                 Reply::ok()
             }
             "exec" => self.exec().await,
-            "discard" if self.multi.is_none() => Reply::err("ERR DISCARD without MULTI"),
+            "discard" if !self.transaction.is_open() => Reply::err("ERR DISCARD without MULTI"),
             "discard" => {
-                self.end_multi();
+                self.transaction.discard();
                 Reply::ok()
             }
-            "watch" if self.multi.is_some() => Reply::err("ERR WATCH inside MULTI is not allowed"),
-            "watch" => self.watch(args).await,
+            "watch" if self.transaction.is_open() => Reply::err("ERR WATCH inside MULTI is not allowed"),
+            "watch" => {
+                self.transaction
+                    .watch(&self.node, self.state.database, args)
+                    .await
+            }
             "subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe" | "sunsubscribe" => {
                 let reply = self.listen(name, args);
                 Box::pin(self.node.announce_subscriptions()).await;
                 reply
             }
             "quit" => {
-                self.closing = true;
+                self.replies.close();
                 Reply::ok()
             }
             "reset" => {
-                self.end_multi();
-                self.next_number = None;
-                self.stop_monitoring();
-                self.stop_listening();
+                self.transaction.discard();
+                self.transaction.set_number(None);
+                self.subscriptions.stop_monitoring();
+                self.subscriptions
+                    .stop_listening(&mut self.replies, self.state.protocol);
                 Box::pin(self.node.announce_subscriptions()).await;
-                self.track_no_more();
-                self.muted = 0;
+                self.tracker.track_no_more();
+                self.replies.skip(0);
                 self.order.is_by_shard = self.state.in_cluster_mode;
                 self.state.reset();
                 self.state.login = Session::first_login(&self.node, &self.shared, &self.client);
@@ -326,6 +395,41 @@ impl Session {
             "waitaof" => self.wait_for_disks(args, false).await,
             _ => self.simple(name, args).await,
         }
+    }
+
+    /// `SUBSCRIBE`, `UNSUBSCRIBE` and their variants.
+    fn listen(&mut self, name: &str, args: &[Bytes]) -> Reply {
+        if self.transaction.is_open() {
+            // It could only begin after the commit, and miss the messages in between.
+            self.transaction.spoil();
+            return Reply::err(format!(
+                "ERR {} inside MULTI is not allowed",
+                name.to_ascii_uppercase()
+            ));
+        }
+        let (replies, protocol) = (&mut self.replies, self.state.protocol);
+        let reply = self
+            .subscriptions
+            .listen(&self.node, name, args, replies, protocol);
+        self.check_subscriptions();
+        reply
+    }
+
+    /// `MONITOR`.
+    fn monitor(&mut self) -> Reply {
+        if self.subscriptions.monitors() {
+            return Reply::ok();
+        }
+        if self.subscriptions.has_any() {
+            return Reply::err("ERR MONITOR is not allowed on a subscribed connection: UNSUBSCRIBE first");
+        }
+        self.subscriptions.start_monitoring();
+        // The right may have been withdrawn after it was checked, and before the connection was there to be found.
+        if let Err(reply) = self.permit(&[Bytes::from_static(b"monitor")]) {
+            self.subscriptions.stop_monitoring();
+            return reply;
+        }
+        Reply::ok()
     }
 
     /// Runs the gateway's commands that `MULTI` can queue. `EXEC` calls this, too.
@@ -353,11 +457,14 @@ impl Session {
             "pubsub" => pubsub::pubsub(&self.node, args, self.state.in_cluster_mode).await,
             "time" => scripts::time(&self.node),
             "unwatch" => {
-                self.unwatch();
+                self.transaction.unwatch();
                 Reply::ok()
             }
             "txn" => txn::txn(&self.node, args).await,
-            "quorate" => Box::pin(self.quorate(args)).await,
+            "quorate" => {
+                let (order, transaction) = (&mut self.order, &mut self.transaction);
+                Box::pin(quorate(&self.node, &self.shared, order, transaction, args)).await
+            }
             _ => Box::pin(self.server_command(name, args)).await,
         }
     }

@@ -11,25 +11,21 @@ use futures::future::BoxFuture;
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 
-use super::blocking::Blocking;
+use super::blocking::{Blocking, put_back};
 use super::input::Input;
 use super::multi::Multi;
+use super::replica::Feed;
 use super::requests::Session;
-use super::subscriptions::shown;
+use super::subscriptions::WRITE_BYTES;
 use crate::burst::{self, Rest};
-use crate::catalogue::errors::text;
 use crate::connections::large::{STALLED, Ticket};
 use crate::connections::output::Exchanged;
 use crate::connections::signal::Signal;
 use quorate_base::Reply;
 use quorate_base::limits::{LARGE_BYTES, LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES};
-use quorate_cluster::{Listener, Message, sent};
+use quorate_cluster::{Message, sent};
 use quorate_host::{Stream, elsewhere};
 use quorate_machine::Command;
-
-/// Bytes in the output buffer from which on no pub/sub messages are added. They stay in the subscriber's queue, whose limits decide when
-/// a client is too slow.
-const WRITE_BYTES: usize = 256 << 10;
 
 /// Bytes to read from a client while its command blocks. If it has sent more, its disconnection is noticed late.
 const AHEAD_BYTES: usize = 64 << 10;
@@ -65,11 +61,11 @@ impl Session {
             // The requests of a killed client are not run, nor new ones while the node stops. A client that sends without a pause never
             // waits for its signals, so this has to be checked here.
             if self.client.has_to_end() {
-                return self.out.end(&mut stream).await;
+                return self.replies.out.end(&mut stream).await;
             }
             let failed = input.take(&mut requests);
             let mut has_none = requests.is_empty();
-            while !requests.is_empty() && !self.closing {
+            while !requests.is_empty() && !self.replies.is_closing() {
                 let stop = if input.had_ticket || self.takes_long(&requests) {
                     let stop;
                     (self, requests, stop) = self.run_elsewhere(requests).await;
@@ -90,33 +86,46 @@ impl Session {
                 }
                 self.write(&mut stream).await?;
                 if !self.wait_out(stop, &mut stream, &mut input.buffer).await? {
-                    return self.out.end(&mut stream).await;
+                    return self.replies.out.end(&mut stream).await;
                 }
             }
             // A client that sends without a pause never waits for the signal to do this.
             self.tell_stale();
             let hears = self.hears();
-            if self.listener.is_some()
-                && let Some(message) = next_message(&mut self.listener, hears).now_or_never()
+            if let Some(message) = self.subscriptions.ready_message(hears)
+                && !self.hear(message)
             {
-                self.closing |= !self.hear(message);
+                self.replies.close();
             }
             if let Some(error) = failed {
                 self.reply(&Reply::err(error));
-                self.closing = true;
+                self.replies.close();
             }
             if self.holds_back(&mut stream, &mut input, has_none).await {
                 has_none = false;
-                if self.out.unwritten() < PIPELINE_REPLIES_BYTES {
+                if self.replies.out.unwritten() < PIPELINE_REPLIES_BYTES {
                     continue;
                 }
             }
             self.write(&mut stream).await?;
             let needs_more = has_none || input.buffer.is_empty();
-            if self.closing || (needs_more && !self.read(&mut stream, &mut input).await?) {
+            if self.replies.is_closing() || (needs_more && !self.read(&mut stream, &mut input).await?) {
                 return self.leave(&mut stream).await;
             }
         }
+    }
+
+    /// Ends the connection, after the data if the client has asked for it.
+    async fn leave(&mut self, stream: &mut Stream) -> io::Result<()> {
+        let feed = Feed {
+            node: &self.node,
+            shared: &self.shared,
+            client: &self.client,
+            id: self.state.id,
+            out: &mut self.replies.out,
+        };
+        self.state.replica.feed(feed, stream).await?;
+        self.replies.out.end(stream).await
     }
 
     /// Waits for what has stopped the requests. Returns false if the client is gone.
@@ -135,7 +144,7 @@ impl Session {
 
     /// Whether the error of a failed command has to wait for further requests; see [`burst::Order`].
     async fn holds_back(&mut self, stream: &mut Stream, input: &mut Input, is_parsed: bool) -> bool {
-        if !self.order.has_failed() || self.closing {
+        if !self.order.has_failed() || self.replies.is_closing() {
             return false;
         }
         let rest = Rest::of(&input.buffer, is_parsed, input.reader.unfinished());
@@ -155,31 +164,31 @@ impl Session {
 
     /// Whether parsing, planning and answering these requests would block the thread for long.
     fn takes_long(&self, requests: &VecDeque<Vec<Bytes>>) -> bool {
-        let queued = self.multi.as_ref().map_or(0, Multi::len);
+        let queued = self.transaction.multi().map_or(0, Multi::len);
         queued > LONG_WORK_ITEMS || requests.iter().any(|request| request.len() > LONG_WORK_ITEMS)
     }
 
     /// Whether the output buffer has space for pub/sub messages.
     fn hears(&self) -> bool {
-        self.out.held() < WRITE_BYTES
+        self.replies.out.held() < WRITE_BYTES
     }
 
     /// Writes the replies. Returns when so little is left in the output buffers that more requests may run.
     async fn write(&mut self, stream: &mut Stream) -> io::Result<()> {
-        let replies = self.out.unwritten();
+        let replies = self.replies.out.unwritten();
         if replies > 0 {
             self.shared.stats.bytes_out.add(replies);
             self.shared.stats.writes.add(1);
         }
-        self.out.write(stream).await?;
-        if self.out.fits() {
+        self.replies.out.write(stream).await?;
+        if self.replies.out.fits() {
             return Ok(());
         }
         let gone = |why| io::Error::new(io::ErrorKind::ConnectionAborted, why);
         tokio::select! {
             biased;
-            made = self.out.make_room(stream) => made,
-            () = overflowed(self.listener.as_ref()) => Err(gone("it reads its messages too slowly")),
+            made = self.replies.out.make_room(stream) => made,
+            () = self.subscriptions.overflowed() => Err(gone("it reads its messages too slowly")),
             () = self.client.killed() => Err(gone("killed by another client")),
         }
     }
@@ -203,13 +212,13 @@ impl Session {
         let buffers = &self.client.buffers;
         buffers.note_requests(&input.buffer, input.reader.unfinished());
         let hears = self.hears();
-        let exchange = self.out.exchange(stream, Some(&mut input.buffer));
+        let exchange = self.replies.out.exchange(stream, Some(&mut input.buffer));
         let reading = Ticket::hold(input.ticket.as_ref(), exchange);
         self.client.note_listening(true);
         let read = tokio::select! {
             biased;
             read = reading => read,
-            message = next_message(&mut self.listener, hears) => return Ok(self.hear(message)),
+            message = self.subscriptions.next_message(hears) => return Ok(self.hear(message)),
             signal = self.client.signal(hears) => {
                 if signal == Signal::Inbox {
                     self.tell_stale();
@@ -235,32 +244,11 @@ impl Session {
         Ok(true)
     }
 
-    /// Adds this message and those that are queued behind it to the output buffer. Returns false if the client reads too slowly.
-    fn hear(&mut self, mut message: Option<Message>) -> bool {
+    /// As [`Subscriptions::hear`](super::subscriptions::Subscriptions::hear), after the invalidations that are due.
+    fn hear(&mut self, message: Option<Message>) -> bool {
         self.tell_stale();
-        loop {
-            let Some(heard) = message else {
-                tracing::warn!(
-                    client = self.state.id,
-                    "disconnected: it reads its messages too slowly, or another node could not deliver some"
-                );
-                self.out.forget();
-                return false;
-            };
-            let line = if self.monitors {
-                Reply::Simple(text(&heard.message).into())
-            } else {
-                shown(heard)
-            };
-            self.send(&line);
-            if self.out.unwritten() >= WRITE_BYTES {
-                return true;
-            }
-            match next_message(&mut self.listener, true).now_or_never() {
-                Some(next) => message = next,
-                None => return true,
-            }
-        }
+        self.subscriptions
+            .hear(message, &mut self.replies, self.state.protocol)
     }
 
     /// Runs a blocking command each time it is called, until it finds something or times out.
@@ -283,7 +271,7 @@ impl Session {
             seen.waits = false;
             seen.at = Instant::now();
         });
-        self.forget_caching();
+        self.tracker.forget_caching();
         sent::forget();
         waited
     }
@@ -300,7 +288,7 @@ impl Session {
             let (ahead, hears) = (room_ahead(buffer), self.hears());
             tokio::select! {
                 biased;
-                exchanged = self.out.exchange(stream, ahead) => if exchanged? == Exchanged::Read(0) {
+                exchanged = self.replies.out.exchange(stream, ahead) => if exchanged? == Exchanged::Read(0) {
                     return Ok(Waited::Gone);
                 },
                 signal = self.client.signal(hears) => match signal {
@@ -312,7 +300,7 @@ impl Session {
                     }
                 },
                 () = shared.pause.pass(may_write) => return Ok(Waited::Passed),
-                message = next_message(&mut self.listener, hears) => {
+                message = self.subscriptions.next_message(hears) => {
                     if !self.hear(message) {
                         return Ok(Waited::Gone);
                     }
@@ -334,7 +322,7 @@ impl Session {
         let arrived = blocking.arrived;
         let Blocking {
             command, waits, name, ..
-        } = match self.resolve(blocking).await {
+        } = match blocking.resolve(&self.node).await {
             Ok(resolved) => resolved,
             Err(reply) => return Ok(Waited::Answered(reply)),
         };
@@ -345,7 +333,7 @@ impl Session {
             let (ahead, hears) = (room_ahead(buffer), self.hears());
             let group = tokio::select! {
                 biased;
-                exchanged = self.out.exchange(stream, ahead) => match exchanged? {
+                exchanged = self.replies.out.exchange(stream, ahead) => match exchanged? {
                     Exchanged::Read(0) => return Ok(Waited::Gone),
                     _ => continue,
                 },
@@ -363,7 +351,7 @@ impl Session {
                     }
                 },
                 group = queued.turn() => Some(group),
-                message = next_message(&mut self.listener, hears) => {
+                message = self.subscriptions.next_message(hears) => {
                     if !self.hear(message) {
                         return Ok(Waited::Gone);
                     }
@@ -386,7 +374,7 @@ impl Session {
             }
             let ended = stream.read_buf(buffer).now_or_never();
             if matches!(ended, Some(Ok(0) | Err(_))) || self.client.is_killed() {
-                self.put_back(&command, &reply).await;
+                put_back(&self.node, &command, &reply).await;
                 return Ok(Waited::Gone);
             }
             return Ok(Waited::Answered(reply));
@@ -403,27 +391,6 @@ fn room_ahead(buffer: &mut BytesMut) -> Option<&mut BytesMut> {
 pub(super) async fn sleep_until(until: Option<Instant>) {
     match until {
         Some(until) => tokio::time::sleep_until(until).await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Waits until messages are dropped. Never returns if the client has no subscriptions.
-async fn overflowed(listener: Option<&Listener>) {
-    match listener {
-        Some(listener) => listener.overflowed().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Waits for a pub/sub message. `None`: some were dropped, because the client reads too slowly. Without `hears`, this only waits for
-/// that. Never returns if the client has no subscriptions.
-async fn next_message(listener: &mut Option<Listener>, hears: bool) -> Option<Message> {
-    match listener {
-        Some(listener) if hears => listener.next().await,
-        Some(listener) => {
-            listener.overflowed().await;
-            None
-        }
         None => std::future::pending().await,
     }
 }

@@ -1,13 +1,23 @@
 //! A connection's subscriptions: `SUBSCRIBE`, `UNSUBSCRIBE` and their variants, and the messages that a subscriber gets.
-//! `cluster/pubsub/mod.rs` delivers them.
+//! `cluster/pubsub/mod.rs` delivers them. `MONITOR` is a subscription to the requests of all clients (`observe/monitors.rs`).
+
+use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 
-use super::requests::Session;
+use super::replies::Replies;
+use crate::catalogue::errors::text;
+use crate::connections::clients::Client;
+use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_base::limits::LISTENED_BYTES_MAX;
 use quorate_base::resp::Protocol;
-use quorate_cluster::{Kind, Listener, Message};
+use quorate_cluster::{Kind, Listener, Message, Node};
+
+/// Bytes in the output buffer from which on no pub/sub messages are added. They stay in the subscriber's queue, whose limits decide when
+/// a client is too slow.
+pub(super) const WRITE_BYTES: usize = 256 << 10;
 
 /// A confirmation has the total number of subscriptions of these kinds.
 const PLAIN: &[Kind] = &[Kind::Channel, Kind::Pattern];
@@ -22,7 +32,7 @@ pub(crate) fn push(word: &'static str, parts: impl IntoIterator<Item = Reply>) -
 }
 
 /// The push message that a subscriber gets.
-pub(crate) fn shown(message: Message) -> Reply {
+fn shown(message: Message) -> Reply {
     let (channel, text) = (Reply::Bulk(message.channel), Reply::Bulk(message.message));
     match (message.pattern, message.kind) {
         (Some(pattern), _) => push("pmessage", [Reply::Bulk(pattern), channel, text]),
@@ -31,22 +41,70 @@ pub(crate) fn shown(message: Message) -> Reply {
     }
 }
 
-impl Session {
+pub(super) struct Subscriptions {
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    id: u64,
+    listener: Option<Listener>,
+    /// Set by `MONITOR`. Then `listener` gets the requests of all clients.
+    monitors: bool,
+}
+
+impl Subscriptions {
+    pub(super) fn new(shared: Arc<Shared>, client: Arc<Client>, id: u64) -> Subscriptions {
+        Subscriptions {
+            shared,
+            client,
+            id,
+            listener: None,
+            monitors: false,
+        }
+    }
+
+    /// The channels and patterns.
+    pub(super) fn names(&self) -> impl Iterator<Item = &(Kind, Bytes)> {
+        self.listener.iter().flat_map(|listener| &listener.to)
+    }
+
+    pub(super) fn has_any(&self) -> bool {
+        self.listener
+            .as_ref()
+            .is_some_and(|listener| !listener.to.is_empty())
+    }
+
+    pub(super) fn monitors(&self) -> bool {
+        self.monitors
+    }
+
+    pub(super) fn start_monitoring(&mut self) {
+        self.listener = Some(self.shared.monitors.begin(self.id));
+        self.monitors = true;
+        self.client.note(|seen| seen.monitors = true);
+    }
+
+    /// Ends `MONITOR`, if it is on.
+    pub(super) fn stop_monitoring(&mut self) {
+        if std::mem::take(&mut self.monitors) {
+            self.shared.monitors.end();
+            self.listener = None;
+            self.client.note(|seen| seen.monitors = false);
+        }
+    }
+
     /// Whether only `table::LISTENERS_MAY` are allowed. RESP2 can't distinguish the replies of other commands from messages.
-    pub(super) fn only_listens(&self) -> bool {
-        self.state.protocol == Protocol::Resp2 && self.listener.as_ref().is_some_and(|l| !l.to.is_empty())
+    pub(super) fn only_listens(&self, protocol: Protocol) -> bool {
+        protocol == Protocol::Resp2 && self.has_any()
     }
 
     /// Subscribes or unsubscribes. Each name gets its own confirmation. The last one is returned, the others are sent.
-    pub(super) fn listen(&mut self, name: &str, args: &[Bytes]) -> Reply {
-        if let Some(multi) = &mut self.multi {
-            // It could only begin after the commit, and miss the messages in between.
-            multi.spoil();
-            return Reply::err(format!(
-                "ERR {} inside MULTI is not allowed",
-                name.to_ascii_uppercase()
-            ));
-        }
+    pub(super) fn listen(
+        &mut self,
+        node: &Node,
+        name: &str,
+        args: &[Bytes],
+        replies: &mut Replies,
+        protocol: Protocol,
+    ) -> Reply {
         let (kind, subscribes) = match name {
             "subscribe" => (Kind::Channel, true),
             "psubscribe" => (Kind::Pattern, true),
@@ -63,11 +121,11 @@ impl Session {
             (Kind::Pattern, false) => "punsubscribe",
             (Kind::ShardChannel, false) => "sunsubscribe",
         };
-        let (node, id) = (&self.node, self.state.id);
+        let id = self.id;
         let listener = self.listener.get_or_insert_with(|| node.pubsub().listen(id));
-        let (mut replies, mut full) = (Vec::new(), None);
+        let (mut confirmations, mut full) = (Vec::new(), None);
         let mut confirm = |listener: &Listener, name: Reply| {
-            replies.push(push(word, [name, Reply::count(listener.count(counted(kind)))]));
+            confirmations.push(push(word, [name, Reply::count(listener.count(counted(kind)))]));
         };
         if subscribes {
             for name in args {
@@ -92,38 +150,97 @@ impl Session {
             }
         }
         if !subscribes {
-            self.send_queued_messages();
+            self.send_queued_messages(replies, protocol);
         }
         self.show_listening();
-        self.check_subscriptions();
-        replies.extend(full);
-        let last = replies.pop().unwrap_or(Reply::Nil);
-        for reply in &replies {
-            self.send(reply);
+        confirmations.extend(full);
+        let last = confirmations.pop().unwrap_or(Reply::Nil);
+        for reply in &confirmations {
+            replies.send(reply, protocol);
         }
         last
     }
 
     /// Ends all subscriptions.
-    pub(super) fn stop_listening(&mut self) {
+    pub(super) fn stop_listening(&mut self, replies: &mut Replies, protocol: Protocol) {
         if let Some(listener) = &mut self.listener {
             for (kind, name) in listener.to.clone() {
                 listener.unsubscribe(kind, &name);
             }
         }
-        self.send_queued_messages();
+        self.send_queued_messages(replies, protocol);
         self.listener = None;
         self.show_listening();
     }
 
-    fn send_queued_messages(&mut self) {
+    /// Waits for a pub/sub message. `None`: some were dropped, because the client reads too slowly. Without `hears`, this only waits for
+    /// that. Never returns if the client has no subscriptions.
+    pub(super) async fn next_message(&mut self, hears: bool) -> Option<Message> {
+        match &mut self.listener {
+            Some(listener) if hears => listener.next().await,
+            Some(listener) => {
+                listener.overflowed().await;
+                None
+            }
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Waits until messages are dropped. Never returns if the client has no subscriptions.
+    pub(super) async fn overflowed(&self) {
+        match &self.listener {
+            Some(listener) => listener.overflowed().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// As [`Subscriptions::next_message`], if that wouldn't wait.
+    #[expect(clippy::option_option, reason = "the inner one is that of `next_message`")]
+    pub(super) fn ready_message(&mut self, hears: bool) -> Option<Option<Message>> {
+        self.listener.as_ref()?;
+        self.next_message(hears).now_or_never()
+    }
+
+    /// Adds this message and those that are queued behind it to the output buffer. Returns false if the client reads too slowly.
+    pub(super) fn hear(
+        &mut self,
+        mut message: Option<Message>,
+        replies: &mut Replies,
+        protocol: Protocol,
+    ) -> bool {
+        loop {
+            let Some(heard) = message else {
+                tracing::warn!(
+                    client = self.id,
+                    "disconnected: it reads its messages too slowly, or another node could not deliver some"
+                );
+                replies.out.forget();
+                return false;
+            };
+            let line = if self.monitors {
+                Reply::Simple(text(&heard.message).into())
+            } else {
+                shown(heard)
+            };
+            replies.send(&line, protocol);
+            if replies.out.unwritten() >= WRITE_BYTES {
+                return true;
+            }
+            match self.next_message(true).now_or_never() {
+                Some(next) => message = next,
+                None => return true,
+            }
+        }
+    }
+
+    fn send_queued_messages(&mut self, replies: &mut Replies, protocol: Protocol) {
         for message in self
             .listener
             .as_mut()
             .map(Listener::take_queued)
             .unwrap_or_default()
         {
-            self.send(&shown(message));
+            replies.send(&shown(message), protocol);
         }
     }
 
@@ -136,5 +253,11 @@ impl Session {
         self.client.note(|seen| {
             seen.listens = [Kind::Channel, Kind::Pattern, Kind::ShardChannel].map(count);
         });
+    }
+}
+
+impl Drop for Subscriptions {
+    fn drop(&mut self) {
+        self.stop_monitoring();
     }
 }

@@ -5,22 +5,43 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::requests::Session;
+use super::replies::Replies;
 use super::subscriptions::push;
-use crate::burst::{self, Item};
+use crate::connections::clients::{Client, Clients};
 use crate::connections::tracking_options::{Mode, On, ToRemember, check, error, parse};
 use quorate_base::Reply;
 use quorate_base::database::name_of;
 use quorate_base::resp::Protocol;
-use quorate_cluster::{Invalidations, TrackingClient, TrackingOptions, run_for_client};
+use quorate_cluster::{Invalidations, Node, TrackingClient, TrackingOptions};
 
 /// The channel for RESP2 clients, which get the messages on another connection that subscribes to it.
 const CHANNEL: &str = "__redis__:invalidate";
 
-impl Session {
+pub(super) struct Tracker {
+    node: Node,
+    client: Arc<Client>,
+    id: u64,
+    /// Set by `CLIENT TRACKING ON`.
+    on: Option<On>,
+}
+
+impl Tracker {
+    pub(super) fn new(node: Node, client: Arc<Client>, id: u64) -> Tracker {
+        Tracker {
+            node,
+            client,
+            id,
+            on: None,
+        }
+    }
+
+    pub(super) fn on(&self) -> Option<&On> {
+        self.on.as_ref()
+    }
+
     /// `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
-    pub(super) async fn track(&mut self, args: &[Bytes]) -> Reply {
-        let options = match parse(&self.shared.clients, &args[1..]) {
+    pub(super) async fn track(&mut self, clients: &Clients, args: &[Bytes]) -> Reply {
+        let options = match parse(clients, &args[1..]) {
             Ok(options) => options,
             Err(reply) => return reply,
         };
@@ -32,7 +53,7 @@ impl Session {
             }
             _ => return Reply::syntax(),
         }
-        let mode = match check(&options, self.tracking.as_ref()) {
+        let mode = match check(&options, self.on.as_ref()) {
             Ok(mode) => mode,
             Err(reply) => return reply,
         };
@@ -44,7 +65,7 @@ impl Session {
         };
         if mode == Mode::Broadcast {
             on.prefixes = self
-                .tracking
+                .on
                 .as_ref()
                 .map(|before| before.prefixes.clone())
                 .unwrap_or_default();
@@ -60,26 +81,26 @@ impl Session {
         };
         if let Err(why) = self
             .node
-            .track(self.state.id, Arc::clone(&self.client.inbox), options)
+            .track(self.id, Arc::clone(&self.client.inbox), options)
             .await
         {
             return Reply::err(why);
         }
-        self.tracking = Some(on);
+        self.on = Some(on);
         self.show_tracking();
         Reply::ok()
     }
 
     pub(super) fn track_no_more(&mut self) {
-        if self.tracking.take().is_some() {
-            self.node.tracking().off(self.state.id);
+        if self.on.take().is_some() {
+            self.node.tracking().off(self.id);
             self.show_tracking();
         }
     }
 
     fn show_tracking(&self) {
         let tracks = self
-            .tracking
+            .on
             .as_ref()
             .map(|on| (on.redirect, on.mode == Mode::Broadcast));
         self.client.note(|seen| seen.tracks = tracks);
@@ -87,7 +108,7 @@ impl Session {
 
     /// `CLIENT CACHING YES|NO`.
     pub(super) fn caching(&mut self, word: &Bytes) -> Reply {
-        let Some(on) = &mut self.tracking else {
+        let Some(on) = &mut self.on else {
             return error(
                 "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
             );
@@ -108,7 +129,7 @@ impl Session {
 
     /// Called after a command or transaction: `CLIENT CACHING` applies only to one.
     pub(super) fn forget_caching(&mut self) {
-        if let Some(on) = &mut self.tracking {
+        if let Some(on) = &mut self.on {
             on.caching = false;
         }
     }
@@ -116,7 +137,7 @@ impl Session {
     /// `CLIENT GETREDIR`.
     pub(super) fn redirect(&self) -> Reply {
         let to = self
-            .tracking
+            .on
             .as_ref()
             .map(|on| i64::try_from(on.redirect).unwrap_or(i64::MAX));
         Reply::Int(to.unwrap_or(-1))
@@ -124,7 +145,7 @@ impl Session {
 
     /// `CLIENT TRACKINGINFO`.
     pub(super) fn tracking_info(&self) -> Reply {
-        let on = self.tracking.as_ref();
+        let on = self.on.as_ref();
         let has = |which: fn(&On) -> bool| on.is_some_and(which);
         let flags = [
             ("off", on.is_none()),
@@ -135,10 +156,7 @@ impl Session {
             ("optout", has(|on| on.mode == Mode::OptOut)),
             ("caching-no", has(|on| on.mode == Mode::OptOut && on.caching)),
             ("noloop", has(|on| on.no_loop)),
-            (
-                "broken_redirect",
-                self.node.tracking().redirect_is_gone(self.state.id),
-            ),
+            ("broken_redirect", self.node.tracking().redirect_is_gone(self.id)),
         ];
         let set = flags
             .into_iter()
@@ -154,27 +172,16 @@ impl Session {
         ])
     }
 
-    /// Runs a burst for this client, and tracks what it reads.
-    pub(super) async fn run_items(&mut self, items: &mut Vec<Item>, remember: &ToRemember) -> Vec<Reply> {
-        let asker = self.asker(remember).await;
-        let (node, order, wrote) = (&self.node, &mut self.order, &mut self.wrote);
-        if asker.is_none() {
-            return burst::run(node, items, order, wrote).await;
-        }
-        // Boxed, because otherwise the future would be larger for clients that don't track, too.
-        Box::pin(run_for_client(asker, burst::run(node, items, order, wrote))).await
-    }
-
     /// Registers the keys that are about to be read, so that later writes invalidate them. Returns what the cluster layer must know about
     /// this client, or `None` if it doesn't track.
     pub(super) async fn asker(&self, remember: &ToRemember) -> Option<TrackingClient> {
-        let on = self.tracking.as_ref()?;
+        let on = self.on.as_ref()?;
         let placed = self.node.placed_now();
         if !remember.keys.is_empty() {
-            self.node.remember(self.state.id, &remember.keys).await;
+            self.node.remember(self.id, &remember.keys).await;
         }
         Some(TrackingClient {
-            id: self.state.id,
+            id: self.id,
             reads: remember.reads,
             // With `NOLOOP`, a client's own write ends the tracking of a key without a message. A read in the same burst may come after
             // that write, and nothing would invalidate its copy, so such a client is told of its own writes, too.
@@ -185,42 +192,35 @@ impl Session {
         })
     }
 
-    /// Sends the gathered invalidation messages. Must not be called between a request and its reply, which may contain an outdated copy.
-    #[inline]
-    pub(super) fn tell_stale(&mut self) {
-        if self.client.inbox.has_some() {
-            self.empty_inbox();
-        }
-    }
-
-    fn empty_inbox(&mut self) {
+    /// Sends the gathered invalidation messages.
+    pub(super) fn empty_inbox(&self, replies: &mut Replies, protocol: Protocol, only_listens: bool) {
         let gathered = self.client.inbox.take();
-        let resp3 = self.state.protocol == Protocol::Resp3;
+        let resp3 = protocol == Protocol::Resp3;
         if resp3 {
             if let Some(redirect) = gathered.gone {
                 let id = Reply::Int(i64::try_from(redirect).unwrap_or(i64::MAX));
-                self.send(&push("tracking-redir-broken", [id]));
+                replies.send(&push("tracking-redir-broken", [id]), protocol);
             }
-            self.tell(gathered.own, true);
+            tell(gathered.own, replies, protocol);
         }
-        if resp3 || self.only_listens() {
-            self.tell(gathered.redirected, resp3);
+        if resp3 || only_listens {
+            tell(gathered.redirected, replies, protocol);
         }
     }
+}
 
-    fn tell(&mut self, stale: Invalidations, resp3: bool) {
-        let all = stale.all.then_some(Reply::Nil);
-        // As in Redis, the message doesn't tell the database.
-        let single = |key: Bytes| Reply::Array(vec![Reply::Bulk(name_of(&key))]);
-        let by_prefix: Vec<Reply> = stale.by_prefix.iter().map(name_of).map(Reply::Bulk).collect();
-        let by_prefix = (!by_prefix.is_empty()).then_some(Reply::Array(by_prefix));
-        for what in stale.keys.into_iter().map(single).chain(by_prefix).chain(all) {
-            let told = if resp3 {
-                push("invalidate", [what])
-            } else {
-                push("message", [Reply::bulk(CHANNEL), what])
-            };
-            self.send(&told);
-        }
+fn tell(stale: Invalidations, replies: &mut Replies, protocol: Protocol) {
+    let all = stale.all.then_some(Reply::Nil);
+    // As in Redis, the message doesn't tell the database.
+    let single = |key: Bytes| Reply::Array(vec![Reply::Bulk(name_of(&key))]);
+    let by_prefix: Vec<Reply> = stale.by_prefix.iter().map(name_of).map(Reply::Bulk).collect();
+    let by_prefix = (!by_prefix.is_empty()).then_some(Reply::Array(by_prefix));
+    for what in stale.keys.into_iter().map(single).chain(by_prefix).chain(all) {
+        let told = if protocol == Protocol::Resp3 {
+            push("invalidate", [what])
+        } else {
+            push("message", [Reply::bulk(CHANNEL), what])
+        };
+        replies.send(&told, protocol);
     }
 }

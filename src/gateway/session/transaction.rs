@@ -1,0 +1,140 @@
+//! What a connection has prepared for its next `EXEC` or write: the queue of `MULTI`, the versions of watched keys, and the client's
+//! number.
+
+use bytes::Bytes;
+
+use super::multi::Multi;
+use super::numbered;
+use crate::catalogue::table::{self, PUBLISHES};
+use crate::commands::functions;
+use quorate_base::database::key_in;
+use quorate_base::limits::{KEY_BYTES_MAX, WATCHED_BYTES_MAX, WATCHED_KEYS_MAX};
+use quorate_base::{Reply, RequestId};
+use quorate_cluster::Node;
+use quorate_machine::Condition;
+use quorate_machine::commands::{self, Flag};
+
+#[derive(Default)]
+pub(super) struct Transaction {
+    multi: Option<Multi>,
+    watched: Vec<Condition>,
+    /// The reply to the next `EXEC`, since a `WATCH` has failed.
+    refused_watch: Option<Reply>,
+    /// The client's number for its next write.
+    number: Option<(RequestId, u64)>,
+}
+
+impl Transaction {
+    /// Whether the connection is between `MULTI` and `EXEC`.
+    pub(super) fn is_open(&self) -> bool {
+        self.multi.is_some()
+    }
+
+    pub(super) fn multi(&self) -> Option<&Multi> {
+        self.multi.as_ref()
+    }
+
+    pub(super) fn multi_mut(&mut self) -> Option<&mut Multi> {
+        self.multi.as_mut()
+    }
+
+    pub(super) fn begin(&mut self, multi: Multi) {
+        self.multi = Some(multi);
+    }
+
+    /// Makes `EXEC` fail, if the transaction is open.
+    pub(super) fn spoil(&mut self) {
+        if let Some(multi) = &mut self.multi {
+            multi.spoil();
+        }
+    }
+
+    /// `DISCARD`.
+    pub(super) fn discard(&mut self) {
+        self.unwatch();
+        self.multi = None;
+    }
+
+    /// Ends an open transaction for `EXEC`. Returns its queue, the watched keys, and the reply if a `WATCH` has failed.
+    pub(super) fn end(&mut self) -> Option<(Multi, Vec<Condition>, Option<Reply>)> {
+        let multi = self.multi.take()?;
+        Some((
+            multi,
+            std::mem::take(&mut self.watched),
+            self.refused_watch.take(),
+        ))
+    }
+
+    pub(super) fn number(&self) -> Option<(RequestId, u64)> {
+        self.number
+    }
+
+    pub(super) fn set_number(&mut self, number: Option<(RequestId, u64)>) {
+        self.number = number;
+    }
+
+    pub(super) fn take_number(&mut self) -> Option<(RequestId, u64)> {
+        self.number.take()
+    }
+
+    /// Whether a request may write data, change functions or publish messages.
+    pub(super) fn may_write(&self, request: &[Bytes]) -> bool {
+        let request = numbered::called(request).unwrap_or(request);
+        let Some((name, args)) = request.split_first() else {
+            return false;
+        };
+        match (commands::find(name), table::find(name).map(|own| own.name)) {
+            (Some(spec), _) => spec.flag == Flag::Write,
+            (None, Some("exec")) => self.multi.as_ref().is_some_and(Multi::may_write),
+            (None, Some("function")) => !functions::only_looks(args),
+            (None, Some(name)) => PUBLISHES.contains(&name),
+            (None, None) => false,
+        }
+    }
+
+    /// Makes the next `EXEC` run nothing and give this reply, unless an earlier `WATCH` has failed.
+    pub(super) fn refuse_watch(&mut self, reply: Reply) {
+        self.refused_watch.get_or_insert(reply);
+    }
+
+    /// `WATCH`: remembers the versions of keys. `EXEC` runs only if they are still the same.
+    pub(super) async fn watch(&mut self, node: &Node, database: u16, names: &[Bytes]) -> Reply {
+        let keys: Vec<Bytes> = names.iter().map(|name| key_in(database, name)).collect();
+        if self.watched.len() + keys.len() > WATCHED_KEYS_MAX {
+            return Reply::err(format!(
+                "ERR a connection may watch {WATCHED_KEYS_MAX} keys at the most"
+            ));
+        }
+        let bytes = self
+            .watched
+            .iter()
+            .filter_map(Condition::key)
+            .chain(&keys)
+            .map(Bytes::len);
+        if bytes.sum::<usize>() > WATCHED_BYTES_MAX || keys.iter().any(|key| key.len() > KEY_BYTES_MAX) {
+            return Reply::err(format!(
+                "ERR a key may have {KEY_BYTES_MAX} bytes at the most, and all that a connection watches {WATCHED_BYTES_MAX}"
+            ));
+        }
+        match node.versions(&keys).await {
+            Ok(conditions) => {
+                // Keys that are watched already keep their older versions, so that changes since then are noticed.
+                let known = self.watched.clone();
+                let watched = |new: &Condition| known.iter().any(|old| old.key() == new.key());
+                self.watched
+                    .extend(conditions.into_iter().filter(|condition| !watched(condition)));
+                Reply::ok()
+            }
+            Err(error) => {
+                // The keys may have changed. Programs run their transaction again after nil, and that may succeed.
+                self.refuse_watch(Reply::NilArray);
+                Reply::err(error.to_string())
+            }
+        }
+    }
+
+    pub(super) fn unwatch(&mut self) {
+        self.watched.clear();
+        self.refused_watch = None;
+    }
+}
