@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::map::read_map;
 use crate::node::Node;
 use crate::rpc::errors::{busy, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
@@ -235,7 +236,7 @@ impl Node {
             GroupId::Shard(shard) => Some(*shard),
             GroupId::Coordinator(_) => None,
         };
-        match self.read_map().await {
+        match read_map(self).await {
             Ok(map) => Ok(map.groups.keys().filter_map(number).collect()),
             // The cluster has no map yet.
             Err(Error::Retry(_)) => Ok(self.all_groups().iter().filter_map(number).collect()),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::view::{change_map, last_map, read_map, seen};
 use crate::node::Node;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::ShardLoad;
@@ -52,101 +53,104 @@ pub enum Giving {
     These(SlotSet),
 }
 
-impl Node {
-    /// All shards, also those without slots.
-    ///
-    /// # Errors
-    /// As for [`Node::nodes`].
-    pub async fn shards(&self) -> Result<Vec<ShardRow>> {
-        let map = self.last_map().await?;
-        let limit = Instant::now() + ANSWER;
-        let ids = map.groups.keys().filter_map(|group| match group {
-            GroupId::Shard(shard) => Some(*shard),
-            GroupId::Coordinator(_) => None,
-        });
-        let ids: Vec<u16> = ids.collect();
-        let asked = ids.iter().map(|&shard| self.load_of(shard, limit));
-        let (loads, seen) = tokio::join!(join_all(asked), self.seen(&map, limit));
-        let progress = |shard| {
-            let of_shard = ids.iter().zip(&loads).find(|(id, _)| **id == shard);
-            of_shard.and_then(|(_, load)| load.as_deref())
-        };
-        let moves = slots_rows(&map, &seen, progress);
-        let ring = Ring::from_map(self.first_ring(), &map.slots);
-        let rows = ids.iter().zip(loads).map(|(&shard, load)| ShardRow {
-            shard,
-            slots: ring.slots_of(shard),
-            load,
-            gives: moves.iter().filter(|row| row.from == shard).cloned().collect(),
-        });
-        Ok(rows.collect())
-    }
+/// All shards, also those without slots.
+///
+/// # Errors
+/// As for [`nodes`](super::nodes).
+pub async fn shards(node: &Node) -> Result<Vec<ShardRow>> {
+    let map = last_map(node).await?;
+    let limit = Instant::now() + ANSWER;
+    let ids = map.groups.keys().filter_map(|group| match group {
+        GroupId::Shard(shard) => Some(*shard),
+        GroupId::Coordinator(_) => None,
+    });
+    let ids: Vec<u16> = ids.collect();
+    let asked = ids.iter().map(|&shard| load_of(node, shard, limit));
+    let (loads, seen) = tokio::join!(join_all(asked), seen(node, &map, limit));
+    let progress = |shard| {
+        let of_shard = ids.iter().zip(&loads).find(|(id, _)| **id == shard);
+        of_shard.and_then(|(_, load)| load.as_deref())
+    };
+    let moves = slots_rows(&map, &seen, progress);
+    let ring = Ring::from_map(node.first_ring(), &map.slots);
+    let rows = ids.iter().zip(loads).map(|(&shard, load)| ShardRow {
+        shard,
+        slots: ring.slots_of(shard),
+        load,
+        gives: moves.iter().filter(|row| row.from == shard).cloned().collect(),
+    });
+    Ok(rows.collect())
+}
 
-    /// The slots that move, or have to.
-    pub(super) async fn moving_slots(&self, map: &ClusterMap, seen: &Seen, limit: Instant) -> Vec<SlotsRow> {
-        let givers = map.slots.moves.keys();
-        let asked = givers.map(|&shard| async move { (shard, self.load_of(shard, limit).await) });
-        let loads = join_all(asked).await;
-        slots_rows(map, seen, |shard| {
-            let of_shard = loads.iter().find(|(id, _)| *id == shard);
-            of_shard.and_then(|(_, load)| load.as_deref())
-        })
-    }
+/// The slots that move, or have to.
+pub(super) async fn moving_slots(
+    node: &Node,
+    map: &ClusterMap,
+    seen: &Seen,
+    limit: Instant,
+) -> Vec<SlotsRow> {
+    let givers = map.slots.moves.keys();
+    let asked = givers.map(|&shard| async move { (shard, load_of(node, shard, limit).await) });
+    let loads = join_all(asked).await;
+    slots_rows(map, seen, |shard| {
+        let of_shard = loads.iter().find(|(id, _)| *id == shard);
+        of_shard.and_then(|(_, load)| load.as_deref())
+    })
+}
 
-    async fn load_of(&self, shard: u16, limit: Instant) -> Option<Box<ShardLoad>> {
-        let shard = GroupId::Shard(shard);
-        match self.router().ask(shard, &PeerRequest::Load, limit).await {
-            Ok(PeerReply::Load(load)) => Some(load),
-            _ => None,
-        }
+async fn load_of(node: &Node, shard: u16, limit: Instant) -> Option<Box<ShardLoad>> {
+    let shard = GroupId::Shard(shard);
+    match node.router().ask(shard, &PeerRequest::Load, limit).await {
+        Ok(PeerReply::Load(load)) => Some(load),
+        _ => None,
     }
+}
 
-    /// Has the slots spread over so many shards, and creates those that are missing. The number that is set already evens the shards out.
-    ///
-    /// # Errors
-    /// As for [`Node::change_map`].
-    pub async fn set_shards(&self, shards: u16) -> Result<()> {
-        self.map_with_owners().await?;
-        self.change_map(MapChange::Shards(shards)).await
-    }
+/// Has the slots spread over so many shards, and creates those that are missing. The number that is set already evens the shards out.
+///
+/// # Errors
+/// As for [`change_map`].
+pub async fn set_shards(node: &Node, shards: u16) -> Result<()> {
+    map_with_owners(node).await?;
+    change_map(node, MapChange::Shards(shards)).await
+}
 
-    /// Has one shard give slots to another. Returns how many.
-    ///
-    /// # Errors
-    /// As for [`Node::change_map`].
-    pub async fn give_slots(&self, from: u16, to: u16, which: Giving) -> Result<usize> {
-        let map = self.map_with_owners().await?;
-        let slots = match which {
-            Giving::These(slots) => slots,
-            Giving::Tenth => free_slots(&map, from, |all| all.div_ceil(10)),
-            Giving::Count(count) => free_slots(&map, from, |_| count),
-        };
-        let count = slots.len();
-        if count == 0 {
-            return Err(Error::Invalid(format!("shard-{from} has no slots to give")));
-        }
-        self.change_map(MapChange::GiveSlots { from, to, slots }).await?;
-        Ok(count)
+/// Has one shard give slots to another. Returns how many.
+///
+/// # Errors
+/// As for [`change_map`].
+pub async fn give_slots(node: &Node, from: u16, to: u16, which: Giving) -> Result<usize> {
+    let map = map_with_owners(node).await?;
+    let slots = match which {
+        Giving::These(slots) => slots,
+        Giving::Tenth => free_slots(&map, from, |all| all.div_ceil(10)),
+        Giving::Count(count) => free_slots(&map, from, |_| count),
+    };
+    let count = slots.len();
+    if count == 0 {
+        return Err(Error::Invalid(format!("shard-{from} has no slots to give")));
     }
+    change_map(node, MapChange::GiveSlots { from, to, slots }).await?;
+    Ok(count)
+}
 
-    /// Lets the slots that are on their way arrive, and moves no others.
-    ///
-    /// # Errors
-    /// As for [`Node::change_map`].
-    pub async fn stop_slots(&self) -> Result<()> {
-        self.change_map(MapChange::SlotsSettled).await
-    }
+/// Lets the slots that are on their way arrive, and moves no others.
+///
+/// # Errors
+/// As for [`change_map`].
+pub async fn stop_slots(node: &Node) -> Result<()> {
+    change_map(node, MapChange::SlotsSettled).await
+}
 
-    /// The newest map. If it doesn't tell yet where the slots are, it is told first.
-    async fn map_with_owners(&self) -> Result<Box<ClusterMap>> {
-        let map = self.read_map().await?;
-        if !map.slots.owners.is_empty() {
-            return Ok(map);
-        }
-        let owners = self.first_ring().owners().to_vec();
-        self.change_map(MapChange::Owners(owners)).await?;
-        self.read_map().await
+/// The newest map. If it doesn't tell yet where the slots are, it is told first.
+async fn map_with_owners(node: &Node) -> Result<Box<ClusterMap>> {
+    let map = read_map(node).await?;
+    if !map.slots.owners.is_empty() {
+        return Ok(map);
     }
+    let owners = node.first_ring().owners().to_vec();
+    change_map(node, MapChange::Owners(owners)).await?;
+    read_map(node).await
 }
 
 /// Some of the slots of a shard that aren't to move yet. `count` tells how many of so many.

@@ -97,82 +97,80 @@ impl Topology {
     }
 }
 
-impl Node {
-    /// What clients in cluster mode are told of the cluster.
-    #[must_use]
-    pub fn topology(&self) -> Topology {
-        let (map, ring) = (self.router().map().get(), self.ring());
-        let masters = self.masters(&map, &ring);
-        let linked = self.connected();
-        // The map may not have this node's addresses yet.
-        let own = self.config().node(self.id()).ok().map(member_of);
-        let shown = |(&id, member): (&NodeId, &Member)| {
-            let is_me = id == self.id();
-            let member = own.as_ref().filter(|_| is_me).unwrap_or(member);
-            let (host, port) = reached_at(member.redis_cluster.as_deref()?, &member.peer)?;
-            Some(ShownNode {
-                id,
-                host,
-                port,
-                peer_port: split(&member.peer).map_or(0, |(_, port)| port),
-                master: None,
-                is_linked: is_me || linked.contains(&id),
-            })
-        };
-        let mut nodes: Vec<ShownNode> = map.nodes.iter().filter_map(shown).collect();
-        let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
-        let chosen = masters_of_replicas(&map, &masters, &ids);
-        for node in &mut nodes {
-            node.master = chosen.get(&node.id).copied();
-        }
-        Topology {
-            epoch: map.epoch,
-            nodes,
-            ranges: ranges(&ring, &masters),
-            masters,
-        }
+/// What clients in cluster mode are told of the cluster.
+#[must_use]
+pub fn topology(node: &Node) -> Topology {
+    let (map, ring) = (node.router().map().get(), node.ring());
+    let masters = shown_masters(node, &map, &ring);
+    let linked = node.connected();
+    // The map may not have this node's addresses yet.
+    let own = node.config().node(node.id()).ok().map(member_of);
+    let shown = |(&id, member): (&NodeId, &Member)| {
+        let is_me = id == node.id();
+        let member = own.as_ref().filter(|_| is_me).unwrap_or(member);
+        let (host, port) = reached_at(member.redis_cluster.as_deref()?, &member.peer)?;
+        Some(ShownNode {
+            id,
+            host,
+            port,
+            peer_port: split(&member.peer).map_or(0, |(_, port)| port),
+            master: None,
+            is_linked: is_me || linked.contains(&id),
+        })
+    };
+    let mut nodes: Vec<ShownNode> = map.nodes.iter().filter_map(shown).collect();
+    let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+    let chosen = masters_of_replicas(&map, &masters, &ids);
+    for node in &mut nodes {
+        node.master = chosen.get(&node.id).copied();
     }
+    Topology {
+        epoch: map.epoch,
+        nodes,
+        ranges: ranges(&ring, &masters),
+        masters,
+    }
+}
 
-    /// Which node leads which slots, as far as this node knows.
-    #[must_use]
-    pub fn routes(&self) -> Routes {
-        let (map, ring) = (self.router().map().get(), self.ring());
-        let shards = (0..ring.shards()).map(GroupId::Shard);
-        let leaders = shards.map(|shard| self.newest_leader(shard).unwrap_or(NOBODY));
-        let mut ranges = ranges(&ring, &leaders.collect::<Vec<NodeId>>());
-        ranges.retain(|(_, _, leader)| *leader != NOBODY);
-        let leads = |id: &NodeId| ranges.iter().any(|(_, _, leader)| leader == id);
-        let place = |(&id, member): (&NodeId, &Member)| {
-            let (host, port) = reached_at(&member.client, &member.peer)?;
-            Some((id, host, port))
-        };
-        let nodes = map.nodes.iter().filter(|&(id, _)| leads(id));
-        Routes {
-            epoch: map.epoch,
-            nodes: nodes.filter_map(place).collect(),
-            ranges,
-        }
+/// Which node leads which slots, as far as this node knows.
+#[must_use]
+pub fn routes(node: &Node) -> Routes {
+    let (map, ring) = (node.router().map().get(), node.ring());
+    let shards = (0..ring.shards()).map(GroupId::Shard);
+    let leaders = shards.map(|shard| newest_leader(node, shard).unwrap_or(NOBODY));
+    let mut ranges = ranges(&ring, &leaders.collect::<Vec<NodeId>>());
+    ranges.retain(|(_, _, leader)| *leader != NOBODY);
+    let leads = |id: &NodeId| ranges.iter().any(|(_, _, leader)| leader == id);
+    let place = |(&id, member): (&NodeId, &Member)| {
+        let (host, port) = reached_at(&member.client, &member.peer)?;
+        Some((id, host, port))
+    };
+    let nodes = map.nodes.iter().filter(|&(id, _)| leads(id));
+    Routes {
+        epoch: map.epoch,
+        nodes: nodes.filter_map(place).collect(),
+        ranges,
     }
+}
 
-    /// The master of each shard.
-    fn masters(&self, map: &ClusterMap, ring: &Ring) -> Vec<NodeId> {
-        let is_open = |id: &NodeId| {
-            let node = map.nodes.get(id);
-            node.is_some_and(|node| node.redis_cluster.is_some())
-        };
-        let mut open: Vec<NodeId> = self.connected().into_iter().filter(is_open).collect();
-        open.push(self.id());
-        open.sort_unstable();
-        let shards = (0..ring.shards()).map(GroupId::Shard);
-        let leaders: Vec<Option<NodeId>> = shards.map(|shard| self.newest_leader(shard)).collect();
-        only_with_slots(masters(map, &leaders, &open), ring)
-    }
+/// The master of each shard.
+fn shown_masters(node: &Node, map: &ClusterMap, ring: &Ring) -> Vec<NodeId> {
+    let is_open = |id: &NodeId| {
+        let node = map.nodes.get(id);
+        node.is_some_and(|node| node.redis_cluster.is_some())
+    };
+    let mut open: Vec<NodeId> = node.connected().into_iter().filter(is_open).collect();
+    open.push(node.id());
+    open.sort_unstable();
+    let shards = (0..ring.shards()).map(GroupId::Shard);
+    let leaders: Vec<Option<NodeId>> = shards.map(|shard| newest_leader(node, shard)).collect();
+    only_with_slots(masters(map, &leaders, &open), ring)
+}
 
-    /// The leader that the replica here knows, since that hears of a new one at once. Without a replica, the one that was confirmed last.
-    fn newest_leader(&self, group: GroupId) -> Option<NodeId> {
-        let known = self.group(group).and_then(|replica| replica.leader().0);
-        known.or_else(|| self.node_state().leader_watch.leader(group, self.router()))
-    }
+/// The leader that the replica here knows, since that hears of a new one at once. Without a replica, the one that was confirmed last.
+fn newest_leader(node: &Node, group: GroupId) -> Option<NodeId> {
+    let known = node.group(group).and_then(|replica| replica.leader().0);
+    known.or_else(|| node.leader(group))
 }
 
 /// The master of each shard: its leader, if that is one of the `open` nodes, or else one of these, with a replica if possible.

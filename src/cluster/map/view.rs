@@ -2,13 +2,13 @@
 //! replicas, with what each waits for.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::planned::{not_begun, slots_row};
+use super::shards::moving_slots;
 use crate::node::Node;
 use crate::rpc::errors::{busy, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
@@ -75,156 +75,148 @@ pub enum Reason {
     Slots { to: u16, slots: usize },
 }
 
-impl Node {
-    /// The newest cluster map that this node has seen. Asks nobody, so it is there without a leader, too.
-    #[must_use]
-    pub fn known_map(&self) -> Arc<ClusterMap> {
-        self.router().map().get()
-    }
-
-    /// The newest cluster map.
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`] if no leader answers, [`Error::Retry`] if there is no map yet.
-    pub async fn read_map(&self) -> Result<Box<ClusterMap>> {
-        let request = PeerRequest::Read(Read::Map(0));
-        match self.router().ask(HOME, &request, Instant::now() + READ).await {
-            Ok(PeerReply::Seen(Seen::Map(Some(map)))) => Ok(map),
-            Ok(PeerReply::Seen(Seen::Map(None))) => Err(Error::Retry("there is no cluster map yet".into())),
-            Ok(other) => Err(unexpected(&other)),
-            Err(RouteError::Busy) => Err(busy()),
-            // A read has no effect, so its outcome is never unknown.
-            Err(RouteError::NotDone(why) | RouteError::NoRoom(why) | RouteError::Unknown(why)) => {
-                Err(Error::Unavailable(why))
-            }
+/// The newest cluster map.
+///
+/// # Errors
+/// [`Error::Unavailable`] if no leader answers, [`Error::Retry`] if there is no map yet.
+pub async fn read_map(node: &Node) -> Result<Box<ClusterMap>> {
+    let request = PeerRequest::Read(Read::Map(0));
+    match node.router().ask(HOME, &request, Instant::now() + READ).await {
+        Ok(PeerReply::Seen(Seen::Map(Some(map)))) => Ok(map),
+        Ok(PeerReply::Seen(Seen::Map(None))) => Err(Error::Retry("there is no cluster map yet".into())),
+        Ok(other) => Err(unexpected(&other)),
+        Err(RouteError::Busy) => Err(busy()),
+        // A read has no effect, so its outcome is never unknown.
+        Err(RouteError::NotDone(why) | RouteError::NoRoom(why) | RouteError::Unknown(why)) => {
+            Err(Error::Unavailable(why))
         }
     }
+}
 
-    /// Changes the cluster map.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] with the reason if the map refuses the change. All but [`Error::Unknown`] mean that nothing was changed.
-    pub async fn change_map(&self, change: MapChange) -> Result<()> {
-        match self.change(Body::Map(Box::new(change))).await? {
-            Response::Done => Ok(()),
-            Response::MapRefused(why) => Err(Error::Invalid(why.to_string())),
-            other => Err(unexpected(&PeerReply::Response(other))),
+/// Changes the cluster map.
+///
+/// # Errors
+/// [`Error::Invalid`] with the reason if the map refuses the change. All but [`Error::Unknown`] mean that nothing was changed.
+pub async fn change_map(node: &Node, change: MapChange) -> Result<()> {
+    match node.change(Body::Map(Box::new(change))).await? {
+        Response::Done => Ok(()),
+        Response::MapRefused(why) => Err(Error::Invalid(why.to_string())),
+        other => Err(unexpected(&PeerReply::Response(other))),
+    }
+}
+
+/// All nodes of the cluster, in the order of their ids.
+///
+/// # Errors
+/// As [`read_map`], if this node has no copy of the map either.
+pub async fn nodes(node: &Node) -> Result<Vec<NodeRow>> {
+    let map = last_map(node).await?;
+    Ok(nodes_in(node, &map).await)
+}
+
+/// As [`nodes`] and [`plan`], by the newest map that this node has seen: for the console, which has to answer soon even if
+/// there is no leader to read the map from.
+pub async fn known_nodes(node: &Node) -> Vec<NodeRow> {
+    nodes_in(node, &node.known_map()).await
+}
+
+/// See [`known_nodes`].
+pub async fn known_plan(node: &Node) -> Vec<PlanRow> {
+    plan_in(node, &node.known_map()).await
+}
+
+async fn nodes_in(node: &Node, map: &ClusterMap) -> Vec<NodeRow> {
+    let limit = Instant::now() + ANSWER;
+    let asked = map.nodes.keys().map(|&id| about(node, id, limit));
+    let answers = join_all(asked).await;
+    rows(map, answers)
+}
+
+/// The groups that change their replicas, what hasn't begun and why, and the slots that move. Empty: nothing is planned.
+///
+/// # Errors
+/// As [`nodes`].
+pub async fn plan(node: &Node) -> Result<Vec<PlanRow>> {
+    let map = last_map(node).await?;
+    Ok(plan_in(node, &map).await)
+}
+
+async fn plan_in(node: &Node, map: &ClusterMap) -> Vec<PlanRow> {
+    let limit = Instant::now() + ANSWER;
+    let asked = map
+        .moves
+        .iter()
+        .map(|(&group, &step)| moving(node, group, step, limit));
+    let (mut rows, seen) = tokio::join!(join_all(asked), seen(node, map, limit));
+    rows.extend(not_begun(map, &seen));
+    let slots = moving_slots(node, map, &seen, Instant::now() + ANSWER).await;
+    rows.extend(slots.into_iter().map(slots_row));
+    rows
+}
+
+/// What the planners know besides the map, as far as this node can find it out.
+pub(super) async fn seen(node: &Node, map: &ClusterMap, limit: Instant) -> planner::Seen {
+    let answers = join_all(map.nodes.keys().map(|&id| about(node, id, limit))).await;
+    let away = |row: NodeRow| match row.presence {
+        Presence::Away(ms) => Some((row.id, node.now().saturating_sub(ms))),
+        _ => None,
+    };
+    let full = node.router().full_disks().into_iter();
+    planner::Seen {
+        now: node.now(),
+        away: rows(map, answers).into_iter().filter_map(away).collect(),
+        replace_after_ms: node.inner.config.replace_after_ms(),
+        full: full.map(|(id, _)| id).collect(),
+        // Moves that even out data begin at once or not at all, so nothing waits for them.
+        ..planner::Seen::default()
+    }
+}
+
+/// The newest map. If no leader answers, the copy of the replica here, which may be older: operators need the list of nodes most when
+/// many of them are gone.
+pub(super) async fn last_map(node: &Node) -> Result<Box<ClusterMap>> {
+    let error = match read_map(node).await {
+        Ok(map) => return Ok(map),
+        Err(error) => error,
+    };
+    node.wait_until_free().await;
+    let copy = node
+        .group(HOME)
+        .and_then(|replica| replica.peek(|machine| machine.as_coordinator()?.map().cloned()));
+    copy.map(Box::new).ok_or(error)
+}
+
+/// What a node tells about itself. `None`: it doesn't answer.
+async fn about(node: &Node, id: NodeId, limit: Instant) -> Option<Box<About>> {
+    // Any group will do, because the request is for the node.
+    let reply = node
+        .router()
+        .ask_member(id, HOME, &PeerRequest::About, limit)
+        .await;
+    match reply {
+        Some(PeerReply::About(about)) => Some(about),
+        _ => None,
+    }
+}
+
+async fn moving(node: &Node, group: GroupId, step: Move, limit: Instant) -> PlanRow {
+    let reply = node.router().ask(group, &PeerRequest::Moving, limit).await;
+    let is_there = |id: NodeId| id == node.id() || node.connected().contains(&id);
+    let (progress, waits_for) = match reply {
+        Ok(PeerReply::Moving(progress)) => {
+            let absent = step.to.filter(|&id| !is_there(id));
+            (progress, absent.map(|id| format!("node {id}, which is down")))
         }
-    }
-
-    /// All nodes of the cluster, in the order of their ids.
-    ///
-    /// # Errors
-    /// As [`Node::read_map`], if this node has no copy of the map either.
-    pub async fn nodes(&self) -> Result<Vec<NodeRow>> {
-        let map = self.last_map().await?;
-        Ok(self.nodes_in(&map).await)
-    }
-
-    /// As [`Node::nodes`] and [`Node::plan`], by the newest map that this node has seen: for the console, which has to answer soon even if
-    /// there is no leader to read the map from.
-    pub async fn known_nodes(&self) -> Vec<NodeRow> {
-        self.nodes_in(&self.known_map()).await
-    }
-
-    /// See [`Node::known_nodes`].
-    pub async fn known_plan(&self) -> Vec<PlanRow> {
-        self.plan_in(&self.known_map()).await
-    }
-
-    async fn nodes_in(&self, map: &ClusterMap) -> Vec<NodeRow> {
-        let limit = Instant::now() + ANSWER;
-        let asked = map.nodes.keys().map(|&node| self.about(node, limit));
-        let answers = join_all(asked).await;
-        rows(map, answers)
-    }
-
-    /// The groups that change their replicas, what hasn't begun and why, and the slots that move. Empty: nothing is planned.
-    ///
-    /// # Errors
-    /// As [`Node::nodes`].
-    pub async fn plan(&self) -> Result<Vec<PlanRow>> {
-        let map = self.last_map().await?;
-        Ok(self.plan_in(&map).await)
-    }
-
-    async fn plan_in(&self, map: &ClusterMap) -> Vec<PlanRow> {
-        let limit = Instant::now() + ANSWER;
-        let asked = map
-            .moves
-            .iter()
-            .map(|(&group, &step)| self.moving(group, step, limit));
-        let (mut rows, seen) = tokio::join!(join_all(asked), self.seen(map, limit));
-        rows.extend(not_begun(map, &seen));
-        let slots = self.moving_slots(map, &seen, Instant::now() + ANSWER).await;
-        rows.extend(slots.into_iter().map(slots_row));
-        rows
-    }
-
-    /// What the planners know besides the map, as far as this node can find it out.
-    pub(super) async fn seen(&self, map: &ClusterMap, limit: Instant) -> planner::Seen {
-        let answers = join_all(map.nodes.keys().map(|&node| self.about(node, limit))).await;
-        let away = |row: NodeRow| match row.presence {
-            Presence::Away(ms) => Some((row.id, self.now().saturating_sub(ms))),
-            _ => None,
-        };
-        let full = self.router().full_disks().into_iter();
-        planner::Seen {
-            now: self.now(),
-            away: rows(map, answers).into_iter().filter_map(away).collect(),
-            replace_after_ms: self.inner.config.replace_after_ms(),
-            full: full.map(|(node, _)| node).collect(),
-            // Moves that even out data begin at once or not at all, so nothing waits for them.
-            ..planner::Seen::default()
-        }
-    }
-
-    /// The newest map. If no leader answers, the copy of the replica here, which may be older: operators need the list of nodes most when
-    /// many of them are gone.
-    pub(super) async fn last_map(&self) -> Result<Box<ClusterMap>> {
-        let error = match self.read_map().await {
-            Ok(map) => return Ok(map),
-            Err(error) => error,
-        };
-        self.wait_until_free().await;
-        let copy = self
-            .group(HOME)
-            .and_then(|replica| replica.peek(|machine| machine.as_coordinator()?.map().cloned()));
-        copy.map(Box::new).ok_or(error)
-    }
-
-    /// What a node tells about itself. `None`: it doesn't answer.
-    async fn about(&self, node: NodeId, limit: Instant) -> Option<Box<About>> {
-        // Any group will do, because the request is for the node.
-        let reply = self
-            .router()
-            .ask_member(node, HOME, &PeerRequest::About, limit)
-            .await;
-        match reply {
-            Some(PeerReply::About(about)) => Some(about),
-            _ => None,
-        }
-    }
-
-    async fn moving(&self, group: GroupId, step: Move, limit: Instant) -> PlanRow {
-        let reply = self.router().ask(group, &PeerRequest::Moving, limit).await;
-        let is_there = |node: NodeId| node == self.id() || self.connected().contains(&node);
-        let (progress, waits_for) = match reply {
-            Ok(PeerReply::Moving(progress)) => {
-                let absent = step.to.filter(|&node| !is_there(node));
-                (progress, absent.map(|node| format!("node {node}, which is down")))
-            }
-            _ => (String::new(), Some("a leader of the group".into())),
-        };
-        PlanRow {
-            group: Some(group),
-            to: step.to,
-            from: step.from,
-            why: Reason::Replicas(step.why),
-            age: Some(self.now().saturating_sub(step.since)),
-            progress,
-            waits_for,
-        }
+        _ => (String::new(), Some("a leader of the group".into())),
+    };
+    PlanRow {
+        group: Some(group),
+        to: step.to,
+        from: step.from,
+        why: Reason::Replicas(step.why),
+        age: Some(node.now().saturating_sub(step.since)),
+        progress,
+        waits_for,
     }
 }
 

@@ -19,6 +19,7 @@ use crate::scripts::Scripts;
 use crate::settings::Settings;
 use crate::tracking::{Inbox, Placed, Tracking, TrackingOptions};
 use quorate_base::{GroupId, NodeId};
+use quorate_host::tls::Credentials;
 use quorate_machine::commands::Waits;
 use quorate_machine::{ChannelMessage, Rules, Shard};
 use quorate_raft::Group;
@@ -64,6 +65,12 @@ impl Node {
             }
             tokio::time::sleep(PAUSE).await;
         }
+    }
+
+    /// Lets this node and the others tell when its certificate expires.
+    pub fn show_certificate(&self, certificate: Arc<Credentials>) {
+        // Can't fail: this is called once.
+        let _ = self.node_state().certificate.set(certificate);
     }
 
     /// Lets scripts call commands about the server.

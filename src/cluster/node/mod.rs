@@ -22,7 +22,8 @@ use crate::rpc::router::Router;
 use quorate_base::{GroupId, Millis, Mutant, NodeId, RequestId, mutant};
 use quorate_config::{Config, NodeSection};
 use quorate_host::Clock;
-use quorate_raft::{DiskLevel, Group, Groups, Links};
+use quorate_machine::map::ClusterMap;
+use quorate_raft::{DiskLevel, Group, Groups, Links, Missing};
 use quorate_ring::Ring;
 use quorate_storage::Identity;
 
@@ -142,6 +143,32 @@ impl Node {
         self.inner.links.connected()
     }
 
+    /// The newest cluster map that this node has seen. Asks nobody, so it is there without a leader, too.
+    #[must_use]
+    pub fn known_map(&self) -> Arc<ClusterMap> {
+        self.router().map().get()
+    }
+
+    /// The leader of a group, if a quorum has confirmed it within the last two seconds and this node can reach
+    /// it.
+    #[must_use]
+    pub fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.node_state().leader_watch.leader(group, self.router())
+    }
+
+    /// How many milliseconds this node's clock is ahead of the others (negative: behind). `None` if it is right
+    /// enough for the node to lead.
+    #[must_use]
+    pub fn clock_off(&self) -> Option<i64> {
+        self.node_state().leader_watch.clocks().off()
+    }
+
+    /// The peers that aren't linked.
+    #[must_use]
+    pub fn missing(&self) -> Vec<Missing> {
+        self.router().missing()
+    }
+
     /// Whether the cluster has a node with this id, or had one that was removed.
     #[must_use]
     pub fn has_had(&self, node: NodeId) -> bool {
@@ -164,6 +191,19 @@ impl Node {
     #[must_use]
     pub fn fatal(&self) -> watch::Receiver<Option<String>> {
         self.inner.fatal.clone()
+    }
+
+    /// Waits until the repair after `quorate recover` is over, if there is one.
+    pub async fn repaired(&self) {
+        let mut repair = self.node_state().repair.subscribe();
+        // An error is impossible, since `self` holds the sender.
+        let _ = repair.wait_for(Option::is_none).await;
+    }
+
+    /// What that repair waits for. `None`: there is none under way.
+    #[must_use]
+    pub fn repair_waits_for(&self) -> Option<String> {
+        self.node_state().repair.borrow().clone()
     }
 
     /// Shuts the groups down. Acknowledged writes are on disk even without this.

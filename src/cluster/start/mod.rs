@@ -166,182 +166,180 @@ fn recall_settings(store: &Store, node_state: &NodeState) {
     }
 }
 
-impl Node {
-    /// Opens the data directory, joins the cluster and starts the node's groups. When a cluster starts for the first
-    /// time, this waits until enough nodes are linked to agree on a cluster id.
-    ///
-    /// # Errors
-    /// [`StartError`].
-    pub fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, StartError>> {
-        Box::pin(Self::open_and_join(options))
-    }
+/// Opens the data directory, joins the cluster and starts the node's groups. When a cluster starts for the first
+/// time, this waits until enough nodes are linked to agree on a cluster id.
+///
+/// # Errors
+/// [`StartError`].
+pub fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, StartError>> {
+    Box::pin(open_and_join(options))
+}
 
-    async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
-        let NodeOptions { config, id, env, .. } = options;
-        let Opened {
-            store,
-            known,
-            journal,
-            snapshots,
-            pending,
-        } = Opened::from(&env, &config, id)?;
-        let refilling = known.as_ref().is_some_and(|identity| identity.refilling);
-        let mut last = first_map(&store, &config, id)?;
-        let links = new_links(&config, id, Arc::clone(&env.network));
-        let groups = Groups::new(&links, snapshots.clone(), refilling);
-        if let Some(identity) = &known {
-            keep_to_lease(&groups, &config);
-            links.introduce(identity.cluster_id, data_of(identity, &journal, &last));
+async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
+    let NodeOptions { config, id, env, .. } = options;
+    let Opened {
+        store,
+        known,
+        journal,
+        snapshots,
+        pending,
+    } = Opened::from(&env, &config, id)?;
+    let refilling = known.as_ref().is_some_and(|identity| identity.refilling);
+    let mut last = first_map(&store, &config, id)?;
+    let links = new_links(&config, id, Arc::clone(&env.network));
+    let groups = Groups::new(&links, snapshots.clone(), refilling);
+    if let Some(identity) = &known {
+        keep_to_lease(&groups, &config);
+        links.introduce(identity.cluster_id, data_of(identity, &journal, &last));
+    }
+    let callers = Callers::listen(&links, &last);
+    links.start(options.peers);
+    // Can't fail: nothing else sets it.
+    let _ = options.joining.set(links.clone());
+    let identity = join::identify(&store, &links, &config, id, env.network.as_ref()).await?;
+    if identity.refilling {
+        groups.refill();
+        keep_to_lease(&groups, &config);
+    }
+    links.introduce(identity.cluster_id, data_of(&identity, &journal, &last));
+    callers.add_to(&mut last, identity.cluster_id);
+
+    let announcing = Announcing::new(env.network, &config, &store, &identity)?;
+    let answer = announcing.begin(&last);
+    let map = newest_map(&store, last, identity.refilling, answer.clone()).await?;
+    let map = KnownMap::new(map, Arc::new(founding_ring(&config, id)));
+    let node_state = NodeState::new(Clocks::new(env.clock), env.look_at_memory, &config, id, &map);
+    recall_settings(&store, &node_state);
+    let service = Arc::new(node_state.clone());
+    let router = Router::new(id, Arc::clone(&groups), links.clone(), map, service);
+    // Distinguishes this process's proposals from those of the node's earlier processes.
+    let boot = random_u64() as u32;
+    let (fatal_tx, fatal) = watch::channel(None);
+    let node = Node {
+        inner: Arc::new(Inner {
+            numbering: Numbering::new(id),
+            config,
+            id,
+            clock: node_state.leader_watch.clocks().clock(),
+            identity,
+            groups,
+            links,
+            router,
+            node_state,
+            waits: AtomicU64::new(0),
+            boot,
+            fatal,
+            stopping: Arc::default(),
+        }),
+    };
+    let replicas = start_groups(&node, &journal, &snapshots).await?;
+    watch_disk(&node, journal);
+    tasks::follow_map(&node, &replicas, &store, &fatal_tx, announcing, answer);
+    tasks::change_map_after(&node, pending, store.clone());
+    tasks::start_tasks(&node, &replicas, store, fatal_tx);
+    Ok(node)
+}
+
+fn watch_disk(node: &Node, journal: Journal) {
+    let inner = &node.inner;
+    let disk = DiskWatch {
+        me: inner.id,
+        groups: Arc::clone(&inner.groups),
+        links: inner.links.clone(),
+        router: inner.router.clone(),
+        journal,
+        delays: inner.node_state.leader_watch.delays().clone(),
+    };
+    quorate_host::spawn(disk.run());
+}
+
+/// Starts the replicas that the cluster map has on this node.
+async fn start_groups(node: &Node, journal: &Journal, snapshots: &Snapshots) -> Result<Replicas, StartError> {
+    let inner = &node.inner;
+    let time_limit = Duration::from_millis(inner.config.timeouts.election_max_ms);
+    let replicas = Replicas {
+        node: inner.id,
+        boot: inner.boot,
+        config: Arc::clone(&inner.config),
+        groups: Arc::clone(&inner.groups),
+        links: inner.links.clone(),
+        router: inner.router.clone(),
+        node_state: inner.node_state.clone(),
+        clock: Arc::clone(&inner.clock),
+        journal: journal.clone(),
+        snapshots: snapshots.clone(),
+        confirmer: Confirmer::start(inner.links.clone(), time_limit),
+        gathering: Arc::default(),
+        archive: start_archive(node)?,
+    };
+    let (map, founding) = (inner.router.map().get(), inner.config.groups());
+    let starting = map.groups_of(inner.id).into_iter().map(|group| {
+        // A group that was created later and has no data here has its members from its leader, unless it is new.
+        let may_form = founding.contains(&group) || map.fresh.contains(&group);
+        let voters = map.groups.get(&group);
+        let voters = voters.filter(|voters| may_form && voters.contains(&inner.id));
+        let members = voters.into_iter().flatten().copied().collect();
+        replicas.start(group, members)
+    });
+    for started in join_all(starting).await {
+        started.map_err(StartError::Raft)?;
+    }
+    Ok(replicas)
+}
+
+/// Starts the node's archive, if it is to have one.
+fn start_archive(node: &Node) -> Result<Option<Archive>, StartError> {
+    let inner = &node.inner;
+    let Some(ArchiveSection { dir, days }) = inner.config.archive_of(inner.id) else {
+        return Ok(None);
+    };
+    let archive = Archive::start(ArchiveOptions {
+        dir,
+        cluster_id: inner.identity.cluster_id,
+        node: inner.id,
+        days,
+        now: Arc::clone(&inner.clock),
+    });
+    let archive = archive.map_err(|e| StartError::Storage(format!("the archive: {e}")))?;
+    quorate_host::spawn(archiving::run(
+        archive.clone(),
+        inner.router.clone(),
+        Arc::clone(&inner.stopping),
+    ));
+    Ok(Some(archive))
+}
+
+/// Waits until the leaders of all groups with a replica here have confirmed their leadership, and the replicas have caught up with
+/// them. The leaders that a restarted node finds on its disk may have been replaced. New groups may still have none.
+pub async fn caught_up(node: &Node) {
+    let (mut groups, formed) = (node.local_groups(), node.all_groups());
+    groups.retain(|group| formed.contains(&group.id()));
+    join_all(
+        groups
+            .iter()
+            .map(|group| join::catch_up(group, &node.inner.router)),
+    )
+    .await;
+    if !node.is_refilling() {
+        node.inner.links.settle(join::SETTLES).await;
+    }
+}
+
+/// Waits until the replicas here follow the cluster's rules. Logs begin with those of the first release, which keep fewer promises. Gives
+/// up after [`join::SETTLES`] if a group has no leader.
+pub async fn newest_rules(node: &Node) {
+    let groups = node.local_groups();
+    let agreed = node.node_state().leader_watch.agreed();
+    for _ in 0..RULES_WAITS_MAX {
+        if tokio::time::timeout(join::SETTLES, agreed.followed_by(&groups))
+            .await
+            .is_ok()
+        {
+            return;
         }
-        let callers = Callers::listen(&links, &last);
-        links.start(options.peers);
-        // Can't fail: nothing else sets it.
-        let _ = options.joining.set(links.clone());
-        let identity = join::identify(&store, &links, &config, id, env.network.as_ref()).await?;
-        if identity.refilling {
-            groups.refill();
-            keep_to_lease(&groups, &config);
-        }
-        links.introduce(identity.cluster_id, data_of(&identity, &journal, &last));
-        callers.add_to(&mut last, identity.cluster_id);
-
-        let announcing = Announcing::new(env.network, &config, &store, &identity)?;
-        let answer = announcing.begin(&last);
-        let map = newest_map(&store, last, identity.refilling, answer.clone()).await?;
-        let map = KnownMap::new(map, Arc::new(founding_ring(&config, id)));
-        let node_state = NodeState::new(Clocks::new(env.clock), env.look_at_memory, &config, id, &map);
-        recall_settings(&store, &node_state);
-        let service = Arc::new(node_state.clone());
-        let router = Router::new(id, Arc::clone(&groups), links.clone(), map, service);
-        // Distinguishes this process's proposals from those of the node's earlier processes.
-        let boot = random_u64() as u32;
-        let (fatal_tx, fatal) = watch::channel(None);
-        let node = Node {
-            inner: Arc::new(Inner {
-                numbering: Numbering::new(id),
-                config,
-                id,
-                clock: node_state.leader_watch.clocks().clock(),
-                identity,
-                groups,
-                links,
-                router,
-                node_state,
-                waits: AtomicU64::new(0),
-                boot,
-                fatal,
-                stopping: Arc::default(),
-            }),
-        };
-        let replicas = node.start_groups(&journal, &snapshots).await?;
-        node.watch_disk(journal);
-        node.follow_map(&replicas, &store, &fatal_tx, announcing, answer);
-        node.change_map_after(pending, store.clone());
-        node.start_tasks(&replicas, store, fatal_tx);
-        Ok(node)
-    }
-
-    fn watch_disk(&self, journal: Journal) {
-        let inner = &self.inner;
-        let disk = DiskWatch {
-            me: inner.id,
-            groups: Arc::clone(&inner.groups),
-            links: inner.links.clone(),
-            router: inner.router.clone(),
-            journal,
-            delays: inner.node_state.leader_watch.delays().clone(),
-        };
-        quorate_host::spawn(disk.run());
-    }
-
-    /// Starts the replicas that the cluster map has on this node.
-    async fn start_groups(&self, journal: &Journal, snapshots: &Snapshots) -> Result<Replicas, StartError> {
-        let inner = &self.inner;
-        let time_limit = Duration::from_millis(inner.config.timeouts.election_max_ms);
-        let replicas = Replicas {
-            node: inner.id,
-            boot: inner.boot,
-            config: Arc::clone(&inner.config),
-            groups: Arc::clone(&inner.groups),
-            links: inner.links.clone(),
-            router: inner.router.clone(),
-            node_state: inner.node_state.clone(),
-            clock: Arc::clone(&inner.clock),
-            journal: journal.clone(),
-            snapshots: snapshots.clone(),
-            confirmer: Confirmer::start(inner.links.clone(), time_limit),
-            gathering: Arc::default(),
-            archive: self.start_archive()?,
-        };
-        let (map, founding) = (inner.router.map().get(), inner.config.groups());
-        let starting = map.groups_of(inner.id).into_iter().map(|group| {
-            // A group that was created later and has no data here has its members from its leader, unless it is new.
-            let may_form = founding.contains(&group) || map.fresh.contains(&group);
-            let voters = map.groups.get(&group);
-            let voters = voters.filter(|voters| may_form && voters.contains(&inner.id));
-            let members = voters.into_iter().flatten().copied().collect();
-            replicas.start(group, members)
-        });
-        for started in join_all(starting).await {
-            started.map_err(StartError::Raft)?;
-        }
-        Ok(replicas)
-    }
-
-    /// Starts the node's archive, if it is to have one.
-    fn start_archive(&self) -> Result<Option<Archive>, StartError> {
-        let inner = &self.inner;
-        let Some(ArchiveSection { dir, days }) = inner.config.archive_of(inner.id) else {
-            return Ok(None);
-        };
-        let archive = Archive::start(ArchiveOptions {
-            dir,
-            cluster_id: inner.identity.cluster_id,
-            node: inner.id,
-            days,
-            now: Arc::clone(&inner.clock),
-        });
-        let archive = archive.map_err(|e| StartError::Storage(format!("the archive: {e}")))?;
-        quorate_host::spawn(archiving::run(
-            archive.clone(),
-            inner.router.clone(),
-            Arc::clone(&inner.stopping),
-        ));
-        Ok(Some(archive))
-    }
-
-    /// Waits until the leaders of all groups with a replica here have confirmed their leadership, and the replicas have caught up with
-    /// them. The leaders that a restarted node finds on its disk may have been replaced. New groups may still have none.
-    pub async fn caught_up(&self) {
-        let (mut groups, formed) = (self.local_groups(), self.all_groups());
-        groups.retain(|group| formed.contains(&group.id()));
-        join_all(
-            groups
-                .iter()
-                .map(|group| join::catch_up(group, &self.inner.router)),
-        )
-        .await;
-        if !self.is_refilling() {
-            self.inner.links.settle(join::SETTLES).await;
+        if groups.iter().any(|group| group.leader().0.is_none()) {
+            break;
         }
     }
-
-    /// Waits until the replicas here follow the cluster's rules. Logs begin with those of the first release, which keep fewer promises. Gives
-    /// up after [`join::SETTLES`] if a group has no leader.
-    pub async fn newest_rules(&self) {
-        let groups = self.local_groups();
-        let agreed = self.node_state().leader_watch.agreed();
-        for _ in 0..RULES_WAITS_MAX {
-            if tokio::time::timeout(join::SETTLES, agreed.followed_by(&groups))
-                .await
-                .is_ok()
-            {
-                return;
-            }
-            if groups.iter().any(|group| group.leader().0.is_none()) {
-                break;
-            }
-        }
-        tracing::info!("serving clients although some groups still follow older rules");
-    }
+    tracing::info!("serving clients although some groups still follow older rules");
 }

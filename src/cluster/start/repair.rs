@@ -238,18 +238,3 @@ impl Repairing {
         None
     }
 }
-
-impl Node {
-    /// Waits until the repair after `quorate recover` is over, if there is one.
-    pub async fn repaired(&self) {
-        let mut repair = self.node_state().repair.subscribe();
-        // An error is impossible, since `self` holds the sender.
-        let _ = repair.wait_for(Option::is_none).await;
-    }
-
-    /// What that repair waits for. `None`: there is none under way.
-    #[must_use]
-    pub fn repair_waits_for(&self) -> Option<String> {
-        self.node_state().repair.borrow().clone()
-    }
-}

@@ -27,195 +27,193 @@ use crate::upkeep::slots::SlotMoving;
 use quorate_raft::ClusterData;
 use quorate_storage::Store;
 
-impl Node {
-    /// Follows the cluster map, and tells the others where this node is reached.
-    pub(super) fn follow_map(
-        &self,
-        replicas: &Replicas,
-        store: &Store,
-        fatal: &watch::Sender<Option<String>>,
-        announcing: Announcing,
-        answer: Answer,
-    ) {
-        let inner = &self.inner;
-        match last_users(store) {
-            Ok(users) => self.users().learn(Arc::new(users.unwrap_or_default())),
-            // Without them, the node might serve clients who have no right to it.
-            Err(e) => drop(fatal.send_replace(Some(format!("cannot read the last known users: {e}")))),
+/// Follows the cluster map, and tells the others where this node is reached.
+pub(super) fn follow_map(
+    node: &Node,
+    replicas: &Replicas,
+    store: &Store,
+    fatal: &watch::Sender<Option<String>>,
+    announcing: Announcing,
+    answer: Answer,
+) {
+    let inner = &node.inner;
+    match last_users(store) {
+        Ok(users) => node.users().learn(Arc::new(users.unwrap_or_default())),
+        // Without them, the node might serve clients who have no right to it.
+        Err(e) => drop(fatal.send_replace(Some(format!("cannot read the last known users: {e}")))),
+    }
+    let following = Following {
+        replicas: replicas.clone(),
+        store: store.clone(),
+        fatal: fatal.clone(),
+        stopping: Arc::clone(&inner.stopping),
+    };
+    let (links, nodes) = (inner.links.clone(), inner.config.nodes.len());
+    let (map, fatal) = (inner.router.map().clone(), fatal.clone());
+    quorate_host::spawn(async move {
+        // The map in another cluster's data directory leads to that cluster. So first try the addresses in the config file.
+        if nodes > 1 {
+            let foreign = join::watch_for_foreign(links.clone(), nodes, fatal.clone());
+            let _ = timeout(MAP, foreign).await;
         }
-        let following = Following {
-            replicas: replicas.clone(),
-            store: store.clone(),
-            fatal: fatal.clone(),
+        if fatal.borrow().is_none() {
+            tokio::join!(following.run(), announcing.run(answer, links, map, fatal));
+        }
+    });
+}
+
+/// Takes part in changing the cluster map, once the repair after `quorate recover` is over, if there is one.
+pub(super) fn change_map_after(node: &Node, pending: Option<Pending>, store: Store) {
+    let Some(pending) = pending else {
+        return start_moving(node);
+    };
+    node.node_state()
+        .repair
+        .send_replace(Some("the other nodes".into()));
+    let node = node.clone();
+    quorate_host::spawn(async move {
+        let repairing = Repairing {
+            node: node.clone(),
+            store,
+            pending,
+        };
+        repairing.run().await;
+        start_moving(&node);
+    });
+}
+
+fn start_moving(node: &Node) {
+    let inner = &node.inner;
+    let moving = Moving {
+        router: inner.router.clone(),
+        progress: inner.node_state.moves.clone(),
+        stopping: Arc::clone(&inner.stopping),
+    };
+    quorate_host::spawn(moving.run());
+    let slots = SlotMoving {
+        router: inner.router.clone(),
+        progress: inner.node_state.slot_moves.clone(),
+        stopping: Arc::clone(&inner.stopping),
+    };
+    quorate_host::spawn(slots.run());
+    let planning = Planning {
+        router: inner.router.clone(),
+        replace_after_ms: inner.config.replace_after_ms(),
+        stopping: Arc::clone(&inner.stopping),
+    };
+    quorate_host::spawn(planning.run());
+    if inner.config.timeouts.relieve_after_ms > 0 {
+        let relieving = Relieving {
+            router: inner.router.clone(),
+            after: Duration::from_millis(inner.config.timeouts.relieve_after_ms),
+            first_owners: node.first_ring().owners().to_vec(),
             stopping: Arc::clone(&inner.stopping),
         };
-        let (links, nodes) = (inner.links.clone(), inner.config.nodes.len());
-        let (map, fatal) = (inner.router.map().clone(), fatal.clone());
+        quorate_host::spawn(relieving.run());
+    }
+}
+
+pub(super) fn start_tasks(
+    node: &Node,
+    replicas: &Replicas,
+    store: Store,
+    fatal: watch::Sender<Option<String>>,
+) {
+    let inner = &node.inner;
+    let (groups, router) = (&inner.groups, &inner.router);
+    for group in groups.all() {
+        replicas.serve(group);
+    }
+    inner.node_state.run(router);
+    let answering = router.clone();
+    groups.set_service(Arc::new(move |from, message, responder| {
+        answering.answer_encoded(from, &message, responder);
+    }));
+    let (links, cluster_id) = (inner.links.clone(), inner.identity.cluster_id);
+    links.admit_newcomers(host::answers(
+        Arc::clone(&inner.config),
+        cluster_id,
+        router.clone(),
+    ));
+    if inner.identity.refilling {
+        let refill = join::refill(Arc::clone(groups), router.clone(), store, inner.identity.clone());
         quorate_host::spawn(async move {
-            // The map in another cluster's data directory leads to that cluster. So first try the addresses in the config file.
-            if nodes > 1 {
-                let foreign = join::watch_for_foreign(links.clone(), nodes, fatal.clone());
-                let _ = timeout(MAP, foreign).await;
-            }
-            if fatal.borrow().is_none() {
-                tokio::join!(following.run(), announcing.run(answer, links, map, fatal));
-            }
+            refill.await;
+            links.introduce(cluster_id, ClusterData::Here);
+        });
+    } else {
+        let form = replicas.form();
+        let voting = Arc::clone(groups);
+        quorate_host::spawn(async move { join::vote(&voting).await });
+        quorate_host::spawn(async move {
+            form.await;
+            // From now on, a peer with an empty data directory has lost its data.
+            links.introduce(cluster_id, ClusterData::Here);
         });
     }
+    quorate_host::spawn(join::watch_for_foreign(
+        inner.links.clone(),
+        inner.config.nodes.len(),
+        fatal.clone(),
+    ));
+    let recovery = Recovery {
+        groups: Arc::clone(groups),
+        router: router.clone(),
+        timeout_ms: inner.config.timeouts.recovery_ms,
+    };
+    quorate_host::spawn(recovery.run());
+    quorate_host::spawn(forgetting::run(Arc::clone(groups), router.clone()));
+    quorate_host::spawn(bootstrap::run(Arc::clone(&inner.config), router.clone()));
+    let memory = inner.node_state.memory.clone();
+    quorate_host::spawn(memory.run(Arc::clone(groups), router.clone(), inner.id));
+    quorate_host::spawn(node.clone().start_batches());
+    let weak = Arc::downgrade(inner);
+    let host = move |visit| {
+        Some(Box::pin(
+            Node {
+                inner: weak.upgrade()?,
+            }
+            .host(visit),
+        ) as _)
+    };
+    // Can't fail: this is called once.
+    let _ = inner.node_state.host.set(Box::new(host));
+    let coverage = inner.node_state.coverage.clone();
+    quorate_host::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
+    start_housekeeping(node, fatal);
+    start_digests(node);
+}
 
-    /// Takes part in changing the cluster map, once the repair after `quorate recover` is over, if there is one.
-    pub(super) fn change_map_after(&self, pending: Option<Pending>, store: Store) {
-        let Some(pending) = pending else {
-            return self.start_moving();
-        };
-        self.node_state()
-            .repair
-            .send_replace(Some("the other nodes".into()));
-        let node = self.clone();
-        quorate_host::spawn(async move {
-            let repairing = Repairing {
-                node: node.clone(),
-                store,
-                pending,
-            };
-            repairing.run().await;
-            node.start_moving();
-        });
-    }
+fn start_housekeeping(node: &Node, fatal: watch::Sender<Option<String>>) {
+    let inner = &node.inner;
+    let housekeeping = Housekeeping {
+        me: inner.id,
+        groups: Arc::clone(&inner.groups),
+        links: inner.links.clone(),
+        blocked_clients: inner.node_state.blocked_clients.clone(),
+        sources: inner.node_state.sources.clone(),
+        memory: inner.node_state.memory.clone(),
+        settings: inner.node_state.settings.clone(),
+        clocks: inner.node_state.leader_watch.clocks().clone(),
+        agreed: inner.node_state.leader_watch.agreed().clone(),
+        router: inner.router.clone(),
+        snapshot_log_bytes: inner.config.limits.snapshot_log_bytes,
+        leaders: inner.config.cluster.leaders,
+        sweeping: Arc::default(),
+        stopping: Arc::clone(&inner.stopping),
+        fatal,
+    };
+    quorate_host::spawn(housekeeping.run());
+}
 
-    fn start_moving(&self) {
-        let inner = &self.inner;
-        let moving = Moving {
-            router: inner.router.clone(),
-            progress: inner.node_state.moves.clone(),
-            stopping: Arc::clone(&inner.stopping),
-        };
-        quorate_host::spawn(moving.run());
-        let slots = SlotMoving {
-            router: inner.router.clone(),
-            progress: inner.node_state.slot_moves.clone(),
-            stopping: Arc::clone(&inner.stopping),
-        };
-        quorate_host::spawn(slots.run());
-        let planning = Planning {
-            router: inner.router.clone(),
-            replace_after_ms: inner.config.replace_after_ms(),
-            stopping: Arc::clone(&inner.stopping),
-        };
-        quorate_host::spawn(planning.run());
-        if inner.config.timeouts.relieve_after_ms > 0 {
-            let relieving = Relieving {
-                router: inner.router.clone(),
-                after: Duration::from_millis(inner.config.timeouts.relieve_after_ms),
-                first_owners: self.first_ring().owners().to_vec(),
-                stopping: Arc::clone(&inner.stopping),
-            };
-            quorate_host::spawn(relieving.run());
-        }
-    }
-
-    pub(super) fn start_tasks(
-        &self,
-        replicas: &Replicas,
-        store: Store,
-        fatal: watch::Sender<Option<String>>,
-    ) {
-        let inner = &self.inner;
-        let (groups, router) = (&inner.groups, &inner.router);
-        for group in groups.all() {
-            replicas.serve(group);
-        }
-        inner.node_state.run(router);
-        let answering = router.clone();
-        groups.set_service(Arc::new(move |from, message, responder| {
-            answering.answer_encoded(from, &message, responder);
-        }));
-        let (links, cluster_id) = (inner.links.clone(), inner.identity.cluster_id);
-        links.admit_newcomers(host::answers(
-            Arc::clone(&inner.config),
-            cluster_id,
-            router.clone(),
-        ));
-        if inner.identity.refilling {
-            let refill = join::refill(Arc::clone(groups), router.clone(), store, inner.identity.clone());
-            quorate_host::spawn(async move {
-                refill.await;
-                links.introduce(cluster_id, ClusterData::Here);
-            });
-        } else {
-            let form = replicas.form();
-            let voting = Arc::clone(groups);
-            quorate_host::spawn(async move { join::vote(&voting).await });
-            quorate_host::spawn(async move {
-                form.await;
-                // From now on, a peer with an empty data directory has lost its data.
-                links.introduce(cluster_id, ClusterData::Here);
-            });
-        }
-        quorate_host::spawn(join::watch_for_foreign(
-            inner.links.clone(),
-            inner.config.nodes.len(),
-            fatal.clone(),
-        ));
-        let recovery = Recovery {
-            groups: Arc::clone(groups),
-            router: router.clone(),
-            timeout_ms: inner.config.timeouts.recovery_ms,
-        };
-        quorate_host::spawn(recovery.run());
-        quorate_host::spawn(forgetting::run(Arc::clone(groups), router.clone()));
-        quorate_host::spawn(bootstrap::run(Arc::clone(&inner.config), router.clone()));
-        let memory = inner.node_state.memory.clone();
-        quorate_host::spawn(memory.run(Arc::clone(groups), router.clone(), inner.id));
-        quorate_host::spawn(self.clone().start_batches());
-        let node = Arc::downgrade(inner);
-        let host = move |visit| {
-            Some(Box::pin(
-                Node {
-                    inner: node.upgrade()?,
-                }
-                .host(visit),
-            ) as _)
-        };
-        // Can't fail: this is called once.
-        let _ = inner.node_state.host.set(Box::new(host));
-        let coverage = inner.node_state.coverage.clone();
-        quorate_host::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
-        self.start_housekeeping(fatal);
-        self.start_digests();
-    }
-
-    fn start_housekeeping(&self, fatal: watch::Sender<Option<String>>) {
-        let inner = &self.inner;
-        let housekeeping = Housekeeping {
-            me: inner.id,
-            groups: Arc::clone(&inner.groups),
-            links: inner.links.clone(),
-            blocked_clients: inner.node_state.blocked_clients.clone(),
-            sources: inner.node_state.sources.clone(),
-            memory: inner.node_state.memory.clone(),
-            settings: inner.node_state.settings.clone(),
-            clocks: inner.node_state.leader_watch.clocks().clone(),
-            agreed: inner.node_state.leader_watch.agreed().clone(),
-            router: inner.router.clone(),
-            snapshot_log_bytes: inner.config.limits.snapshot_log_bytes,
-            leaders: inner.config.cluster.leaders,
-            sweeping: Arc::default(),
-            stopping: Arc::clone(&inner.stopping),
-            fatal,
-        };
-        quorate_host::spawn(housekeeping.run());
-    }
-
-    fn start_digests(&self) {
-        let inner = &self.inner;
-        let digests = Digests {
-            me: inner.id,
-            groups: Arc::clone(&inner.groups),
-            router: inner.router.clone(),
-            every: Duration::from_millis(inner.config.timeouts.digest_ms),
-            stopping: Arc::clone(&inner.stopping),
-        };
-        quorate_host::spawn(digests.run());
-    }
+fn start_digests(node: &Node) {
+    let inner = &node.inner;
+    let digests = Digests {
+        me: inner.id,
+        groups: Arc::clone(&inner.groups),
+        router: inner.router.clone(),
+        every: Duration::from_millis(inner.config.timeouts.digest_ms),
+        stopping: Arc::clone(&inner.stopping),
+    };
+    quorate_host::spawn(digests.run());
 }

@@ -32,88 +32,76 @@ pub struct Saved {
     pub unsaved_bytes: u64,
 }
 
-impl Node {
-    /// The size of all databases together. `None` if a leader did not answer.
-    pub async fn size(&self) -> Option<Size> {
-        let sizes = self.sizes().await?;
-        let mut sum = Size::default();
-        for size in sizes.values() {
-            sum.add(size);
+/// The size of each database in all shards together. `None` if a leader did not answer.
+pub async fn sizes(node: &Node) -> Option<BTreeMap<u16, Size>> {
+    let deadline = Instant::now() + TIMEOUT;
+    let shards = (0..node.ring().shards()).map(GroupId::Shard);
+    let asked = shards.map(|shard| node.router().ask(shard, &PeerRequest::Size, deadline));
+    let mut all: BTreeMap<u16, Size> = BTreeMap::new();
+    for reply in join_all(asked).await {
+        let Ok(PeerReply::Sizes(sizes)) = reply else {
+            return None;
+        };
+        for (number, size) in sizes {
+            all.entry(number).or_default().add(&size);
         }
-        Some(sum)
     }
+    Some(all)
+}
 
-    /// The size of each database in all shards together. `None` if a leader did not answer.
-    pub async fn sizes(&self) -> Option<BTreeMap<u16, Size>> {
-        let deadline = Instant::now() + TIMEOUT;
-        let shards = (0..self.ring().shards()).map(GroupId::Shard);
-        let asked = shards.map(|shard| self.router().ask(shard, &PeerRequest::Size, deadline));
-        let mut all: BTreeMap<u16, Size> = BTreeMap::new();
-        for reply in join_all(asked).await {
-            let Ok(PeerReply::Sizes(sizes)) = reply else {
-                return None;
-            };
-            for (number, size) in sizes {
-                all.entry(number).or_default().add(&size);
+/// The counters of the shards' replicas on this node.
+#[must_use]
+pub fn tallies(node: &Node) -> Vec<Arc<Tally>> {
+    let groups = node.local_groups();
+    let tally = |group: &Group| group.peek(|machine| Some(Arc::clone(machine.as_shard()?.tally())));
+    groups.iter().filter_map(tally).collect()
+}
+
+/// Waits until `least` other members of each shard have all writes that are committed now, or `timeout`
+/// has passed. Returns the number of such members at the shard that has fewest.
+pub async fn replicated(node: &Node, shards: &BTreeSet<u16>, least: usize, timeout: Duration) -> usize {
+    let until = Instant::now() + timeout;
+    let asked = shards.iter().map(|&shard| async move {
+        loop {
+            let left = until.saturating_duration_since(Instant::now());
+            // Asked in steps, because the leader may change.
+            let step = left.min(Duration::from_millis(WAIT_STEP_MS));
+            let timeout_ms = u64::try_from(step.as_millis()).unwrap_or(WAIT_STEP_MS);
+            let request = PeerRequest::Replicas { least, timeout_ms };
+            let deadline = Instant::now() + step + TIMEOUT;
+            let reply = node.router().ask(GroupId::Shard(shard), &request, deadline).await;
+            match reply {
+                Ok(PeerReply::Replicas(have)) if have >= least || Instant::now() >= until => return have,
+                Err(_) if Instant::now() >= until => return 0,
+                _ => {}
             }
         }
-        Some(all)
-    }
+    });
+    join_all(asked).await.into_iter().min().unwrap_or(0)
+}
 
-    /// The counters of the shards' replicas on this node.
-    #[must_use]
-    pub fn tallies(&self) -> Vec<Arc<Tally>> {
-        let groups = self.local_groups();
-        let tally = |group: &Group| group.peek(|machine| Some(Arc::clone(machine.as_shard()?.tally())));
-        groups.iter().filter_map(tally).collect()
+/// Writes snapshots of all replicas on this node, one after another.
+///
+/// # Errors
+/// A replica has stopped, or its snapshot could not be written.
+pub async fn save(node: &Node) -> Result<(), String> {
+    for group in node.local_groups() {
+        group.save().await?;
     }
+    Ok(())
+}
 
-    /// Waits until `least` other members of each shard have all writes that are committed now, or `timeout`
-    /// has passed. Returns the number of such members at the shard that has fewest.
-    pub async fn replicated(&self, shards: &BTreeSet<u16>, least: usize, timeout: Duration) -> usize {
-        let until = Instant::now() + timeout;
-        let asked = shards.iter().map(|&shard| async move {
-            loop {
-                let left = until.saturating_duration_since(Instant::now());
-                // Asked in steps, because the leader may change.
-                let step = left.min(Duration::from_millis(WAIT_STEP_MS));
-                let timeout_ms = u64::try_from(step.as_millis()).unwrap_or(WAIT_STEP_MS);
-                let request = PeerRequest::Replicas { least, timeout_ms };
-                let deadline = Instant::now() + step + TIMEOUT;
-                let reply = self.router().ask(GroupId::Shard(shard), &request, deadline).await;
-                match reply {
-                    Ok(PeerReply::Replicas(have)) if have >= least || Instant::now() >= until => return have,
-                    Err(_) if Instant::now() >= until => return 0,
-                    _ => {}
-                }
-            }
-        });
-        join_all(asked).await.into_iter().min().unwrap_or(0)
-    }
-
-    /// Writes snapshots of all replicas on this node, one after another.
-    ///
-    /// # Errors
-    /// A replica has stopped, or its snapshot could not be written.
-    pub async fn save(&self) -> Result<(), String> {
-        for group in self.local_groups() {
-            group.save().await?;
-        }
-        Ok(())
-    }
-
-    #[must_use]
-    pub fn saved(&self) -> Saved {
-        let groups = self.local_groups();
-        let last = groups.iter().filter_map(Group::snapshot_written).max();
-        Saved {
-            last: last.map(|(at, _)| {
-                let ago = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
-                self.now().saturating_sub(ago)
-            }),
-            took: last.map_or(Duration::ZERO, |(_, took)| took),
-            under_way: groups.iter().any(Group::writes_snapshot),
-            unsaved_bytes: groups.iter().map(Group::bytes_since_snapshot).sum(),
-        }
+#[must_use]
+pub fn saved(node: &Node) -> Saved {
+    let groups = node.local_groups();
+    let last = groups.iter().filter_map(Group::snapshot_written).max();
+    Saved {
+        last: last.map(|(at, _)| {
+            let ago = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+            node.now().saturating_sub(ago)
+        }),
+        took: last.map_or(Duration::ZERO, |(_, took)| took),
+        under_way: groups.iter().any(Group::writes_snapshot),
+        unsaved_bytes: groups.iter().map(Group::bytes_since_snapshot).sum(),
     }
 }

@@ -61,86 +61,84 @@ pub struct Moves {
     pub longest: Duration,
 }
 
-impl Node {
-    #[must_use]
-    pub fn log_figures(&self) -> LogFigures {
-        let figures = self.inner.groups.figures();
-        let mut all = LogFigures {
-            requests: figures.requests.look(),
-            commits: figures.commits.look(),
-            elections: figures.elections.get(),
-            ..LogFigures::default()
-        };
-        // Without any replica, nothing is written.
-        if let Some(group) = self.local_groups().first() {
-            let (journal, measured) = (group.journal(), group.journal().figures());
-            all.writes = measured.writes.look();
-            all.syncs = measured.syncs.look();
-            all.journal_bytes = measured.bytes();
-            all.memory_bytes = journal.memory_bytes() as u64;
-            all.archive = group.archive().map(Archive::figures);
-        }
-        all
+#[must_use]
+pub fn log_figures(node: &Node) -> LogFigures {
+    let figures = node.inner.groups.figures();
+    let mut all = LogFigures {
+        requests: figures.requests.look(),
+        commits: figures.commits.look(),
+        elections: figures.elections.get(),
+        ..LogFigures::default()
+    };
+    // Without any replica, nothing is written.
+    if let Some(group) = node.local_groups().first() {
+        let (journal, measured) = (group.journal(), group.journal().figures());
+        all.writes = measured.writes.look();
+        all.syncs = measured.syncs.look();
+        all.journal_bytes = measured.bytes();
+        all.memory_bytes = journal.memory_bytes() as u64;
+        all.archive = group.archive().map(Archive::figures);
     }
+    all
+}
 
-    /// The longest sync of the journal and the longest commit of a log entry since the last call.
-    #[must_use]
-    pub fn take_longest(&self) -> (Duration, Duration) {
-        let groups = self.local_groups();
-        let sync = groups
-            .first()
-            .map(|group| group.journal().figures().longest_sync.take());
-        let commit = self.inner.groups.figures().longest_commit.take();
-        (sync.unwrap_or_default(), commit)
-    }
+/// The longest sync of the journal and the longest commit of a log entry since the last call.
+#[must_use]
+pub fn take_longest(node: &Node) -> (Duration, Duration) {
+    let groups = node.local_groups();
+    let sync = groups
+        .first()
+        .map(|group| group.journal().figures().longest_sync.take());
+    let commit = node.inner.groups.figures().longest_commit.take();
+    (sync.unwrap_or_default(), commit)
+}
 
-    /// The replicas on this node. Wait with [`Node::wait_until_free`] first.
-    #[must_use]
-    pub fn replica_figures(&self) -> Vec<ReplicaFigures> {
-        let shard = |machine: &Machine| {
-            let shard = machine.as_shard()?;
-            Some(ShardFigures {
-                keys: shard.keyspace().len(),
-                waiting: shard.parked(),
-                prepared: shard.prepared().count(),
-                tally: Arc::clone(shard.tally()),
-            })
-        };
-        let figures = |group: &Group| ReplicaFigures {
-            group: group.id(),
-            snapshot_bytes: group.snapshot_bytes(),
-            lags: group.lags(),
-            shard: group.peek(shard),
-        };
-        self.local_groups().iter().map(figures).collect()
-    }
+/// The replicas on this node. Wait with [`Node::wait_until_free`] first.
+#[must_use]
+pub fn replica_figures(node: &Node) -> Vec<ReplicaFigures> {
+    let shard = |machine: &Machine| {
+        let shard = machine.as_shard()?;
+        Some(ShardFigures {
+            keys: shard.keyspace().len(),
+            waiting: shard.parked(),
+            prepared: shard.prepared().count(),
+            tally: Arc::clone(shard.tally()),
+        })
+    };
+    let figures = |group: &Group| ReplicaFigures {
+        group: group.id(),
+        snapshot_bytes: group.snapshot_bytes(),
+        lags: group.lags(),
+        shard: group.peek(shard),
+    };
+    node.local_groups().iter().map(figures).collect()
+}
 
-    /// How transactions of this node's clients over several shards have ended.
-    #[must_use]
-    pub fn outcomes(&self) -> &Outcomes {
-        &self.node_state().outcomes
-    }
+/// How transactions of this node's clients over several shards have ended.
+#[must_use]
+pub fn outcomes(node: &Node) -> &Outcomes {
+    &node.node_state().outcomes
+}
 
-    /// How many transactions of this node's clients were sent to the homes of their keys, by what became of them.
-    #[must_use]
-    pub fn sent_home(&self) -> [(&'static str, u64); 3] {
-        let sent = &self.node_state().jobs.sent_home;
-        [
-            ("committed", sent.committed.get()),
-            ("returned", sent.returned.get()),
-            ("looked_up", sent.looked_up.get()),
-        ]
-    }
+/// How many transactions of this node's clients were sent to the homes of their keys, by what became of them.
+#[must_use]
+pub fn sent_home(node: &Node) -> [(&'static str, u64); 3] {
+    let sent = &node.node_state().jobs.sent_home;
+    [
+        ("committed", sent.committed.get()),
+        ("returned", sent.returned.get()),
+        ("looked_up", sent.looked_up.get()),
+    ]
+}
 
-    /// The groups of the cluster that change their replicas or give slots away, as far as this node knows.
-    #[must_use]
-    pub fn moves(&self) -> Moves {
-        let (map, now) = (self.known_map(), self.now());
-        let of_slots = map.slots.moves.values().map(|step| step.since);
-        let begun = map.moves.values().map(|step| step.since).chain(of_slots).min();
-        Moves {
-            count: map.moves.len() + map.slots.moves.len(),
-            longest: Duration::from_millis(begun.map_or(0, |since| now.saturating_sub(since))),
-        }
+/// The groups of the cluster that change their replicas or give slots away, as far as this node knows.
+#[must_use]
+pub fn moves(node: &Node) -> Moves {
+    let (map, now) = (node.known_map(), node.now());
+    let of_slots = map.slots.moves.values().map(|step| step.since);
+    let begun = map.moves.values().map(|step| step.since).chain(of_slots).min();
+    Moves {
+        count: map.moves.len() + map.slots.moves.len(),
+        longest: Duration::from_millis(begun.map_or(0, |since| now.saturating_sub(since))),
     }
 }

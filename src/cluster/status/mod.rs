@@ -9,18 +9,22 @@ pub(crate) mod transactions;
 pub(crate) mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
 
 use self::diagnosis::{FullGroup, LostGroup};
+pub use self::figures::{replicated, save, saved, sizes, tallies};
+pub use self::measured::{log_figures, moves, outcomes, replica_figures, sent_home, take_longest};
+pub use self::readiness::{lacks_nodes, readiness};
+pub use self::slow::slow_steps;
+pub use self::transactions::overview;
+pub use self::upgrade::{finalize_upgrade, upgrade};
 use crate::node::Node;
 use crate::rpc::payloads::Slowness;
 use crate::settings::SettingStatus;
 use crate::upkeep::delays::Delay;
 use quorate_base::{GroupId, NodeId, Policy};
-use quorate_host::tls::Credentials;
 use quorate_machine::Machine;
 use quorate_raft::GroupStatus;
 
@@ -102,206 +106,193 @@ pub struct ShardShare {
     pub prepared: Option<usize>,
 }
 
-impl Node {
-    /// The current state, as this node sees it.
-    #[must_use]
-    pub fn status(&self) -> NodeStatus {
-        let map = self.known_map();
-        let disk = self.disk_level();
-        NodeStatus {
-            node: self.id(),
-            version: env!("CARGO_PKG_VERSION"),
-            cluster_id: format!("{:032x}", self.cluster_id()),
-            nodes: map.nodes.len(),
-            removed: map.removed.iter().copied().collect(),
-            connected: self.connected(),
-            refilling: self.is_refilling(),
-            groups: self
-                .local_groups()
-                .iter()
-                .map(|group| GroupStatus {
-                    // Only a confirmed leader: the one that the replica believes in may have lost its quorum.
-                    leader: self.leader(group.id()),
-                    ..group.status()
-                })
-                .collect(),
-            ring: self.shares(),
-            memory: self.memory_status(),
-            disk: DiskStatus {
-                free: disk.free,
-                reserve: disk.reserve,
-                refuses: disk.refuses,
-            },
-            clock_off_s: self.clock_off().map(|ms| ms / 1000),
-            certificate_expires_s: self.node_state().certificate_expires_s(),
-            lost: self.lost(),
-            unwritable: self.unwritable(),
-            slow: self
-                .node_state()
-                .leader_watch
-                .delays()
-                .slowness(&self.connected()),
-            missing_newcomers: self.missing_newcomers(),
-            settings: self.settings().status(),
-            unarchived: self.unarchived(),
-            backup_age_s: self.backup_age_s(),
-        }
-    }
-
-    /// The groups that no node archives, in a cluster with an archive.
-    #[must_use]
-    pub fn unarchived(&self) -> Vec<String> {
-        let groups = self.node_state().coverage.unarchived();
-        groups.iter().map(ToString::to_string).collect()
-    }
-
-    fn backup_age_s(&self) -> Option<u64> {
-        let time = self.settings().stored().last_backup()?;
-        Some(self.now().saturating_sub(time) / 1000)
-    }
-
-    fn shares(&self) -> Vec<ShardShare> {
-        let (ring, map) = (self.ring(), self.known_map());
-        // A replica that moves here becomes a voter when it has the data.
-        let votes = |group| {
-            map.groups
-                .get(&group)
-                .is_some_and(|voters| voters.contains(&self.id()))
-        };
-        let share = |shard: u16| {
-            let group = GroupId::Shard(shard);
-            let held = self.group(group).and_then(|group| {
-                group.peek(|machine| {
-                    machine
-                        .as_shard()
-                        .map(|s| (s.keyspace().len(), s.prepared().count()))
-                })
-            });
-            let slots = ring.slots_of(shard);
-            let filling = held.is_some() && (self.is_refilling() || !votes(group));
-            ShardShare {
-                shard,
-                slots,
-                share: slots as f64 * 100.0 / f64::from(quorate_ring::SLOTS),
-                keys: held.filter(|_| !filling).map(|(keys, _)| keys),
-                filling,
-                prepared: held.map(|(_, prepared)| prepared),
-            }
-        };
-        (0..ring.shards()).map(share).collect()
-    }
-
-    fn missing_newcomers(&self) -> BTreeMap<NodeId, String> {
-        let map = self.known_map();
-        let has_joined = |node| map.nodes.get(&node).is_some_and(|member| member.nonce != 0);
-        let missing = self.missing().into_iter().filter(|peer| has_joined(peer.node));
-        missing.map(|peer| (peer.node, peer.why)).collect()
-    }
-
-    /// The shortest of the last few round trips to a peer.
-    #[must_use]
-    pub fn round_trip(&self, peer: NodeId) -> Option<Duration> {
-        self.node_state()
+/// The current state, as this node sees it.
+#[must_use]
+pub fn of_node(node: &Node) -> NodeStatus {
+    let map = node.known_map();
+    let disk = node.disk_level();
+    NodeStatus {
+        node: node.id(),
+        version: env!("CARGO_PKG_VERSION"),
+        cluster_id: format!("{:032x}", node.cluster_id()),
+        nodes: map.nodes.len(),
+        removed: map.removed.iter().copied().collect(),
+        connected: node.connected(),
+        refilling: node.is_refilling(),
+        groups: node
+            .local_groups()
+            .iter()
+            .map(|group| GroupStatus {
+                // Only a confirmed leader: the one that the replica believes in may have lost its quorum.
+                leader: node.leader(group.id()),
+                ..group.status()
+            })
+            .collect(),
+        ring: shares(node),
+        memory: memory_status(node),
+        disk: DiskStatus {
+            free: disk.free,
+            reserve: disk.reserve,
+            refuses: disk.refuses,
+        },
+        clock_off_s: node.clock_off().map(|ms| ms / 1000),
+        certificate_expires_s: node.node_state().certificate_expires_s(),
+        lost: lost(node),
+        unwritable: unwritable(node),
+        slow: node
+            .node_state()
             .leader_watch
             .delays()
-            .shortest(Delay::RoundTrip(peer))
+            .slowness(&node.connected()),
+        missing_newcomers: missing_newcomers(node),
+        settings: node.settings().status(),
+        unarchived: unarchived(node),
+        backup_age_s: backup_age_s(node),
     }
+}
 
-    fn memory_status(&self) -> MemoryStatus {
-        let (evicted, expired) = self.gone();
-        MemoryStatus {
-            used: self.memory_used(),
-            limit: self.settings().maxmemory(),
-            policy: self.settings().maxmemory_policy().name(),
-            full: self.memory_is_full(),
-            refuses: self.memory_refuses_writes(),
-            evicted,
-            expired,
-        }
-    }
+/// The groups that no node archives, in a cluster with an archive.
+#[must_use]
+pub fn unarchived(node: &Node) -> Vec<String> {
+    let groups = node.node_state().coverage.unarchived();
+    groups.iter().map(ToString::to_string).collect()
+}
 
-    fn memory_is_full(&self) -> bool {
-        let limit = self.settings().maxmemory();
-        // Without any command to judge, the machine's memory alone decides.
-        limit > 0 && self.memory_used() >= limit || self.node_state().memory.refuses(&[])
-    }
+fn backup_age_s(node: &Node) -> Option<u64> {
+    let time = node.settings().stored().last_backup()?;
+    Some(node.now().saturating_sub(time) / 1000)
+}
 
-    /// Whether writes that need memory are refused, because it is full and no key may be evicted.
-    #[must_use]
-    pub fn memory_refuses_writes(&self) -> bool {
-        self.memory_is_full() && !self.may_evict()
-    }
-
-    /// Whether the policy allows to evict any key of the replicas here.
-    fn may_evict(&self) -> bool {
-        let policy = self.settings().maxmemory_policy();
-        if !policy.only_volatile() {
-            return policy != Policy::NoEviction;
-        }
-        let expires = |machine: &Machine| {
-            machine
-                .as_shard()
-                .is_some_and(|shard| shard.keyspace().has_expiries())
-        };
-        // Health checks must not wait for a replica that is occupied, so such a one is taken to have keys that expire.
-        let groups = self.local_groups();
-        groups
-            .iter()
-            .any(|group| group.is_occupied() || group.peek(expires))
-    }
-
-    /// Lets this node and the others tell when its certificate expires.
-    pub fn show_certificate(&self, certificate: Arc<Credentials>) {
-        // Can't fail: this is called once.
-        let _ = self.node_state().certificate.set(certificate);
-    }
-
-    /// The groups with a leader that refuse writes: without the full disks, no majority is left.
-    #[must_use]
-    pub fn unwritable(&self) -> Vec<FullGroup> {
-        let full = self.router().full_disks().into_iter();
-        let full: BTreeSet<NodeId> = full.map(|(node, _)| node).collect();
-        if full.is_empty() {
-            return Vec::new();
-        }
-        let (map, linked) = (self.known_map(), self.connected());
-        let takes_writes =
-            |node: &&NodeId| !full.contains(*node) && (**node == self.id() || linked.contains(*node));
-        let refuses = |voters: &[NodeId]| {
-            let has_full = voters.iter().any(|node| full.contains(node));
-            has_full && voters.iter().filter(takes_writes).count() * 2 <= voters.len()
-        };
-        let groups = map.groups.iter();
-        let groups = groups.filter(|(group, voters)| refuses(voters) && self.leader(**group).is_some());
-        groups
-            .map(|(group, voters)| FullGroup {
-                group: group.to_string(),
-                full: voters
-                    .iter()
-                    .copied()
-                    .filter(|node| full.contains(node))
-                    .collect(),
+fn shares(node: &Node) -> Vec<ShardShare> {
+    let (ring, map) = (node.ring(), node.known_map());
+    // A replica that moves here becomes a voter when it has the data.
+    let votes = |group| {
+        map.groups
+            .get(&group)
+            .is_some_and(|voters| voters.contains(&node.id()))
+    };
+    let share = |shard: u16| {
+        let group = GroupId::Shard(shard);
+        let held = node.group(group).and_then(|group| {
+            group.peek(|machine| {
+                machine
+                    .as_shard()
+                    .map(|s| (s.keyspace().len(), s.prepared().count()))
             })
-            .collect()
-    }
+        });
+        let slots = ring.slots_of(shard);
+        let filling = held.is_some() && (node.is_refilling() || !votes(group));
+        ShardShare {
+            shard,
+            slots,
+            share: slots as f64 * 100.0 / f64::from(quorate_ring::SLOTS),
+            keys: held.filter(|_| !filling).map(|(keys, _)| keys),
+            filling,
+            prepared: held.map(|(_, prepared)| prepared),
+        }
+    };
+    (0..ring.shards()).map(share).collect()
+}
 
-    /// The groups that this node can't use, with the replicas that it has no link to.
-    #[must_use]
-    pub fn lost(&self) -> Vec<LostGroup> {
-        let (map, linked) = (self.known_map(), self.connected());
-        let is_away = |node: &NodeId| *node != self.id() && !linked.contains(node);
-        let all = self.all_groups().into_iter();
-        let lost = all.filter(|&group| self.leader(group).is_none());
-        lost.map(|group| {
-            // Sorted, because the map has them in the order in which they should lead.
-            let mut replicas = map.replicas(group);
-            replicas.sort_unstable();
-            LostGroup {
-                group: group.to_string(),
-                absent: replicas.iter().copied().filter(is_away).collect(),
-                replicas,
-            }
+fn missing_newcomers(node: &Node) -> BTreeMap<NodeId, String> {
+    let map = node.known_map();
+    let has_joined = |node| map.nodes.get(&node).is_some_and(|member| member.nonce != 0);
+    let missing = node.missing().into_iter().filter(|peer| has_joined(peer.node));
+    missing.map(|peer| (peer.node, peer.why)).collect()
+}
+
+/// The shortest of the last few round trips to a peer.
+#[must_use]
+pub fn round_trip(node: &Node, peer: NodeId) -> Option<Duration> {
+    node.node_state()
+        .leader_watch
+        .delays()
+        .shortest(Delay::RoundTrip(peer))
+}
+
+fn memory_status(node: &Node) -> MemoryStatus {
+    let (evicted, expired) = node.gone();
+    MemoryStatus {
+        used: node.memory_used(),
+        limit: node.settings().maxmemory(),
+        policy: node.settings().maxmemory_policy().name(),
+        full: memory_is_full(node),
+        refuses: memory_refuses_writes(node),
+        evicted,
+        expired,
+    }
+}
+
+fn memory_is_full(node: &Node) -> bool {
+    let limit = node.settings().maxmemory();
+    // Without any command to judge, the machine's memory alone decides.
+    limit > 0 && node.memory_used() >= limit || node.node_state().memory.refuses(&[])
+}
+
+/// Whether writes that need memory are refused, because it is full and no key may be evicted.
+#[must_use]
+pub fn memory_refuses_writes(node: &Node) -> bool {
+    memory_is_full(node) && !may_evict(node)
+}
+
+/// Whether the policy allows to evict any key of the replicas here.
+fn may_evict(node: &Node) -> bool {
+    let policy = node.settings().maxmemory_policy();
+    if !policy.only_volatile() {
+        return policy != Policy::NoEviction;
+    }
+    let expires = |machine: &Machine| {
+        machine
+            .as_shard()
+            .is_some_and(|shard| shard.keyspace().has_expiries())
+    };
+    // Health checks must not wait for a replica that is occupied, so such a one is taken to have keys that expire.
+    let groups = node.local_groups();
+    groups
+        .iter()
+        .any(|group| group.is_occupied() || group.peek(expires))
+}
+
+/// The groups with a leader that refuse writes: without the full disks, no majority is left.
+#[must_use]
+pub fn unwritable(node: &Node) -> Vec<FullGroup> {
+    let full = node.router().full_disks().into_iter();
+    let full: BTreeSet<NodeId> = full.map(|(id, _)| id).collect();
+    if full.is_empty() {
+        return Vec::new();
+    }
+    let (map, linked) = (node.known_map(), node.connected());
+    let takes_writes = |id: &&NodeId| !full.contains(*id) && (**id == node.id() || linked.contains(*id));
+    let refuses = |voters: &[NodeId]| {
+        let has_full = voters.iter().any(|id| full.contains(id));
+        has_full && voters.iter().filter(takes_writes).count() * 2 <= voters.len()
+    };
+    let groups = map.groups.iter();
+    let groups = groups.filter(|(group, voters)| refuses(voters) && node.leader(**group).is_some());
+    groups
+        .map(|(group, voters)| FullGroup {
+            group: group.to_string(),
+            full: voters.iter().copied().filter(|id| full.contains(id)).collect(),
         })
         .collect()
-    }
+}
+
+/// The groups that this node can't use, with the replicas that it has no link to.
+#[must_use]
+pub fn lost(node: &Node) -> Vec<LostGroup> {
+    let (map, linked) = (node.known_map(), node.connected());
+    let is_away = |id: &NodeId| *id != node.id() && !linked.contains(id);
+    let all = node.all_groups().into_iter();
+    let lost = all.filter(|&group| node.leader(group).is_none());
+    lost.map(|group| {
+        // Sorted, because the map has them in the order in which they should lead.
+        let mut replicas = map.replicas(group);
+        replicas.sort_unstable();
+        LostGroup {
+            group: group.to_string(),
+            absent: replicas.iter().copied().filter(is_away).collect(),
+            replicas,
+        }
+    })
+    .collect()
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::memory_refuses_writes;
 use crate::node::Node;
 use crate::upkeep::leader_watch::clock_is_off;
 use crate::upkeep::outage::names;
@@ -58,58 +59,36 @@ impl fmt::Display for Readiness {
     }
 }
 
-impl Node {
-    /// The leader of a group, if a quorum has confirmed it within the last two seconds and this node can reach
-    /// it.
-    #[must_use]
-    pub fn leader(&self, group: GroupId) -> Option<NodeId> {
-        self.node_state().leader_watch.leader(group, self.router())
-    }
+/// Whether a group has too few replicas on linked nodes for a majority. Such a group stays without a leader until more nodes are up.
+#[must_use]
+pub fn lacks_nodes(node: &Node) -> bool {
+    let (map, linked) = (node.router().map().get(), node.connected());
+    let is_here = |id: &&NodeId| **id == node.id() || linked.contains(*id);
+    let mut groups = map.groups.values();
+    groups.any(|voters| voters.iter().filter(is_here).count() * 2 <= voters.len())
+}
 
-    /// How many milliseconds this node's clock is ahead of the others (negative: behind). `None` if it is right
-    /// enough for the node to lead.
-    #[must_use]
-    pub fn clock_off(&self) -> Option<i64> {
-        self.node_state().leader_watch.clocks().off()
-    }
-
-    /// The peers that aren't linked.
-    #[must_use]
-    pub fn missing(&self) -> Vec<Missing> {
-        self.router().missing()
-    }
-
-    /// Whether a group has too few replicas on linked nodes for a majority. Such a group stays without a leader until more nodes are up.
-    #[must_use]
-    pub fn lacks_nodes(&self) -> bool {
-        let (map, linked) = (self.router().map().get(), self.connected());
-        let is_here = |node: &&NodeId| **node == self.id() || linked.contains(*node);
-        let mut groups = map.groups.values();
-        groups.any(|voters| voters.iter().filter(is_here).count() * 2 <= voters.len())
-    }
-
-    #[must_use]
-    pub fn readiness(&self) -> Readiness {
-        let all = self.all_groups();
-        let ring = self.ring();
-        let is_used = |group: &&GroupId| matches!(group, GroupId::Shard(shard) if ring.slots_of(*shard) > 0);
-        let lost: Vec<GroupId> = all
-            .iter()
-            .copied()
-            .filter(|&group| self.leader(group).is_none())
-            .collect();
-        let (shards, without) = (
-            all.iter().filter(is_used).count(),
-            lost.iter().filter(is_used).count(),
-        );
-        Readiness {
-            is_ready: without * 2 <= shards && without < shards,
-            lost,
-            groups: all.len(),
-            missing: self.missing(),
-            clock_off: self.clock_off(),
-            full_disks: self.router().full_disks(),
-            full_memory: self.memory_refuses_writes(),
-        }
+#[must_use]
+pub fn readiness(node: &Node) -> Readiness {
+    let all = node.all_groups();
+    let ring = node.ring();
+    let is_used = |group: &&GroupId| matches!(group, GroupId::Shard(shard) if ring.slots_of(*shard) > 0);
+    let lost: Vec<GroupId> = all
+        .iter()
+        .copied()
+        .filter(|&group| node.leader(group).is_none())
+        .collect();
+    let (shards, without) = (
+        all.iter().filter(is_used).count(),
+        lost.iter().filter(is_used).count(),
+    );
+    Readiness {
+        is_ready: without * 2 <= shards && without < shards,
+        lost,
+        groups: all.len(),
+        missing: node.missing(),
+        clock_off: node.clock_off(),
+        full_disks: node.router().full_disks(),
+        full_memory: memory_refuses_writes(node),
     }
 }

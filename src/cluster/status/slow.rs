@@ -25,29 +25,25 @@ pub struct SlowRequests {
     pub within: Duration,
 }
 
-impl Node {
-    /// The steps that took long, each with the node that has told of it.
-    pub async fn slow_steps(&self, requests: SlowRequests) -> Vec<(NodeId, SlowStep)> {
-        let limit = Instant::now() + TIMEOUT;
-        let ask = PeerRequest::SlowSteps {
-            txns: requests.txns,
-            reads: requests.reads,
-            within_ms: u64::try_from(requests.within.as_millis()).unwrap_or(u64::MAX),
-        };
-        let map = self.router().map().get();
-        let answers = map.nodes.keys().map(|&node| {
-            // The request isn't about a group, so any group will do.
-            let asked = self
-                .router()
-                .ask_member(node, GroupId::Coordinator(0), &ask, limit);
-            async move { (node, asked.await) }
-        });
-        let mut found = Vec::new();
-        for (node, answer) in join_all(answers).await {
-            if let Some(PeerReply::SlowSteps(steps)) = answer {
-                found.extend(steps.into_iter().map(|step| (node, step)));
-            }
+/// The steps that took long, each with the node that has told of it.
+pub async fn slow_steps(node: &Node, requests: SlowRequests) -> Vec<(NodeId, SlowStep)> {
+    let limit = Instant::now() + TIMEOUT;
+    let ask = PeerRequest::SlowSteps {
+        txns: requests.txns,
+        reads: requests.reads,
+        within_ms: u64::try_from(requests.within.as_millis()).unwrap_or(u64::MAX),
+    };
+    let map = node.router().map().get();
+    let answers = map.nodes.keys().map(|&id| {
+        // The request isn't about a group, so any group will do.
+        let asked = node.router().ask_member(id, GroupId::Coordinator(0), &ask, limit);
+        async move { (id, asked.await) }
+    });
+    let mut found = Vec::new();
+    for (id, answer) in join_all(answers).await {
+        if let Some(PeerReply::SlowSteps(steps)) = answer {
+            found.extend(steps.into_iter().map(|step| (id, step)));
         }
-        found
     }
+    found
 }

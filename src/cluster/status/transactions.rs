@@ -37,33 +37,31 @@ pub struct TransactionRow {
     pub waits: Vec<String>,
 }
 
-impl Node {
-    /// Asks every group for its transactions and waiting requests; if `only` is given, for that one and its
-    /// outcome.
-    pub async fn overview(&self, only: Option<TxnId>) -> Overview {
-        let request = PeerRequest::Inspect(only);
-        let deadline = Instant::now() + TIMEOUT;
-        let asked = self.all_groups().into_iter().map(|group| {
-            let reply = self.router().ask(group, &request, deadline);
-            async move { (group, reply.await) }
-        });
-        let mut overview = Overview {
-            at: self.now(),
-            ..Overview::default()
-        };
-        for (group, reply) in join_all(asked).await {
-            match reply {
-                Ok(PeerReply::Listing(listing)) => drop(overview.listings.insert(group, listing)),
-                Ok(other) => drop(
-                    overview
-                        .silent
-                        .insert(group, format!("unexpected answer {other:?}")),
-                ),
-                Err(error) => drop(overview.silent.insert(group, error.to_string())),
-            }
+/// Asks every group for its transactions and waiting requests; if `only` is given, for that one and its
+/// outcome.
+pub async fn overview(node: &Node, only: Option<TxnId>) -> Overview {
+    let request = PeerRequest::Inspect(only);
+    let deadline = Instant::now() + TIMEOUT;
+    let asked = node.all_groups().into_iter().map(|group| {
+        let reply = node.router().ask(group, &request, deadline);
+        async move { (group, reply.await) }
+    });
+    let mut overview = Overview {
+        at: node.now(),
+        ..Overview::default()
+    };
+    for (group, reply) in join_all(asked).await {
+        match reply {
+            Ok(PeerReply::Listing(listing)) => drop(overview.listings.insert(group, listing)),
+            Ok(other) => drop(
+                overview
+                    .silent
+                    .insert(group, format!("unexpected answer {other:?}")),
+            ),
+            Err(error) => drop(overview.silent.insert(group, error.to_string())),
         }
-        overview
     }
+    overview
 }
 
 impl Overview {

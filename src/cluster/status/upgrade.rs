@@ -101,56 +101,54 @@ impl Upgrade {
     }
 }
 
-impl Node {
-    /// Asks all nodes which releases they run.
-    ///
-    /// # Errors
-    /// The cluster map can't be read. The text says why.
-    pub async fn upgrade(&self) -> Result<Upgrade, String> {
-        let limit = Instant::now() + TIMEOUT;
-        let read = PeerRequest::Read(Read::Map(0));
-        let map = match self.router().ask(HOME, &read, limit).await {
-            Ok(PeerReply::Seen(Seen::Map(Some(map)))) => map,
-            Ok(_) => return Err("the cluster is starting and has no map yet: try again soon".into()),
-            Err(error) => return Err(format!("the cluster map can't be read: {error}")),
-        };
-        let nodes: Vec<NodeId> = map.nodes.keys().copied().collect();
-        let releases = releases(&nodes, self.router(), TIMEOUT).await;
-        Ok(Upgrade::of(map.version.into(), releases))
-    }
+/// Asks all nodes which releases they run.
+///
+/// # Errors
+/// The cluster map can't be read. The text says why.
+pub async fn upgrade(node: &Node) -> Result<Upgrade, String> {
+    let limit = Instant::now() + TIMEOUT;
+    let read = PeerRequest::Read(Read::Map(0));
+    let map = match node.router().ask(HOME, &read, limit).await {
+        Ok(PeerReply::Seen(Seen::Map(Some(map)))) => map,
+        Ok(_) => return Err("the cluster is starting and has no map yet: try again soon".into()),
+        Err(error) => return Err(format!("the cluster map can't be read: {error}")),
+    };
+    let nodes: Vec<NodeId> = map.nodes.keys().copied().collect();
+    let releases = releases(&nodes, node.router(), TIMEOUT).await;
+    Ok(Upgrade::of(map.version.into(), releases))
+}
 
-    /// Lets the cluster use everything that the nodes' release has. From then on, no node can go back to the release before. Does nothing
-    /// if the upgrade is final already.
-    ///
-    /// # Errors
-    /// Some nodes run another release or don't answer, or the map can't be changed. The text says so.
-    pub async fn finalize_upgrade(&self) -> Result<Upgrade, String> {
-        let mut upgrade = self.upgrade().await?;
-        if upgrade.state == UpgradeState::Waiting {
-            let why = upgrade.waits_for.join(", ");
-            return Err(format!("cannot finalize the upgrade: {why}"));
-        }
-        if upgrade.state == UpgradeState::Ready {
-            self.agree_on(upgrade.newest).await?;
-        }
-        let limit = Instant::now() + FOLLOWED_IN;
-        while upgrade.state != UpgradeState::Final && Instant::now() < limit {
-            tokio::time::sleep(LOOK).await;
-            upgrade = self.upgrade().await?;
-        }
-        Ok(upgrade)
+/// Lets the cluster use everything that the nodes' release has. From then on, no node can go back to the release before. Does nothing
+/// if the upgrade is final already.
+///
+/// # Errors
+/// Some nodes run another release or don't answer, or the map can't be changed. The text says so.
+pub async fn finalize_upgrade(node: &Node) -> Result<Upgrade, String> {
+    let mut now = upgrade(node).await?;
+    if now.state == UpgradeState::Waiting {
+        let why = now.waits_for.join(", ");
+        return Err(format!("cannot finalize the upgrade: {why}"));
     }
+    if now.state == UpgradeState::Ready {
+        agree_on(node, now.newest).await?;
+    }
+    let limit = Instant::now() + FOLLOWED_IN;
+    while now.state != UpgradeState::Final && Instant::now() < limit {
+        tokio::time::sleep(LOOK).await;
+        now = upgrade(node).await?;
+    }
+    Ok(now)
+}
 
-    async fn agree_on(&self, rules: Rules) -> Result<(), String> {
-        let change = Body::Map(Box::new(MapChange::Version(rules.into())));
-        let ask = PeerRequest::Propose(Request::anonymous(change));
-        let limit = Instant::now() + self.request_timeout();
-        match self.router().ask(HOME, &ask, limit).await {
-            Ok(PeerReply::Response(Response::Done)) => Ok(()),
-            Ok(PeerReply::Response(Response::MapRefused(why))) => Err(why.to_string()),
-            Ok(other) => Err(unexpected(&other).to_string()),
-            Err(error) => Err(format!("{error}. It is safe to retry")),
-        }
+async fn agree_on(node: &Node, rules: Rules) -> Result<(), String> {
+    let change = Body::Map(Box::new(MapChange::Version(rules.into())));
+    let ask = PeerRequest::Propose(Request::anonymous(change));
+    let limit = Instant::now() + node.request_timeout();
+    match node.router().ask(HOME, &ask, limit).await {
+        Ok(PeerReply::Response(Response::Done)) => Ok(()),
+        Ok(PeerReply::Response(Response::MapRefused(why))) => Err(why.to_string()),
+        Ok(other) => Err(unexpected(&other).to_string()),
+        Err(error) => Err(format!("{error}. It is safe to retry")),
     }
 }
 

@@ -17,7 +17,7 @@ use quorate_base::Reply;
 use quorate_base::limits::{
     BULK_BYTES_MAX, COMMAND_BYTES_MAX, OUTPUT_BYTES_MAX, PUSHES_BYTES_MAX, TXN_BYTES_MAX,
 };
-use quorate_cluster::{Node, Setting};
+use quorate_cluster::{Node, Setting, status};
 use quorate_host::backlog;
 use quorate_machine::glob::matches;
 
@@ -308,7 +308,9 @@ pub(crate) async fn config(node: &Node, shared: &Shared, args: &[Bytes]) -> Repl
         b"set" => set(node, rest).await,
         b"resetstat" => {
             shared.stats.reset();
-            node.tallies().iter().for_each(|tally| tally.reset());
+            for tally in status::tallies(node) {
+                tally.reset();
+            }
             Reply::ok()
         }
         _ => done(node.rewrite_settings().await),

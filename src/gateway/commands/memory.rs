@@ -8,7 +8,7 @@ use crate::catalogue::errors::{self, text};
 use crate::catalogue::help;
 use crate::observe::process::{self, Explained};
 use quorate_base::Reply;
-use quorate_cluster::{Node, Size};
+use quorate_cluster::{Node, Size, status};
 
 const CALM: &str = "Hi Sam, I can't find any memory issue in your instance. I can only account for what occurs on this base.\n";
 const NEAR: &str = "Sam, I detected a few issues in this Quorate node's memory:\n\n * It uses more than nine tenths of the machine's \
@@ -89,7 +89,7 @@ pub(crate) async fn memory(node: &Node, args: &[Bytes]) -> Reply {
             );
             Reply::Verbatim(told.into())
         }
-        b"stats" => stats(node, &node.sizes().await.unwrap_or_default()),
+        b"stats" => stats(node, &status::sizes(node).await.unwrap_or_default()),
         _ => errors::unknown_subcommand("MEMORY", &text(&args[0])),
     }
 }

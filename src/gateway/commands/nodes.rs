@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::catalogue::errors::text;
 use quorate_base::{NodeId, Reply, Result};
-use quorate_cluster::{About, Node, NodeRow, PlanRow, Presence, Reason};
+use quorate_cluster::{About, Node, NodeRow, PlanRow, Presence, Reason, map};
 use quorate_machine::map::{MapChange, Why};
 
 /// The fields of a map.
@@ -13,17 +13,17 @@ pub(super) type Fields = Vec<(Reply, Reply)>;
 
 /// `QUORATE NODES`: a map for each node.
 pub(crate) async fn nodes(node: &Node) -> Reply {
-    list(node.nodes().await, node_fields)
+    list(map::nodes(node).await, node_fields)
 }
 
 /// `QUORATE PLAN`: a map for each group that changes its replicas or its slots or has to, and for each node that others wait for.
 pub(crate) async fn plan(node: &Node) -> Reply {
-    list(node.plan().await, plan_fields)
+    list(map::plan(node).await, plan_fields)
 }
 
 /// `QUORATE ROUTES`: the epoch of the map; id, host and port of each leader; and ranges of slots, each with the id of its leader.
 pub(crate) fn routes(node: &Node) -> Reply {
-    let routes = node.routes();
+    let routes = map::routes(node);
     let place = |(id, host, port): (NodeId, String, u16)| {
         Reply::Array(vec![int(id), Reply::bulk(host), Reply::Int(port.into())])
     };
@@ -44,14 +44,14 @@ pub(crate) fn routes(node: &Node) -> Reply {
 /// `QUORATE REMOVE id`, and with `leaves` false `QUORATE KEEP id`.
 pub(crate) async fn remove(node: &Node, id: &[u8], leaves: bool) -> Reply {
     match text(id).parse::<NodeId>() {
-        Ok(id) => done(node.change_map(MapChange::Leaves(id, leaves)).await),
+        Ok(id) => done(map::change_map(node, MapChange::Leaves(id, leaves)).await),
         Err(_) => Reply::err("ERR the node id must be a number"),
     }
 }
 
 /// `QUORATE CANCEL group`.
 pub(crate) async fn cancel(node: &Node, group: &[u8]) -> Reply {
-    let map = match node.read_map().await {
+    let map = match map::read_map(node).await {
         Ok(map) => map,
         Err(error) => return Reply::err(error.to_string()),
     };
@@ -62,7 +62,7 @@ pub(crate) async fn cancel(node: &Node, group: &[u8]) -> Reply {
     if !map.moves.contains_key(group) {
         return Reply::err(format!("ERR {group} isn't changing its replicas"));
     }
-    done(node.change_map(MapChange::CallOff(*group)).await)
+    done(map::change_map(node, MapChange::CallOff(*group)).await)
 }
 
 pub(super) fn done(changed: Result<()>) -> Reply {

@@ -8,7 +8,7 @@ use super::{config, info, memory, object, pubsub, unsupported};
 use crate::catalogue::{command, table};
 use crate::shared::Shared;
 use quorate_base::Reply;
-use quorate_cluster::Node;
+use quorate_cluster::{Node, status};
 
 /// Runs a command about the server that needs no session.
 pub(crate) async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[Bytes]) -> Reply {
@@ -28,7 +28,7 @@ pub(crate) async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[B
             Reply::Array(Vec::new()),
         ]),
         "lastsave" => {
-            let last = node.saved().last.unwrap_or_else(|| shared.started_at());
+            let last = status::saved(node).last.unwrap_or_else(|| shared.started_at());
             Reply::Int(i64::try_from(last / 1000).unwrap_or(i64::MAX))
         }
         "bgsave" => bgsave(node, shared, args),
@@ -68,7 +68,7 @@ fn bgsave(node: &Node, shared: &Arc<Shared>, args: &[Bytes]) -> Reply {
     };
     let node = node.clone();
     quorate_host::spawn(async move {
-        let saved = node.save().await;
+        let saved = status::save(&node).await;
         if let Err(why) = &saved {
             tracing::error!("BGSAVE: {why}");
         }

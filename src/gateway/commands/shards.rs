@@ -7,24 +7,24 @@ use super::nodes::{Fields, done, field, int, list, word};
 use crate::catalogue::errors::text;
 use quorate_base::slot::{SLOTS, slot_of_name};
 use quorate_base::{GroupId, Reply};
-use quorate_cluster::{Giving, Node, ShardRow, SlotsRow};
+use quorate_cluster::{Giving, Node, ShardRow, SlotsRow, map};
 use quorate_machine::SlotSet;
 
 /// `QUORATE SHARDS`: a map for each shard. `OF key` names the one that has a key. `SET n` changes how many there are, `MOVE from to [slots]`
 /// moves slots of one shard to another, and `STOP` ends that.
 pub(crate) async fn shards(node: &Node, args: &[Bytes]) -> Reply {
     match args {
-        [] => list(node.shards().await, fields),
+        [] => list(map::shards(node).await, fields),
         // By the map that this node knows, so it works in an outage, too.
         [sub, key] if sub.eq_ignore_ascii_case(b"of") => {
             let shard = node.ring().shard_of_slot(slot_of_name(key));
             word(&GroupId::Shard(shard).to_string())
         }
         [sub, number] if sub.eq_ignore_ascii_case(b"set") => match text(number).parse::<u16>() {
-            Ok(shards) => done(node.set_shards(shards).await),
+            Ok(shards) => done(map::set_shards(node, shards).await),
             Err(_) => Reply::err("ERR the number of shards must be 1 to 1024"),
         },
-        [sub] if sub.eq_ignore_ascii_case(b"stop") => done(node.stop_slots().await),
+        [sub] if sub.eq_ignore_ascii_case(b"stop") => done(map::stop_slots(node).await),
         [sub, from, to, rest @ ..] if sub.eq_ignore_ascii_case(b"move") && rest.len() < 2 => {
             let (Some(from), Some(to)) = (shard(from), shard(to)) else {
                 return Reply::err("ERR expected a shard number, or a name such as shard-2");
@@ -38,7 +38,7 @@ pub(crate) async fn shards(node: &Node, args: &[Bytes]) -> Reply {
             else {
                 return Reply::err("ERR expected a number of slots, or ranges such as 0-99,200-200");
             };
-            match node.give_slots(from, to, which).await {
+            match map::give_slots(node, from, to, which).await {
                 Ok(slots) => Reply::count(slots),
                 Err(error) => Reply::err(error.to_string()),
             }

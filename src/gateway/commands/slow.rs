@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::observe::slowlog::{Slowlog, count};
 use quorate_base::Reply;
-use quorate_cluster::Node;
+use quorate_cluster::{Node, status};
 
 /// How often to ask the nodes for the steps of new slow commands. They remember them for longer, unless very many are slow.
 pub(crate) const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -30,7 +30,7 @@ pub(crate) async fn slowlog(node: &Node, slowlog: &Slowlog, args: &[Bytes]) -> R
 /// Finds out where the time of new slow commands went.
 pub(crate) async fn explain(node: &Node, slowlog: &Slowlog) {
     if let Some((newest, requests)) = slowlog.unexplained() {
-        let steps = node.slow_steps(requests).await;
+        let steps = status::slow_steps(node, requests).await;
         slowlog.explain(node.id(), newest, &steps);
     }
 }

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::observe::history::Point;
 use crate::shared::Shared;
-use quorate_cluster::{Node, NodeStatus};
+use quorate_cluster::{Node, NodeStatus, status};
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Status {
@@ -20,7 +20,7 @@ pub(crate) struct Status {
 #[must_use]
 pub(crate) fn status(node: &Node, shared: &Shared) -> Status {
     Status {
-        node: node.status(),
+        node: status::of_node(node),
         traffic: shared.history.last(),
         unread_replies: shared.outputs.bytes(),
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use quorate_base::limits::TXN_WAIT_MS_MAX;
 use quorate_base::{GroupId, Millis, Reply, TxnId};
-use quorate_cluster::{Known, Node, Overview, TransactionRow};
+use quorate_cluster::{Known, Node, Overview, TransactionRow, status};
 use quorate_machine::Row;
 
 const USAGE: &str = "ERR unknown subcommand or wrong number of arguments. Try TXN LIST, TXN INFO id, TXN STATUS id, \
@@ -47,7 +47,7 @@ pub(crate) async fn txn(node: &Node, args: &[Bytes]) -> Reply {
 
 /// `TXN LIST`.
 pub(crate) async fn unfinished(node: &Node) -> Reply {
-    let mut overview = node.overview(None).await;
+    let mut overview = status::overview(node, None).await;
     // Keys are data, which a user may have lost the right to.
     if node.users().may_be_outdated() {
         overview.hide_keys();
@@ -128,7 +128,7 @@ fn under_way(known: &TransactionRow, now: Millis) -> Fields {
 
 /// All that is known about a transaction. Unlike `TXN STATUS`, this never decides it.
 async fn info(node: &Node, id: TxnId) -> Reply {
-    let ((known, unasked), overview) = futures::join!(node.known_of(id), node.overview(Some(id)));
+    let ((known, unasked), overview) = futures::join!(node.known_of(id), status::overview(node, Some(id)));
     let rows = overview
         .rows()
         .map(|(at, row)| Reply::Map(row_fields(*at, row, overview.at)));

@@ -4,12 +4,12 @@
 use bytes::Bytes;
 
 use quorate_base::Reply;
-use quorate_cluster::Node;
+use quorate_cluster::{Node, status};
 
 pub(crate) async fn upgrade(node: &Node, args: &[Bytes]) -> Reply {
     let answer = match args {
-        [] => node.upgrade().await,
-        [word] if word.eq_ignore_ascii_case(b"finalize") => node.finalize_upgrade().await,
+        [] => status::upgrade(node).await,
+        [word] if word.eq_ignore_ascii_case(b"finalize") => status::finalize_upgrade(node).await,
         _ => return Reply::err("ERR try QUORATE UPGRADE, or QUORATE UPGRADE FINALIZE"),
     };
     let json = answer.and_then(|upgrade| serde_json::to_vec(&upgrade).map_err(|e| e.to_string()));

@@ -43,6 +43,7 @@ use crate::observe::page;
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_cluster::Node;
+use quorate_cluster::status::readiness;
 use quorate_host::files::{self, Caller};
 use quorate_host::{Listener, Stream};
 
@@ -271,7 +272,7 @@ async fn started(State(admin): State<Admin>) -> Result<&'static str, Unavailable
 
 /// "ready", if the node is, then a line for each problem.
 async fn ready(State(admin): State<Admin>) -> Result<String, Unavailable> {
-    let readiness = admin.node()?.readiness();
+    let readiness = readiness(admin.node()?);
     if admin.shared.stopping.is_cancelled() {
         Err(unavailable("the node is stopping"))
     } else if !readiness.is_ready {

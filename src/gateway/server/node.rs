@@ -27,7 +27,7 @@ use crate::connections::limits;
 use crate::observe::{process, stats};
 use crate::shared::Shared;
 use quorate_base::NodeId;
-use quorate_cluster::{Env, Node, NodeOptions, StartError};
+use quorate_cluster::{Env, Node, NodeOptions, StartError, status};
 use quorate_config::{Config, NodeSection, Port};
 use quorate_host::tls::FileError;
 use quorate_host::{Listener, Network, files};
@@ -324,7 +324,7 @@ async fn run(
     let limit = config.limits.connections;
     let starting = Starting::new();
     process::starts();
-    let joining = Node::start(NodeOptions {
+    let joining = quorate_cluster::start(NodeOptions {
         config,
         id,
         env,
@@ -424,7 +424,7 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
             .history
             .sample(&shared.stats, &shared.connections, node.now());
         shared.pause.end_if_over();
-        let longest = node.take_longest();
+        let longest = status::take_longest(&node);
         if let Some(millis) = node.settings().latency_monitor_threshold() {
             let threshold = Duration::from_millis(millis);
             shared.latency.note_log(longest, threshold, node.now());
@@ -471,11 +471,11 @@ async fn announce(starting: &Starting, node: &Node, ready: &watch::Sender<bool>,
     let serving = async {
         starting.ready().await;
         node.repaired().await;
-        node.newest_rules().await;
+        quorate_cluster::newest_rules(node).await;
         futures::join!(node.settings_settled(), file::found(node, first));
         starting.open();
     };
-    futures::join!(serving, node.caught_up());
+    futures::join!(serving, quorate_cluster::caught_up(node));
     node.copy_loaded_scripts().await;
     // Nodes of one process share its limit of open files, so it is known only after all of them have started.
     limits::log_limits(node);

@@ -24,7 +24,7 @@ use crate::observe::readiness::in_words;
 use quorate_base::REDIS_VERSION;
 use quorate_base::limits::INLINE_BYTES_MAX;
 use quorate_base::resp::RequestReader;
-use quorate_cluster::Node;
+use quorate_cluster::{Node, status};
 use quorate_host::Stream;
 use quorate_raft::{Links, Missing};
 
@@ -112,7 +112,7 @@ impl Starting {
 
     /// Waits until the node is able to serve clients.
     pub(crate) async fn ready(&self) {
-        while !self.node().is_some_and(|node| node.readiness().is_ready) {
+        while !self.node().is_some_and(|node| status::readiness(node).is_ready) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -123,7 +123,7 @@ impl Starting {
         !self.is_open()
             && self.inner.begun.elapsed() >= SETTLED
             && match self.node() {
-                Some(node) => node.lacks_nodes(),
+                Some(node) => status::lacks_nodes(node),
                 None => self.inner.links.get().is_some_and(is_missing_some),
             }
     }
@@ -134,7 +134,7 @@ impl Starting {
             return format!("after `quorate recover`, the node waits for {what}");
         }
         if let Some(node) = self.node() {
-            let readiness = node.readiness();
+            let readiness = status::readiness(node);
             return if readiness.is_ready {
                 "the node is about to serve clients".into()
             } else {

@@ -13,7 +13,7 @@ use crate::catalogue::errors::text;
 use crate::commands::{cluster, sentinel, server};
 use quorate_base::Reply;
 use quorate_base::limits::WAIT_MS_MAX;
-use quorate_cluster::ClientPause;
+use quorate_cluster::{ClientPause, status};
 use quorate_machine::commands::parse_i64;
 
 impl Session {
@@ -121,7 +121,7 @@ impl Session {
         let Some(turn) = self.shared.saving() else {
             return Reply::err("ERR Background save already in progress");
         };
-        let saved = self.aside(self.node.save()).await;
+        let saved = self.aside(status::save(&self.node)).await;
         turn.ended(&saved);
         match saved {
             Ok(()) => Reply::ok(),
@@ -155,7 +155,7 @@ impl Session {
             tokio::select! {
                 biased;
                 () = self.client.killed() => Reply::Int(0),
-                have = self.node.replicated(&shards, least, time_limit) => Reply::count(have),
+                have = status::replicated(&self.node, &shards, least, time_limit) => Reply::count(have),
             }
         };
         self.aside(counting).await

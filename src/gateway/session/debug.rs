@@ -16,7 +16,7 @@ use quorate_base::Reply;
 use quorate_base::database::key_in;
 use quorate_base::limits::{DEBUG_DIGEST_KEYS_MAX, DEBUG_SLEEP_MS_MAX};
 use quorate_base::resp::Protocol;
-use quorate_cluster::{Node, Setting};
+use quorate_cluster::{Node, Setting, status};
 use quorate_machine::commands::{self, parse_f64, parse_i64};
 use quorate_machine::glob::matches;
 
@@ -56,8 +56,7 @@ pub(super) async fn debug(
             node.change_until_restart(vec![(Setting::ActiveExpire, on)]).await;
             Reply::ok()
         }
-        (b"reload", _) => node
-            .save()
+        (b"reload", _) => status::save(node)
             .await
             .map_or_else(|why| Reply::err(format!("ERR {why}")), |()| Reply::ok()),
         (b"object", [name]) => object(node, &key_in(state.database, name)).await,

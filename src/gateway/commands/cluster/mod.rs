@@ -15,7 +15,7 @@ use crate::catalogue::table::{self, GatewayCommand};
 use crate::catalogue::{errors, help};
 use crate::shared::Shared;
 use quorate_base::{GroupId, Reply};
-use quorate_cluster::Node;
+use quorate_cluster::{Node, map, status};
 use replies::Shown;
 pub(crate) use share::confined;
 
@@ -34,7 +34,7 @@ pub(crate) fn check(own: &'static GatewayCommand, args: &[Bytes]) -> Result<(), 
 pub(crate) async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[Bytes]) -> Option<Reply> {
     match name {
         "cluster" => Some(cluster(node, shared, args).await),
-        "info" => Some(info::info(node, shared, args, Some(&node.topology())).await),
+        "info" => Some(info::info(node, shared, args, Some(&map::topology(node))).await),
         "role" => Some(shown(node).role()),
         // Every node serves all keys, so there is nothing to allow.
         "readonly" | "readwrite" | "asking" => Some(Reply::ok()),
@@ -46,7 +46,7 @@ fn shown(node: &Node) -> Shown {
     Shown {
         cluster: node.cluster_id(),
         me: node.id(),
-        topology: node.topology(),
+        topology: map::topology(node),
     }
 }
 
@@ -66,7 +66,7 @@ async fn cluster(node: &Node, shared: &Shared, args: &[Bytes]) -> Reply {
         b"keyslot" => keys::slot(&args[1]),
         b"countkeysinslot" => keys::count(node, &args[1]).await,
         b"getkeysinslot" => keys::names(node, &args[1], &args[2]).await,
-        b"bumpepoch" => Reply::Simple(format!("STILL {}", node.topology().epoch).into()),
+        b"bumpepoch" => Reply::Simple(format!("STILL {}", map::topology(node).epoch).into()),
         // It is always on disk.
         b"saveconfig" => Reply::ok(),
         b"help" => help::reply("cluster"),
@@ -80,7 +80,7 @@ async fn cluster(node: &Node, shared: &Shared, args: &[Bytes]) -> Reply {
 
 /// `CLUSTER INFO`.
 fn information(node: &Node) -> Reply {
-    let readiness = node.readiness();
+    let readiness = status::readiness(node);
     let slots = |group: &GroupId| match group {
         GroupId::Shard(shard) => node.ring().slots_of(*shard),
         GroupId::Coordinator(_) => 0,

@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use crate::burst::Item;
 use crate::shared::Shared;
-use quorate_cluster::Node;
+use quorate_cluster::{Node, map};
 use quorate_machine::{Command, SlotSet};
 
 /// The command, confined to this node's share if it reads all keys.
 pub(crate) fn confined(node: &Node, shared: &Shared, mut command: Command) -> Item {
     if let Command::Scan(scan) = &mut command {
-        let own = || node.topology().slots_at(node.id());
+        let own = || map::topology(node).slots_at(node.id());
         let slots = slots_to_scan(&mut shared.scanned.lock(), scan.begins(), own);
         let ring = node.first_ring();
         scan.keep_to(slots, |slot| ring.shard_of_slot(slot));
     }
     match command {
         Command::Keys { .. } | Command::RandomKey | Command::DbSize => {
-            Item::OnShards(command, node.topology().shards_of(node.id()))
+            Item::OnShards(command, map::topology(node).shards_of(node.id()))
         }
         _ => Item::Run(command),
     }

@@ -2,7 +2,7 @@
 
 use super::{Line, Source, line};
 use crate::observe::process::{self, Explained, human};
-use quorate_cluster::Node;
+use quorate_cluster::{Node, status};
 
 /// The memory of keys is this node's. The other values are for the process, which has several nodes in `quorate dev`.
 pub(crate) fn memory(source: &Source<'_>) -> Vec<Line> {
@@ -51,7 +51,10 @@ fn buffers(source: &Source<'_>) -> [Line; 8] {
         line("number_of_functions", functions),
         line("number_of_libraries", libraries.iter().count()),
         line("mem_not_counted_for_evict", 0),
-        line("mem_replication_backlog", source.node.log_figures().memory_bytes),
+        line(
+            "mem_replication_backlog",
+            status::log_figures(source.node).memory_bytes,
+        ),
         line("mem_clients_slaves", 0),
         line("mem_clients_normal", replies + source.shared.large.bytes()),
         line("mem_cluster_links", 0),

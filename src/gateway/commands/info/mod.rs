@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::shared::Shared;
 use quorate_base::Reply;
-use quorate_cluster::{Node, Size, Topology};
+use quorate_cluster::{Node, Size, Topology, status};
 
 type Line = (String, String);
 
@@ -95,7 +95,11 @@ pub(crate) async fn info(
     let sections = SECTIONS.iter().filter(|section| section.is_wanted(wanted));
     let sections: Vec<&Section> = sections.collect();
     let counts_keys = sections.iter().any(|section| section.name == "Keyspace");
-    let sizes = if counts_keys { node.sizes().await } else { None };
+    let sizes = if counts_keys {
+        status::sizes(node).await
+    } else {
+        None
+    };
     node.wait_until_free().await;
     let source = Source {
         node,

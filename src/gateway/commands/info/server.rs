@@ -5,7 +5,7 @@ use crate::connections::limits::clients_max;
 use crate::observe::process;
 use crate::observe::readiness::in_words;
 use quorate_base::REDIS_VERSION;
-use quorate_cluster::{Kind, Setting, Size};
+use quorate_cluster::{Kind, Setting, Size, status};
 
 pub(crate) fn server(source: &Source<'_>) -> Vec<Line> {
     let (node, counts) = (source.node, source.shared.counts());
@@ -50,7 +50,7 @@ pub(crate) fn clients(source: &Source<'_>) -> Vec<Line> {
 }
 
 pub(crate) fn persistence(source: &Source<'_>) -> Vec<Line> {
-    let (node, saved) = (source.node, source.node.saved());
+    let (node, saved) = (source.node, status::saved(source.node));
     let save = source.shared.save_asked_for();
     let disk = node.disk_level();
     let last = saved.last.unwrap_or_else(|| source.shared.started_at());
@@ -83,7 +83,7 @@ pub(crate) fn persistence(source: &Source<'_>) -> Vec<Line> {
 
 pub(crate) fn stats(source: &Source<'_>) -> Vec<Line> {
     let (node, stats) = (source.node, &source.shared.stats);
-    let tallies = node.tallies();
+    let tallies = status::tallies(node);
     let sum = |count: fn(&quorate_machine::Tally) -> u64| tallies.iter().map(|t| count(t)).sum::<u64>();
     let [commands, bytes_in, bytes_out] = stats.rates();
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
@@ -189,16 +189,14 @@ pub(crate) fn keyspace(source: &Source<'_>) -> Vec<Line> {
 }
 
 pub(crate) fn quorate(source: &Source<'_>) -> Vec<Line> {
-    let (node, status) = (source.node, source.node.status());
-    let readiness = node.readiness();
+    let (node, status) = (source.node, status::of_node(source.node));
+    let readiness = status::readiness(node);
     let leads = status
         .groups
         .iter()
         .filter(|group| group.leader == Some(status.node))
         .count();
-    let sent_home = node
-        .sent_home()
-        .map(|(outcome, count)| format!("{outcome}={count}"));
+    let sent_home = status::sent_home(node).map(|(outcome, count)| format!("{outcome}={count}"));
     vec![
         line("node", status.node),
         line("cluster_id", &status.cluster_id),

@@ -18,7 +18,7 @@ use crate::commands::{nodes, txn};
 use crate::observe::history::Point;
 use crate::observe::hot_keys::HotKey;
 use quorate_base::{GroupId, Millis, NodeId, Policy};
-use quorate_cluster::{Fault, Node, NodeRow, Presence, Problem, Signs, headline, problems};
+use quorate_cluster::{Fault, Node, NodeRow, Presence, Problem, Signs, headline, map, problems, status};
 
 const PAGE: &str = include_str!("console/page.html");
 const STYLE: &str = include_str!("console/style.css");
@@ -147,8 +147,8 @@ async fn data(State(admin): State<Admin>, sight: Option<Extension<Sight>>) -> Re
     let node = admin.free_node().await?;
     let sight = sight.map(|Extension(sight)| sight).unwrap_or_default();
     let (rows, plan, transactions) = futures::join!(
-        OptionFuture::from(sight.has(Part::Nodes).then(|| node.known_nodes())),
-        OptionFuture::from(sight.has(Part::Plan).then(|| node.known_plan())),
+        OptionFuture::from(sight.has(Part::Nodes).then(|| map::known_nodes(node))),
+        OptionFuture::from(sight.has(Part::Plan).then(|| map::known_plan(node))),
         OptionFuture::from(sight.has(Part::Transactions).then(|| txn::unfinished(node))),
     );
     let sees_groups = sight.has(Part::Groups);
@@ -180,12 +180,12 @@ async fn data(State(admin): State<Admin>, sight: Option<Extension<Sight>>) -> Re
 
 /// Whether full memory has keys evicted. A policy for keys that expire doesn't, once all of them are gone.
 fn evicts(node: &Node) -> bool {
-    node.settings().maxmemory_policy() != Policy::NoEviction && !node.memory_refuses_writes()
+    node.settings().maxmemory_policy() != Policy::NoEviction && !status::memory_refuses_writes(node)
 }
 
 /// What may be wrong, by what this node and those that answer it say. Without `rows`, only what the health checks tell everybody.
 fn signs(node: &Node, rows: &[NodeRow]) -> Signs {
-    let readiness = node.readiness();
+    let readiness = status::readiness(node);
     let name = |id: NodeId| format!("node {id}");
     let others_reach = |id: NodeId| {
         let mut rows = rows.iter();
@@ -231,17 +231,17 @@ fn signs(node: &Node, rows: &[NodeRow]) -> Signs {
     let clocks = clocks.into_iter();
     faults.extend(clocks.map(|(id, ms)| (name(id), Fault::ClockOff(ms / 1000))));
     Signs {
-        lost: node.lost(),
+        lost: status::lost(node),
         groups: node.all_groups().len(),
-        unwritable: node.unwritable(),
-        unarchived: node.unarchived(),
+        unwritable: status::unwritable(node),
+        unarchived: status::unarchived(node),
         faults,
     }
 }
 
 /// All groups of the cluster, coordinators first.
 fn groups(node: &Node) -> Vec<GroupRow> {
-    let (map, ring) = (node.known_map(), node.status().ring);
+    let (map, ring) = (node.known_map(), status::of_node(node).ring);
     let row = |group: GroupId| {
         let shard = match group {
             GroupId::Shard(number) => ring.get(usize::from(number)),

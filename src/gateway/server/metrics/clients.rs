@@ -6,7 +6,7 @@ use crate::connections::limits::clients_max;
 use crate::observe::families::Family;
 use crate::observe::page::{Labels, Page, Unit, labels};
 use crate::shared::Shared;
-use quorate_cluster::Node;
+use quorate_cluster::{Node, status};
 
 /// The reasons for which requests are denied, as `ACL LOG` has them.
 const DENIALS: [&str; 4] = ["auth", "command", "key", "channel"];
@@ -16,7 +16,7 @@ const OTHER: &str = "other";
 pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared) {
     write_connections(page, node, shared);
     write_commands(page, shared);
-    let outcomes = node.outcomes();
+    let outcomes = status::outcomes(node);
     page.counters(
         "quorate_transactions_total",
         "Cross-shard commit attempts, by outcome",
@@ -33,8 +33,7 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared) {
     page.counters(
         "quorate_sent_home_total",
         "Scripts and transactions on contended keys that were forwarded to their owner node for batching",
-        node.sent_home()
-            .map(|(name, count)| (labels(&[("outcome", name)]), count)),
+        status::sent_home(node).map(|(name, count)| (labels(&[("outcome", name)]), count)),
     );
 }
 

@@ -10,11 +10,11 @@ mod resources;
 
 use crate::observe::page::Page;
 use crate::shared::Shared;
-use quorate_cluster::Node;
+use quorate_cluster::{Node, status};
 
 /// Writes the page. Wait with [`Node::wait_until_free`] first.
 pub(crate) fn page(node: &Node, shared: &Shared) -> String {
-    let (mut page, status) = (Page::default(), node.status());
+    let (mut page, status) = (Page::default(), status::of_node(node));
     released::write(&mut page, node, shared, &status);
     resources::write(&mut page, node, shared, &status);
     clients::write(&mut page, node, shared);

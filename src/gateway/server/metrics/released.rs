@@ -3,11 +3,11 @@
 
 use crate::observe::page::{Page, labels};
 use crate::shared::Shared;
-use quorate_cluster::{Node, NodeStatus};
+use quorate_cluster::{Node, NodeStatus, status};
 use quorate_raft::GroupStatus;
 
 pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus) {
-    let (counts, readiness) = (shared.counts(), node.readiness());
+    let (counts, readiness) = (shared.counts(), status::readiness(node));
     page.gauge(
         "quorate_connections",
         "Open client connections",

@@ -1,10 +1,10 @@
 //! Metrics of the replicas on a node, of its links, and of groups that change their replicas.
 
 use crate::observe::page::{Labels, Page, labels};
-use quorate_cluster::{Node, NodeStatus, ReplicaFigures, ShardFigures};
+use quorate_cluster::{Node, NodeStatus, ReplicaFigures, ShardFigures, status};
 
 pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
-    let replicas = node.replica_figures();
+    let replicas = status::replica_figures(node);
     write_replication(page, status, &replicas);
     write_shards(page, &replicas);
     let peers = node.known_map().nodes.keys().copied().collect::<Vec<_>>();
@@ -20,7 +20,7 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
     let round_trips = status.connected.iter().filter_map(|&peer| {
         Some((
             labels(&[("peer", &peer.to_string())]),
-            node.round_trip(peer)?.as_secs_f64(),
+            status::round_trip(node, peer)?.as_secs_f64(),
         ))
     });
     page.gauges(
@@ -28,7 +28,7 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
         "Minimum of the last five round-trip times to the peer",
         round_trips,
     );
-    let moves = node.moves();
+    let moves = status::moves(node);
     page.gauge(
         "quorate_moves",
         "Groups with a replica move or slot migration in progress",

@@ -3,7 +3,7 @@
 use crate::observe::page::{Page, Unit, labels};
 use crate::observe::process;
 use crate::shared::Shared;
-use quorate_cluster::{LogFigures, Node, NodeStatus};
+use quorate_cluster::{LogFigures, Node, NodeStatus, status};
 
 pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus) {
     let build = labels(&[("version", status.version)]);
@@ -49,7 +49,7 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &Node
         "Age of the cluster's newest complete backup",
         status.backup_age_s.map(|age| (String::new(), age)),
     );
-    let log = node.log_figures();
+    let log = status::log_figures(node);
     write_memory(page, node, shared, status, log.memory_bytes);
     write_log(page, log);
 }
@@ -84,7 +84,7 @@ fn write_memory(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStat
     page.gauge(
         "quorate_memory_refuses_writes",
         "1 if memory is full and no key may be evicted, so that writes are refused",
-        u8::from(node.memory_refuses_writes()),
+        u8::from(status::memory_refuses_writes(node)),
     );
 }
 
