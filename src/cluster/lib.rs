@@ -25,6 +25,7 @@
 //! | `recent` | values that its last transactions have written |
 //! | `time` | the time that clients and scripts see |
 //! | `commit` | two-phase commit: coordinators and recovery |
+//! | `execution_state` | what a node remembers between the requests that it runs |
 //! | `upkeep` | work in the background |
 //! | `node` | a running node with the state of all of these |
 //! | `map` | the nodes and shards of the cluster, and the groups that change their replicas |
@@ -43,6 +44,7 @@ mod blocking;
 mod commit;
 mod copies;
 mod execute;
+mod execution_state;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod jobs;

@@ -50,7 +50,7 @@ impl Node {
     pub(super) async fn attempt(&self, batch: &mut Batch) -> Vec<Next> {
         let has_plans = batch.iter().any(|one| one.job.plan.is_some());
         // Otherwise they would keep changing the keys of scripts.
-        let _turn = if has_plans && !self.contention().is_over() {
+        let _turn = if has_plans && !self.execution().contention.is_over() {
             Some(Box::pin(self.take_turn(batch, &keys_of(batch))).await)
         } else {
             None
@@ -255,7 +255,7 @@ impl Node {
         let plan = |commands: &[_], conditions: &[_]| self.plan_for(commands, conditions);
         let commit = Commit::of_run(&ran, commands, &results.touched, &used, plan);
         let mut commit = commit.ok_or_else(|| Tried::Error(Error::moved()))?;
-        let (recent, committed) = (&self.node_state().recent, self.commit(&mut commit).await);
+        let (recent, committed) = (&self.execution().recent, self.commit(&mut commit).await);
         let forget = |_: &Tried| recent.forget(results.touched.iter().filter_map(Condition::key));
         let mut replies = committed.inspect_err(forget)?;
         match commit.stamps(&mut replies) {

@@ -18,7 +18,7 @@ impl Node {
     /// All but [`Error::Unknown`] mean that nothing was changed. During an upgrade from a release that doesn't record changes,
     /// [`Error::Unavailable`] may say that the change may still be made.
     pub(crate) async fn change(&self, body: Body) -> Result<Response> {
-        let number = self.numbering().begin(HOME);
+        let number = self.execution().numbering.begin(HOME);
         let is_recorded = self.agreed_rules() >= Rules::NUMBERED_CHANGES;
         let request = PeerRequest::Propose(Request {
             id: is_recorded.then_some(number.id),

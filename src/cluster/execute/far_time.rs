@@ -16,9 +16,7 @@ const ANSWER: Duration = Duration::from_millis(200);
 impl Node {
     /// The time from which a transaction's deadline counts.
     pub(super) fn latest_time(&self) -> Millis {
-        let heard = *self.node_state().far_time.lock();
-        // Replicated time that is ahead of the clocks goes on at half speed.
-        let far = heard.map_or(0, |(time, at)| time + at.elapsed().as_millis() as u64 / 2);
+        let far = self.execution().far_time();
         self.now().max(far)
     }
 
@@ -33,7 +31,7 @@ impl Node {
             if let Some(PeerReply::Time(time)) = reply
                 && time > self.latest_time()
             {
-                *self.node_state().far_time.lock() = Some((time, Instant::now()));
+                self.execution().note_far_time(time);
             }
         }
     }

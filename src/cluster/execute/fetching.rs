@@ -80,7 +80,7 @@ impl Node {
 
     /// Whether others write any of these keys so often that a follower's values are too old.
     fn lags(&self, keys: &[Bytes]) -> bool {
-        self.lagging().has_any(keys) || self.contention().has_any(keys)
+        self.execution().lagging.has_any(keys) || self.execution().contention.has_any(keys)
     }
 
     /// Moves those of a shard's `keys` to `fetched` that this gateway's last batches have left behind, unless they seem to have changed.
@@ -91,7 +91,7 @@ impl Node {
         fresh: Fresh,
         fetched: &mut BTreeMap<Bytes, Fetched>,
     ) {
-        let recent = &self.node_state().recent;
+        let recent = &self.execution().recent;
         if fresh == Fresh::Newest || recent.is_empty() {
             return;
         }
@@ -178,7 +178,7 @@ impl Node {
     /// Takes the time of the shard's last script from its answer.
     fn observed(&self, held: Vec<Held>, mut touched: Vec<Condition>) -> (Vec<Held>, Vec<Condition>) {
         if let Some(&Condition::Time(time)) = touched.last() {
-            self.node_state().time.observe(time);
+            self.execution().time.observe(time);
             touched.pop();
         }
         (held, touched)

@@ -80,7 +80,7 @@ impl Node {
         if job.plan.is_some() || job.is_alone || job.stays {
             return None;
         }
-        let group = self.contention().group_of(&job.keys)?;
+        let group = self.execution().contention.group_of(&job.keys)?;
         let (node, shard) = (self.home_node(&group), self.ring().shard_of(&group));
         let leaves =
             node != self.id() && self.agreed_rules() >= Rules::NUMBERED_BATCHES && may_leave(&job.request);
@@ -116,7 +116,7 @@ impl Node {
             Some(Visited::NeedsScripts) => Forwarded::Returned,
             None => Forwarded::Unknown,
         };
-        let counts = &self.node_state().jobs.sent_home;
+        let counts = &self.execution().jobs.sent_home;
         counts
             .looked_up
             .add(u64::from(matches!(forwarded, Forwarded::Unknown)));

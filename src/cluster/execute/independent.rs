@@ -35,8 +35,7 @@ impl Node {
     #[must_use]
     pub fn settled(&self, shard: u16) -> u64 {
         let epoch = self.router().map().get().epoch;
-        let told = self.node_state().settled.lock().get(&shard).copied();
-        let told = told.filter(|(of, _)| *of == epoch).map(|(_, version)| version);
+        let told = self.execution().settled(shard, epoch);
         let replica = self.group(GroupId::Shard(shard));
         let settled = |machine: &Machine| machine.as_shard().map(Shard::settled);
         let here = replica
@@ -133,7 +132,7 @@ impl Node {
                 settled,
             } => {
                 if let Some(epoch) = epoch {
-                    self.node_state().settled.lock().insert(shard, (epoch, settled));
+                    self.execution().note_settled(shard, epoch, settled);
                 }
                 (replies, missed, unchanged)
             }

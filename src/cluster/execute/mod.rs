@@ -165,7 +165,7 @@ impl Node {
             break done;
         };
         if watches && let Ok(outcome) = &done {
-            self.node_state().jobs.note_watches(*outcome != Outcome::Conflict);
+            self.execution().jobs.note_watches(*outcome != Outcome::Conflict);
         }
         done
     }
@@ -305,7 +305,7 @@ impl Node {
     pub(crate) fn number(&self, id: Option<(RequestId, u64)>, group: GroupId) -> Number {
         let number = match id {
             Some((id, below)) => Number::Clients(id, below),
-            None => Number::Ours(self.numbering().begin(group)),
+            None => Number::Ours(self.execution().numbering.begin(group)),
         };
         tracking::numbered(number.id());
         sent::note(Sent::Write(number.id()));
@@ -323,7 +323,7 @@ impl Situation for Node {
     }
 
     fn is_contended(&self, request: &Execution) -> bool {
-        let contention = self.contention();
+        let contention = &self.execution().contention;
         !contention.is_over()
             && Optimistic::keys(&request.commands).is_some_and(|keys| contention.group_of(&keys).is_some())
     }
@@ -333,7 +333,7 @@ impl Situation for Node {
     }
 
     fn trusts_watches(&self) -> bool {
-        self.node_state().jobs.trusts_watches()
+        self.execution().jobs.trusts_watches()
     }
 }
 

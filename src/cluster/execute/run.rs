@@ -130,7 +130,7 @@ impl Node {
             shared,
             databases: self.databases(),
             rules: self.agreed_rules(),
-            profiles: Arc::clone(&self.node_state().profiles),
+            profiles: Arc::clone(&self.execution().profiles),
         }
     }
 }

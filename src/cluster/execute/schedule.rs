@@ -27,7 +27,7 @@ impl Node {
     /// Starts batches, as long as the node runs.
     pub(crate) async fn start_batches(self) {
         loop {
-            for (place, mut batch) in self.node_state().jobs.start().await {
+            for (place, mut batch) in self.execution().jobs.start().await {
                 // Clients that have gone need no answer.
                 batch.retain(|waiting| !waiting.task.is_closed());
                 if batch.len() > 1 {
@@ -97,9 +97,9 @@ impl Node {
         let has_script = evals(&job.request).next().is_some();
         Box::new(Scheduled {
             running: has_script.then(|| self.scripts().begin(evals(&job.request))),
-            profile: self.node_state().profiles.of(&job.request.commands),
+            profile: self.execution().profiles.of(&job.request.commands),
             job,
-            order: self.node_state().jobs.next_order(),
+            order: self.execution().jobs.next_order(),
             seed: random_u64(),
             deadline,
             gateway: self.id(),
@@ -112,7 +112,7 @@ impl Node {
         let needs = one.job.needs(one.profile.finds_keys, |key| ring.shard_of(key));
         let stopped = || Error::Stopped("the task that runs a batch has ended".into());
         match self
-            .node_state()
+            .execution()
             .jobs
             .enter(needs, one)
             .await

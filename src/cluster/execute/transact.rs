@@ -88,7 +88,7 @@ impl Node {
         let (id, begun) = (number.id(), Instant::now());
         let answer = self.transact_once(commit, asked, coordinator, number).await;
         let took = begun.elapsed();
-        let outcome = self.node_state().outcomes.note(&answer, took);
+        let outcome = self.execution().outcomes.note(&answer, took);
         steps::transaction(id, coordinator, outcome, took);
         match answer? {
             Answer::Conflict => Ok(Ran::Conflict),

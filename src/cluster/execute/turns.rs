@@ -36,12 +36,12 @@ impl Node {
         keys: &[Bytes],
     ) -> (Option<QueuedClient>, Fresh) {
         let has_failed = batch.iter().any(|one| one.job.is_alone || one.job.conflicts > 0);
-        let Some(group) = self.contention().group_of(keys) else {
+        let Some(group) = self.execution().contention.group_of(keys) else {
             return (None, if has_failed { Fresh::Newest } else { Fresh::Likely });
         };
         // A home prevents conflicts, so nothing else shows that several gateways still use the keys.
         if batch.iter().any(|one| one.gateway != batch[0].gateway) {
-            self.renew_contention(self.contention().ending(keys.iter()));
+            self.renew_contention(self.execution().contention.ending(keys.iter()));
         }
         let is_usual = !has_failed && self.home_node(&group) == self.id();
         let has_queue = self.has_leader(self.ring().shard_of(&group));
@@ -74,9 +74,9 @@ impl Node {
             if watches && changed.is_empty() {
                 return;
             }
-            self.lagging().note(&changed);
+            self.execution().lagging.note(&changed);
             // After the first run, the values may only have been too old.
-            if (is_alone || conflicts > 0) && self.contention().note(&changed) {
+            if (is_alone || conflicts > 0) && self.execution().contention.note(&changed) {
                 self.tell_contention(changed);
             }
         } else if conflicts == 1 {
@@ -105,7 +105,7 @@ impl Node {
     /// Lets the batches on these keys take turns on all nodes, also if this node knows of it: the others may have forgotten it.
     fn renew_contention(&self, keys: Vec<Bytes>) {
         if !keys.is_empty() {
-            self.contention().note(&keys);
+            self.execution().contention.note(&keys);
             self.tell_contention(keys);
         }
     }

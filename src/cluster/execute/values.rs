@@ -120,7 +120,7 @@ impl Values {
     fn may_be_later(&self, keys: &[Bytes]) -> bool {
         let ready = self.ready.borrow();
         let exists = |key| ready.get(key).is_some_and(|(held, _)| held.is_some());
-        let is_past = |time| self.node.node_state().time.has_observed(time);
+        let is_past = |time| self.node.execution().time.has_observed(time);
         self.script_time.get().is_some_and(is_past) && keys.iter().any(exists)
     }
 
@@ -216,7 +216,7 @@ impl Outside for Values {
     }
 
     fn time(&self) -> Micros {
-        let next = || self.node.node_state().time.next();
+        let next = || self.node.execution().time.next();
         let time = self.script_time.get().unwrap_or_else(next);
         self.script_time.set(Some(time));
         self.latest_time.set(Some(time));

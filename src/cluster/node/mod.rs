@@ -15,8 +15,7 @@ use futures::future::join_all;
 use tokio::sync::watch;
 
 use self::state::NodeState;
-use crate::blocking::contention::Contention;
-use crate::commit::numbering::Numbering;
+use crate::execution_state::ExecutionState;
 use crate::rpc::payloads::WaiterId;
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, Millis, Mutant, NodeId, RequestId, mutant};
@@ -42,7 +41,6 @@ pub(super) struct Inner {
     pub groups: Arc<Groups>,
     pub links: Links,
     pub router: Router,
-    pub numbering: Numbering,
     pub node_state: NodeState,
     /// Number of [`WaiterId`]s given so far.
     pub waits: AtomicU64,
@@ -113,7 +111,7 @@ impl Node {
     /// As [`Node::now`], but later than any time that a client or script has got here.
     #[must_use]
     pub fn precise_now(&self) -> quorate_base::Micros {
-        self.node_state().time.tick(self.now())
+        self.execution().time.tick(self.now())
     }
 
     #[must_use]
@@ -227,13 +225,8 @@ impl Node {
         &self.inner.node_state
     }
 
-    pub(crate) fn contention(&self) -> &Contention {
-        &self.inner.node_state.contention
-    }
-
-    /// Keys that were written so lately that the values of followers were too old.
-    pub(crate) fn lagging(&self) -> &Contention {
-        &self.inner.node_state.lagging
+    pub(crate) fn execution(&self) -> &ExecutionState {
+        &self.inner.node_state.execution
     }
 
     /// An id for a client that is about to join wait queues.
@@ -243,10 +236,6 @@ impl Node {
             boot: self.inner.boot,
             number: self.inner.waits.fetch_add(1, Ordering::Relaxed),
         }
-    }
-
-    pub(crate) fn numbering(&self) -> &Numbering {
-        &self.inner.numbering
     }
 
     pub(crate) fn request_timeout(&self) -> Duration {

@@ -54,7 +54,7 @@ impl Service for NodeState {
             }),
             PeerRequest::Memory(request) => done(self.memory.answer(router.group(id).as_ref(), request)),
             PeerRequest::Contended(keys) => {
-                self.contention.note(&keys);
+                self.execution.contention.note(&keys);
                 done(PeerReply::Set)
             }
             PeerRequest::Disk { node, level } => {
@@ -68,7 +68,7 @@ impl Service for NodeState {
                 PeerReply::Set
             }),
             PeerRequest::Copy(request) => Box::pin(self.copies.answer(router, id, request)),
-            PeerRequest::Visit(visit) => match self.host.get().and_then(|host| host(*visit)) {
+            PeerRequest::Visit(visit) => match self.execution.host.get().and_then(|host| host(*visit)) {
                 Some(visited) => Box::pin(visited.map(PeerReply::Visited)),
                 None => done(PeerReply::Visited(Visited::Ended(
                     Forwarded::Returned,

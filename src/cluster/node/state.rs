@@ -1,34 +1,26 @@
 //! The state of a node that is only in its memory: settings, subscriptions, wait queues, scripts and statistics. It
 //! is lost when the process ends, and nothing durable depends on it.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Node;
 use crate::blocking::blocked_clients::BlockedClients;
-use crate::blocking::contention::Contention;
 use crate::commit::drivers::Drivers;
-use crate::commit::outcomes::Outcomes;
 use crate::copies::Copies;
-use crate::jobs::Jobs;
+use crate::execution_state::ExecutionState;
 use crate::memory::Memory;
-use crate::profiles::ScriptProfiles;
 use crate::pubsub::events::{self, Missed};
 use crate::pubsub::{PubSub, directory, gaps};
-use crate::recent::Recent;
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::known_users::KnownUsers;
 use crate::rpc::payloads::ClientPause;
 use crate::rpc::router::Router;
-use crate::rpc::visits::{Visit, Visited};
 use crate::scripts::Scripts;
 use crate::settings::Settings;
-use crate::time::HybridClock;
 use crate::tracking::{Sources, Tracking};
 use crate::upkeep::coverage::Coverage;
 use crate::upkeep::leader_watch::LeaderWatch;
@@ -49,32 +41,13 @@ pub(crate) type ServerCommands = Box<dyn Fn(Node, Vec<Bytes>) -> BoxFuture<'stat
 /// Makes the guard for scripts of the user with this name. `None`: there is no such user.
 pub(crate) type Guards = Box<dyn Fn(&Node, &Bytes) -> Option<Guard> + Send + Sync>;
 
-/// Runs a job that another gateway has forwarded. `None`: the node has stopped.
-type Host = Box<dyn Fn(Visit) -> Option<BoxFuture<'static, Visited>> + Send + Sync>;
-
 /// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct NodeState {
     pub started: Instant,
     /// Blocked clients that wait for keys of the shards led here.
     pub blocked_clients: BlockedClients,
-    /// Keys on which transactions of several gateways have failed.
-    pub contention: Arc<Contention>,
-    /// Keys that were written so lately that the values of followers were too old.
-    pub lagging: Arc<Contention>,
-    /// Values that this gateway's last batches have written.
-    pub recent: Arc<Recent>,
-    /// For each shard: the epoch of the cluster map, and the [settled](quorate_machine::Shard::settled) version that the shard has told
-    /// then. A version of another epoch may be that of a group which is gone.
-    pub settled: Arc<Mutex<BTreeMap<u16, (u64, u64)>>>,
-    pub time: Arc<HybridClock>,
-    /// How scripts have behaved in their last runs.
-    pub profiles: Arc<ScriptProfiles>,
-    pub jobs: Arc<Jobs>,
-    /// Set when the node has started.
-    pub host: Arc<OnceLock<Host>>,
-    /// The latest replicated time that a group without a replica here has told, and when.
-    pub far_time: Arc<Mutex<Option<(Millis, Instant)>>>,
+    pub execution: Arc<ExecutionState>,
     /// Loaded scripts, and those that are running.
     pub scripts: Scripts,
     /// Pauses this node's clients. Set when it begins to serve them.
@@ -99,8 +72,6 @@ pub(crate) struct NodeState {
     pub leader_watch: LeaderWatch,
     /// Transactions of the coordinators that are led here.
     pub drivers: Drivers,
-    /// How transactions of this node's clients have ended.
-    pub outcomes: Arc<Outcomes>,
     /// How far the groups led here are with changes of their replicas.
     pub moves: Progress,
     /// How far they are with slots that move to other shards.
@@ -133,16 +104,8 @@ impl NodeState {
         NodeState {
             started: Instant::now(),
             blocked_clients: BlockedClients::new(clock),
-            contention: Arc::default(),
-            lagging: Arc::default(),
-            recent: Arc::default(),
-            settled: Arc::default(),
-            time: Arc::default(),
-            profiles: Arc::default(),
-            jobs: Arc::default(),
-            host: Arc::default(),
+            execution: Arc::new(ExecutionState::new(me)),
             guards: Arc::default(),
-            far_time: Arc::default(),
             scripts: Scripts::default(),
             pauser: Arc::default(),
             server_commands: Arc::default(),
@@ -154,7 +117,6 @@ impl NodeState {
             missed: Missed::default(),
             leader_watch: LeaderWatch::new(me, clocks, map.clone(), users.clone()),
             drivers: Drivers::default(),
-            outcomes: Arc::default(),
             moves: Progress::default(),
             slot_moves: Progress::default(),
             users,
@@ -177,7 +139,7 @@ impl NodeState {
     pub(crate) fn run(&self, router: &Router) {
         quorate_host::spawn(self.leader_watch.clone().run(router.clone()));
         quorate_host::spawn(self.tracking.clone().run(router.clone(), router.me()));
-        quorate_host::spawn(Arc::clone(&self.recent).tidy());
+        quorate_host::spawn(Arc::clone(&self.execution.recent).tidy());
         quorate_host::spawn(gaps::run(self.pubsub.clone(), router.clone()));
         quorate_host::spawn(directory::run(self.pubsub.clone(), router.clone()));
         let (missed, pubsub) = (self.missed.clone(), self.pubsub.clone());

@@ -25,7 +25,6 @@ use self::env::Env;
 use self::following::removal;
 use self::opened::Opened;
 use self::replicas::Replicas;
-use crate::commit::numbering::Numbering;
 use crate::joining::host::Callers;
 use crate::joining::remembered::{keep_map, last_map, last_settings};
 use crate::node::state::NodeState;
@@ -217,7 +216,6 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     let (fatal_tx, fatal) = watch::channel(None);
     let node = Node {
         inner: Arc::new(Inner {
-            numbering: Numbering::new(id),
             config,
             id,
             clock: node_state.leader_watch.clocks().clock(),

@@ -177,7 +177,7 @@ pub(super) fn start_tasks(
         ) as _)
     };
     // Can't fail: this is called once.
-    let _ = inner.node_state.host.set(Box::new(host));
+    let _ = node.execution().host.set(Box::new(host));
     let coverage = inner.node_state.coverage.clone();
     quorate_host::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
     start_housekeeping(node, fatal);
