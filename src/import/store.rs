@@ -57,7 +57,11 @@ impl Batch {
 }
 
 /// A batch that was written: where it began, its size, and the keys in it that the cluster refuses.
-type Written = (At, usize, Result<Vec<String>, Failed>);
+struct Written {
+    at: At,
+    bytes: usize,
+    refused: Result<Vec<String>, Failed>,
+}
 
 /// The batches under way.
 pub(crate) struct Writes<'a> {
@@ -178,12 +182,12 @@ impl<'a> Writes<'a> {
         }
     }
 
-    fn ended(&mut self, (at, bytes, refused): Written) -> Result<(), Failed> {
-        for what in refused? {
+    fn ended(&mut self, written: Written) -> Result<(), Failed> {
+        for what in written.refused? {
             self.job.leave_out(what)?;
         }
-        self.begun.remove(&at);
-        self.bytes -= bytes;
+        self.begun.remove(&written.at);
+        self.bytes -= written.bytes;
         Ok(())
     }
 
@@ -205,7 +209,11 @@ impl<'a> Writes<'a> {
 
 async fn write(job: &Job<'_>, held: Millis, batch: Batch) -> Written {
     let refused = write_all(job, held, batch.database, &batch.runs).await;
-    (batch.at, batch.bytes, refused)
+    Written {
+        at: batch.at,
+        bytes: batch.bytes,
+        refused,
+    }
 }
 
 /// Writes the rest of a dump, and moves the mark meanwhile. `place` finds the dump's place in the mark.
@@ -242,8 +250,9 @@ pub(crate) async fn write_file(
     mut reached: impl AsyncFnMut(At) -> Result<(), Failed>,
 ) -> Result<(), Failed> {
     let mut dump = census::open_again(file)?;
-    if from.0 > 0 {
-        dump.go_to(from)?;
+    let (position, database) = from;
+    if position > 0 {
+        dump.go_to(position, database)?;
     }
     let mut marked = Instant::now();
     loop {
@@ -306,7 +315,11 @@ mod tests {
         let (connected, connection) = oneshot::channel();
         writes.under_way.push(Box::pin(async move {
             connected.send(()).expect("the mark waits");
-            ((0, 0), 0, Ok(Vec::new()))
+            Written {
+                at: (0, 0),
+                bytes: 0,
+                refused: Ok(Vec::new()),
+            }
         }));
         let mark = async { connection.await.map_err(|e| Failed::told(e.to_string())) };
         let written = tokio::time::timeout(Duration::from_secs(60), writes.beside(mark)).await;

@@ -83,7 +83,8 @@ pub fn overloaded(shards: &[Load]) -> Vec<(u16, Measure)> {
 #[must_use]
 pub fn relief(
     shards: &[Load],
-    (from, measure): (u16, Measure),
+    from: u16,
+    measure: Measure,
     mut slots: Vec<(u16, Load)>,
 ) -> Option<(u16, SlotSet)> {
     let (other, here) = (measure.other(), measure.of(*shards.get(usize::from(from))?));
@@ -145,7 +146,9 @@ mod tests {
         loop {
             let loads = shards(all);
             let mut over = overloaded(&loads).into_iter();
-            let Some((to, slots)) = over.find_map(|over| relief(&loads, over, slots_of(all, over.0))) else {
+            let Some((to, slots)) =
+                over.find_map(|(from, measure)| relief(&loads, from, measure, slots_of(all, from)))
+            else {
                 return moves;
             };
             slots.iter().for_each(|slot| all[usize::from(slot)].0 = to);

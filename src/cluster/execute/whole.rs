@@ -34,7 +34,7 @@ impl Node {
         for (shard, given) in shards() {
             // Also logs the expiry of keys that have expired.
             let size = vec![Command::DbSize];
-            let (_, version) = self.look_at_shard((shard, given), size, deadline).await?;
+            let (_, version) = self.look_at_shard(shard, given, size, deadline).await?;
             match self.group(GroupId::Shard(shard)) {
                 Some(group) => {
                     caught_up(&group, version, deadline).await?;
@@ -51,7 +51,8 @@ impl Node {
             }
         }
         // Slots may have moved between two shards since the first of them was read.
-        let looks = shards().map(|shard| self.look_at_shard(shard, vec![Command::DbSize], deadline));
+        let looks =
+            shards().map(|(shard, given)| self.look_at_shard(shard, given, vec![Command::DbSize], deadline));
         try_join_all(looks).await?;
         Ok(whole)
     }
@@ -60,7 +61,8 @@ impl Node {
     /// write.
     async fn look_at_shard(
         &self,
-        (shard, given): (u16, u64),
+        shard: u16,
+        given: u64,
         commands: Vec<Command>,
         deadline: Instant,
     ) -> Result<(Vec<Reply>, u64)> {
@@ -90,7 +92,7 @@ impl Node {
             }),
         };
         let all = (0..self.databases()).map(all).collect();
-        let (listed, version) = self.look_at_shard((shard, given), all, deadline).await?;
+        let (listed, version) = self.look_at_shard(shard, given, all, deadline).await?;
         let mut keys = Vec::new();
         for (database, names) in (0..).zip(listed) {
             let Reply::Array(names) = names else {

@@ -13,30 +13,30 @@ pub(crate) fn not_begun(map: &ClusterMap, seen: &Seen) -> Vec<PlanRow> {
         MapChange::Begin(group, step) => {
             let its_turn = String::from("its turn");
             let why = Reason::Replicas(step.why);
-            Some(row(Some(group), (step.from, step.to), why, its_turn))
+            Some(row(Some(group), step.from, step.to, why, its_turn))
         }
         MapChange::Remove(node) => {
             let why = Reason::Replicas(Why::Leaves);
-            Some(row(None, (Some(node), None), why, "its removal".into()))
+            Some(row(None, Some(node), None, why, "its removal".into()))
         }
-        MapChange::Create(group, _) => Some(row(Some(group), (None, None), Reason::New, "its turn".into())),
+        MapChange::Create(group, _) => Some(row(Some(group), None, None, Reason::New, "its turn".into())),
         _ => None,
     });
     let waiting = waits(map, seen).into_iter().filter_map(|waiting| {
         let text = waiting.to_string();
-        let row = |group, nodes, why| Some(row(group, nodes, Reason::Replicas(why), text));
+        let row = |group, from, to, why| Some(row(group, from, to, Reason::Replicas(why), text));
         match waiting {
             // The groups' leaders tell more about their moves, and for a full node nothing has to be done.
             Waiting::Moves { .. } | Waiting::Full { .. } => None,
-            Waiting::NoMajority { group, .. } => row(Some(group), (None, None), Why::Lost),
-            Waiting::NoNode { group, why } => row(Some(group), (None, None), why),
-            Waiting::Queued { node, .. } => row(None, (None, Some(node)), Why::Balance),
-            Waiting::Away { node, .. } => row(None, (Some(node), None), Why::Lost),
-            Waiting::Leaves { node, .. } => row(None, (Some(node), None), Why::Leaves),
+            Waiting::NoMajority { group, .. } => row(Some(group), None, None, Why::Lost),
+            Waiting::NoNode { group, why } => row(Some(group), None, None, why),
+            Waiting::Queued { node, .. } => row(None, None, Some(node), Why::Balance),
+            Waiting::Away { node, .. } => row(None, Some(node), None, Why::Lost),
+            Waiting::Leaves { node, .. } => row(None, Some(node), None, Why::Leaves),
         }
     });
     let new = map.fresh.iter();
-    let new = new.map(|&group| row(Some(group), (None, None), Reason::New, "its first leader".into()));
+    let new = new.map(|&group| row(Some(group), None, None, Reason::New, "its first leader".into()));
     begins.chain(new).chain(waiting).collect()
 }
 
@@ -58,7 +58,8 @@ pub(crate) fn slots_row(row: SlotsRow) -> PlanRow {
 
 fn row(
     group: Option<GroupId>,
-    (from, to): (Option<NodeId>, Option<NodeId>),
+    from: Option<NodeId>,
+    to: Option<NodeId>,
     why: Reason,
     waits_for: String,
 ) -> PlanRow {

@@ -315,8 +315,8 @@ impl Memory {
         if policy.is_lru() || policy.is_lfu() {
             let keys = found.iter().map(|candidate| candidate.key.clone()).collect();
             for accesses in self.ask_others(id, keys, router, me, TIMEOUT).await.into_values() {
-                for (candidate, access) in found.iter_mut().zip(accesses) {
-                    candidate.worth = candidate.worth.max(worth(policy, access));
+                for (candidate, (idle, counter)) in found.iter_mut().zip(accesses) {
+                    candidate.worth = candidate.worth.max(worth(policy, idle, counter));
                 }
             }
         }
@@ -390,7 +390,7 @@ impl Memory {
 }
 
 /// The worth of a key, from another replica's answer.
-fn worth(policy: Policy, (idle, counter): (u32, u8)) -> u64 {
+fn worth(policy: Policy, idle: u32, counter: u8) -> u64 {
     let recent = u64::from(u32::MAX - idle);
     if policy.is_lfu() {
         u64::from(counter) << 32 | recent

@@ -48,11 +48,11 @@ impl Relieving {
             let Some(loads) = self.loads(&map).await else {
                 continue;
             };
-            for over in overloaded(&loads) {
+            for over @ (from, measure) in overloaded(&loads) {
                 let count = before.get(&over).map_or(1, |count| count + 1);
                 if count < CHECKS {
                     checks.insert(over, count);
-                } else if self.relieve(&home, &map, &loads, over).await {
+                } else if self.relieve(&home, &map, &loads, from, measure).await {
                     // The loads are about to change.
                     checks.clear();
                     break;
@@ -93,8 +93,14 @@ impl Relieving {
     }
 
     /// Orders a move that relieves the shard, and returns whether there is one.
-    async fn relieve(&self, home: &Group, map: &ClusterMap, loads: &[Load], over: (u16, Measure)) -> bool {
-        let (from, measure) = over;
+    async fn relieve(
+        &self,
+        home: &Group,
+        map: &ClusterMap,
+        loads: &[Load],
+        from: u16,
+        measure: Measure,
+    ) -> bool {
         let (shard, limit) = (GroupId::Shard(from), Instant::now() + WALK);
         let asked = self
             .router
@@ -105,7 +111,7 @@ impl Relieving {
             );
             return false;
         };
-        let Some((to, slots)) = relief(loads, over, slots) else {
+        let Some((to, slots)) = relief(loads, from, measure, slots) else {
             tracing::info!(
                 "cannot rebalance: {shard} has far more {measure} than others, but its slots would overload another shard"
             );

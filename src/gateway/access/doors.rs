@@ -221,12 +221,7 @@ impl Doors {
     }
 
     /// Notes a login that has failed, of the client with this address and this line in `CLIENT LIST`.
-    pub(crate) fn note_failure(
-        &self,
-        accounts: &Accounts,
-        refusal: Refusal,
-        (address, line): (&str, String),
-    ) {
+    pub(crate) fn note_failure(&self, accounts: &Accounts, refusal: Refusal, address: &str, line: String) {
         let known = accounts.get(&refusal.user).map(|account| &account.name[..]);
         self.attempts.note(address, known);
         self.refusals.note(refusal, line);

@@ -369,9 +369,14 @@ impl Clients {
         all.values().filter(|client| client.seen.lock().waits).count()
     }
 
-    /// `CLIENT LIST [filter …]`. `me` is the connection that asks, `there` the number of databases and the users.
-    pub(crate) fn list(&self, args: &[Bytes], me: u64, there: (u16, &Accounts)) -> Reply {
-        let filters = match Filters::parse(args, asks(true, there)) {
+    /// `CLIENT LIST [filter …]`. `me` is the connection that asks.
+    pub(crate) fn list(&self, args: &[Bytes], me: u64, databases: u16, accounts: &Accounts) -> Reply {
+        let asks = Asks {
+            lists: true,
+            databases,
+            accounts,
+        };
+        let filters = match Filters::parse(args, asks) {
             Ok(filters) => filters,
             Err(reply) => return reply,
         };
@@ -409,7 +414,7 @@ impl Clients {
     }
 
     /// `CLIENT KILL address` or `CLIENT KILL filter …`. Also returns whether `me`, the connection that sent the command, is killed.
-    pub(crate) fn kill(&self, args: &[Bytes], me: u64, there: (u16, &Accounts)) -> (Reply, bool) {
+    pub(crate) fn kill(&self, args: &[Bytes], me: u64, databases: u16, accounts: &Accounts) -> (Reply, bool) {
         if let [address] = args {
             let found = self.kill_where(|client| client.address.as_bytes() == address.as_ref());
             return match found.as_slice() {
@@ -417,7 +422,12 @@ impl Clients {
                 killed => (Reply::ok(), killed.contains(&me)),
             };
         }
-        let filters = match Filters::parse(args, asks(false, there)) {
+        let asks = Asks {
+            lists: false,
+            databases,
+            accounts,
+        };
+        let filters = match Filters::parse(args, asks) {
             Ok(filters) => filters,
             Err(reply) => return (reply, false),
         };
@@ -441,14 +451,6 @@ impl Clients {
                 client.id
             })
             .collect()
-    }
-}
-
-fn asks(lists: bool, (databases, accounts): (u16, &Accounts)) -> Asks<'_> {
-    Asks {
-        lists,
-        databases,
-        accounts,
     }
 }
 

@@ -172,8 +172,8 @@ impl Session {
                     object: Bytes::from_static(b"memcached"),
                     user: known.unwrap_or_default(),
                 };
-                let client = (self.client.address(), self.client.describe());
-                self.shared.doors.note_failure(&accounts, refusal, client);
+                let (address, line) = (self.client.address(), self.client.describe());
+                self.shared.doors.note_failure(&accounts, refusal, address, line);
                 Form::Text(AUTH_FAILURE.into())
             }
         };

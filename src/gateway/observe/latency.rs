@@ -58,7 +58,7 @@ impl Latency {
     }
 
     /// Records the longest sync and the longest commit of a short time, if they took at least `threshold`.
-    pub(crate) fn note_log(&self, (sync, commit): (Duration, Duration), threshold: Duration, at: Millis) {
+    pub(crate) fn note_log(&self, sync: Duration, commit: Duration, threshold: Duration, at: Millis) {
         for (event, took) in [(SYNC, sync), (COMMIT, commit)] {
             if took >= threshold {
                 self.note(event, took, at);
@@ -231,7 +231,7 @@ mod tests {
         ];
         assert_eq!(latency.latest(), Reply::Array(vec![Reply::Array(latest)]));
         let short = Duration::from_millis(9);
-        latency.note_log((short, short * 2), short * 2, 200_000);
+        latency.note_log(short, short * 2, short * 2, 200_000);
         assert_eq!(latency.history(SYNC), Reply::Array(Vec::new()), "it was short");
         assert_eq!(latency.reset(&[Bytes::from_static(b"COMMIT")]), Reply::Int(1));
         assert_eq!(latency.reset(&[Bytes::from_static(b"other")]), Reply::Int(0));

@@ -124,7 +124,7 @@ async fn guard(
                     object: Bytes::from_static(b"admin"),
                     user: kept(user.as_bytes()),
                 };
-                doors.note_failure(&accounts, refusal, (from.as_str(), format!("addr={from}")));
+                doors.note_failure(&accounts, refusal, from.as_str(), format!("addr={from}"));
             }
             login
         }

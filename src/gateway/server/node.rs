@@ -424,10 +424,10 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
             .history
             .sample(&shared.stats, &shared.connections, node.now());
         shared.pause.end_if_over();
-        let longest = status::take_longest(&node);
+        let (sync, commit) = status::take_longest(&node);
         if let Some(millis) = node.settings().latency_monitor_threshold() {
             let threshold = Duration::from_millis(millis);
-            shared.latency.note_log(longest, threshold, node.now());
+            shared.latency.note_log(sync, commit, threshold, node.now());
         }
         switches.look(&node, &shared);
         if let Some(timeout) = node.settings().timeout() {

@@ -22,9 +22,9 @@ impl Session {
         let rest = args.get(1..).unwrap_or_default();
         let clients = &self.shared.clients;
         let accounts = self.shared.doors.accounts(self.node.users());
-        let there = (self.node.databases(), &*accounts);
+        let databases = self.node.databases();
         match args[0].to_ascii_lowercase().as_slice() {
-            b"list" => clients.list(rest, self.state.id, there),
+            b"list" => clients.list(rest, self.state.id, databases, &accounts),
             b"info" => clients.info(self.state.id),
             b"unblock" => clients.unblock(rest),
             b"tracking" => self.tracker.track(clients, rest).await,
@@ -39,7 +39,7 @@ impl Session {
             b"reply" => self.replies.switch(&args[1]),
             b"no-evict" => self.set_no_evict(&args[1]),
             b"kill" => {
-                let (reply, me) = clients.kill(rest, self.state.id, there);
+                let (reply, me) = clients.kill(rest, self.state.id, databases, &accounts);
                 if me {
                     self.replies.close();
                 }

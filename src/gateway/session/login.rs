@@ -42,8 +42,9 @@ fn note_failure(
         object: Bytes::from_static(command.as_bytes()),
         user: kept(user),
     };
-    let client = (client.address(), client.describe());
-    shared.doors.note_failure(accounts, refusal, client);
+    shared
+        .doors
+        .note_failure(accounts, refusal, client.address(), client.describe());
 }
 
 impl Session {

@@ -176,7 +176,7 @@ impl<R: Read + Seek> Dump<R> {
     ///
     /// # Errors
     /// The file can't be read.
-    pub fn go_to(&mut self, (position, database): (u64, u16)) -> io::Result<()> {
+    pub fn go_to(&mut self, position: u64, database: u16) -> io::Result<()> {
         self.database = database;
         self.input.seek(position)
     }

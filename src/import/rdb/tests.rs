@@ -143,11 +143,11 @@ fn reading_goes_on_at_a_place_of_an_earlier_run() {
     let file = file(&[&[254, 3], &[0, 1, b'a', 1, b'x'], &[0, 1, b'b', 1, b'y']]);
     let mut first = Dump::open(Cursor::new(file.clone())).expect("a file");
     next(&mut first).expect("a key");
-    let place = first.place();
+    let (position, database) = first.place();
     let second = next(&mut first).expect("it is whole").expect("another key");
     assert_eq!(second.database, 3);
     let mut again = Dump::open(Cursor::new(file)).expect("a file");
-    again.go_to(place).expect("it is in the file");
+    again.go_to(position, database).expect("it is in the file");
     assert_eq!(next(&mut again).expect("a key"), Some(second));
     assert_eq!(next(&mut again).expect("the end"), None);
 }
