@@ -30,6 +30,19 @@ pub struct Readiness {
     pub full_memory: bool,
 }
 
+impl Readiness {
+    /// Formats in one line what keeps a node from being ready.
+    #[must_use]
+    pub fn in_words(&self) -> String {
+        let all = self.to_string();
+        let all: Vec<&str> = all.lines().collect();
+        if all.is_empty() {
+            return "ready".into();
+        }
+        all.join("; ")
+    }
+}
+
 impl fmt::Display for Readiness {
     /// One line for each problem.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -10,6 +10,5 @@ pub(crate) mod latency;
 pub(crate) mod monitors;
 pub(crate) mod page;
 pub(crate) mod process;
-pub(crate) mod readiness;
 pub(crate) mod slowlog;
 pub(crate) mod stats;

@@ -20,7 +20,6 @@ use tokio::time::Instant;
 use super::peers;
 use crate::catalogue::table;
 use crate::memcached;
-use crate::observe::readiness::in_words;
 use quorate_base::REDIS_VERSION;
 use quorate_base::limits::INLINE_BYTES_MAX;
 use quorate_base::resp::RequestReader;
@@ -138,7 +137,7 @@ impl Starting {
             return if readiness.is_ready {
                 "the node is about to serve clients".into()
             } else {
-                in_words(&readiness)
+                readiness.in_words()
             };
         }
         match self.inner.links.get() {

@@ -3,7 +3,6 @@
 use super::{Line, Source, line};
 use crate::connections::limits::clients_max;
 use crate::observe::process;
-use crate::observe::readiness::in_words;
 use quorate_base::REDIS_VERSION;
 use quorate_cluster::{Kind, Setting, Size, status};
 
@@ -208,7 +207,7 @@ pub(crate) fn quorate(source: &Source<'_>) -> Vec<Line> {
         line("ready", u8::from(readiness.is_ready)),
         line("groups_without_leader", readiness.lost.len()),
         line("clock_off_seconds", status.clock_off_s.unwrap_or(0)),
-        line("health", in_words(&readiness)),
+        line("health", readiness.in_words()),
         line("sent_home", sent_home.join(",")),
         line("pubsub_forwarded", node.pubsub().forwarded()),
     ]
