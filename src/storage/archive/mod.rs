@@ -104,7 +104,7 @@ struct Kept {
 
 impl Known {
     /// Notes that the archive lacks this entry of a group.
-    fn lose(&self, (group, index): (u32, u64)) {
+    fn lose(&self, group: u32, index: u64) {
         self.lost.add(1);
         self.leave_gap(group, index);
     }
@@ -198,7 +198,7 @@ impl Archive {
         let is_too_much = before > 0 && before + bytes > QUEUE_BYTES_MAX;
         if is_too_much || self.queue.try_send(Item::Entry(entry)).is_err() {
             self.known.waiting.fetch_sub(bytes, Ordering::Relaxed);
-            self.known.lose((group, index));
+            self.known.lose(group, index);
             let slow = io::Error::new(io::ErrorKind::TimedOut, "the archive can't keep up with writes");
             self.known.note_failure(&self.folders[0], &slow);
         }
@@ -252,7 +252,9 @@ impl Archive {
     /// Those of the disk and of `write`. Counts as a gap, so that the state is soon due again.
     pub fn keep_state(
         &self,
-        (group, index, time): (u32, u64, Millis),
+        group: u32,
+        index: u64,
+        time: Millis,
         write: impl FnOnce(&mut Put<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
         // Replicated time stands still in an idle group, whose newest state would look too old to be kept.

@@ -74,7 +74,7 @@ fn entries_and_states_are_read_back_and_damage_ends_a_file() {
     assert!(archive.wants_state(GROUP));
     note(&archive, 0..20);
     let state = vec![5; 3 << 20];
-    let kept = archive.keep_state((GROUP, 19, NOW), |put| state.chunks(1000).try_for_each(put));
+    let kept = archive.keep_state(GROUP, 19, NOW, |put| state.chunks(1000).try_for_each(put));
     kept.expect("it is written");
     assert!(!archive.wants_state(GROUP));
     drop(archive);
@@ -109,7 +109,7 @@ fn a_gap_makes_a_state_due_which_closes_it() {
     note(&archive, 1..3);
     wait_until("both are lost", || archive.figures().lost == 2);
     assert_eq!(archive.figures().gaps, 1);
-    let keep = |index| archive.keep_state((GROUP, index, NOW), |put| put(b"state"));
+    let keep = |index| archive.keep_state(GROUP, index, NOW, |put| put(b"state"));
     assert!(keep(2).is_err());
     assert!(!archive.wants_state(GROUP), "it was just tried");
     place.now.fetch_add(AGAIN_MS, Ordering::Relaxed);
@@ -199,13 +199,9 @@ fn each_moment_of_the_last_days_stays_restorable_for_months_in_bounded_space() {
         }
         wait_until("all is written", || archive.figures().written == before + bytes);
         for used in groups.iter().filter(|used| archive.wants_state(used.group)) {
-            let state = (
-                used.group,
-                used.entries.len() as u64,
-                used.entries[used.entries.len() - 1],
-            );
+            let (index, time) = (used.entries.len() as u64, used.entries[used.entries.len() - 1]);
             archive
-                .keep_state(state, |put| put(b"state"))
+                .keep_state(used.group, index, time, |put| put(b"state"))
                 .expect("it is written");
         }
 

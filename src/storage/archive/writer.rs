@@ -90,12 +90,12 @@ impl Writer {
     }
 
     fn add(&mut self, entry: &ArchivedEntry) {
-        let (now, last) = ((self.now)(), (entry.group, entry.index));
+        let now = (self.now)();
         if self.rests(now) {
-            return self.known.lose(last);
+            return self.known.lose(entry.group, entry.index);
         }
         if let Err(e) = self.write(entry, now) {
-            self.known.lose(last);
+            self.known.lose(entry.group, entry.index);
             self.fail(&e);
         }
     }
@@ -174,8 +174,8 @@ impl Writer {
     /// Gives the file up. What isn't surely on disk counts as lost.
     fn fail(&mut self, error: &io::Error) {
         self.rests_until = (self.now)() + REST_MS;
-        for last in self.open.take().into_iter().flat_map(|open| open.unsynced) {
-            self.known.lose(last);
+        for (group, index) in self.open.take().into_iter().flat_map(|open| open.unsynced) {
+            self.known.lose(group, index);
         }
         self.known.note_failure(&self.folders[0], error);
     }
