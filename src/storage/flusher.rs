@@ -137,13 +137,16 @@ impl Flusher {
             }
             return true;
         }
-        let Some(first) = self.backlog.pop_front().or_else(|| self.ops.recv().ok()) else {
-            return false;
-        };
+        while self.backlog.is_empty() {
+            match self.ops.try_recv() {
+                Ok(op) => self.backlog.push_back(op),
+                Err(TryRecvError::Empty) => std::thread::park(),
+                Err(TryRecvError::Disconnected) => return false,
+            }
+        }
         // Let other runnable threads append first, so that their records go into the same frame. Costs
         // nothing if there are none.
         std::thread::yield_now();
-        self.backlog.push_front(first);
         true
     }
 

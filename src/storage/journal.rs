@@ -12,7 +12,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -70,6 +71,8 @@ struct Inner {
     /// `None` only while dropping.
     queue: Option<SyncSender<Op>>,
     flusher: Option<JoinHandle<()>>,
+    /// See [`Journal::claim_flush`].
+    is_flush_due: AtomicBool,
     ready: Ready,
     figures: Arc<JournalFigures>,
     /// Keeps the directory locked against other processes.
@@ -149,6 +152,7 @@ impl Journal {
                 mirror,
                 queue: Some(queue),
                 flusher,
+                is_flush_due: AtomicBool::new(false),
                 ready,
                 figures,
                 store,
@@ -162,6 +166,28 @@ impl Journal {
     /// Entries that would leave a gap in a log, or a flusher that has stopped. `done` is then dropped without
     /// a call.
     pub fn append(&self, records: Vec<Record>, done: Option<Done>) -> io::Result<()> {
+        self.queue(records, done)?;
+        self.flush();
+        Ok(())
+    }
+
+    /// Wakes the flusher for all records that are queued.
+    pub fn flush(&self) {
+        self.inner.is_flush_due.store(false, Ordering::SeqCst);
+        self.inner.wake();
+    }
+
+    /// True if the caller is the first since the last [`Journal::flush`] to ask this. It has to call that soon.
+    #[must_use]
+    pub fn claim_flush(&self) -> bool {
+        self.inner.flusher.is_some() && !self.inner.is_flush_due.swap(true, Ordering::SeqCst)
+    }
+
+    /// As [`Journal::append`], but an idle flusher waits for [`Journal::flush`]. So records that come shortly after each other share a sync.
+    ///
+    /// # Errors
+    /// As for [`Journal::append`].
+    pub fn queue(&self, records: Vec<Record>, done: Option<Done>) -> io::Result<()> {
         // Hold the lock across both steps: logs and queue must get the records in the same order.
         let mut mirror = self.inner.mirror.lock();
         for record in &records {
@@ -178,8 +204,14 @@ impl Journal {
             .queue
             .as_ref()
             .ok_or_else(|| io::Error::other("the journal is closed"))?;
+        let Err(TrySendError::Full(op) | TrySendError::Disconnected(op)) =
+            queue.try_send(Op { records, done })
+        else {
+            return Ok(());
+        };
+        self.inner.wake();
         queue
-            .send(Op { records, done })
+            .send(op)
             .map_err(|_| io::Error::other("the journal's flusher has stopped"))
     }
 
@@ -269,9 +301,18 @@ impl Journal {
     }
 }
 
+impl Inner {
+    fn wake(&self) {
+        if let Some(flusher) = &self.flusher {
+            flusher.thread().unpark();
+        }
+    }
+}
+
 impl Drop for Inner {
     fn drop(&mut self) {
         self.queue = None;
+        self.wake();
         if let Some(thread) = self.flusher.take() {
             // A panic was already reported by the thread, and callers saw the queue close.
             let _ = thread.join();
