@@ -66,6 +66,8 @@ mod kill_all;
 mod large;
 #[path = "cluster/leading.rs"]
 mod leading;
+#[path = "cluster/leases.rs"]
+mod leases;
 #[path = "cluster/leaving.rs"]
 mod leaving;
 #[path = "cluster/load.rs"]

@@ -46,6 +46,8 @@ mod hosts;
 mod hunt;
 #[path = "sim/late.rs"]
 mod late;
+#[path = "sim/leases.rs"]
+mod leases;
 #[path = "sim/locks.rs"]
 mod locks;
 #[path = "sim/members.rs"]
@@ -161,6 +163,12 @@ const OF_UNANSWERED: Runs = Runs {
     test: "writes_without_an_answer_count_once",
     seeds: 1,
     draw: Profile::draw_unanswered,
+};
+/// Runs in which all nodes read under leases. These seeds have each kind.
+const OF_LEASES: Runs = Runs {
+    test: "reads_under_leases_are_never_stale",
+    seeds: 7,
+    draw: Profile::draw_leases,
 };
 static HOOK: Once = Once::new();
 
@@ -302,6 +310,13 @@ fn clusters_stay_consistent_while_their_members_change() {
         "txns committed",
     ];
     check_rare(&OF_MEMBERS, (&all, seeds), &rare);
+}
+
+#[test]
+fn reads_under_leases_are_never_stale() {
+    if let Some((all, seeds)) = run_all(&OF_LEASES) {
+        check_rare(&OF_LEASES, (&all, seeds), &["reads beside leases"]);
+    }
 }
 
 #[test]

@@ -52,6 +52,8 @@ pub enum Hunt {
     Pipelines,
     /// `tests/sim`, in the runs in which transactions publish messages.
     Messages,
+    /// `tests/sim`, in the runs in which all nodes read under leases.
+    Leases,
     /// `tests/machine/large_replies.rs`.
     Replies,
     /// `tests/machine/past.rs` and `tests/machine/recovery.rs`.
@@ -309,10 +311,20 @@ mutants! {
     VoteNotWaitedFor "vote-not-waited-for" "P2" Nodes;
     /// A leader answers reads without confirming its leadership with a quorum.
     ReadWithoutQuorum "read-without-quorum" "P1" Nodes;
-    /// Appends to a follower overlap, so the answer to one may be taken for the answer to a later one.
-    AppendsOverlap "appends-overlap" "P1" Nodes;
     /// A voter votes after a restart without waiting for a lease that it may have granted.
-    LeaseForgottenAtRestart "lease-forgotten-at-restart" "P1" Nodes;
+    LeaseForgottenAtRestart "lease-forgotten-at-restart" "P1" Leases;
+    /// A voter changes its vote without waiting for its promises, so a follower's lease outlives its leader.
+    LeaseOutlivesLeader "lease-outlives-leader" "P1" Leases;
+    /// A leader commits an entry that a lease holder has not received.
+    CommitIgnoresHolders "commit-ignores-holders" "P1" Leases;
+    /// A lease holder answers a read although it has received an entry that changes the key.
+    ReceivedEntryIgnored "received-entry-ignored" "P1" Leases;
+    /// A follower that has restarted, or had no lease, takes its own log for all that is committed.
+    LeaseKeptOverRestart "lease-kept-over-restart" "P1" Leases;
+    /// A lease holder answers reads of slots that have left its shard.
+    LeaseKeptAfterSlotsLeft "lease-kept-after-slots-left" "P1" Leases;
+    /// A holder uses its lease for as long as it was promised, although its clock may be slow.
+    LeaseWithoutMargin "lease-without-margin" "P1" Leases;
     /// Any node answers reads from its own state.
     ReadAnywhere "read-anywhere" "P1" Nodes;
     /// A follower answers reads without asking the leader for the read index.

@@ -15,8 +15,10 @@ use serde::Serialize;
 
 use quorate_base::events::Events;
 use quorate_base::memory::Policy;
+use quorate_config::Reads;
 pub use quorate_config::Setting;
 use quorate_machine::settings::StoredSettings;
+use quorate_raft::LeaseScope;
 
 /// A node's settings. Cheap to clone. A read is a single atomic load.
 #[derive(Debug, Clone)]
@@ -163,6 +165,15 @@ impl Settings {
     #[must_use]
     pub fn maxmemory_policy(&self) -> Policy {
         Policy::from_code(self.get(Setting::MaxMemoryPolicy))
+    }
+
+    /// Which replicas of this node ask for read leases.
+    pub(crate) fn lease_scope(&self) -> LeaseScope {
+        match self.get(Setting::Reads) {
+            reads if reads == Reads::Local as u64 => LeaseScope::Voters,
+            reads if reads == Reads::Lease as u64 => LeaseScope::Leader,
+            _ => LeaseScope::Nobody,
+        }
     }
 
     /// Keys that eviction looks at before it picks one.

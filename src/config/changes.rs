@@ -96,7 +96,7 @@ mod tests {
         assert_eq!(joined.limits.connections, cluster.limits.connections);
         assert_eq!(joined.replace_after_ms(), Some(60_000));
         assert_eq!(joined.timeouts.txn_ms, 4000);
-        assert!(joined.lease_ms().is_some() && cluster.lease_ms().is_none());
+        assert!(joined.cluster.reads == crate::Reads::Lease && cluster.cluster.reads != crate::Reads::Lease);
         assert_eq!(joined.layout(), cluster.layout());
         let [unchanged, shared] = [config("").1, cluster].map(|config| String::from(config.shared()));
         assert_eq!(unchanged, shared);

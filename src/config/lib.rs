@@ -30,9 +30,12 @@ mod text;
 mod threads;
 
 pub use access::{AccessSection, Secret};
+#[doc(hidden)]
 pub use addresses::check_address;
 pub use archive::ArchiveSection;
+#[doc(hidden)]
 pub use changes::Changes;
+#[doc(hidden)]
 pub use node_file::{ConfigFile, NodeFile, Way};
 pub use security::{ClientCertificates, PeersSection, Port, TlsSection};
 pub use settings::{Setting, SettingsSection};
@@ -110,15 +113,17 @@ pub struct ClusterSection {
     pub sentinel_names: Vec<String>,
 }
 
-/// How a leader confirms its leadership before it answers reads.
+/// How a replica makes sure that it has the latest data before it answers a read. The order is that of [`Setting::Reads`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Reads {
     /// Read index: asks a majority, once for all reads that wait at that moment.
     #[default]
     Index,
-    /// Lease: relies on a recent confirmation. Requires monotonic clocks that run equally fast, within 10 %.
+    /// Leaders hold leases. Requires monotonic clocks that each run at most 10 % too fast or too slow.
     Lease,
+    /// All voters hold leases while clients read them. Requires the same.
+    Local,
 }
 
 /// Which replica leads a group.
@@ -377,7 +382,7 @@ impl Config {
                 coordinators: nodes.min(64),
                 replication: if nodes >= 3 { 3 } else { 1 },
                 virtual_nodes: VIRTUAL_NODES_DEFAULT,
-                reads: Reads::default(),
+                reads: Reads::Local,
                 leaders: Leading::default(),
                 data_dir,
                 debug_commands: false,
@@ -455,20 +460,12 @@ impl Config {
         (after > 0).then_some(after)
     }
 
-    /// How long a leader may answer reads after a majority has confirmed it; `None` if it has to ask for
-    /// each. Voters grant the lease for `election_max_ms` by their own clocks. The leader uses four fifths of
-    /// that, so each clock may run a tenth too fast or too slow.
-    #[must_use]
-    pub fn lease_ms(&self) -> Option<u64> {
-        (self.cluster.reads == Reads::Lease).then_some(self.timeouts.election_max_ms * 4 / 5)
-    }
-
-    /// The read mode as text. Nodes compare it, since all voters have to respect a leader's lease.
+    /// The read mode as nodes of 0.1.0 compare it. Their leaders rely on all voters having the same one.
     #[must_use]
     pub fn reads(&self) -> String {
-        match self.lease_ms() {
-            None => "index".into(),
-            Some(_) => format!("lease, election_max_ms = {}", self.timeouts.election_max_ms),
+        match self.cluster.reads {
+            Reads::Index | Reads::Local => "index".into(),
+            Reads::Lease => format!("lease, election_max_ms = {}", self.timeouts.election_max_ms),
         }
     }
 

@@ -150,7 +150,7 @@ mod tests {
     fn config() -> Config {
         let shipped = include_str!("../../cluster-configs/three-nodes.toml");
         let edited = shipped
-            .replace("# reads = \"index\"", "reads = \"lease\"")
+            .replace("reads = \"local\"", "reads = \"lease\"")
             .replace("# maxmemory = 0", "maxmemory = \"1gb\"")
             .replace(
                 "# maxmemory_policy = \"noeviction\"",
@@ -175,7 +175,7 @@ mod tests {
         let joined = settings.config(nodes, config.placement(), "elsewhere".into());
         assert_eq!(joined.limits, config.limits);
         assert_eq!(joined.timeouts, config.timeouts);
-        assert_eq!(joined.lease_ms(), config.lease_ms());
+        assert_eq!(joined.cluster.reads, crate::Reads::Lease);
         assert_eq!(joined.layout(), config.layout());
         assert_eq!(joined.placement(), config.placement());
         assert_eq!(

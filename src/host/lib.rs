@@ -8,6 +8,7 @@
 //! | free memory | [`system_memory`] | [`LookAtMemory`] |
 //! | long computations | [`elsewhere`] | run at once, in their task |
 //! | wall clock | [`Clock`] | [`Clock`] |
+//! | the clock of leases | [`system_uptime`] | [`Uptime`] |
 //!
 //! The disk is replaced through `storage::Disk`. Monotonic time comes from tokio, and a simulation pauses it.
 
@@ -39,7 +40,7 @@ pub mod tls;
 
 use std::pin::Pin;
 #[cfg(feature = "server")]
-use std::{io, panic::AssertUnwindSafe, sync::Arc};
+use std::{io, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 pub use chance::{generator, is_simulated, random_u64, simulate};
 #[cfg(feature = "server")]
@@ -87,6 +88,24 @@ pub type Clock = Arc<dyn Fn() -> Millis + Send + Sync>;
 #[must_use]
 pub fn system_clock() -> Clock {
     Arc::new(|| system_micros() / 1000)
+}
+
+/// Reads a monotonic clock that goes on while the machine is suspended. tokio's clock stops then.
+#[cfg(feature = "server")]
+pub type Uptime = Arc<dyn Fn() -> Duration + Send + Sync>;
+
+/// The time since the machine has started.
+#[cfg(feature = "server")]
+#[must_use]
+pub fn system_uptime() -> Uptime {
+    use rustix::time::{ClockId, clock_gettime};
+    #[cfg(target_os = "linux")]
+    const CLOCK: ClockId = ClockId::Boottime;
+    // On macOS, this one includes sleep.
+    #[cfg(not(target_os = "linux"))]
+    const CLOCK: ClockId = ClockId::Monotonic;
+    // The time is never negative. If it were, all leases would count as ended.
+    Arc::new(|| clock_gettime(CLOCK).try_into().unwrap_or(Duration::MAX))
 }
 
 #[cfg(feature = "server")]

@@ -139,6 +139,11 @@ impl Locks {
         }
     }
 
+    /// Whether a request waits for the whole shard, or for a key that `is_meant` accepts.
+    pub(crate) fn is_awaited(&self, is_meant: impl Fn(&[u8]) -> bool) -> bool {
+        !self.waiting_whole.is_empty() || self.waiting.keys().any(|key| is_meant(key))
+    }
+
     /// Reverses [`Locks::wait`].
     pub(crate) fn stop_waiting(&mut self, scope: &Scope, ticket: Ticket) {
         self.waiting_whole.remove(&ticket);

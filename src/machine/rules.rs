@@ -61,6 +61,9 @@ impl Rules {
     pub const REDO: Rules = Rules::WHOLE_REPLIES;
     /// [`Body::StageBatch`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const NUMBERED_BATCHES: Rules = Rules::WHOLE_REPLIES;
+    /// All nodes keep the promises that read leases rest on, and none relies on openraft's leases. Of the same release as
+    /// [`Rules::WHOLE_REPLIES`].
+    pub const READ_LEASES: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

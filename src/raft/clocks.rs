@@ -151,7 +151,7 @@ impl Clocks {
         let _ = timeout(TIMEOUT, asked.changed()).await;
     }
 
-    fn has_jumped(&self) -> bool {
+    pub(crate) fn has_jumped(&self) -> bool {
         let own = self.own();
         !self.is_believed(own) && {
             let ahead = signed(own) - self.steady();

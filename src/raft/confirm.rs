@@ -80,7 +80,7 @@ impl Leadership {
 
     /// Whether this vote is from an earlier process. Two followers may have acknowledged entries of that process which this node lost in a
     /// crash, because it had not synced them. So this node's log may end before the last committed entry.
-    fn was_found(&self, vote: &Bytes) -> bool {
+    pub(crate) fn was_found(&self, vote: &Bytes) -> bool {
         !mutant::is(Mutant::FoundVoteLeads) && self.found.as_ref() == Some(vote)
     }
 }
@@ -192,12 +192,12 @@ async fn round(links: Links, time_limit: Duration, mut claims: Vec<Claim>, quick
         let mut all = claims.iter();
         all.all(|claim| claim.members.is_quorum(|node| node == me || node == *peer))
     };
-    if let Some(first) = quickest
+    if let Some((peer, which)) = quickest
         .get()
         .filter(is_enough)
         .and_then(|peer| unasked.remove_entry(&peer))
     {
-        answers.extend(ask(&links, time_limit, &claims, first));
+        answers.extend(ask(&links, time_limit, &claims, peer, which));
         if let Ok(Some(Some(told))) = timeout(ALONE, answers.next()).await
             && hear(&mut claims, told)
         {
@@ -207,26 +207,33 @@ async fn round(links: Links, time_limit: Duration, mut claims: Vec<Claim>, quick
     answers.extend(
         unasked
             .into_iter()
-            .filter_map(|peer| ask(&links, time_limit, &claims, peer)),
+            .filter_map(|(peer, which)| ask(&links, time_limit, &claims, peer, which)),
     );
     while let Some(told) = answers.next().await {
         let Some(told) = told else { continue };
-        let peer = told.0;
+        let peer = told.peer;
         if hear(&mut claims, told) {
             return quickest.set(peer);
         }
     }
 }
 
-/// A peer, the places of the claims that it was asked about, and whether it holds their votes.
-type Told = (NodeId, Vec<usize>, Vec<bool>);
+/// A peer's answer.
+struct Told {
+    peer: NodeId,
+    /// The places of the claims that it was asked about.
+    which: Vec<usize>,
+    /// Whether it holds their votes.
+    held: Vec<bool>,
+}
 
 /// Sends a peer the votes of the claims at these places. `None` if it isn't linked.
 fn ask(
     links: &Links,
     time_limit: Duration,
     claims: &[Claim],
-    (peer, which): (NodeId, Vec<usize>),
+    peer: NodeId,
+    which: Vec<usize>,
 ) -> Option<impl Future<Output = Option<Told>> + use<>> {
     let votes = which
         .iter()
@@ -234,14 +241,14 @@ fn ask(
     let answer = links.call(peer, Call::Confirm(votes.collect())).ok()?;
     Some(async move {
         match timeout(time_limit, answer).await {
-            Ok(Ok(Return::Confirm(held))) if held.len() == which.len() => Some((peer, which, held)),
+            Ok(Ok(Return::Confirm(held))) if held.len() == which.len() => Some(Told { peer, which, held }),
             _ => None,
         }
     })
 }
 
 /// Records a peer's answer. Returns whether all claims are confirmed now.
-fn hear(claims: &mut [Claim], (peer, which, held): Told) -> bool {
+fn hear(claims: &mut [Claim], Told { peer, which, held }: Told) -> bool {
     for (at, _) in which.into_iter().zip(held).filter(|(_, held)| *held) {
         note(&mut claims[at], peer);
     }

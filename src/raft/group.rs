@@ -1,24 +1,27 @@
 //! The handle to one group's replica on this node, for the layer above: proposes requests, answers reads, and reports the leader.
 //! `upkeep.rs` and `state/saving.rs` add methods.
 
+mod leading;
+mod reads;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{FutureExt, TryFutureExt};
+use futures::TryFutureExt;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
-use super::Raft;
 use super::clocks::Clocks;
 use super::config::config;
 use super::confirm::{Confirmer, Leadership};
-use super::follower::{FollowerReader, ReadIndex};
+use super::follower::FollowerReader;
 use super::gathering::Gathering;
 use super::hibernation::Hibernation;
+use super::lease::{self, LeaseOptions};
 use super::links::link::Links;
 use super::links::network::Factory;
 use super::links::wire::Call;
@@ -32,10 +35,11 @@ use super::state::shared::Shared;
 use super::state::slow::Applied;
 use super::state::state_machine::StateMachine;
 use super::waiter::Waiter;
+use super::{Raft, failover};
 use quorate_base::limits::GROUP_QUEUE_MAX;
 use quorate_base::{GroupId, Millis, NodeId};
 use quorate_host::BoxFuture;
-use quorate_machine::{Access, Machine, Read, Request, Response, Seen, WriteWatch};
+use quorate_machine::{Access, Machine, Request, Response, WriteWatch};
 use quorate_storage::{GroupLog, Journal, Snapshots};
 
 /// Why a group didn't answer a request.
@@ -79,9 +83,11 @@ pub(super) struct Inner {
     pub(super) hibernation: Arc<Hibernation>,
     pub(super) journal: Journal,
     pub(super) leadership: Leadership,
-    clocks: Clocks,
+    pub(super) clocks: Clocks,
+    pub(super) leases: LeaseOptions,
     /// Set by [`Group::may_elect`]. After that, only [`Group::abstain`] keeps the replica from standing for election.
     pub(super) stands: AtomicBool,
+    pub(super) abstains: AtomicBool,
     /// The last known leader and its term. Every request asks for them, and copying all of openraft's metrics would cost too much.
     pub(super) leader: Arc<Mutex<(Option<NodeId>, u64)>>,
     /// The last known leader, for tasks that wait for another one.
@@ -138,7 +144,7 @@ impl Group {
             proposer: proposals.clone(),
             hurry,
             timeout: Duration::from_millis(options.election_max_ms),
-            lease: options.lease,
+            leases: options.leases.clone(),
             confirmer,
             leadership: leadership.clone(),
         };
@@ -146,7 +152,7 @@ impl Group {
         let leader = Arc::new(Mutex::new((None, 0)));
         let (followed, queue) = mpsc::channel(GROUP_QUEUE_MAX);
         let follower = FollowerReader {
-            links,
+            links: links.clone(),
             journal: journal.clone(),
             shared: Arc::clone(&shared),
             leader: Arc::clone(&leader),
@@ -169,11 +175,16 @@ impl Group {
             journal,
             leadership,
             clocks: options.clocks,
+            leases: options.leases,
+            abstains: AtomicBool::new(false),
             stands: AtomicBool::new(false),
             leader,
             elected,
         });
-        Ok(Group { inner })
+        let group = Group { inner };
+        group.spawn(lease::renew(group.clone(), links.clone()));
+        group.spawn(failover::run(group.clone(), links));
+        Ok(group)
     }
 
     #[must_use]
@@ -185,9 +196,13 @@ impl Group {
         &self.inner.raft
     }
 
-    /// Must be called for each Raft call from a peer. A heartbeat without news doesn't wake a sleeping replica, all other calls do.
+    /// Must be called for each Raft call from a peer. Leases and heartbeats without news don't wake a sleeping replica, all other calls do.
     pub(super) fn called(&self, call: &Call) {
+        if let Call::Append(GroupId::Shard(_), rpc) = call {
+            self.inner.shared.leases.holding.receive(rpc, self.applied());
+        }
         match call {
+            Call::Lease(..) | Call::Receipt(..) => {}
             Call::Append(_, rpc)
                 if rpc.entries.is_empty() && rpc.leader_commit.map_or(0, |id| id.index) <= self.applied() =>
             {
@@ -228,47 +243,6 @@ impl Group {
         }
     }
 
-    /// Answers a linearizable read, if this replica leads.
-    ///
-    /// # Errors
-    /// [`GroupError`]. Reads have no effect, so they can always be repeated.
-    pub fn read(&self, read: Read) -> impl Future<Output = Result<Seen, GroupError>> + Send + use<> {
-        let (answer, rx) = oneshot::channel();
-        self.read_to(read, Waiter::Task(answer));
-        rx.map(|answer| answer.unwrap_or(Err(GroupError::NotLeader(None))))
-    }
-
-    /// As [`Group::read`], but passes the result to `then`.
-    pub fn read_then(&self, read: Read, then: impl FnOnce(Result<Seen, GroupError>) + Send + 'static) {
-        self.read_to(read, Waiter::callback(then, GroupError::NotLeader(None)));
-    }
-
-    fn read_to(&self, read: Read, answer: Waiter<Seen>) {
-        let question = Question::Read(Query { read, answer });
-        if let Err(full) = self.inner.questions.try_send(question)
-            && let Question::Read(query) = full.into_inner()
-        {
-            query.answer.send(Err(GroupError::Busy));
-        }
-    }
-
-    /// Answers a linearizable read from this replica, which needn't lead. It asks the leader which entries the read must see.
-    ///
-    /// # Errors
-    /// [`GroupError::NotLeader`] also if this replica hasn't applied these entries, or if a lock or an expiry is in the way. The leader
-    /// has to be asked then.
-    pub fn read_as_follower(
-        &self,
-        read: Read,
-    ) -> impl Future<Output = Result<Seen, GroupError>> + Send + use<> {
-        let (answer, rx) = oneshot::channel();
-        let answer = Waiter::Task(answer);
-        if let Err(full) = self.inner.followed.try_send(Query { read, answer }) {
-            full.into_inner().answer.send(Err(GroupError::Busy));
-        }
-        rx.map(|answer| answer.unwrap_or(Err(GroupError::NotLeader(None))))
-    }
-
     /// Whether this is the replica's current snapshot, from which it would start.
     pub(super) fn is_current_snapshot(&self, name: &str) -> bool {
         let journal = &self.inner.journal;
@@ -280,26 +254,6 @@ impl Group {
     pub(super) fn holds(&self, vote: &Bytes) -> bool {
         let journal = &self.inner.journal;
         journal.with(self.inner.id.number(), |log| log.vote.as_ref() == Some(vote))
-    }
-
-    /// The read index for a follower that holds this vote, if this replica leads.
-    pub(super) async fn read_index(&self, follower: NodeId, vote: &Bytes) -> Result<ReadIndex, GroupError> {
-        self.inner.hibernation.wake();
-        // The follower still held the leader's vote after the read had begun. If they are two of three voters, that is a quorum.
-        let members = self.inner.shared.members.now();
-        if members.are_quorum(self.inner.shared.node, follower)
-            && let Some((held, index)) = self.inner.leadership.settled()
-            && held == vote
-        {
-            self.wait_until_free().await;
-            let now = self.now();
-            return Ok(ReadIndex { index, now });
-        }
-        let (answer, rx) = oneshot::channel();
-        let question = Question::Index(Waiter::Task(answer));
-        let sent = self.inner.questions.try_send(question);
-        sent.map_err(|_| GroupError::Busy)?;
-        rx.await.unwrap_or(Err(GroupError::NotLeader(None)))
     }
 
     /// Calls `look` with the replica's state, which may be out of date. Blocks while [`Group::is_occupied`].
@@ -410,25 +364,6 @@ impl Group {
         }
     }
 
-    /// Confirms with a quorum that this replica leads, and returns the applied log index. All entries that were committed before the call
-    /// are applied by then.
-    ///
-    /// # Errors
-    /// This replica doesn't lead, or has stopped.
-    pub async fn confirmed_index(&self) -> Result<u64, GroupError> {
-        self.inner.hibernation.wake();
-        let linearizer = self
-            .inner
-            .raft
-            .get_read_linearizer(openraft::ReadPolicy::ReadIndex)
-            .await;
-        let other = || self.leader().0.filter(|&leader| leader != self.inner.shared.node);
-        let linearizer = linearizer.map_err(|_| GroupError::NotLeader(other()))?;
-        let state = linearizer.await_ready(&self.inner.raft).await;
-        let state = state.map_err(|e| GroupError::Stopped(e.to_string()))?;
-        Ok(state.applied().map_or(0, |id| id.index))
-    }
-
     /// Stops the replica. Its data stays on disk.
     pub async fn shutdown(&self) {
         if let Err(e) = self.inner.raft.shutdown().await {
@@ -449,6 +384,7 @@ async fn start_raft(
     let config = config(group, options).validate().map_err(|e| e.to_string())?;
     let mut log = LogStore::new(group.number(), journal.clone(), Arc::clone(&shared.members));
     log.syncs = Arc::clone(&shared.syncs);
+    log.promises = Arc::clone(&shared.leases.promises);
     let past = log.look_back(options.may_have_forgotten).await;
     let past = past.map_err(|e| fails(&e))?;
     let purged_reads = log.purged_reads();

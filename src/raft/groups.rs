@@ -25,6 +25,7 @@ use quorate_storage::Snapshots;
 /// The registry of this node's groups.
 pub struct Groups {
     replicas: RwLock<BTreeMap<GroupId, Group>>,
+    links: Links,
     service: OnceLock<ServiceHandler>,
     latest: Latest,
     room: DiskSpace,
@@ -32,7 +33,7 @@ pub struct Groups {
     incoming: Incoming,
     /// True while the node lacks its earlier votes, because its data directory was emptied. It must not grant any then.
     refilling: AtomicBool,
-    /// Until this time, leaders may rely on leases that the previous process of this node has granted.
+    /// Until this time, leaders of 0.1.0 may rely on leases that the previous process of this node has granted.
     leased_until: Mutex<Option<Instant>>,
 }
 
@@ -42,6 +43,7 @@ impl Groups {
     pub fn new(links: &Links, snapshots: Snapshots, refilling: bool) -> Arc<Groups> {
         let groups = Arc::new(Groups {
             replicas: RwLock::new(BTreeMap::new()),
+            links: links.clone(),
             service: OnceLock::new(),
             latest: Latest::default(),
             room: DiskSpace::default(),
@@ -195,6 +197,9 @@ impl Groups {
     fn refuses_to_vote(&self, group: &Group, call: &Call) -> Option<&'static str> {
         let (why, last) = match call {
             Call::Vote(_, rpc) | Call::PreVote(_, rpc) => (self.withholds_votes(), rpc.last_log_id),
+            Call::LeaderLost(_, _, last) => (self.withholds_votes(), *last),
+            // A promise counts like a vote.
+            Call::Lease(..) => return self.has_forgotten_votes(),
             // The next leader votes for itself at once, even while elections are disabled here. Leases are no obstacle: the only leader
             // that can have one is the one that gives up its leadership.
             Call::TransferLeader(..) => (self.has_forgotten_votes(), None),
@@ -247,7 +252,10 @@ impl Groups {
         | Call::PreVote(id, _)
         | Call::TransferLeader(id, _)
         | Call::Snapshot(id, _)
-        | Call::ReadIndex(id, _)) = call
+        | Call::ReadIndex(id, _)
+        | Call::Lease(id, _)
+        | Call::Receipt(id, ..)
+        | Call::LeaderLost(id, ..)) = call
         else {
             return Return::Refused("not for Raft".into());
         };
@@ -290,6 +298,15 @@ impl Groups {
                 let told = group.read_index(from, &vote).await;
                 told.map_or_else(|e| refused(e.to_string()), Return::ReadIndex)
             }
+            Call::Lease(_, vote) => group.promise(from, &vote).await,
+            Call::Receipt(_, vote, index) => {
+                group.inner.shared.leases.holding.announce(vote, index);
+                Return::Done
+            }
+            Call::LeaderLost(_, vote, last) if group.would_elect(&self.links, &vote, last).await => {
+                Return::Done
+            }
+            Call::LeaderLost(..) => refused("this replica has not lost that leader, or has more log".into()),
             Call::Confirm(_) | Call::Service(_) => Return::Refused("not for Raft".into()),
         }
     }

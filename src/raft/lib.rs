@@ -3,6 +3,7 @@
 //! ```text
 //!  Group::propose ─▶ proposer: all waiting requests become one entry ─▶ openraft ─▶ log store (journal) and network (links)
 //!                                                                          └─ committed ─▶ apply ─▶ answer the waiters
+//!  Group::read_under_lease ─▶ machine.read, if the replica has a lease (`lease/`)
 //!  Group::read    ─▶ reader: confirms the leader once for all waiting reads ─▶ is the read index applied? ─▶ machine.read
 //! ```
 //!
@@ -20,6 +21,7 @@ mod config;
 mod confirm;
 mod disk_space;
 mod entry;
+mod failover;
 mod faults;
 mod follower;
 mod format;
@@ -29,6 +31,7 @@ mod gathering;
 mod group;
 mod groups;
 mod hibernation;
+mod lease;
 mod links;
 mod log_store;
 mod members;
@@ -51,6 +54,7 @@ pub use gathering::Gathering;
 pub use group::{Group, GroupError};
 pub use groups::Groups;
 pub use hibernation::HibernationOptions;
+pub use lease::{LeaseOptions, LeaseScope};
 pub use links::Missing;
 pub use links::framing::time_for;
 pub use links::link::{ClusterData, LinkOptions, Links, PeerHello, Responder, ServiceHandler};

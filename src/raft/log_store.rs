@@ -13,6 +13,7 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::lease::Promises;
 use super::members::{KnownMembers, Past};
 use super::state::slow::Syncs;
 use super::{Entry, LogId, SnapshotMeta, TypeConfig, Vote, entry, format};
@@ -37,6 +38,7 @@ pub(crate) struct LogStore {
     past: Arc<Past>,
     /// Is told when entries are on disk.
     pub(super) syncs: Arc<Syncs>,
+    pub(super) promises: Arc<Promises>,
 }
 
 /// A flag that is set when a replication stream has asked for purged entries.
@@ -95,6 +97,7 @@ impl LogStore {
             members,
             past: Arc::default(),
             syncs: Arc::default(),
+            promises: Arc::default(),
         }
     }
 
@@ -103,6 +106,9 @@ impl LogStore {
     pub(crate) async fn look_back(&self, may_have_forgotten: bool) -> io::Result<Arc<Past>> {
         let has_vote = self.journal.with(self.group, |log| log.vote.is_some());
         self.past.set_lacks_term(may_have_forgotten && !has_vote);
+        if has_vote || may_have_forgotten {
+            self.promises.inherit();
+        }
         let last = self.last_id().await?;
         self.past.begin(self.had()?.filter(|had| last < Some(*had)));
         Ok(Arc::clone(&self.past))
@@ -204,7 +210,16 @@ impl LogStore {
             syncs.note(last);
             callback.io_completed(result);
         });
-        self.journal.append(records, Some(done))
+        self.journal.queue(records, Some(done))?;
+        if self.journal.claim_flush() {
+            // Other groups' entries often come with the same message. They would have to wait for a second sync.
+            let journal = self.journal.clone();
+            quorate_host::spawn(async move {
+                tokio::task::yield_now().await;
+                journal.flush();
+            });
+        }
+        Ok(())
     }
 
     /// Appends records and waits until they are on disk.
@@ -286,6 +301,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let is_for_another = self
+            .read_vote()
+            .await?
+            .is_some_and(|held| held.leader_id != vote.leader_id);
+        let _change = if is_for_another {
+            Some(self.promises.end().await)
+        } else {
+            None
+        };
         let record = Record::Vote {
             group: self.group,
             vote: format::encode(vote)?,
@@ -300,7 +324,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// without waiting for a leader.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(id) = committed else { return Ok(()) };
-        self.journal.append(
+        self.journal.queue(
             vec![Record::Committed {
                 group: self.group,
                 id: format::encode(&id)?,

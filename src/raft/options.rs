@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::admission::{Admission, Used};
 use super::clocks::Clocks;
 use super::disk_space::DiskSpace;
 use super::gathering::Gathering;
 use super::hibernation::HibernationOptions;
+use super::lease::{LeaseOptions, Leases};
 use super::state::figures::Figures;
 use super::state::shared::{Latest, Shared};
 use quorate_base::{GroupId, NodeId};
@@ -28,8 +28,7 @@ pub struct GroupOptions {
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,
-    /// How long a leader may answer reads after a majority has confirmed it. `None`: it asks the majority for each round of reads.
-    pub lease: Option<Duration>,
+    pub leases: LeaseOptions,
     pub hibernation: HibernationOptions,
     pub clocks: Clocks,
     pub admission: Arc<dyn Admission>,
@@ -50,6 +49,7 @@ impl GroupOptions {
         let mut shared = Shared::new(group, self.node, self.used.clone(), self.latest.clone());
         shared.room = self.room.clone();
         shared.slow = Arc::clone(&self.figures.slow);
+        shared.leases = Leases::new(&self.figures);
         shared.archive.clone_from(&self.archive);
         Arc::new(shared)
     }

@@ -1,5 +1,5 @@
 //! Answers linearizable reads at the leader. One task per group confirms that this replica still leads, once for all reads that wait at
-//! that moment. Within a lease it needn't ask.
+//! that moment. With a lease it needn't ask.
 //!
 //! ```text
 //!  reads ─▶ a quorum confirms the leader ─▶ read index applied ─▶ machine.read ─┬─▶ Ready: answer
@@ -15,8 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
-use openraft::error::{LinearizableReadError, RaftError};
-use openraft::{LinearizerOption, RaftState, ServerState};
+use openraft::{RaftState, ServerState};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -26,6 +25,7 @@ use super::follower::ReadIndex;
 use super::format;
 use super::group::GroupError;
 use super::hibernation::Hibernation;
+use super::lease::LeaseOptions;
 use super::occupation::Occupied;
 use super::proposer::Proposal;
 use super::state::shared::Shared;
@@ -64,8 +64,7 @@ pub(crate) struct Reader {
     pub proposer: mpsc::Sender<Proposal>,
     /// Tells the proposer whether reads wait for locks.
     pub hurry: watch::Sender<bool>,
-    /// How long a confirmation by the majority counts. `None`: it is asked each time.
-    pub lease: Option<Duration>,
+    pub leases: LeaseOptions,
     pub confirmer: Confirmer,
     pub leadership: Leadership,
     /// How long a confirmation may take. After that, callers have to try another replica.
@@ -83,35 +82,21 @@ impl Reader {
         loop {
             let (mut began, mut peers) = (None, Duration::ZERO);
             tokio::select! {
-                            biased;
-                            taken = queue.recv_many(&mut fresh, GROUP_QUEUE_MAX) => {
-                                if taken == 0 {
-                                    return;
-                                }
-                                self.hibernation.wake();
-            self.shared.pace.note_use();
-                                applied.mark_unchanged();
-                                let asked = *began.insert(Instant::now());
-                                self.clocks.sure().await;
-                                let confirmed = self.confirm().await;
-                                peers = asked.elapsed();
-                                self.shared.occupation.over().await;
-                                let now = self.now();
-                                for question in fresh.drain(..) {
-                                    match (question, &confirmed) {
-                                        (Question::Read(query), Ok(_)) => waiting.push(Waiting { query, asked: None }),
-                                        (Question::Read(query), Err(error)) => refuse(query, error),
-                                        (Question::Index(answer), &Ok(index)) => answer.send(Ok(ReadIndex { index, now })),
-                                        (Question::Index(answer), Err(error)) => answer.send(Err(error.clone())),
-                                    }
-                                }
-                            }
-                            changed = applied.changed(), if !waiting.is_empty() => {
-                                if changed.is_err() {
-                                    return;
-                                }
-                            }
-                        }
+                biased;
+                taken = queue.recv_many(&mut fresh, GROUP_QUEUE_MAX) => {
+                    if taken == 0 {
+                        return;
+                    }
+                    applied.mark_unchanged();
+                    began = Some(Instant::now());
+                    peers = self.admit(&mut fresh, &mut waiting).await;
+                }
+                changed = applied.changed(), if !waiting.is_empty() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                }
+            }
             self.shared.occupation.over().await;
             let free = Instant::now();
             waiting = self.serve(waiting).await;
@@ -133,6 +118,35 @@ impl Reader {
         }
     }
 
+    /// Confirms the leader once for all `fresh` questions, and moves the reads among them to `waiting`. Returns how long the peers took.
+    async fn admit(&self, fresh: &mut Vec<Question>, waiting: &mut Vec<Waiting>) -> Duration {
+        self.hibernation.wake();
+        self.shared.pace.note_use();
+        let asked = Instant::now();
+        self.clocks.sure().await;
+        self.shared.occupation.over().await;
+        // Only reads rely on clocks. Transactions and moves of slots also ask for indexes.
+        let is_of_data =
+            |question: &Question| matches!(question, Question::Read(query) if query.read.is_of_data());
+        let leased = fresh
+            .iter()
+            .all(is_of_data)
+            .then(|| self.shared.leases.holding.read_index(&self.shared, &self.leases));
+        let confirmed = self.confirm(leased.flatten()).await;
+        let peers = asked.elapsed();
+        self.shared.occupation.over().await;
+        let now = self.now();
+        for question in fresh.drain(..) {
+            match (question, &confirmed) {
+                (Question::Read(query), Ok(_)) => waiting.push(Waiting { query, asked: None }),
+                (Question::Read(query), Err(error)) => refuse(query, error),
+                (Question::Index(answer), &Ok(index)) => answer.send(Ok(ReadIndex { index, now })),
+                (Question::Index(answer), Err(error)) => answer.send(Err(error.clone())),
+            }
+        }
+        peers
+    }
+
     fn now(&self) -> Millis {
         self.shared.now(self.clocks.now())
     }
@@ -142,16 +156,21 @@ impl Reader {
     }
 
     /// Makes sure that this replica leads, and returns the read index: reads that began before the call must see the log up to there.
-    async fn confirm(&self) -> Result<u64, GroupError> {
+    /// `leased`: that index, if a lease tells it.
+    async fn confirm(&self, leased: Option<u64>) -> Result<u64, GroupError> {
         if self.asks_nobody() {
             return Ok(self.shared.with(|state| state.applied.map_or(0, |id| id.index)));
         }
         let round = async {
-            match self.lease {
-                // `members/known.rs` tells why there is no lease while the voters change.
-                Some(age) if self.shared.members.are_steady(age) => self.within_lease(age).await,
-                _ => self.with_quorum().await,
-            }
+            let index = match leased {
+                Some(index) => index,
+                None => self.with_quorum().await?,
+            };
+            let mut applied = self.shared.watch_applied();
+            let ready = applied.wait_for(|&applied| applied >= index).await;
+            ready
+                .map(|_| index)
+                .map_err(|_| GroupError::Stopped("the state is gone".into()))
         };
         tokio::time::timeout(self.timeout, round)
             .await
@@ -166,17 +185,6 @@ impl Reader {
         mutant::is(Mutant::ReadAnywhere)
     }
 
-    /// Relies on the majority's last confirmation if it is no older than `age`. Otherwise, and while leadership is transferred, asks again.
-    async fn within_lease(&self, age: Duration) -> Result<u64, GroupError> {
-        let option = LinearizerOption::new(Some(age), true);
-        let linearizer = self.raft.get_read_linearizer(option).await.map_err(explain)?;
-        let index = linearizer.read_log_id().index();
-        let ready = linearizer.await_ready(&self.raft).await;
-        ready
-            .map(|_| index)
-            .map_err(|fatal| GroupError::Stopped(fatal.to_string()))
-    }
-
     /// Asks the majority. The index is taken first: if a quorum still holds this leader's vote afterwards, it led at that moment.
     async fn with_quorum(&self) -> Result<u64, GroupError> {
         let (vote, index) = match self.leadership.settled() {
@@ -185,14 +193,10 @@ impl Reader {
         };
         let members = self.shared.members.now();
         let confirmed = self.confirmer.confirm(self.shared.group, vote, members);
-        if !confirmed.await {
-            return Err(GroupError::NotLeader(None));
-        }
-        let mut applied = self.shared.watch_applied();
-        let ready = applied.wait_for(|&applied| applied >= index).await;
-        ready
-            .map(|_| index)
-            .map_err(|_| GroupError::Stopped("the state is gone".into()))
+        confirmed
+            .await
+            .then_some(index)
+            .ok_or(GroupError::NotLeader(None))
     }
 
     /// The vote by which this replica leads, and the commit index.
@@ -298,14 +302,4 @@ fn look(shared: &Shared, now: Millis, looked_at: Vec<Waiting>, occupied: Option<
 
 fn refuse(query: Query, error: &GroupError) {
     query.answer.send(Err(error.clone()));
-}
-
-fn explain(error: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> GroupError {
-    match error {
-        RaftError::APIError(LinearizableReadError::ForwardToLeader(to)) => {
-            GroupError::NotLeader(to.leader_id)
-        }
-        RaftError::APIError(_) => GroupError::NotLeader(None),
-        RaftError::Fatal(fatal) => GroupError::Stopped(fatal.to_string()),
-    }
 }

@@ -1,8 +1,5 @@
-//! Methods of [`Group`] for periodic work and monitoring: sleep, snapshots, log purging, disk space, digests, leadership, status.
+//! Methods of [`Group`] for periodic work and monitoring: sleep, snapshots, log purging, disk space, digests, status.
 
-use std::sync::atomic::Ordering;
-
-use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
@@ -192,75 +189,6 @@ impl Group {
             state.digests.failure.get_or_insert(why);
         });
         self.shutdown().await;
-    }
-
-    /// Allows this replica to stand for election.
-    pub fn may_elect(&self) {
-        self.inner.stands.store(true, Ordering::Relaxed);
-        self.elect(true);
-    }
-
-    /// Keeps this replica from standing for election, or allows it again. Has no effect before [`Group::may_elect`].
-    pub fn abstain(&self, abstains: bool) {
-        if self.inner.stands.load(Ordering::Relaxed) {
-            self.elect(!abstains);
-        }
-    }
-
-    /// A replica that has come back to this node must not stand for election yet: see `members/past.rs`.
-    fn elect(&self, may: bool) {
-        let config = self.inner.raft.runtime_config();
-        let lacks = self.inner.past.is_lacking();
-        config.elect(may && !lacks);
-        // It may have caught up just now, and another task may have allowed the election before the line above.
-        if lacks && !self.inner.past.is_lacking() {
-            config.elect(may);
-        }
-    }
-
-    /// Why this replica must not vote for a candidate with this last entry, if both have less log than this replica once had.
-    pub(super) fn withholds_votes(&self, last: Option<LogId>) -> Option<&'static str> {
-        let lacks = self.inner.past.is_lacking_like(last);
-        lacks.then_some("this replica has come back to its node and has less log than before")
-    }
-
-    /// Asks a quorum whether this replica leads. Wakes no sleeping replica.
-    pub async fn confirm_leadership(&self) -> bool {
-        // The journal may have a vote by which an earlier process led. It doesn't count.
-        let leads = self.inner.raft.metrics().borrow_watched().state == ServerState::Leader;
-        leads && self.inner.leadership.is_confirmed().await
-    }
-
-    /// The index of the last entry, if this replica leads and has applied its whole log. Then its state is the newest one as soon as a quorum
-    /// confirms that it leads.
-    #[must_use]
-    pub fn settled(&self) -> Option<u64> {
-        self.inner.leadership.settled().map(|(_, index)| index)
-    }
-
-    /// Transfers leadership to another voter, if that lacks no more of the log than one append carries. A transfer can't be cancelled,
-    /// and nobody can write until the other voter has the whole log. Returns whether the transfer has begun.
-    pub async fn transfer_leader(&self, to: NodeId) -> bool {
-        if !self.inner.shared.members.now().next_voters().contains(&to) {
-            return false;
-        }
-        self.inner.hibernation.wake();
-        let matched = {
-            let metrics = self.inner.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let matched = metrics.replication.as_ref().and_then(|members| members.get(&to));
-            matched.copied().flatten().map(|id| id.index)
-        };
-        let number = self.inner.id.number();
-        if !self.inner.journal.with(number, |log| keeps_up(log, matched)) {
-            tracing::debug!(group = %self.inner.id, to, matched, "leadership is not transferred: the node lacks too much of the log");
-            return false;
-        }
-        let triggered = self.inner.raft.trigger().transfer_leader(to).await;
-        if let Err(e) = &triggered {
-            tracing::warn!(group = %self.inner.id, to, "cannot transfer leadership: {e}");
-        }
-        triggered.is_ok()
     }
 
     /// Runs one step of a copy of this group's data, and then pauses if clients use the group.

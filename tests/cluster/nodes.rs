@@ -275,7 +275,6 @@ impl Nodes {
     }
 
     /// Sends the node a signal, given by its name: `STOP`, `CONT`.
-    #[allow(dead_code, reason = "tests/nemesis.rs pauses nodes")]
     pub fn signal(&mut self, node: u64, signal: &str) {
         let pid = self.process(node).child.id();
         let sent = Command::new("sh")

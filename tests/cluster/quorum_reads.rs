@@ -25,6 +25,8 @@ fn value(text: &str) -> Reply {
 fn reads_need_three_of_five_replicas() {
     let mut cluster = Cluster::start_with(5, 2, |config| {
         config.cluster.replication = 5;
+        // A lease would outlast the quorum for a moment.
+        config.cluster.reads = quorate::config::Reads::Index;
         config.timeouts.txn_ms = 1000;
         config.timeouts.request_ms = 2000;
     })

@@ -54,7 +54,7 @@ fn is_one_moment(values: &[Reply]) {
 }
 
 fn reads_over_shards(reads: &str) {
-    let nodes = Nodes::start(|text| text.replace("# reads = \"index\"", &format!("reads = \"{reads}\"")));
+    let nodes = Nodes::start(|text| text.replace("reads = \"local\"", &format!("reads = \"{reads}\"")));
     let keys = nodes.key_per_shard("read");
     let mut clients: Vec<Client> = NODES.into_iter().map(|node| nodes.client(node)).collect();
     write(&mut clients[0], &keys, "first");
@@ -106,4 +106,9 @@ fn reads_by_index_see_one_moment_of_all_shards() {
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn reads_by_lease_see_one_moment_of_all_shards() {
     reads_over_shards("lease");
+}
+
+#[test]
+fn local_reads_see_one_moment_of_all_shards() {
+    reads_over_shards("local");
 }

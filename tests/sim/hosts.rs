@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate::cluster::Env;
-use quorate::host::Clock;
+use quorate::host::{Clock, Uptime};
 use quorate::storage::{Disk, Flusher};
 use tokio::sync::watch;
 
 use crate::disk::SimDisk;
 use crate::net::{PausedPeers, SimNetwork};
 use crate::process::Runs;
-use crate::profile::Profile;
+use crate::profile::{Profile, Scenario};
 use crate::upgrading::FIRST_RELEASE;
 use crate::world::address;
 
@@ -35,12 +36,46 @@ pub struct Host {
     pub offset_ms: Arc<AtomicI64>,
     /// How much too fast its wall clock runs, in parts per million.
     pub drift_ppm: Arc<AtomicI64>,
+    pub uptime: DriftingClock,
     pub flush_ms: Arc<AtomicU64>,
+    /// With short fragments, other messages overtake most appends. With long ones, appends overlap.
+    pub fragment_bytes: usize,
     pub paused_peers: PausedPeers,
     /// Its disk fails, so the node may end by itself.
     pub may_end: Arc<AtomicBool>,
     pub up: bool,
     pub ready: Rc<RefCell<Option<watch::Receiver<bool>>>>,
+}
+
+/// The clock by which a node counts its leases. Its promises follow the simulation's time.
+#[derive(Clone, Default)]
+pub struct DriftingClock(Arc<Mutex<Drift>>);
+
+#[derive(Default)]
+struct Drift {
+    /// The simulation's time at the last reading, and this clock's.
+    read: (Duration, Duration),
+    /// How much too fast it runs, as a fraction.
+    rate: f64,
+}
+
+impl DriftingClock {
+    /// The rates of a clock that is up to a tenth off, as seen from another such clock.
+    pub const RATES: [f64; 3] = [0.9 / 1.1 - 1.0, 0.0, 1.1 / 0.9 - 1.0];
+
+    pub fn set_rate(&self, rate: f64) {
+        self.0.lock().rate = rate;
+    }
+
+    fn now(&self) -> Duration {
+        let (mut drift, now) = (self.0.lock(), turmoil::sim_elapsed().unwrap_or_default());
+        let (then, shown) = drift.read;
+        drift.read = (
+            now.max(then),
+            shown + now.saturating_sub(then).mul_f64(1.0 + drift.rate),
+        );
+        drift.read.1
+    }
 }
 
 /// Drives the flusher as its thread would, but syncs each frame only `flush_ms` after writing it.
@@ -70,6 +105,12 @@ impl Host {
             disk: SimDisk::new(node, seed),
             offset_ms: Arc::default(),
             drift_ppm: Arc::default(),
+            uptime: DriftingClock::default(),
+            fragment_bytes: if seed.is_multiple_of(2) && !matches!(profile.scenario, Scenario::Leasing(_)) {
+                200
+            } else {
+                8000
+            },
             flush_ms: Arc::new(AtomicU64::new(profile.flush_ms)),
             paused_peers: PausedPeers::default(),
             may_end: Arc::default(),
@@ -91,11 +132,15 @@ impl Host {
             let ms = elapsed * (1_000_000 + drift.load(Ordering::Relaxed)) / 1_000_000_000;
             u64::try_from(EPOCH_MS + ms + offset.load(Ordering::Relaxed)).unwrap_or(0)
         });
+        let uptime = self.uptime.clone();
+        let uptime: Uptime = Arc::new(move || uptime.now());
         let (disk, flush_ms) = (self.disk.clone(), Arc::clone(&self.flush_ms));
         Env {
             clock,
+            uptime,
             network: Arc::new(SimNetwork {
                 paused_peers: self.paused_peers.clone(),
+                fragment_bytes: self.fragment_bytes,
             }),
             open_disk: Arc::new(move || {
                 let disk: Arc<dyn Disk> = Arc::new(disk.clone());

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use quorate::base::mutant::{Hunt, Mutant};
 
+use crate::leases::Trial;
 use crate::profile::Scenario;
 use crate::{OF_EMPTIED, OF_MEMBERS, OF_SCRIPTS, OF_SHARDS, USUAL};
 
@@ -17,8 +18,13 @@ const SEEN_CHARS: usize = 70;
 fn scenario_for(mutant: Mutant) -> Option<Scenario> {
     match mutant.name() {
         "vote-not-waited-for" | "found-vote-leads" => Some(Scenario::Amnesia),
-        "appends-overlap" => Some(Scenario::Late),
-        "lease-forgotten-at-restart" => Some(Scenario::Usurped),
+        "commit-ignores-holders" | "received-entry-ignored" | "lease-without-margin" => {
+            Some(Scenario::Leasing(Trial::Deaf))
+        }
+        "lease-kept-over-restart" => Some(Scenario::Leasing(Trial::Lagging)),
+        "lease-outlives-leader" => Some(Scenario::Leasing(Trial::Reset)),
+        "lease-forgotten-at-restart" => Some(Scenario::Leasing(Trial::ResetAndRestart)),
+        "lease-kept-after-slots-left" => Some(Scenario::Leasing(Trial::Slots)),
         _ => None,
     }
 }
@@ -44,6 +50,7 @@ fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
         Hunt::Moves => &OF_SHARDS,
         Hunt::Homes => &OF_SCRIPTS,
         Hunt::Pipelines => &crate::OF_PIPELINES,
+        Hunt::Leases => &crate::OF_LEASES,
         Hunt::Messages => &crate::OF_MESSAGES,
         _ => &USUAL,
     };
@@ -89,7 +96,7 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     let of_nodes = Mutant::ALL.iter().filter(|mutant| {
         matches!(
             mutant.hunt(),
-            Hunt::Nodes | Hunt::Members | Hunt::Both | Hunt::Moves | Hunt::Homes
+            Hunt::Nodes | Hunt::Members | Hunt::Both | Hunt::Moves | Hunt::Homes | Hunt::Leases
         )
     });
     let mut missed = Vec::new();

@@ -1,5 +1,5 @@
-//! turmoil's network as the nodes' network, with one fault of its own: a node can stop reading from a peer, as if a
-//! packet had been lost and everything behind it had to wait.
+//! turmoil's network as the nodes' network, with two faults of its own. A node can stop reading from a peer, as if a
+//! packet had been lost and everything behind it had to wait. And its connections to a peer can be reset, as by a firewall.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,6 +23,7 @@ pub struct PausedPeers(Arc<Mutex<Held>>);
 #[derive(Default)]
 struct Held {
     peers: BTreeSet<IpAddr>,
+    reset: BTreeSet<IpAddr>,
     readers: Vec<Waker>,
 }
 
@@ -32,15 +33,23 @@ impl PausedPeers {
         self.0.lock().peers.insert(peer);
     }
 
+    /// Lets each read from `peer` fail, until [`PausedPeers::release`].
+    pub fn reset(&self, peer: IpAddr) {
+        self.0.lock().reset.insert(peer);
+    }
+
     pub fn release(&self, peer: IpAddr) {
         let mut held = self.0.lock();
+        held.reset.remove(&peer);
         held.peers.remove(&peer);
         held.readers.drain(..).for_each(Waker::wake);
     }
 }
 
+#[derive(Clone)]
 pub struct SimNetwork {
     pub paused_peers: PausedPeers,
+    pub fragment_bytes: usize,
 }
 
 impl SimNetwork {
@@ -54,20 +63,16 @@ impl SimNetwork {
 }
 
 impl Network for SimNetwork {
-    /// So small that most appends, forwarded requests and answers are split, and other messages overtake them.
     fn fragment_bytes(&self) -> usize {
-        200
+        self.fragment_bytes
     }
 
     fn bind(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Listener>> {
         Box::pin(async move {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await?;
-            let network = SimNetwork {
-                paused_peers: self.paused_peers.clone(),
-            };
             let accepting = Accepting {
                 listener,
-                network: (address.port() == PEER_PORT).then_some(network),
+                network: (address.port() == PEER_PORT).then(|| self.clone()),
             };
             Ok(Listener::Simulated(Arc::new(accepting)))
         })
@@ -115,6 +120,9 @@ impl AsyncRead for Pausable {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut held = self.paused_peers.0.lock();
+        if held.reset.contains(&self.peer) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
         if held.peers.contains(&self.peer) {
             held.readers.push(cx.waker().clone());
             return Poll::Pending;

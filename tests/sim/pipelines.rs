@@ -60,7 +60,7 @@ impl Profile {
             latency_ms: [1, 5][rng.random_range(0..2)],
             flush_ms: [1, 3][rng.random_range(0..2)],
             snapshot_log_bytes: 64 << 10,
-            lease: rng.random_bool(0.5),
+            reads: crate::profile::draw_reads(rng),
             scenario: Scenario::Pipelining,
             ..drawn
         }

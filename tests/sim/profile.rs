@@ -6,6 +6,7 @@ use quorate::config::{Config, Reads};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
+use crate::leases::Trial;
 use crate::world::{ADMIN_PORT, CLIENT_PORT, NODES, PEER_PORT, address};
 
 /// One run's parameters.
@@ -26,7 +27,7 @@ pub struct Profile {
     pub partitions: bool,
     pub clocks: bool,
     pub disks: bool,
-    pub lease: bool,
+    pub reads: Reads,
     /// The nodes in the cluster's config file. Each has a replica of every group.
     pub founders: u16,
     /// Hosts that run no node at first.
@@ -51,6 +52,8 @@ pub enum Scenario {
     Publishing,
     /// Nodes hear nothing while their own messages arrive (`unanswered.rs`).
     Unanswered,
+    /// All nodes read under leases, while faults last about as long as a lease (`leases.rs`).
+    Leasing(Trial),
     /// A leader is replaced while it still has a lease (`usurp.rs`).
     Usurped,
     /// A node loses power before its vote or its entries are on disk (`amnesia.rs`).
@@ -77,6 +80,14 @@ pub enum Scenario {
     Spreading,
 }
 
+pub fn draw_reads(rng: &mut SmallRng) -> Reads {
+    match rng.random_range(0.0..1.0) {
+        ..0.1 => Reads::Lease,
+        ..0.5 => Reads::Local,
+        _ => Reads::Index,
+    }
+}
+
 impl Profile {
     pub fn draw(rng: &mut SmallRng) -> Profile {
         let drawn = Profile {
@@ -92,7 +103,7 @@ impl Profile {
             partitions: rng.random_bool(0.7),
             clocks: rng.random_bool(0.5),
             disks: rng.random_bool(0.3),
-            lease: rng.random_bool(0.5),
+            reads: draw_reads(rng),
             founders: u16::try_from(NODES).expect("few nodes"),
             newcomers: 0,
             replace_after_ms: None,
@@ -110,13 +121,14 @@ impl Profile {
             clients: 0,
             latency_ms: 1,
             flush_ms: 1,
-            lease: true,
+            reads: Reads::Local,
             ..drawn.clone()
         };
         match drawn.scenario {
             // Those after it are drawn by `draw_scripts`, `draw_members`, `draw_emptied` and `draw_shards`.
             Scenario::RandomFaults
             | Scenario::Crowding
+            | Scenario::Leasing(_)
             | Scenario::Pipelining
             | Scenario::Publishing
             | Scenario::Unanswered
@@ -130,17 +142,17 @@ impl Profile {
             | Scenario::Spreading => drawn,
             Scenario::Usurped => quick,
             Scenario::Amnesia => Profile {
-                lease: drawn.lease,
+                reads: drawn.reads,
                 ..quick
             },
             Scenario::Away => Profile {
-                lease: drawn.lease,
+                reads: drawn.reads,
                 snapshot_log_bytes: 2 << 10,
                 ..quick
             },
             // Slow enough that there is always a message in flight.
             Scenario::Late => Profile {
-                lease: drawn.lease,
+                reads: drawn.reads,
                 latency_ms: drawn.latency_ms.clamp(3, 20),
                 ..quick
             },
@@ -211,7 +223,7 @@ impl Profile {
         let staged = Profile::draw_members(2, rng);
         match seed % 3 {
             0 => Profile {
-                lease: rng.random_bool(0.5),
+                reads: draw_reads(rng),
                 newcomers: 0,
                 scenario: Scenario::Revived,
                 ..staged
@@ -251,7 +263,7 @@ impl Profile {
                 flush_ms: [1, 3, 10][rng.random_range(0..3)],
                 snapshot_log_bytes: [2 << 10, 8 << 10, 64 << 10][rng.random_range(0..3)],
                 disks: false,
-                lease: rng.random_bool(0.5),
+                reads: draw_reads(rng),
                 newcomers: 2,
                 replace_after_ms: Some(4000),
                 scenario,
@@ -267,7 +279,7 @@ impl Profile {
             flush_ms: 1,
             snapshot_log_bytes: 64 << 10,
             // A lease ends before another leader is elected, so an old leader has to ask.
-            lease: false,
+            reads: Reads::Index,
             newcomers: 1,
             scenario,
             ..drawn
@@ -281,7 +293,7 @@ pub fn config(profile: &Profile) -> Config {
     config.cluster.replication = nodes.into();
     config.cluster.coordinators = profile.coordinators;
     config.cluster.virtual_nodes = 16;
-    config.cluster.reads = if profile.lease { Reads::Lease } else { Reads::Index };
+    config.cluster.reads = profile.reads;
     config.limits.snapshot_log_bytes = profile.snapshot_log_bytes;
     config.timeouts.request_ms = 4000;
     config.timeouts.txn_ms = 2000;

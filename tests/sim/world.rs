@@ -16,7 +16,7 @@ use turmoil::Sim;
 
 use crate::disk::SnapshotFaults;
 use crate::history::{History, Shared};
-use crate::hosts::Host;
+use crate::hosts::{DriftingClock, Host};
 use crate::process::Process;
 use crate::profile::{Profile, Scenario, config};
 use crate::upgrading::Rollout;
@@ -172,6 +172,7 @@ impl World<'_> {
             Scenario::Pipelining => self.have_clients_pipeline(),
             Scenario::Publishing => self.have_clients_publish(),
             Scenario::Unanswered => self.have_answers_stay_away(),
+            Scenario::Leasing(trial) => self.have_leases_tried(trial),
             Scenario::Usurped => self.usurp_a_leader(),
             Scenario::Amnesia if self.rng.random_bool(0.5) => self.have_entries_forgotten(),
             Scenario::Amnesia => self.have_a_vote_forgotten(),
@@ -259,6 +260,9 @@ impl World<'_> {
                 self.hosts[node].offset_ms.fetch_add(jump, Ordering::Relaxed);
                 let drift = self.rng.random_range(-20_000..20_000);
                 self.hosts[node].drift_ppm.store(drift, Ordering::Relaxed);
+                self.hosts[node]
+                    .uptime
+                    .set_rate(DriftingClock::RATES[drift.rem_euclid(3) as usize]);
                 self.history.count("clock jumps");
                 self.tell(&format!(
                     "clock of node {} jumps by {jump} ms, drifts by {drift} ppm",

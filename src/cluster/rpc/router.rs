@@ -142,6 +142,11 @@ impl Router {
         ask: &PeerRequest,
         deadline: Instant,
     ) -> Result<(PeerReply, bool), RouteError> {
+        if let PeerRequest::Read(read) = ask
+            && let Some(seen) = self.group(group).and_then(|group| group.read_under_lease(read))
+        {
+            return Ok((PeerReply::Seen(seen), false));
+        }
         let mut open = None;
         let mut last = String::from("no leader is known");
         let mut pause = PAUSE_MIN;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use quorate_host::{Clock, LookAtMemory, Network, Tcp, system_clock, system_memory};
+use quorate_host::{Clock, LookAtMemory, Network, Tcp, Uptime, system_clock, system_memory, system_uptime};
 use quorate_storage::{Directory, Disk, StartFlusher, Synced, Tell, flusher_thread};
 
 /// Opens the node's disk. Called when its addresses are already bound.
@@ -16,6 +16,7 @@ pub type OpenDisk = dyn Fn() -> io::Result<Arc<dyn Disk>> + Send + Sync;
 #[derive(Clone)]
 pub struct Env {
     pub clock: Clock,
+    pub uptime: Uptime,
     pub network: Arc<dyn Network>,
     pub open_disk: Arc<OpenDisk>,
     pub start_flusher: Arc<StartFlusher>,
@@ -29,6 +30,7 @@ impl Env {
         let dir = dir.to_path_buf();
         Env {
             clock: system_clock(),
+            uptime: system_uptime(),
             network: Arc::new(Tcp),
             open_disk: Arc::new(move || Ok(Arc::new(Directory::open(&dir)?))),
             start_flusher: Arc::new(flusher_thread),

@@ -34,9 +34,9 @@ use crate::rpc::router::Router;
 use crate::upkeep::disk_watch::DiskWatch;
 use crate::upkeep::{archiving, bootstrap};
 use quorate_base::{Mutant, NodeId, mutant};
-use quorate_config::{ArchiveSection, Config};
+use quorate_config::{ArchiveSection, Config, Reads};
 use quorate_host::BoxFuture;
-use quorate_host::{Listener, Network, random_u64};
+use quorate_host::{Listener, Network, Uptime, random_u64};
 use quorate_machine::Rules;
 use quorate_machine::map::ClusterMap;
 use quorate_raft::{Clocks, ClusterData, Confirmer, Groups, LinkOptions, Links};
@@ -140,10 +140,10 @@ fn data_of(identity: &Identity, journal: &Journal, last: &ClusterMap) -> Cluster
     }
 }
 
-/// With lease reads, withholds votes for as long as a lease may last: an earlier process of this node may have
-/// granted one just before it ended.
+/// With `reads = "lease"`, a leader of 0.1.0 relies on voters for a whole election timeout. This withholds votes for that long, since an
+/// earlier process of this node may have answered such a leader just before it ended.
 fn keep_to_lease(groups: &Groups, config: &Config) {
-    if config.lease_ms().is_some() {
+    if config.cluster.reads == Reads::Lease {
         groups.lease_until(Instant::now() + Duration::from_millis(config.timeouts.election_max_ms));
     }
 }
@@ -230,7 +230,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
             stopping: Arc::default(),
         }),
     };
-    let replicas = start_groups(&node, &journal, &snapshots).await?;
+    let replicas = start_groups(&node, &journal, &snapshots, env.uptime).await?;
     watch_disk(&node, journal);
     tasks::follow_map(&node, &replicas, &store, &fatal_tx, announcing, answer);
     tasks::change_map_after(&node, pending, store.clone());
@@ -252,7 +252,12 @@ fn watch_disk(node: &Node, journal: Journal) {
 }
 
 /// Starts the replicas that the cluster map has on this node.
-async fn start_groups(node: &Node, journal: &Journal, snapshots: &Snapshots) -> Result<Replicas, StartError> {
+async fn start_groups(
+    node: &Node,
+    journal: &Journal,
+    snapshots: &Snapshots,
+    uptime: Uptime,
+) -> Result<Replicas, StartError> {
     let inner = &node.inner;
     let time_limit = Duration::from_millis(inner.config.timeouts.election_max_ms);
     let replicas = Replicas {
@@ -264,6 +269,7 @@ async fn start_groups(node: &Node, journal: &Journal, snapshots: &Snapshots) -> 
         router: inner.router.clone(),
         node_state: inner.node_state.clone(),
         clock: Arc::clone(&inner.clock),
+        uptime,
         journal: journal.clone(),
         snapshots: snapshots.clone(),
         confirmer: Confirmer::start(inner.links.clone(), time_limit),

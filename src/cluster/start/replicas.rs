@@ -10,8 +10,10 @@ use crate::node::state::NodeState;
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_config::Config;
-use quorate_host::Clock;
-use quorate_raft::{Confirmer, Gathering, Group, GroupOptions, Groups, HibernationOptions, Links};
+use quorate_host::{Clock, Uptime};
+use quorate_raft::{
+    Confirmer, Gathering, Group, GroupOptions, Groups, HibernationOptions, LeaseOptions, Links,
+};
 use quorate_storage::archive::Archive;
 use quorate_storage::{Journal, Snapshots};
 
@@ -26,6 +28,7 @@ pub(crate) struct Replicas {
     pub router: Router,
     pub node_state: NodeState,
     pub clock: Clock,
+    pub uptime: Uptime,
     pub journal: Journal,
     pub snapshots: Snapshots,
     pub confirmer: Confirmer,
@@ -40,7 +43,7 @@ impl Replicas {
     /// # Errors
     /// The stored data can't be read.
     pub(crate) async fn start(&self, group: GroupId, members: BTreeSet<NodeId>) -> Result<Group, String> {
-        let timeouts = &self.config.timeouts;
+        let (timeouts, settings) = (&self.config.timeouts, self.node_state.settings.clone());
         let options = GroupOptions {
             node: self.node,
             members,
@@ -52,7 +55,10 @@ impl Replicas {
                 after: self.config.hibernate_ms().map(Duration::from_millis),
                 election_max: Duration::from_millis(timeouts.election_max_ms),
             },
-            lease: self.config.lease_ms().map(Duration::from_millis),
+            leases: LeaseOptions {
+                scope: Arc::new(move || settings.lease_scope()),
+                uptime: Arc::clone(&self.uptime),
+            },
             clocks: self.node_state.leader_watch.clocks().clone(),
             admission: Arc::new(self.node_state.memory.clone()),
             used: self.node_state.memory.used(),

@@ -21,6 +21,9 @@ pub struct LogFigures {
     pub commits: Counted,
     /// How often a replica here has learnt of a new leader or term.
     pub elections: u64,
+    /// Reads that were answered under a lease, and waits of writes for the end of one.
+    pub lease_reads: u64,
+    pub lease_waits: u64,
     /// Times to write to the journal, and to sync it.
     pub writes: Counted,
     pub syncs: Counted,
@@ -68,6 +71,8 @@ pub fn log_figures(node: &Node) -> LogFigures {
         requests: figures.requests.look(),
         commits: figures.commits.look(),
         elections: figures.elections.get(),
+        lease_reads: figures.lease_reads.get(),
+        lease_waits: figures.lease_waits.get(),
         ..LogFigures::default()
     };
     // Without any replica, nothing is written.

@@ -11,8 +11,8 @@ use serde_json::Value;
 pub use table::Setting;
 
 use self::table::TABLE;
+use super::Config;
 use super::check::{Wrong, bad};
-use super::{Config, LimitsSection};
 
 impl Setting {
     /// The setting with this name, in any case.
@@ -86,6 +86,9 @@ fn parse(key: &str, value: &Value) -> Result<(Setting, u64), String> {
     if matches!(setting, Setting::MaxMemory | Setting::MaxMemoryPolicy) {
         return Err(format!("set `{right}` under [limits]"));
     }
+    if setting == Setting::Reads {
+        return Err(format!("set `{right}` under [cluster]"));
+    }
     if key != right {
         return Err(format!("write it as `{right}`"));
     }
@@ -102,24 +105,21 @@ impl Config {
     /// The settings to which the file gives a value.
     #[must_use]
     pub fn setting_values(&self) -> BTreeMap<Setting, u64> {
-        let of = |limits: &LimitsSection| {
-            let policy = limits.maxmemory_policy as u64;
-            [
-                (Setting::MaxMemory, limits.maxmemory),
-                (Setting::MaxMemoryPolicy, policy),
-            ]
-        };
-        let defaults = of(&LimitsSection::default());
-        let limits = of(&self.limits)
+        let elsewhere = [
+            (Setting::MaxMemory, self.limits.maxmemory),
+            (Setting::MaxMemoryPolicy, self.limits.maxmemory_policy as u64),
+            (Setting::Reads, self.cluster.reads as u64),
+        ];
+        let elsewhere = elsewhere
             .into_iter()
-            .filter(|pair| !defaults.contains(pair));
+            .filter(|(setting, value)| *value != setting.default_value());
         // Files are checked when they are read. But a node of a later release may have told this one of settings that it doesn't know.
         let known = self
             .settings
             .0
             .iter()
             .filter_map(|(key, value)| parse(key, value).ok());
-        limits.chain(known).collect()
+        elsewhere.chain(known).collect()
     }
 }
 
@@ -139,6 +139,7 @@ mod tests {
                 Setting::MaxMemory | Setting::MaxMemoryPolicy => {
                     assert_eq!(parsed, Err(format!("set `{key}` under [limits]")));
                 }
+                Setting::Reads => assert_eq!(parsed, Err("set `reads` under [cluster]".into())),
                 _ => assert_eq!(parsed, Ok((setting, default))),
             }
         }

@@ -92,4 +92,6 @@ settings! {
     // Later ones, which have an effect.
     /// In milliseconds. Redis only begins to reply `BUSY` then, while Quorate stops the script.
     ScriptTimeLimit ["busy-reply-threshold" "lua-time-limit"] POSITIVE, SCRIPT_MS_MAX.cast_signed();
+    /// Quorate's own: see [`Reads`](crate::Reads).
+    Reads ["reads"] Form::Choice(&["index", "lease", "local"]), 0;
 }

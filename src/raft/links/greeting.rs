@@ -112,7 +112,7 @@ fn shown(versions: &RangeInclusive<u32>) -> String {
     format!("{} to {}", versions.start(), versions.end())
 }
 
-/// Checks that two nodes have the same layout and way to confirm reads.
+/// Checks that two nodes have the same layout, and with a node of 0.1.0 also the same way to confirm reads.
 ///
 /// # Errors
 /// The first difference, in words.
@@ -124,7 +124,7 @@ pub(crate) fn compare(mine: &Hello, theirs: &Hello) -> Result<(), String> {
             theirs.layout, mine.layout
         ));
     }
-    if theirs.reads != mine.reads {
+    if theirs.reads != mine.reads && theirs.version.min(mine.version) < 18 {
         return Err(format!(
             "node {node} is configured with reads by {}, we by {}",
             theirs.reads, mine.reads

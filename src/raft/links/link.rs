@@ -137,6 +137,8 @@ pub(crate) struct Inner {
     pub(super) hellos: watch::Sender<BTreeMap<NodeId, PeerHello>>,
     /// Changes with each new link, and when this node's own greeting changes.
     linked: watch::Sender<()>,
+    /// Changes when a link has ended.
+    lost: watch::Sender<()>,
 }
 
 type Pending = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Return>>>>;
@@ -178,6 +180,7 @@ impl Links {
                 admit: Mutex::default(),
                 hellos: watch::Sender::new(BTreeMap::new()),
                 linked: watch::Sender::new(()),
+                lost: watch::Sender::new(()),
             }),
         }
     }
@@ -229,6 +232,11 @@ impl Links {
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<()> {
         self.inner.linked.subscribe()
+    }
+
+    /// Changes when a link has ended.
+    pub(crate) fn losses(&self) -> watch::Receiver<()> {
+        self.inner.lost.subscribe()
     }
 
     /// The peers that are linked now.
@@ -321,6 +329,7 @@ impl Links {
         frames.close();
         pending.lock().clear();
         self.leave(peer, number);
+        self.inner.lost.send_replace(());
         Ok(())
     }
 

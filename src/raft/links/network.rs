@@ -2,9 +2,11 @@
 
 use std::io;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use futures::stream::FuturesOrdered;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -24,7 +26,7 @@ use crate::state::shared::Shared;
 use crate::state::snapshot::SnapshotHandle;
 use crate::{TypeConfig, Vote};
 use quorate_base::limits::{LARGE_BYTES, SNAPSHOT_FRAME_BYTES};
-use quorate_base::{GroupId, Mutant, NodeId, mutant};
+use quorate_base::{GroupId, NodeId};
 use quorate_host::{blocking, elsewhere, random_u64};
 
 type OurSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
@@ -33,6 +35,10 @@ type BoxStream<'s, T> = std::pin::Pin<Box<dyn Stream<Item = T> + Send + 's>>;
 
 /// How long an append may take, in addition to the time for its bytes. After that, openraft starts a new stream.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Appends to one follower that may be unanswered.
+const APPENDS_IN_FLIGHT_MAX: usize = 8;
+/// What an append or an entry has besides payloads.
+const HEADER_BYTES_MAX: u64 = 128;
 /// How long a peer may take to install a snapshot that it has received.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -107,6 +113,13 @@ impl Network {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let bytes = request.entries.iter().map(payload_bytes).sum();
+        let (vote, index) = (request.vote, last.map_or(0, |id| id.index));
+        let (group, links, holders) = (
+            self.group,
+            self.links.clone(),
+            Arc::clone(&self.shared.leases.holders),
+        );
+        holders.tell(request.leader_commit);
         let sent = if request.entries.is_empty() && self.purged_reads.take() {
             let why = "the log entries that it needs are purged".into();
             Err(LinkError::Refused { node: target, why })
@@ -129,6 +142,7 @@ impl Network {
                 .call(target, Call::Append(self.group, request))
                 .map(FutureExt::right_future)
         };
+        holders.ask(&links, group, target, vote, index);
         async move {
             let answer = sent.map_err(|e| unreachable(&e))?;
             let answer = tokio::time::timeout(
@@ -137,25 +151,45 @@ impl Network {
             )
             .await;
             let answer = answer.map_err(|_| unreachable(&LinkError::Broken(target)))?;
-            match answer.map_err(|e| unreachable(&e))? {
-                Return::Append(response) => Ok(response.into_stream_result(prev, last)),
-                other => Err(unexpected(target, &other)),
+            let result = match answer.map_err(|e| unreachable(&e))? {
+                Return::Append(response) => response.into_stream_result(prev, last),
+                other => return Err(unexpected(target, &other)),
+            };
+            if result.is_ok() {
+                holders.wait(&links, group, target, vote, index).await;
             }
+            Ok(result)
         }
     }
 
-    /// Sends one append at a time. What openraft appends meanwhile is sent with the next one. openraft takes an answer as the answer to
-    /// all requests that end at the same log id. If a mere commit index were sent right after an append, the answer to the append would
-    /// also count as the answer to that, though the peer hasn't received it yet. A deposed leader would take that for the confirmation of
-    /// a read (`tests/sim/late.rs`).
+    /// Sends appends without waiting for the answers to earlier ones, and returns the answers in their order.
+    ///
+    /// openraft takes an answer as one to all requests that end at the same log id, also to those that the peer has yet to receive. So its
+    /// read index and its leases must not be used (`tests/sim/late.rs`).
     fn send_appends<S>(&self, input: S) -> BoxStream<'_, Rpc<StreamAppendResult<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        if mutant::is(Mutant::AppendsOverlap) {
-            return Box::pin(input.map(|request| self.send_append(request)).buffered(32));
-        }
-        Box::pin(with_fewer_bare_commits(input).then(|request| self.send_append(request)))
+        let mut input = Box::pin(with_fewer_bare_commits(input).fuse());
+        let (mut in_flight, mut is_long) = (FuturesOrdered::new(), false);
+        let fragment_bytes = self.links.inner.options.network.fragment_bytes() as u64;
+        Box::pin(futures::stream::poll_fn(move |context| {
+            // The next append would overtake one that is sent in pieces.
+            while in_flight.len() < if is_long { 1 } else { APPENDS_IN_FLIGHT_MAX }
+                && let Poll::Ready(Some(request)) = input.poll_next_unpin(context)
+            {
+                let bytes = request
+                    .entries
+                    .iter()
+                    .map(|entry| payload_bytes(entry) + HEADER_BYTES_MAX);
+                is_long = bytes.sum::<u64>() + HEADER_BYTES_MAX > fragment_bytes;
+                in_flight.push_back(self.send_append(request));
+            }
+            match in_flight.poll_next_unpin(context) {
+                Poll::Ready(None) if !input.is_done() => Poll::Pending,
+                polled => polled,
+            }
+        }))
     }
 
     /// Whether the group has too few working replicas until the peer has caught up. Otherwise a replica only moves there.
@@ -218,6 +252,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+        self.shared.leases.holders.tell(rpc.leader_commit);
         match self.ask(Call::Append(self.group, rpc), option.soft_ttl()).await? {
             Return::Append(response) => Ok(response),
             other => Err(unexpected(self.target, &other)),

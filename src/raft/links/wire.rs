@@ -10,7 +10,7 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 use crate::follower::ReadIndex;
-use crate::{SnapshotMeta, TypeConfig, Vote, format};
+use crate::{LogId, SnapshotMeta, TypeConfig, Vote, format};
 use quorate_base::{GroupId, NodeId, codec, version};
 
 /// The newest version of the messages between nodes that this program speaks. `src/ARCHITECTURE.md` tells how to change them.
@@ -43,7 +43,7 @@ pub(crate) struct Hello {
     pub formed: bool,
     /// The configuration that decides which shard and node has a key. Nodes with different layouts would corrupt each other's data.
     pub layout: String,
-    /// How leaders confirm reads, if voters have to take part in it.
+    /// How leaders confirm reads. Up to wire version 17, voters have to agree on it.
     pub reads: String,
 }
 
@@ -81,6 +81,12 @@ pub(crate) enum Call {
     Confirm(Vec<(GroupId, Bytes)>),
     /// A message of the cluster layer (`cluster/rpc/messages.rs`).
     Service(#[serde(deserialize_with = "codec::shared")] Bytes),
+    /// Asks for the promise to keep this vote. The leader answers with [`Return::ReadIndex`], others with [`Return::Done`].
+    Lease(GroupId, Bytes),
+    /// Tells a lease holder that the log of the leader with this vote reaches this index.
+    Receipt(GroupId, #[serde(with = "format")] Vote, u64),
+    /// Asks whether the peer has lost its link to the leader with this vote, and would elect a replica with this last entry.
+    LeaderLost(GroupId, Bytes, #[serde(with = "format")] Option<LogId>),
 }
 
 impl Call {
@@ -96,6 +102,7 @@ impl Call {
             | Call::ReadIndex(..)
             | Call::Confirm(_)
             | Call::Service(_) => 16,
+            Call::Lease(..) | Call::Receipt(..) | Call::LeaderLost(..) => 18,
         }
     }
 }
@@ -125,6 +132,8 @@ pub(crate) enum Return {
     Service(#[serde(deserialize_with = "codec::shared")] Bytes),
     /// The node can't answer this now; the reason, for people.
     Refused(String),
+    /// Yes, to the calls of leases and to [`Call::LeaderLost`].
+    Done,
 }
 
 /// Why a call to a peer got no answer.
@@ -211,5 +220,15 @@ mod tests {
         assert_eq!(response(Return::Confirm(vec![true])), [1, 5, 6, 1, 1]);
         assert_eq!(response(Return::Service(vote())), [1, 5, 7, 1, b'v']);
         assert_eq!(response(Return::Refused("no".into())), [1, 5, 8, 2, b'n', b'o']);
+        // Those of wire version 18.
+        let shard = GroupId::Shard(3);
+        assert_eq!(request(Call::Lease(shard, vote())), [0, 5, 8, 1, 3, 1, b'v']);
+        let receipt = Call::Receipt(shard, Vote::new_committed(4, 2), 7);
+        assert_eq!(request(receipt), [0, 5, 9, 1, 3, 4, 2, 1, 7]);
+        assert_eq!(
+            request(Call::LeaderLost(shard, vote(), None)),
+            [0, 5, 10, 1, 3, 1, b'v', 0]
+        );
+        assert_eq!(response(Return::Done), [1, 5, 9]);
     }
 }

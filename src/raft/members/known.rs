@@ -10,16 +10,10 @@
 //!   doesn't confirm it.
 //! - Members that change while the peers are being asked do no harm: a leader elected after the read index was taken can't have
 //!   acknowledged anything before the read began.
-//!
-//! **Leases.** While the voters are being changed, and for one lease after, the leader has none and asks for each round of reads
-//! (`raft/reader.rs`). After that, all acknowledgements that a lease rests on were sent while these members were in force, so they were
-//! given by a quorum of them, and no node of it elects another leader before the lease ends. Learners keep to leases like voters.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use super::set::Members;
 use crate::{Membership, StoredMembership};
@@ -35,19 +29,13 @@ struct Known {
     /// change is logged only when the one before is committed, and committed entries aren't truncated.
     logged: Vec<(u64, Arc<Members>)>,
     now: Arc<Members>,
-    /// When the voters last changed.
-    changed: Option<Instant>,
 }
 
 impl Known {
     /// To be called after each change of `logged`.
     fn refresh(&mut self) {
         let last = self.logged.last();
-        let now = last.map(|(_, members)| Arc::clone(members)).unwrap_or_default();
-        if self.changed.is_none() || !now.counts_like(&self.now) {
-            self.changed = Some(Instant::now());
-        }
-        self.now = now;
+        self.now = last.map(|(_, members)| Arc::clone(members)).unwrap_or_default();
     }
 }
 
@@ -104,12 +92,6 @@ impl KnownMembers {
         let mut known = self.0.lock();
         known.logged.clear();
         known.refresh();
-    }
-
-    /// Whether the voters are not being changed, and have been the same for longer than `age`.
-    pub(crate) fn are_steady(&self, age: Duration) -> bool {
-        let known = self.0.lock();
-        !known.now.is_joint() && known.changed.is_some_and(|at| at.elapsed() > age)
     }
 }
 
@@ -168,24 +150,5 @@ mod tests {
         assert_eq!(known.now().voters(), BTreeSet::from([3, 4, 5]));
         known.forget();
         assert!(!known.now().is_quorum(|_| true));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn there_is_no_lease_while_the_voters_change_and_for_one_lease_after() {
-        let (known, lease) = (KnownMembers::default(), Duration::from_millis(800));
-        let wait = async |ms| tokio::time::advance(Duration::from_millis(ms)).await;
-        known.begin(&stored(0, &[1, 2, 3]), &stored(0, &[1, 2, 3]));
-        wait(801).await;
-        assert!(known.are_steady(lease));
-        known.append(5, &membership(&[&[1, 2, 3]], &[4]));
-        assert!(known.are_steady(lease), "a learner changes no quorum");
-        known.append(6, &membership(&[&[1, 2, 3], &[1, 2, 4]], &[]));
-        wait(2000).await;
-        assert!(!known.are_steady(lease));
-        known.append(7, &membership(&[&[1, 2, 4]], &[]));
-        wait(800).await;
-        assert!(!known.are_steady(lease));
-        wait(1).await;
-        assert!(known.are_steady(lease));
     }
 }

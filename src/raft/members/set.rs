@@ -63,11 +63,6 @@ impl Members {
     pub fn is_unknown(&self) -> bool {
         self.voters.is_empty()
     }
-
-    /// Whether both have the same quorums.
-    pub(super) fn counts_like(&self, other: &Members) -> bool {
-        self.voters == other.voters
-    }
 }
 
 /// These nodes are all voters.

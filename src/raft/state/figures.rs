@@ -26,6 +26,10 @@ pub struct Figures {
     pub longest_commit: Arc<Longest>,
     /// How often a replica here has learnt of a new leader or a new term of the old one.
     pub elections: Arc<Count>,
+    /// Reads that were answered under a lease at once.
+    pub lease_reads: Arc<Count>,
+    /// How often a leader here has waited for the end of a follower's lease.
+    pub lease_waits: Arc<Count>,
     /// Steps of requests that took long here.
     pub slow: Arc<SlowSteps>,
 }
@@ -37,6 +41,8 @@ impl Default for Figures {
             commits: Arc::default(),
             longest_commit: Arc::default(),
             elections: Arc::default(),
+            lease_reads: Arc::default(),
+            lease_waits: Arc::default(),
             slow: Arc::default(),
         }
     }

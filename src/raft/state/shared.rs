@@ -19,6 +19,7 @@ use crate::clocks::AdvancingTime;
 use crate::disk_space::DiskSpace;
 use crate::faults;
 use crate::gathering::Presence;
+use crate::lease::Leases;
 use crate::members::KnownMembers;
 use crate::occupation::Occupation;
 use crate::reservation::Reservations;
@@ -77,6 +78,7 @@ pub(crate) struct Shared {
     /// The disk space of all nodes, as far as it is known here.
     pub room: DiskSpace,
     pub members: Arc<KnownMembers>,
+    pub leases: Leases,
     /// Whether another thread holds the lock of `state` for long.
     pub occupation: Occupation,
     pub pace: Pace,
@@ -275,6 +277,7 @@ impl Shared {
             noticed: Notify::new(),
             room: DiskSpace::default(),
             members: Arc::default(),
+            leases: Leases::default(),
             occupation: Occupation::default(),
             pace: Pace::default(),
             reservations: Reservations::default(),
@@ -300,8 +303,12 @@ impl Shared {
 
     /// The time that a new log entry would get: the later of `clock` and replicated time.
     pub(crate) fn now(&self, clock: Millis) -> Millis {
-        let replicated = self.state.lock().machine.time();
-        self.advancing.now(clock, replicated)
+        self.now_in(&self.state.lock(), clock)
+    }
+
+    /// As [`Shared::now`], for a caller that has locked the state.
+    pub(crate) fn now_in(&self, state: &State, clock: Millis) -> Millis {
+        self.advancing.now(clock, state.machine.time())
     }
 
     /// Registers a batch that is about to be proposed.

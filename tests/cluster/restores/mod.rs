@@ -48,7 +48,7 @@ fn succeeds(ran: Ran) -> String {
 }
 
 /// The value of a metric without labels.
-fn metric(nodes: &Nodes, node: u64, name: &str) -> Option<u64> {
+pub fn metric(nodes: &Nodes, node: u64, name: &str) -> Option<u64> {
     let (_, page) = admin(nodes, node, "/metrics");
     page.lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())

@@ -140,4 +140,14 @@ fn write_log(page: &mut Page, log: LogFigures) {
         "Leader or term changes seen by this node's replicas",
         log.elections,
     );
+    page.counter(
+        "quorate_lease_reads_total",
+        "Reads of a shard that this node answered under a lease, without waiting",
+        log.lease_reads,
+    );
+    page.counter(
+        "quorate_lease_waits_total",
+        "Times that a commit waited for the end of an unresponsive follower's read lease",
+        log.lease_waits,
+    );
 }

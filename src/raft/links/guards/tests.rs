@@ -45,7 +45,10 @@ fn options(groups: &Groups, members: BTreeSet<NodeId>) -> GroupOptions {
         heartbeat_ms: 100,
         election_min_ms: HOUR_MS / 2,
         election_max_ms: HOUR_MS,
-        lease: None,
+        leases: crate::LeaseOptions {
+            scope: Arc::new(|| crate::LeaseScope::Nobody),
+            uptime: quorate_host::system_uptime(),
+        },
         hibernation: HibernationOptions {
             after: None,
             election_max: Duration::from_millis(HOUR_MS),

@@ -1,0 +1,114 @@
+//! Elects another leader soon after the leader's process has ended, without waiting for the election timeout.
+//!
+//! ```text
+//!  the link to the leader breaks, and stays broken ─▶ have a quorum lost it, too? ─▶ an election, as if the leader had handed over
+//! ```
+//!
+//! A leader that is only slow keeps its links, so load causes no such election. If a machine fails without closing its connections, the
+//! election timeout notices that. Safety doesn't depend on any of this: votes wait for the promises that leases rest on.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use openraft::LogIdOptionExt;
+use openraft::raft::TransferLeaderRequest;
+use tokio::time::{sleep, timeout};
+
+use super::links::link::Links;
+use super::links::wire::{Call, Return};
+use super::{Group, LogId, Vote, format};
+use quorate_base::NodeId;
+use quorate_machine::{Machine, Rules};
+
+/// A link to a living node is back within this time.
+const GRACE: Duration = Duration::from_millis(150);
+/// Time between the tries of two voters, so that they don't stand at the same moment.
+const TURN: Duration = Duration::from_millis(60);
+/// How often each voter tries. Then the election timeout is near.
+const TRIES: usize = 4;
+
+/// Runs for as long as the replica does.
+pub(crate) async fn run(group: Group, links: Links) {
+    let mut losses = links.losses();
+    while losses.changed().await.is_ok() {
+        let before @ (Some(leader), _) = group.leader() else {
+            continue;
+        };
+        let (me, mut voters) = (group.inner.shared.node, group.inner.shared.members.now().voters());
+        voters.remove(&leader);
+        let Some(place) = voters.iter().position(|&voter| voter == me) else {
+            continue;
+        };
+        // The groups of one leader go to different nodes.
+        let turn = (place + group.id().number() as usize) % voters.len();
+        let mut pause = GRACE + TURN * turn as u32;
+        for _ in 0..TRIES {
+            if links.version(leader).is_some() {
+                break;
+            }
+            sleep(pause).await;
+            if group.leader() != before {
+                break;
+            }
+            group.take_over(&links).await;
+            pause = TURN * voters.len() as u32;
+        }
+    }
+}
+
+impl Group {
+    /// Whether this replica follows the leader with this vote, and has no link to it.
+    fn has_lost(&self, links: &Links, vote: &Bytes) -> bool {
+        let shared = &self.inner.shared;
+        let is_away = |vote: Vote| {
+            let leader = vote.leader_id.node_id;
+            vote.committed && leader != shared.node && links.version(leader).is_none()
+        };
+        shared.leases.promises.is_willing() && self.holds(vote) && format::decode(vote).is_ok_and(is_away)
+    }
+
+    /// The id of the last log entry. Also `None` if the replica has stopped.
+    async fn last_log_id(&self) -> Option<LogId> {
+        let last = self.raft().with_raft_state(|state| state.log_ids.last().copied());
+        last.await.ok().flatten()
+    }
+
+    /// Answers a peer's [`Call::LeaderLost`].
+    pub(crate) async fn would_elect(&self, links: &Links, vote: &Bytes, last: Option<LogId>) -> bool {
+        self.has_lost(links, vote) && self.last_log_id().await <= last
+    }
+
+    /// Stands for election, if a quorum would elect this replica.
+    async fn take_over(&self, links: &Links) -> Option<()> {
+        let (inner, me) = (&self.inner, self.inner.shared.node);
+        self.wait_until_free().await;
+        let vote = inner.journal.with(inner.id.number(), |log| log.vote.clone())?;
+        // A leader of an earlier release may rely on the election timeout for its reads.
+        if !self.stands() || !self.has_lost(links, &vote) || self.peek(Machine::rules) < Rules::READ_LEASES {
+            return None;
+        }
+        let (members, last) = (inner.shared.members.now(), self.last_log_id().await);
+        let ask = |node: NodeId| {
+            let answer = links
+                .call(node, Call::LeaderLost(inner.id, vote.clone(), last))
+                .ok()?;
+            Some(async move { matches!(timeout(GRACE, answer).await, Ok(Ok(Return::Done))).then_some(node) })
+        };
+        let mut answers: FuturesUnordered<_> = members.voters().into_iter().filter_map(ask).collect();
+        let mut agreed = BTreeSet::from([me]);
+        while !members.is_quorum(|node| agreed.contains(&node)) {
+            agreed.extend(answers.next().await?);
+        }
+        tracing::info!(group = %inner.id, last = last.index(), "a quorum has lost its link to the leader: starting an election");
+        inner.hibernation.wake();
+        let request = TransferLeaderRequest::new(format::decode(&vote).ok()?, me, last);
+        match self.raft().handle_transfer_leader(request).await {
+            Ok(Ok(())) => {}
+            refused => tracing::debug!(group = %inner.id, "no early election: {refused:?}"),
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,70 @@
+//! Read leases: a voter of a shard answers linearizable reads from its own memory, without a message. (Moraru, Andersen and Kaminsky,
+//! "Paxos Quorum Leases", 2014.)
+//!
+//! ```text
+//!  holder ── Lease ──▶ leader, then a quorum: each promises to keep its vote for PROMISE       no other leader     promises.rs
+//!  leader ─ Receipt ─▶ holder: no acknowledgement of an entry counts until it has answered     no unknown commit   holders.rs
+//!  read at the holder: is the lease valid, and does no received entry change the keys?         else ask the leader received.rs
+//! ```
+//!
+//! The leader gets its own lease in the same way. Every node gives promises when it is asked, so nodes needn't agree on who may hold
+//! leases, and that can change at any time.
+//!
+//! - **Clocks.** The giver of a promise counts from when it is asked. The holder counts four fifths of that time from before it has asked,
+//!   by a clock that goes on during suspension. So each clock may run a tenth too fast or too slow.
+//! - **Members.** A lease rests on a quorum of the members by which it was acquired, and ends when they change. `members/known.rs` tells why
+//!   no other leader can be elected without that quorum. A follower holds none while voters change, because the next members may commit
+//!   without any follower.
+//! - **Slots** leave a shard by log entries, and those count as changing all keys.
+
+mod holders;
+mod holding;
+mod promises;
+mod received;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) use self::holders::Holders;
+pub(crate) use self::holding::{Holding, renew};
+pub(crate) use self::promises::Promises;
+use crate::Figures;
+use quorate_host::Uptime;
+
+/// How long a promise lasts. That is also the longest time for which writes wait for a holder that has failed. Nodes rely on each other's
+/// value, so it can't change without a new wire version.
+const PROMISE: Duration = Duration::from_millis(280);
+
+/// Which replicas of a shard ask for leases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaseScope {
+    Nobody,
+    Leader,
+    Voters,
+}
+
+/// What a node's replicas need to hold leases.
+#[derive(Clone)]
+pub struct LeaseOptions {
+    /// May change at any time.
+    pub scope: Arc<dyn Fn() -> LeaseScope + Send + Sync>,
+    pub uptime: Uptime,
+}
+
+/// A replica's three parts in leases.
+#[derive(Default)]
+pub(crate) struct Leases {
+    pub promises: Arc<Promises>,
+    pub holders: Arc<Holders>,
+    pub holding: Holding,
+}
+
+impl Leases {
+    pub(crate) fn new(figures: &Figures) -> Leases {
+        Leases {
+            promises: Arc::default(),
+            holders: Arc::new(Holders::new(Arc::clone(&figures.lease_waits))),
+            holding: Holding::new(Arc::clone(&figures.lease_reads)),
+        }
+    }
+}
