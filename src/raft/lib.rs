@@ -19,6 +19,7 @@ mod admission;
 mod clocks;
 mod config;
 mod confirm;
+mod depth;
 mod disk_space;
 mod entry;
 mod failover;

@@ -29,6 +29,7 @@ struct Held {
 #[derive(Default)]
 pub(crate) struct Precedence {
     held: Vec<Held>,
+    has_blocked_clients: bool,
 }
 
 impl Precedence {
@@ -36,9 +37,16 @@ impl Precedence {
         !self.held.is_empty()
     }
 
+    /// Whether clients waited for keys of the shard at the last call of [`Precedence::arrange`].
+    pub(crate) fn has_blocked_clients(&self) -> bool {
+        self.has_blocked_clients
+    }
+
     /// Takes the proposals that have to wait from `waiting`, and adds those that need not wait any more.
     pub(crate) fn arrange(&mut self, machine: &Machine, waiting: &mut Vec<Proposal>) {
-        let Some(mut preview) = machine.as_shard().and_then(Shard::preview) else {
+        let preview = machine.as_shard().and_then(Shard::preview);
+        self.has_blocked_clients = preview.is_some();
+        let Some(mut preview) = preview else {
             waiting.extend(self.held.drain(..).map(|held| held.proposal));
             return;
         };

@@ -1,7 +1,8 @@
 //! Puts requests into a group's log. One task per group turns all requests that wait at a moment into one log entry.
 //!
-//! Only a few entries are in flight at a time, and requests that arrive meanwhile make the next entry larger. This adaptive batching
-//! causes no delay without load. Under load, the next entry also waits for the clients that the last one has answered (`gathering.rs`).
+//! Only a few entries are in flight at a time (`depth.rs`), and requests that arrive meanwhile make the next entry larger. This adaptive
+//! batching causes no delay without load. If rounds are short, the next entry also waits for the clients that the last one has answered
+//! (`gathering.rs`).
 //!
 //! Follow-up requests, which no client waits for, are delayed until another request needs an entry, but no longer than [`LINGER`]. Most
 //! of them end a transaction that was answered before. They come first in the entry, so the other requests find the locks free. If a read
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 use super::Raft;
 use super::admission::Admission;
 use super::clocks::Clocks;
+use super::depth::Depth;
 use super::entry::Payload;
 use super::gathering::{Gathering, Presence};
 use super::group::GroupError;
@@ -32,7 +34,7 @@ use super::state::shared::{Proposed, Shared, State};
 use super::state::slow::Applied;
 use super::waiter::Waiter;
 use quorate_base::codec::{self, CodecError};
-use quorate_base::limits::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, BATCHES_IN_FLIGHT_MAX, ENTRY_BYTES_MAX};
+use quorate_base::limits::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, ENTRY_BYTES_MAX};
 use quorate_host::{elsewhere, random_u64};
 use quorate_machine::{Batch, Body, Origin, Request};
 
@@ -77,6 +79,7 @@ pub(crate) struct Proposer {
     hibernation: Arc<Hibernation>,
     admission: Arc<dyn Admission>,
     gathering: Arc<Gathering>,
+    depth: Depth,
     figures: Figures,
     /// Writes that wait for the end of a reservation, and when it ends.
     held: Vec<Proposal>,
@@ -131,6 +134,7 @@ impl Proposer {
             hibernation,
             admission: Arc::clone(&options.admission),
             gathering: Arc::clone(&options.gathering),
+            depth: Depth::default(),
             figures: options.figures.clone(),
             held: Vec::new(),
             reserved: None,
@@ -145,17 +149,26 @@ impl Proposer {
         let mut waiting = Vec::new();
         let mut under_way = FuturesUnordered::new();
         loop {
-            let free = under_way.len() < BATCHES_IN_FLIGHT_MAX;
+            // Which writes must wait for a blocked client follows from the applied state, so that has to be the latest one.
+            let depth = if self.precedence.has_blocked_clients() {
+                1
+            } else {
+                self.depth.get()
+            };
+            let free = under_way.len() < depth;
             let lingers = free && !self.lingering.is_empty();
             tokio::select! {
                 biased;
                 Some(Ended { nonce, took, result }) = under_way.next(), if !under_way.is_empty() => {
                     match result {
-                        Ok(()) => self.figures.committed(took),
+                        Ok(()) => {
+                            self.figures.committed(took);
+                            self.depth.note(took);
+                        }
                         Err(_) => self.shared.occupation.over().await,
                     }
                     self.ended(nonce, result);
-                    if under_way.is_empty() {
+                    if under_way.is_empty() && depth == 1 {
                         self.gathering.gather(queue.len(), took).await;
                     }
                     continue;

@@ -1,0 +1,56 @@
+//! Decides how many log entries a group has in flight.
+//!
+//! If the processor is the limit, one is best, because a large entry costs about as much as a small one. If disks and links are, a request
+//! would wait for a whole round of the entry before its own. The shortest recent round tells the two apart: load lengthens most rounds, but
+//! only disks and links lengthen all. (TCP BBR estimates its round trip in the same way.)
+
+use std::time::Duration;
+
+use quorate_base::limits::BATCHES_IN_FLIGHT_MAX;
+
+/// One entry is in flight for each such time in a round. It is somewhat more than the processor time that an entry costs on three nodes.
+const SPACING: Duration = Duration::from_micros(750);
+/// A round counts as recent for at least this many entries.
+const WINDOW: u32 = 20_000;
+
+#[derive(Default)]
+pub(crate) struct Depth {
+    /// The shortest rounds of the window before and of this one.
+    shortest: [Option<Duration>; 2],
+    entries: u32,
+}
+
+impl Depth {
+    /// Records how long an entry took from its proposal to its execution.
+    pub(crate) fn note(&mut self, took: Duration) {
+        if self.entries == WINDOW {
+            (self.shortest, self.entries) = ([self.shortest[1], None], 0);
+        }
+        self.entries += 1;
+        self.shortest[1] = Some(self.shortest[1].map_or(took, |shortest| shortest.min(took)));
+    }
+
+    pub(crate) fn get(&self) -> usize {
+        let shortest = self.shortest.iter().flatten().min().copied().unwrap_or_default();
+        let fitting = shortest.as_micros() / SPACING.as_micros();
+        fitting.clamp(1, BATCHES_IN_FLIGHT_MAX as u128) as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_overlap_only_if_no_recent_round_was_short() {
+        let (mut depth, slow) = (Depth::default(), Duration::from_millis(5));
+        assert_eq!(depth.get(), 1);
+        depth.note(slow);
+        assert_eq!(depth.get(), BATCHES_IN_FLIGHT_MAX);
+        depth.note(Duration::from_micros(400));
+        (0..WINDOW).for_each(|_| depth.note(slow));
+        assert_eq!(depth.get(), 1);
+        (0..WINDOW).for_each(|_| depth.note(slow));
+        assert_eq!(depth.get(), BATCHES_IN_FLIGHT_MAX);
+    }
+}
