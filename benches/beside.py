@@ -6,7 +6,7 @@ import subprocess
 import tempfile
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 
 class Client:
@@ -69,10 +69,10 @@ class Beside(threading.Thread):
 
 
 @contextlib.contextmanager
-def redis_server(port: int, *options: str) -> Iterator[int]:
-    """Run the installed redis-server on this port, without persistence unless the options say otherwise."""
+def redis_server(port: int, *options: str, program: Sequence[str] = ("redis-server",)) -> Iterator[int]:
+    """Run the installed redis-server, or another program like it, on this port, without persistence unless the options say otherwise."""
     with tempfile.TemporaryDirectory() as folder:
-        command = ["redis-server", "--port", str(port), "--save", "", "--appendonly", "no", "--dir", folder, *options]
+        command = [*program, "--port", str(port), "--save", "", "--appendonly", "no", "--dir", folder, *options]
         server = subprocess.Popen(command, stdout=subprocess.DEVNULL)
         try:
             while True:
@@ -80,7 +80,7 @@ def redis_server(port: int, *options: str) -> Iterator[int]:
                     Client(port)
                     break
                 except OSError:
-                    assert server.poll() is None, "redis-server does not start"
+                    assert server.poll() is None, f"{program[-1]} does not start"
                     time.sleep(0.05)
             yield port
         finally:

@@ -87,14 +87,16 @@ def load(port: int, keys: int, size: int) -> None:
 
 
 class Cluster:
-    """Three nodes on free ports, with their data in a temporary folder. `more` is appended to their config file."""
+    """Three nodes on free ports, with their data in a temporary folder. `more` is appended to their config file, and `edit` may change it."""
 
-    def __init__(self, binary: str, shards: int, threads: int = 0, more: str = "") -> None:
+    def __init__(
+        self, binary: str, shards: int, threads: int = 0, more: str = "", ports: list[int] | None = None, edit: Callable[[str], str] = str
+    ) -> None:
         self.dir = pathlib.Path(tempfile.mkdtemp(prefix="quorate-growth."))
         self.binary = binary
-        self.ports = free_ports(9)
+        self.ports = ports or free_ports(9)
         self.port = self.ports[0]
-        (self.dir / "c.toml").write_text(config(shards, self.ports, threads) + more)
+        (self.dir / "c.toml").write_text(edit(config(shards, self.ports, threads) + more))
         self.nodes = [self.launched(node) for node in (1, 2, 3)]
         for port in self.ports[::3]:
             self.wait(port, shards)

@@ -52,6 +52,9 @@ pub struct BenchOptions {
     /// Duration of each test in seconds, after one second of warm-up. Ctrl-C ends early, and prints what was measured.
     #[arg(short = 's', long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
+    /// End each pipeline that writes with `WAITAOF 1 1 0`, so that Redis or Valkey answers when it and a replica have synced the writes.
+    #[arg(long)]
+    waitaof: bool,
     /// Print one JSON object per test instead of a table.
     #[arg(long)]
     json: bool,
@@ -78,6 +81,10 @@ enum Work {
     Exec4,
     /// Transaction that sets 2 keys with the same hash tag, so that they are on one shard.
     Exec1shard,
+    /// GET, or one time in ten SET. The latency is that of the GETs.
+    Mixed,
+    /// WATCH and GET of 2 keys, and after the replies a transaction that sets them. Can't be pipelined.
+    Watch2,
 }
 
 impl Work {
@@ -89,7 +96,7 @@ impl Work {
     /// Number of replies to one command or transaction of this test.
     fn replies(self) -> usize {
         match self {
-            Work::Exec2 | Work::Exec1shard => 4,
+            Work::Exec2 | Work::Exec1shard | Work::Watch2 => 4,
             Work::Exec4 => 6,
             _ => 1,
         }
@@ -103,6 +110,17 @@ struct Outcome {
     rounds: u64,
     errors: u64,
     first_error: Option<String>,
+}
+
+impl Outcome {
+    fn new() -> Outcome {
+        Outcome {
+            latency: histogram(),
+            rounds: 0,
+            errors: 0,
+            first_error: None,
+        }
+    }
 }
 
 /// The exit code that shells give a program that Ctrl-C has ended.
@@ -190,6 +208,9 @@ fn report(options: &BenchOptions, work: Work, outcome: &Outcome, took: Duration)
 
 /// Runs a test. Also returns for how long it has counted.
 async fn measure(options: &BenchOptions, nodes: &Nodes, work: Work) -> Result<(Outcome, Duration), String> {
+    if work == Work::Watch2 && options.pipeline > 1 {
+        return Err("it waits for its reads before it writes, so leave out --pipeline".into());
+    }
     let value: Rc<[u8]> = vec![b'x'; options.value_size as usize].into();
     let start = Instant::now() + WARM_UP;
     let end = Rc::new(Cell::new(start + Duration::from_secs(options.seconds)));
@@ -200,9 +221,11 @@ async fn measure(options: &BenchOptions, nodes: &Nodes, work: Work) -> Result<(O
         let client = Client {
             work,
             pipeline: options.pipeline as usize,
+            waitaof: options.waitaof,
             keys: options.keys,
             value: Rc::clone(&value),
             random: (i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
+            watched: [0; 2],
         };
         clients.push(tokio::task::spawn_local(client.run(
             stream,
@@ -234,12 +257,7 @@ async fn measure(options: &BenchOptions, nodes: &Nodes, work: Work) -> Result<(O
         () = ticking => unreachable!("it never ends"),
     };
     bar.finish_and_clear();
-    let mut total = Outcome {
-        latency: histogram(),
-        rounds: 0,
-        errors: 0,
-        first_error: None,
-    };
+    let mut total = Outcome::new();
     for outcome in outcomes? {
         total.latency.add(&outcome.latency).map_err(|e| e.to_string())?;
         total.rounds += outcome.rounds;
@@ -268,9 +286,12 @@ fn histogram() -> Histogram<u64> {
 struct Client {
     work: Work,
     pipeline: usize,
+    waitaof: bool,
     keys: u64,
     value: Rc<[u8]>,
     random: u64,
+    /// The numbers of the keys that `watch2` has read.
+    watched: [u64; 2],
 }
 
 impl Client {
@@ -280,67 +301,67 @@ impl Client {
         start: Instant,
         end: Rc<Cell<Instant>>,
     ) -> Result<Outcome, String> {
-        let mut outcome = Outcome {
-            latency: histogram(),
-            rounds: 0,
-            errors: 0,
-            first_error: None,
-        };
+        let mut outcome = Outcome::new();
         let (mut out, mut input) = (BytesMut::new(), BytesMut::new());
         loop {
             let begun = Instant::now();
             if begun >= end.get() {
                 return Ok(outcome);
             }
-            out.clear();
+            let is_beside = self.work == Work::Mixed && self.draw().is_multiple_of(10);
+            let work = if is_beside { Work::Set } else { self.work };
+            if work == Work::Watch2 {
+                let replies = self.watch(&mut out);
+                exchange(&mut stream, &mut out, &mut input, replies, &mut outcome).await?;
+            }
             for _ in 0..self.pipeline {
-                self.round(&mut out);
+                self.round(work, &mut out);
             }
-            stream.write_all(&out).await.map_err(|e| e.to_string())?;
-            let mut left = self.pipeline * self.work.replies();
-            while left > 0 {
-                match decode_bytes_mut(&mut input) {
-                    Ok(Some((frame, _, _))) => {
-                        left -= 1;
-                        if let BytesFrame::Error(text) = frame {
-                            outcome.errors += 1;
-                            outcome.first_error.get_or_insert(text.to_string());
-                        }
-                    }
-                    Ok(None) => {
-                        let read = tokio::time::timeout(SILENCE, stream.read_buf(&mut input)).await;
-                        let read = read.map_err(|_| format!("no answer for {SILENCE:?}"))?;
-                        if read.map_err(|e| e.to_string())? == 0 {
-                            return Err("the server closed it".into());
-                        }
-                    }
-                    Err(e) => return Err(e.to_string()),
-                }
+            let mut replies = self.pipeline * work.replies();
+            if self.waitaof && !matches!(work, Work::Ping | Work::Get | Work::Mixed) {
+                request(&mut out, &[b"WAITAOF", b"1", b"1", b"0"]);
+                replies += 1;
             }
+            exchange(&mut stream, &mut out, &mut input, replies, &mut outcome).await?;
             if begun >= start {
-                let micros = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-                outcome.latency.record(micros).map_err(|e| e.to_string())?;
                 outcome.rounds += self.pipeline as u64;
+                if !is_beside {
+                    let micros = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+                    outcome.latency.record(micros).map_err(|e| e.to_string())?;
+                }
             }
         }
     }
 
-    /// A random key number.
-    fn key(&mut self) -> u64 {
+    fn draw(&mut self) -> u64 {
         // xorshift64 (Marsaglia, 2003): cheap, and good enough to choose keys.
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
-        self.random % self.keys
+        self.random
+    }
+
+    /// A random key number.
+    fn key(&mut self) -> u64 {
+        self.draw() % self.keys
+    }
+
+    /// Appends the reads of `watch2` to `out`, and returns their number.
+    fn watch(&mut self, out: &mut BytesMut) -> usize {
+        self.watched = [self.key(), self.key()];
+        let [first, second] = self.watched.map(name);
+        request(out, &[b"WATCH", first.as_bytes(), second.as_bytes()]);
+        request(out, &[b"GET", first.as_bytes()]);
+        request(out, &[b"GET", second.as_bytes()]);
+        3
     }
 
     /// Appends one command or transaction of the test to `out`.
-    fn round(&mut self, out: &mut BytesMut) {
+    fn round(&mut self, work: Work, out: &mut BytesMut) {
         let value = Rc::clone(&self.value);
-        let name = |n: u64| format!("key:{n:012}");
-        match self.work {
+        match work {
             Work::Ping => request(out, &[b"PING"]),
-            Work::Get => request(out, &[b"GET", name(self.key()).as_bytes()]),
+            Work::Get | Work::Mixed => request(out, &[b"GET", name(self.key()).as_bytes()]),
             Work::Set => request(out, &[b"SET", name(self.key()).as_bytes(), &value]),
             Work::Setex => {
                 let key = name(self.key());
@@ -356,11 +377,11 @@ impl Client {
                 request(out, &args);
             }
             Work::Exec2 | Work::Exec4 | Work::Exec1shard => {
-                let count = if self.work == Work::Exec4 { 4 } else { 2 };
+                let count = if work == Work::Exec4 { 4 } else { 2 };
                 let tag = self.key();
                 request(out, &[b"MULTI"]);
                 for i in 0..count {
-                    let key = if self.work == Work::Exec1shard {
+                    let key = if work == Work::Exec1shard {
                         format!("{{{tag}}}:{i}")
                     } else {
                         name(self.key())
@@ -369,8 +390,47 @@ impl Client {
                 }
                 request(out, &[b"EXEC"]);
             }
+            Work::Watch2 => {
+                request(out, &[b"MULTI"]);
+                for key in self.watched {
+                    request(out, &[b"SET", name(key).as_bytes(), &value]);
+                }
+                request(out, &[b"EXEC"]);
+            }
         }
     }
+}
+
+fn name(key: u64) -> String {
+    format!("key:{key:012}")
+}
+
+/// Sends the requests in `out`, which is then empty, and waits for `replies` replies. Counts the errors among them.
+async fn exchange(
+    stream: &mut Stream,
+    out: &mut BytesMut,
+    input: &mut BytesMut,
+    mut replies: usize,
+    outcome: &mut Outcome,
+) -> Result<(), String> {
+    stream.write_all(out).await.map_err(|e| e.to_string())?;
+    out.clear();
+    while replies > 0 {
+        let Some((frame, _, _)) = decode_bytes_mut(input).map_err(|e| e.to_string())? else {
+            let read = tokio::time::timeout(SILENCE, stream.read_buf(input)).await;
+            let read = read.map_err(|_| format!("no answer for {SILENCE:?}"))?;
+            if read.map_err(|e| e.to_string())? == 0 {
+                return Err("the server closed it".into());
+            }
+            continue;
+        };
+        replies -= 1;
+        if let BytesFrame::Error(text) = frame {
+            outcome.errors += 1;
+            outcome.first_error.get_or_insert(text.to_string());
+        }
+    }
+    Ok(())
 }
 
 fn request(out: &mut BytesMut, args: &[&[u8]]) {

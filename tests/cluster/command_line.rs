@@ -84,6 +84,21 @@ fn nodes_are_named_in_the_same_way_to_all_commands_and_in_the_earlier_ways() {
     assert!(places.iter().all(|place| *place == places[0]), "{ran:?}");
 }
 
+#[test]
+fn the_benchmarks_that_read_and_write_do_both() {
+    let nodes = Nodes::start(|text| text);
+    let address = nodes.address(1).to_string();
+    let bench = ["bench", "--addr", &address, "-s", "1", "-c", "1", "-k", "1"];
+    for test in ["mixed", "watch2"] {
+        let ran = quorate(&[&bench[..], &["-t", test]].concat());
+        assert_eq!(ran.code, Some(0), "{test}: {ran:?}");
+        let deleted = nodes.client(1).call(&["DEL", "key:000000000000"]);
+        assert_eq!(deleted.expect("the node is up").number(), Some(1), "{test}");
+    }
+    let ran = quorate(&[&bench[..], &["-t", "watch2", "-P", "2"]].concat());
+    assert!(ran.code == Some(1) && ran.err.contains("--pipeline"), "{ran:?}");
+}
+
 /// Waits until all nodes are up and nothing is planned, and returns the list of nodes. A new cluster gets its map a moment after it has
 /// started.
 fn settled(config: &str) -> String {
