@@ -273,9 +273,6 @@ impl Client {
                 nodes.note_refused_call();
                 continue;
             }
-            if answer.as_ref().is_ok_and(is_cut_off) {
-                nodes.leave_home();
-            }
             match tries.judge(Some(request), answer).await {
                 Some(Err(error)) if is_conflict(&error) && tries.number.is_some() => {
                     Box::pin(tries.renumber(error)).await?;

@@ -1,8 +1,9 @@
 //! An asynchronous client for a Quorate cluster: every command, typed; transactions; failover.
 //!
 //! A [`Client`] needs the address of at least one node. The calls of all tasks share a few connections, and go straight to the node that
-//! leads the shard of their key. It retries over broken connections and leader changes, and each write carries an id, so a retry never
-//! executes it twice. A published message is no write, and may arrive twice after a retry.
+//! leads the shard of their key; in a cluster with `reads = "local"`, reads go to its nearest replica. It retries over broken connections and
+//! leader changes, and each write carries an id, so a retry never executes it twice. A published message is no write, and may arrive twice
+//! after a retry.
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {

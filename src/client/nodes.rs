@@ -2,7 +2,10 @@
 //!
 //! Requests go to the leader of their first key. Every node can answer every request, so while that leader isn't known or can't be reached,
 //! they go to another one, the *home*. A program may see the nodes at other addresses than they see each other, so the leaders' addresses
-//! are tried in the background, and nothing waits for them.
+//! are tried in the background, and nothing waits for them. If the cluster names other replicas that answer reads by themselves, reads go
+//! to the nearest ones (`near`).
+
+mod near;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,6 +17,8 @@ use parking_lot::RwLock;
 use tokio::runtime;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::near::Near;
+use super::calls::is_cut_off;
 use super::connection::{Connection, Reach};
 use super::link::{Answer, Awaited, Link, Lost};
 use super::numbers::Stamp;
@@ -89,10 +94,12 @@ struct Table {
     home: [usize; LANES],
     /// For each slot the index of its leader, or [`NOWHERE`]. Empty until a node has told.
     leaders: Vec<u16>,
+    near: Near,
 }
 
-/// What a node tells of the leaders: the map's epoch; ids, hosts and ports; first and last slots with the ids of their leaders.
-type Routes = (u64, Vec<(u64, String, u16)>, Vec<(u16, u16, u64)>);
+/// What a node tells of the leaders: the map's epoch; ids, hosts and ports; and ranges, each with its first and last slot, the id of its
+/// leader, and those of the other nodes that answer its reads by themselves.
+type Routes = (u64, Vec<(u64, String, u16)>, Vec<Vec<u64>>);
 
 /// The nodes as the tasks of one runtime use them. Each runtime has links of its own, since a link's task runs only while its runtime does.
 pub(super) struct Nodes {
@@ -105,6 +112,8 @@ pub(super) struct Nodes {
     /// When to ask again who leads, and until when to do so often. In milliseconds since [`Nodes::begun`].
     next_look: AtomicU64,
     look_often_until: AtomicU64,
+    /// When to measure again how near the replicas are.
+    next_measuring: AtomicU64,
     /// When the home may be left again, in milliseconds since [`Nodes::begun`].
     next_leave: AtomicU64,
     /// Until when writes go without `QUORATE CALL`, because a node or a user lacks it.
@@ -130,10 +139,12 @@ impl Nodes {
                 places: addresses.iter().map(|address| KnownNode::new(address)).collect(),
                 home: [0; LANES],
                 leaders: Vec::new(),
+                near: Near::new(quorate_host::random_u64() as u16),
             }),
             looking: tokio::sync::Mutex::new(()),
             next_look: AtomicU64::new(0),
             look_often_until: AtomicU64::new(0),
+            next_measuring: AtomicU64::new(0),
             next_leave: AtomicU64::new(0),
             without_call_until: AtomicU64::new(0),
         }
@@ -177,7 +188,7 @@ impl Nodes {
         self.millis(now) < self.without_call_until.load(Ordering::Relaxed)
     }
 
-    /// Sends a request and waits for its reply, of which the one after `skips` others counts.
+    /// Sends a request and waits for its reply, of which the one after `skips` others counts. Leaves a node that is cut off.
     pub(crate) async fn ask(
         self: &Arc<Self>,
         request: &Request,
@@ -193,13 +204,20 @@ impl Nodes {
         };
         loop {
             let time = deadline.saturating_duration_since(now);
-            if let Some(sent) = self.send(lane, slot, now, time, skips, encode) {
+            if let Some((sent, reader)) = self.send(lane, slot, now, time, skips, encode) {
                 let answer = match sent {
                     Ok(answer) => answer.await,
                     Err(lost) => Err(lost),
                 };
                 if answer.is_err() {
                     self.look_often();
+                }
+                if answer.as_ref().map_or(true, is_cut_off) {
+                    match reader {
+                        Some(reader) => self.avoid(reader),
+                        None if answer.is_ok() => self.leave_home(),
+                        None => {}
+                    }
                 }
                 return answer;
             }
@@ -210,7 +228,8 @@ impl Nodes {
         }
     }
 
-    /// Sends a request to the leader of its slot, or to the home. `None`: there is no link to either.
+    /// Sends a request to a near replica of its slot, which it then also returns, or to the leader, or to the home. `None`: there is no link
+    /// to any of them.
     fn send(
         self: &Arc<Self>,
         lane: Lane,
@@ -219,31 +238,48 @@ impl Nodes {
         time: Duration,
         skips: usize,
         encode: impl Fn(&mut Vec<u8>) + Copy,
-    ) -> Option<Result<Awaited, Lost>> {
+    ) -> Option<(Result<Awaited, Lost>, Option<u16>)> {
         let millis = self.millis(now);
         if millis >= self.next_look.load(Ordering::Relaxed) {
             self.look(millis);
         }
         let table = self.table.read();
-        let leader = slot.and_then(|slot| table.leaders.get(usize::from(slot)));
-        if let Some(place) = leader.and_then(|leader| table.places.get(usize::from(*leader))) {
-            match place.link(lane).map(|link| link.send(time, skips, encode)) {
-                None | Some(Err(Lost::Unsent(_))) => self.connect_later(place, lane, millis),
-                sent => return sent,
+        let send = |link: &Link| link.send(time, skips, encode);
+        let send_to = |at: u16| self.send_to(table.places.get(usize::from(at))?, lane, millis, send);
+        if let (Lane::Reads, Some(slot)) = (lane, slot) {
+            self.measure(&table.near, millis);
+            let reader = table.near.reader(slot);
+            if let Some(sent) = reader.and_then(send_to) {
+                return Some((sent, reader));
             }
         }
-        match table
-            .places
-            .get(table.home[lane as usize])?
-            .link(lane)?
-            .send(time, skips, encode)
-        {
+        let leader = slot.and_then(|slot| table.leaders.get(usize::from(slot)));
+        if let Some(sent) = leader.copied().and_then(send_to) {
+            return Some((sent, None));
+        }
+        match send(table.places.get(table.home[lane as usize])?.link(lane)?) {
             Err(Lost::Unsent(_)) => None,
-            sent => Some(sent),
+            sent => Some((sent, None)),
         }
     }
 
-    /// Connects to a leader in the background, unless that was tried a moment ago.
+    /// Sends by the link to a node. `None`: there is none, but there may be one soon.
+    fn send_to(
+        self: &Arc<Self>,
+        place: &KnownNode,
+        lane: Lane,
+        millis: u64,
+        send: impl FnOnce(&Link) -> Result<Awaited, Lost>,
+    ) -> Option<Result<Awaited, Lost>> {
+        let sent = place.link(lane).map(send);
+        let sent = sent.filter(|sent| !matches!(sent, Err(Lost::Unsent(_))));
+        if sent.is_none() {
+            self.connect_later(place, lane, millis);
+        }
+        sent
+    }
+
+    /// Connects to a node in the background, unless that was tried a moment ago.
     fn connect_later(self: &Arc<Self>, place: &KnownNode, lane: Lane, millis: u64) {
         let next = &place.next_try[lane as usize];
         if !is_turn(next, millis, TRY_EVERY) {
@@ -252,7 +288,7 @@ impl Nodes {
         let (nodes, address) = (Arc::clone(self), Arc::clone(&place.address));
         quorate_host::spawn(async move {
             if let Err(e) = nodes.connect(&address, lane).await {
-                tracing::debug!("{address} leads a shard and can't be reached: {e}");
+                tracing::debug!("{address} can't be reached: {e}");
             }
         });
     }
@@ -324,7 +360,7 @@ impl Nodes {
 
     /// Makes another node the home, because this one is cut off from the others. It has to be one to which there is a link, or the next
     /// request would come back here. If there is none, the client connects to the others, so that the next error leads to one of them.
-    pub(crate) fn leave_home(self: &Arc<Self>) {
+    fn leave_home(self: &Arc<Self>) {
         let millis = self.millis(Instant::now());
         // Many tasks get the same error. If each of them chose the next home, they could end at this one again.
         if !is_turn(&self.next_leave, millis, LEAVE_EVERY) {
@@ -369,7 +405,7 @@ impl Nodes {
             let asked = nodes.send(Lane::Reads, None, now, ROUTES_TIMEOUT, 0, |out| {
                 request.encode(out);
             });
-            let Some(Ok(answer)) = asked else {
+            let Some((Ok(answer), _)) = asked else {
                 // Without a link for reads, only writers need the routes.
                 return nodes.look_by_itself(&request).await;
             };
@@ -383,7 +419,7 @@ impl Nodes {
     async fn look_by_itself(self: &Arc<Self>, request: &Request) {
         let now = Instant::now();
         if Box::pin(self.find_home(Lane::Reads, now)).await.is_ok()
-            && let Some(Ok(answer)) = self.send(Lane::Reads, None, now, ROUTES_TIMEOUT, 0, |out| {
+            && let Some((Ok(answer), _)) = self.send(Lane::Reads, None, now, ROUTES_TIMEOUT, 0, |out| {
                 request.encode(out);
             })
             && let Ok(routes) = answer.await
@@ -415,13 +451,23 @@ impl Nodes {
             places.insert(id, at as u16);
         }
         let mut leaders = vec![NOWHERE; usize::from(SLOTS)];
-        for (first, last, leader) in ranges {
+        let mut replicas = Vec::new();
+        let place = |id: &u64| places.get(id).copied();
+        for range in ranges.iter().take(SLOTS.into()) {
+            let [first, last, ids @ ..] = &range[..] else {
+                continue;
+            };
+            let [first, last] = [first, last].map(|slot| u16::try_from(*slot).unwrap_or(SLOTS));
             let slots = leaders.get_mut(usize::from(first)..=usize::from(last));
-            if let (Some(slots), Some(at)) = (slots, places.get(&leader)) {
-                slots.fill(*at);
+            if let (Some(slots), Some(at)) = (slots, ids.first().and_then(place)) {
+                slots.fill(at);
+            }
+            if ids.len() > 1 {
+                replicas.push((first, last, ids.iter().filter_map(place).collect()));
             }
         }
         table.leaders = leaders;
+        table.near.adopt(replicas, self.millis(Instant::now()));
     }
 }
 

@@ -355,19 +355,21 @@ fn a_client_works_in_several_runtimes() {
 
 #[test]
 fn each_slot_has_a_leader_whose_address_works() {
-    type Routes = (u64, Vec<(u64, String, u16)>, Vec<(u16, u16, u64)>);
+    type Routes = (u64, Vec<(u64, String, u16)>, Vec<Vec<u64>>);
     run(async {
         let client = connect().await;
         let asked = client.call(Request::read("QUORATE").arg("ROUTES")).await;
         let (_, nodes, ranges): Routes = asked.expect("answers");
         let mut next = 0;
-        for (first, last, leader) in ranges {
-            assert_eq!(first, next);
-            assert!(
-                nodes.iter().any(|(id, ..)| *id == leader),
-                "{leader} is in {nodes:?}"
-            );
-            next = last + 1;
+        for range in ranges {
+            assert!(range.len() > 2 && range[0] == next, "{range:?} after {next}");
+            for named in &range[2..] {
+                assert!(
+                    nodes.iter().any(|(id, ..)| id == named),
+                    "{named} is in {nodes:?}"
+                );
+            }
+            next = range[1] + 1;
         }
         assert_eq!(next, 16384);
         for (id, host, port) in nodes {

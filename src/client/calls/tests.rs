@@ -18,7 +18,7 @@ use crate::host::{BoxFuture, Listener, Network, Stream};
 /// The reply of the node with this address to a request; `None` if it gives none.
 type Play = fn(&str, &str) -> Option<&'static str>;
 
-/// Nodes that reply to `HELLO` by themselves, and note all requests.
+/// Nodes that reply to `HELLO` by themselves, and note all requests. The one at `far:1` takes 5 ms for each.
 #[derive(Clone)]
 struct Played {
     play: Play,
@@ -52,6 +52,9 @@ impl Played {
             let words = Vec::<String>::from_reply(connection.read().await?);
             let request = words.expect("requests are words").join(" ");
             self.heard.lock().push(format!("{address} {request}"));
+            if address == "far:1" {
+                sleep(Duration::from_millis(5)).await;
+            }
             let reply = match &*request {
                 "HELLO 3" => Some("%0\r\n"),
                 request => (self.play)(&address, request),
@@ -125,6 +128,48 @@ async fn transactions_go_on_at_nodes_that_the_cluster_has_told_of() {
     })
     .await;
     assert_eq!(read_in_transaction(&client).await, Ok(1));
+}
+
+/// The node at `far:1` leads all slots, and those at `a:1` and `b:1` answer reads by themselves.
+const LOCAL_ROUTES: &str = "*3\r\n:1\r\n*3\r\n*3\r\n:1\r\n+far\r\n:1\r\n*3\r\n:2\r\n+a\r\n:1\r\n*3\r\n:3\r\n+b\r\n:1\r\n\
+                            *1\r\n*5\r\n:0\r\n:16383\r\n:1\r\n:2\r\n:3\r\n";
+
+/// Reads 50 keys in 5 s, and returns how many of them `far:1`, `a:1` and `b:1` were asked for.
+async fn read_for_a_while(client: &Client, nodes: &Played) -> [usize; 3] {
+    nodes.heard.lock().clear();
+    for key in 0..50 {
+        assert_eq!(client.llen(format!("k{key}")).await, Ok(1));
+        sleep(Duration::from_millis(100)).await;
+    }
+    ["far:1 LLEN", "a:1 LLEN", "b:1 LLEN"].map(|part| nodes.count(part))
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_go_to_the_near_replicas_and_writes_to_the_leader() {
+    let play: Play = |_, request| (request == "QUORATE ROUTES").then_some(LOCAL_ROUTES).or(ONE);
+    let (client, nodes) = Played::connect(&["far:1"], play).await;
+    read_for_a_while(&client, &nodes).await;
+    let [far, a, b] = read_for_a_while(&client, &nodes).await;
+    assert!(far == 0 && a > 0 && b > 0, "{far} {a} {b}");
+    assert_eq!(client.incr("k").await, Ok(1));
+    assert_eq!(nodes.count("far:1 QUORATE CALL"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_leave_a_near_replica_that_is_cut_off_or_hangs() {
+    static HANGS: AtomicBool = AtomicBool::new(false);
+    let play: Play = |address, request| match (address, request) {
+        ("b:1", _) if HANGS.load(Ordering::Relaxed) => None,
+        (_, "QUORATE ROUTES") => Some(LOCAL_ROUTES),
+        ("a:1", read) if read.starts_with("LLEN") => Some("-CLUSTERDOWN no quorum\r\n"),
+        _ => ONE,
+    };
+    let (client, nodes) = Played::connect(&["far:1"], play).await;
+    assert_eq!(read_for_a_while(&client, &nodes).await[1], 1);
+    assert_eq!(read_for_a_while(&client, &nodes).await, [0, 0, 50]);
+    HANGS.store(true, Ordering::Relaxed);
+    let [far, _, b] = read_for_a_while(&client, &nodes).await;
+    assert_eq!((far, b), (50, 1));
 }
 
 /// Fails if a waiter asks anew, which puts it at the end of the line, or if each one checks the node for itself.

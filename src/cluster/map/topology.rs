@@ -6,7 +6,7 @@
 //! expect a node to have one role. Such nodes are spread over the masters, for clients that read from replicas.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::joining::remembered::member_of;
@@ -15,10 +15,8 @@ use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_machine::SlotSet;
 use quorate_machine::map::{ClusterMap, Member};
+use quorate_raft::LeaseScope;
 use quorate_ring::Ring;
-
-/// Stands for an unknown leader, since ids of nodes begin with 1.
-const NOBODY: NodeId = 0;
 
 /// The cluster at one moment. It has only nodes with a port for clients in cluster mode.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,10 +50,11 @@ pub struct ShownNode {
 pub struct Routes {
     /// The cluster map's.
     pub epoch: u64,
-    /// Ids of the leaders and their addresses. An empty host: the one that the client has connected to.
+    /// Ids of the nodes in `ranges` and their addresses. An empty host: the one that the client has connected to.
     pub nodes: Vec<(NodeId, String, u16)>,
-    /// The first and the last slot of a range, and their leader. Slots without a known leader are left out.
-    pub ranges: Vec<(u16, u16, NodeId)>,
+    /// The first and the last slot of a range, and their leader, followed by the other nodes that answer their reads by themselves. Slots
+    /// without a known leader are left out.
+    pub ranges: Vec<(u16, u16, Vec<NodeId>)>,
 }
 
 impl Topology {
@@ -136,16 +135,21 @@ pub fn topology(node: &Node) -> Topology {
 #[must_use]
 pub fn routes(node: &Node) -> Routes {
     let (map, ring) = (node.router().map().get(), node.ring());
+    let mut readers = Vec::new();
+    if node.settings().lease_scope() == LeaseScope::Voters {
+        readers.extend(node.connected().into_iter().chain([node.id()]));
+    }
     let shards = (0..ring.shards()).map(GroupId::Shard);
-    let leaders = shards.map(|shard| newest_leader(node, shard).unwrap_or(NOBODY));
-    let mut ranges = ranges(&ring, &leaders.collect::<Vec<NodeId>>());
-    ranges.retain(|(_, _, leader)| *leader != NOBODY);
-    let leads = |id: &NodeId| ranges.iter().any(|(_, _, leader)| leader == id);
+    let route = |shard| route(&map, shard, newest_leader(node, shard), &readers);
+    let routes: Vec<Vec<NodeId>> = shards.map(route).collect();
+    let mut ranges = ranges(&ring, &routes);
+    ranges.retain(|(_, _, nodes)| !nodes.is_empty());
+    let named: BTreeSet<&NodeId> = ranges.iter().flat_map(|(_, _, nodes)| nodes).collect();
     let place = |(&id, member): (&NodeId, &Member)| {
         let (host, port) = reached_at(&member.client, &member.peer)?;
         Some((id, host, port))
     };
-    let nodes = map.nodes.iter().filter(|&(id, _)| leads(id));
+    let nodes = map.nodes.iter().filter(|(id, _)| named.contains(id));
     Routes {
         epoch: map.epoch,
         nodes: nodes.filter_map(place).collect(),
@@ -171,6 +175,19 @@ fn shown_masters(node: &Node, map: &ClusterMap, ring: &Ring) -> Vec<NodeId> {
 fn newest_leader(node: &Node, group: GroupId) -> Option<NodeId> {
     let known = node.group(group).and_then(|replica| replica.leader().0);
     known.or_else(|| node.leader(group))
+}
+
+/// A shard's leader, and then its other voters that are among the `readers`. Empty without a leader.
+fn route(map: &ClusterMap, shard: GroupId, leader: Option<NodeId>, readers: &[NodeId]) -> Vec<NodeId> {
+    let Some(leader) = leader else {
+        return Vec::new();
+    };
+    let voters = map.groups.get(&shard).into_iter().flatten().copied();
+    // In one order, so that shards with the same nodes make one range.
+    let others: BTreeSet<NodeId> = voters
+        .filter(|id| *id != leader && readers.contains(id))
+        .collect();
+    [leader].into_iter().chain(others).collect()
 }
 
 /// The master of each shard: its leader, if that is one of the `open` nodes, or else one of these, with a replica if possible.
@@ -224,15 +241,16 @@ fn masters_of_replicas(map: &ClusterMap, masters: &[NodeId], nodes: &[NodeId]) -
     chosen
 }
 
-fn ranges(ring: &Ring, masters: &[NodeId]) -> Vec<(u16, u16, NodeId)> {
-    let mut ranges: Vec<(u16, u16, NodeId)> = Vec::new();
+/// The ranges of slots whose shards have the same value in `of_shards`.
+fn ranges<T: Clone + PartialEq>(ring: &Ring, of_shards: &[T]) -> Vec<(u16, u16, T)> {
+    let mut ranges: Vec<(u16, u16, T)> = Vec::new();
     for slot in 0..SLOTS {
-        let Some(&master) = masters.get(usize::from(ring.shard_of_slot(slot))) else {
+        let Some(value) = of_shards.get(usize::from(ring.shard_of_slot(slot))) else {
             continue;
         };
         match ranges.last_mut() {
-            Some((_, last, known)) if *known == master => *last = slot,
-            _ => ranges.push((slot, slot, master)),
+            Some((_, last, known)) if known == value => *last = slot,
+            _ => ranges.push((slot, slot, value.clone())),
         }
     }
     ranges
@@ -283,6 +301,15 @@ mod tests {
             [4, 4, 4],
             "any node will do"
         );
+    }
+
+    #[test]
+    fn a_route_has_the_leader_and_then_the_voters_that_answer_reads() {
+        let of = |leader, readers: &[NodeId]| route(&map(), GroupId::Shard(1), leader, readers);
+        assert_eq!(of(Some(2), &[1, 2, 3, 4, 5]), [2, 1, 3]);
+        assert_eq!(of(Some(2), &[2, 3]), [2, 3], "node 1 is away");
+        assert_eq!(of(Some(2), &[]), [2], "reads aren't local");
+        assert!(of(None, &[1, 2, 3]).is_empty());
     }
 
     #[test]

@@ -21,18 +21,16 @@ pub(crate) async fn plan(node: &Node) -> Reply {
     list(map::plan(node).await, plan_fields)
 }
 
-/// `QUORATE ROUTES`: the epoch of the map; id, host and port of each leader; and ranges of slots, each with the id of its leader.
+/// `QUORATE ROUTES`: the epoch of the map; id, host and port of each node that it names; and ranges of slots, each with the id of its leader
+/// and, if reads are local, those of its other voters that are linked with this node.
 pub(crate) fn routes(node: &Node) -> Reply {
     let routes = map::routes(node);
     let place = |(id, host, port): (NodeId, String, u16)| {
         Reply::Array(vec![int(id), Reply::bulk(host), Reply::Int(port.into())])
     };
-    let range = |(first, last, leader): (u16, u16, NodeId)| {
-        Reply::Array(vec![
-            Reply::Int(first.into()),
-            Reply::Int(last.into()),
-            int(leader),
-        ])
+    let range = |(first, last, nodes): (u16, u16, Vec<NodeId>)| {
+        let slots = [first, last].map(|slot| Reply::Int(slot.into()));
+        Reply::Array(slots.into_iter().chain(nodes.into_iter().map(int)).collect())
     };
     Reply::Array(vec![
         int(routes.epoch),
