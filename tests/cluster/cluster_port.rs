@@ -15,6 +15,10 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const KEYS: usize = 300;
 
 fn start() -> Nodes {
+    start_with(|text| text)
+}
+
+fn start_with(edit: fn(String) -> String) -> Nodes {
     Nodes::start(|text| {
         let add = |text: String, node: u64| {
             let id = format!("\nid = {node}\n");
@@ -24,7 +28,7 @@ fn start() -> Nodes {
                 &format!("{id}redis_cluster = \"127.0.0.1:{}\"\n", free_port()),
             )
         };
-        NODES.into_iter().fold(text, add)
+        NODES.into_iter().fold(edit(text), add)
     })
 }
 
@@ -162,6 +166,24 @@ fn every_node_serves_all_keys() {
         listed.sort_unstable();
         (count == i64::try_from(KEYS).ok() && listed.iter().eq(&keys)).then_some(())
     });
+}
+
+/// Lettuce reads only from replicas whose offset isn't 0.
+#[test]
+fn a_node_that_leads_nothing_is_a_replica_that_clients_read_from() {
+    let nodes = start_with(|text| text.replace("\nshards = 4\n", "\nshards = 1\n"));
+    assert!(call(&nodes, 1, &["SET", "k", "v"]).is_ok());
+    let is_replica = |node: &u64| {
+        let info = call(&nodes, *node, &["INFO", "replication"]).text();
+        info.is_some_and(|info| info.contains("role:slave\r\n") && info.contains("master_repl_offset:1\r\n"))
+    };
+    let replica = eventually("a node is a replica", TIMEOUT, || {
+        NODES.into_iter().find(is_replica)
+    });
+    let mut client = client(&nodes, replica);
+    assert!(client.call(&["READONLY"]).expect("it answers").is_ok());
+    let value = client.call(&["GET", "k"]).expect("it answers");
+    assert_eq!(value.text().as_deref(), Some("v"));
 }
 
 #[test]

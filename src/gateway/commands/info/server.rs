@@ -149,6 +149,11 @@ fn role(source: &Source<'_>) -> Vec<Line> {
 /// Other fields of a primary, because clients can't replicate from Raft's.
 pub(crate) fn replication(source: &Source<'_>) -> Vec<Line> {
     let mut lines = role(source);
+    // Lettuce takes a replica whose offset is 0 for empty, and doesn't read from it.
+    let me = source
+        .topology
+        .and_then(|topology| topology.node(source.node.id()));
+    let offset = u8::from(me.is_some_and(|me| me.master.is_some()));
     lines.extend([
         line("master_failover_state", "no-failover"),
         line(
@@ -156,7 +161,7 @@ pub(crate) fn replication(source: &Source<'_>) -> Vec<Line> {
             format!("{:032x}{:08x}", source.node.cluster_id(), 0),
         ),
         line("master_replid2", "0".repeat(40)),
-        line("master_repl_offset", 0),
+        line("master_repl_offset", offset),
         line("second_repl_offset", -1),
         line("repl_backlog_active", 0),
         line("repl_backlog_size", 0),
