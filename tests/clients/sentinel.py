@@ -60,8 +60,11 @@ def test_redis_py(nodes, folder):
         except (redis.ConnectionError, redis.TimeoutError):
             return False
 
-    assert sentinel.discover_slaves(NAME) == []
-    assert sentinel.slave_for(NAME).ping(), "without replicas, redis-py reads from the master"
+    wait_until("the other nodes are replicas", lambda: len(sentinel.discover_slaves(NAME)) == len(nodes.ports) - 1)
+    wait_until("the client writes", lambda: writes("first"))
+    reader = sentinel.slave_for(NAME, decode_responses=True)
+    assert reader.get("last") == "first"
+    assert reader.info("server")["run_id"] != client.info("server")["run_id"], "it reads at another node"
     for kill in range(KILLS):
         wait_until("the client writes", lambda kill=kill: writes(f"before {kill}"))
         # After a restart this may be another node than the one that Sentinel names.

@@ -121,6 +121,28 @@ fn clients_that_stayed_at_their_second_node_are_told_when_that_is_gone() {
 }
 
 #[test]
+fn the_other_live_nodes_are_replicas() {
+    let mut nodes = Nodes::start(|text| text);
+    let master = eventually("all nodes name the same one", READY, || agreed(&nodes, &NODES));
+    let wait_for_replicas = |nodes: &Nodes, expected: &[u64]| {
+        let port = |node: &u64| Some(nodes.address(*node).port().to_string());
+        eventually("the live nodes are listed", READY, || {
+            let Reply::Array(replicas) =
+                call(&mut nodes.client(master), &["SENTINEL", "REPLICAS", "mymaster"])
+            else {
+                return None;
+            };
+            let listed = replicas.iter().map(|replica| field(replica, "port"));
+            listed.eq(expected.iter().map(port)).then_some(())
+        });
+    };
+    let others: Vec<u64> = NODES.into_iter().filter(|&node| node != master).collect();
+    wait_for_replicas(&nodes, &others);
+    nodes.kill(others[0]);
+    wait_for_replicas(&nodes, &others[1..]);
+}
+
+#[test]
 fn each_configured_name_means_the_cluster_and_others_are_unknown() {
     let nodes = Nodes::start(|text| {
         let shipped = "# sentinel_names = [\"mymaster\"]";

@@ -121,7 +121,7 @@ MASTERS
 MYID
     Return the id of the node that answers.
 REPLICAS <master-name>
-    Return an empty list: every node is a master.
+    Return the states of the other live nodes, which answer reads as well.
 SENTINELS <master-name>
     Return the states of the other nodes.";
 

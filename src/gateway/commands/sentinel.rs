@@ -1,8 +1,8 @@
 //! `SENTINEL`: answers clients of Redis Sentinel as if each node were a Sentinel, and one of the nodes their master. The channel
 //! `+switch-master` belongs to it.
 //!
-//! No node is shown as a replica. Clients that look for one check with `ROLE`, which says `master` everywhere; if there is none, most of
-//! them read from the master.
+//! The other nodes that could be the master are shown as its replicas. `ROLE` and `INFO` say `master` there too, since every node is the
+//! master of some clients.
 
 pub(crate) mod masters;
 
@@ -52,6 +52,8 @@ fn run_id(node: &Node, id: NodeId) -> String {
 struct View {
     me: NodeId,
     master: NodeId,
+    /// The other nodes to which clients may be sent.
+    replicas: Vec<NodeId>,
     epoch: u64,
     nodes: BTreeMap<NodeId, Shown>,
 }
@@ -80,6 +82,7 @@ impl View {
         Some(View {
             me: node.id(),
             master,
+            replicas: masters.ids().filter(|id| *id != master).collect(),
             epoch: map.epoch,
             nodes: map.nodes.iter().map(shown).collect(),
         })
@@ -100,7 +103,9 @@ impl View {
             }
             (_, None) => unknown_master(),
             (b"master" | b"primary", Some(name)) => self.master(name),
-            (b"replicas" | b"slaves", Some(_)) => Reply::Array(Vec::new()),
+            (b"replicas" | b"slaves", Some(_)) => {
+                Reply::Array(self.replicas.iter().map(|id| self.replica(*id)).collect())
+            }
             (b"sentinels", Some(_)) => self.sentinels(),
             (_, Some(_)) => self.check_quorum(),
         }
@@ -117,11 +122,33 @@ impl View {
             ("role-reported", "master".into()),
             ("role-reported-time", "0".into()),
             ("config-epoch", self.epoch.to_string()),
-            ("num-slaves", "0".into()),
+            ("num-slaves", self.replicas.len().to_string()),
             ("num-other-sentinels", (self.nodes.len() - 1).to_string()),
             ("quorum", self.quorum().to_string()),
             ("failover-timeout", "180000".into()),
             ("parallel-syncs", "1".into()),
+        ]);
+        map(fields)
+    }
+
+    fn replica(&self, id: NodeId) -> Reply {
+        let (node, master) = (&self.nodes[&id], &self.nodes[&self.master].place);
+        let Endpoint { host, port } = &node.place;
+        let mut fields = instance(&format!("{host}:{port}"), node, "slave");
+        // Predis sends its reads to replicas unasked, and fails if their `ROLE` isn't `slave`. It takes the fifth field for the flags,
+        // whatever its name, so this keeps it at the master. Other clients find the flags by their name.
+        fields.insert(4, ("flags-if-role-is-checked", "slave,disconnected".into()));
+        fields.extend([
+            ("info-refresh", "0".into()),
+            ("role-reported", "slave".into()),
+            ("role-reported-time", "0".into()),
+            ("master-link-down-time", "0".into()),
+            ("master-link-status", "ok".into()),
+            ("master-host", master.host.clone()),
+            ("master-port", master.port.clone()),
+            ("slave-priority", "100".into()),
+            ("slave-repl-offset", "0".into()),
+            ("replica-announced", "1".into()),
         ]);
         map(fields)
     }
@@ -169,7 +196,7 @@ fn silence(node: &Shown) -> String {
     node.down.unwrap_or_default().as_millis().to_string()
 }
 
-/// The fields that Sentinel has for both masters and Sentinels.
+/// The fields that Sentinel has for masters, replicas and Sentinels.
 fn instance(name: &str, node: &Shown, kind: &str) -> Fields {
     let flags = match node.down {
         None => kind.into(),
@@ -215,6 +242,7 @@ mod tests {
         View {
             me: 1,
             master: 2,
+            replicas: vec![1],
             epoch: 9,
             nodes: (1..=3).map(node).collect(),
         }
@@ -253,7 +281,7 @@ mod tests {
         let master = ask(&view, "master other");
         let expected = "name=other ip=db2 port=7001 runid=0000000000000000000000000000000000000002 flags=master link-pending-commands=0 \
                         link-refcount=1 last-ping-sent=0 last-ok-ping-reply=0 last-ping-reply=0 down-after-milliseconds=2000 info-refresh=0 \
-                        role-reported=master role-reported-time=0 config-epoch=9 num-slaves=0 num-other-sentinels=2 \
+                        role-reported=master role-reported-time=0 config-epoch=9 num-slaves=1 num-other-sentinels=2 \
                         quorum=2 failover-timeout=180000 parallel-syncs=1";
         assert_eq!(fields(&master).join(" "), expected);
         assert!(text(&master, Protocol::Resp2).starts_with("*40 $4 name $5 other "));
@@ -265,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_nodes_are_sentinels_and_none_is_a_replica() {
+    fn the_other_nodes_are_sentinels() {
         let view = view();
         let Reply::Array(others) = ask(&view, "sentinels mymaster") else {
             unreachable!("a list")
@@ -277,7 +305,22 @@ mod tests {
             others[1].contains(" flags=s_down,sentinel,disconnected ")
                 && others[1].contains(" s-down-time=1500 ")
         );
-        assert_eq!(ask(&view, "replicas mymaster"), Reply::Array(vec![]));
+    }
+
+    #[test]
+    fn a_replica_is_up_by_the_name_of_its_flags_and_down_by_their_position() {
+        let replicas = ask(&view(), "replicas mymaster");
+        assert_eq!(ask(&view(), "slaves mymaster"), replicas);
+        let Reply::Array(replicas) = replicas else {
+            unreachable!("a list")
+        };
+        assert_eq!(replicas.len(), 1);
+        let fields = fields(&replicas[0]);
+        assert_eq!(fields[..3], ["name=db1:7001", "ip=db1", "port=7001"]);
+        assert!(fields[4].ends_with("=slave,disconnected"), "{fields:?}");
+        for field in ["flags=slave", "master-link-status=ok", "master-host=db2"] {
+            assert!(fields.iter().any(|shown| shown == field), "{field} in {fields:?}");
+        }
     }
 
     #[test]

@@ -80,6 +80,10 @@ impl Masters {
         Masters(chosen.map(|(&id, member)| (id, Endpoint::of(member))).collect())
     }
 
+    pub(crate) fn ids(&self) -> impl Iterator<Item = NodeId> {
+        self.0.keys().copied()
+    }
+
     /// The master of a host's clients.
     #[must_use]
     pub(crate) fn for_host(&self, host: &str) -> Option<(NodeId, &Endpoint)> {
