@@ -136,8 +136,8 @@ mod tests {
     }
 
     fn unapplied(received: &Received, term: u64, applied: u64) -> Option<usize> {
-        let after = received.after(&Vote::new_committed(term, 1), applied);
-        after.map(Iterator::count)
+        let vote = Vote::new_committed(term, 1);
+        received.after(&vote, applied).map(Iterator::count)
     }
 
     #[test]
