@@ -54,8 +54,14 @@ pub(crate) struct FollowerReader {
 }
 
 impl FollowerReader {
-    /// Runs until all senders are dropped.
-    pub(crate) async fn run(self, mut queue: mpsc::Receiver<Query>) {
+    /// Starts the task, which runs until all senders are dropped.
+    pub(crate) fn start(self) -> mpsc::Sender<Query> {
+        let (queries, queue) = mpsc::channel(GROUP_QUEUE_MAX);
+        quorate_host::spawn(self.run(queue));
+        queries
+    }
+
+    async fn run(self, mut queue: mpsc::Receiver<Query>) {
         let mut waiting = Vec::new();
         while queue.recv_many(&mut waiting, GROUP_QUEUE_MAX).await > 0 {
             let (leader, asked) = (self.leader.lock().0, Instant::now());

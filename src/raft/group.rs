@@ -150,7 +150,6 @@ impl Group {
         };
         quorate_host::spawn(reader.run(queue));
         let leader = Arc::new(Mutex::new((None, 0)));
-        let (followed, queue) = mpsc::channel(GROUP_QUEUE_MAX);
         let follower = FollowerReader {
             links: links.clone(),
             journal: journal.clone(),
@@ -158,7 +157,6 @@ impl Group {
             leader: Arc::clone(&leader),
             timeout: Duration::from_millis(options.election_max_ms),
         };
-        quorate_host::spawn(follower.run(queue));
         let elected = follow_leader(raft.clone(), Arc::clone(&leader), options.figures.clone());
         let inner = Arc::new(Inner {
             id,
@@ -170,7 +168,7 @@ impl Group {
             proposals,
             gathering: options.gathering,
             questions,
-            followed,
+            followed: follower.start(),
             hibernation,
             journal,
             leadership,
@@ -181,10 +179,14 @@ impl Group {
             leader,
             elected,
         });
-        let group = Group { inner };
-        group.spawn(lease::renew(group.clone(), links.clone()));
-        group.spawn(failover::run(group.clone(), links));
-        Ok(group)
+        Ok(Group { inner }.with_own_tasks(links))
+    }
+
+    /// Starts the tasks that need the whole replica.
+    fn with_own_tasks(self, links: Links) -> Group {
+        self.spawn(lease::renew(self.clone(), links.clone()));
+        self.spawn(failover::run(self.clone(), links));
+        self
     }
 
     #[must_use]

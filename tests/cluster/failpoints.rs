@@ -361,6 +361,7 @@ fn outcome_is_asked_for(point: &str, commits: bool) {
         nodes.config.timeouts.request_ms, 1000,
         "the shipped config has another default"
     );
+    nodes.failpoint_of_all = Some("no-early-election");
     let leader = start_with_failing_leader(&mut nodes, COORDINATOR, point);
     let gateway = leader % 3 + 1;
     let mut client = nodes.client(gateway);

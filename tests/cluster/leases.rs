@@ -96,18 +96,7 @@ fn a_holder_that_was_paused_reads_what_was_written_meanwhile() {
 
 #[test]
 fn a_killed_leader_is_replaced_without_an_election_timeout() {
-    // No test lasts as long as these timeouts.
-    let timeouts = [
-        ("# election_min_ms = 400", "election_min_ms = 200000"),
-        ("# election_max_ms = 800", "election_max_ms = 250000"),
-        ("# request_ms = 10000", "request_ms = 300000"),
-        ("# txn_ms = 5000", "txn_ms = 250000"),
-    ];
-    let mut nodes = Nodes::start(|text| {
-        timeouts
-            .iter()
-            .fold(text, |text, (old, new)| text.replace(old, new))
-    });
+    let mut nodes = Nodes::start(|text| text);
     let key = nodes.key_per_shard("failover").remove(0);
     let leader = nodes.confirmed_leader(1, "shard-0");
     let survivor = leader % 3 + 1;
@@ -116,4 +105,13 @@ fn a_killed_leader_is_replaced_without_an_election_timeout() {
     wait_until_local(&nodes, survivor, 1, |client| drop(call(client, &["GET", &key])));
     nodes.kill(leader);
     assert_eq!(call(&mut client, &["INCR", &key]).number(), Some(2));
+    let has_noticed = |node| {
+        nodes
+            .said(node)
+            .contains("a quorum has lost its link to the leader")
+    };
+    assert!(
+        NODES.into_iter().any(has_noticed),
+        "the election has waited for its timeout"
+    );
 }

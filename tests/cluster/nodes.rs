@@ -60,6 +60,8 @@ impl Drop for Turn {
 }
 
 pub struct Nodes {
+    /// A failpoint that every node is started with.
+    pub failpoint_of_all: Option<&'static str>,
     pub dir: tempfile::TempDir,
     /// Its list of nodes follows those that come and go.
     pub config: Config,
@@ -126,6 +128,7 @@ impl Nodes {
         fs::write(&config_file, text).expect("the config can be written");
         let config = Config::load(&config_file).expect("the config is valid");
         Nodes {
+            failpoint_of_all: None,
             dir,
             config,
             launches: BTreeMap::new(),
@@ -195,8 +198,10 @@ impl Nodes {
             Some(file) => self.server_of_newcomer(node, &file, how),
             None => server(&self.config_file, Some(node), None, how),
         };
-        if let Some(point) = failpoint {
-            command.env("FAILPOINTS", format!("{point}=return"));
+        let points = failpoint.iter().chain(&self.failpoint_of_all);
+        let points: Vec<String> = points.map(|point| format!("{point}=return")).collect();
+        if !points.is_empty() {
+            command.env("FAILPOINTS", points.join(";"));
         }
         self.spawn(node, command);
     }

@@ -117,7 +117,7 @@ impl Router {
         &self.inner.groups.figures().slow
     }
 
-    /// Sends a request to the leader of `group` until there is an answer or `deadline` is over.
+    /// Sends a request to the leader of `group` until there is an answer or `deadline` is over. A replica here may answer a read itself.
     ///
     /// # Errors
     /// [`RouteError`].
@@ -127,6 +127,11 @@ impl Router {
         ask: &PeerRequest,
         deadline: Instant,
     ) -> Result<PeerReply, RouteError> {
+        if let PeerRequest::Read(read) = ask
+            && let Some(seen) = self.group(group).and_then(|group| group.read_under_lease(read))
+        {
+            return Ok(PeerReply::Seen(seen));
+        }
         self.ask_counting(group, ask, deadline)
             .await
             .map(|(reply, _)| reply)
@@ -142,11 +147,6 @@ impl Router {
         ask: &PeerRequest,
         deadline: Instant,
     ) -> Result<(PeerReply, bool), RouteError> {
-        if let PeerRequest::Read(read) = ask
-            && let Some(seen) = self.group(group).and_then(|group| group.read_under_lease(read))
-        {
-            return Ok((PeerReply::Seen(seen), false));
-        }
         let mut open = None;
         let mut last = String::from("no leader is known");
         let mut pause = PAUSE_MIN;

@@ -49,6 +49,8 @@ struct Lease {
     members: Arc<Members>,
     /// The uptime before the promises were asked for.
     asked: Duration,
+    /// This node's wall clock at that moment.
+    clock: Millis,
     /// The leader's time when it granted the lease. `None` at the leader.
     leader_time: Option<Millis>,
 }
@@ -153,7 +155,7 @@ impl Group {
     /// Asks the leader first. So no promises are given after its failure, and they don't delay the election.
     async fn acquire(&self, links: &Links) -> Option<Lease> {
         let (inner, shared) = (&self.inner, &self.inner.shared);
-        let asked = (inner.leases.uptime)();
+        let (asked, clock) = ((inner.leases.uptime)(), inner.clocks.own());
         let encoded = inner.journal.with(inner.id.number(), |log| log.vote.clone())?;
         let vote: Vote = format::decode(&encoded).ok()?;
         let (members, leader) = (shared.members.now(), vote.leader_id.node_id);
@@ -193,6 +195,7 @@ impl Group {
                 vote,
                 members,
                 asked,
+                clock,
                 leader_time,
             })
     }
@@ -258,8 +261,11 @@ impl Group {
             let is_current = lease.read_index(shared, state)? <= applied && !inner.clocks.has_jumped();
             return is_current.then(|| shared.now_in(state, inner.clocks.now()));
         };
+        // If this node's clock has jumped, the leader's may have, too.
+        let passed = inner.clocks.own().checked_sub(lease.clock);
+        let passed = passed.filter(|passed| u128::from(*passed) < 2 * PROMISE.as_millis())?;
         // Rounded up, so that no key seems to live longer here than at the leader.
-        let now = leader_time + age.as_millis() as Millis + 1;
+        let now = leader_time + passed.max(age.as_millis() as Millis) + 1;
         let unapplied = known.received.after(&lease.vote, applied)?;
         let may_change = state.machine.as_shard()?.may_change(read, unapplied.clone());
         (!may_change || mutant::is(Mutant::ReceivedEntryIgnored))
