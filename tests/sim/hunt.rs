@@ -34,6 +34,7 @@ fn first_seed_for(mutant: Mutant) -> u64 {
     match mutant.name() {
         "acknowledged-before-write" => 34,
         "id-used-again" => 45,
+        "lease-forgotten-at-restart" => 45,
         "script-time-unseen" => 7,
         _ => 0,
     }

@@ -9,9 +9,10 @@ use std::time::Duration;
 use quorate::base::version;
 use quorate::machine::Rules;
 use rand::RngExt;
+use redis_protocol::resp2::types::BytesFrame as Frame;
 use tokio::runtime::{Handle, Id};
 
-use crate::client::{Client, command};
+use crate::client::{Client, Sent, command};
 use crate::world::{World, client_address};
 
 /// The release before this one.
@@ -83,13 +84,21 @@ impl World<'_> {
                 self.install(host, self.rollout.to);
             }
         }
-        let limit = self.sim.elapsed() + FINAL;
+        let (limit, mut has_struck) = (self.sim.elapsed() + FINAL, false);
         while !self.is_final() {
             assert!(
                 self.sim.elapsed() < limit,
                 "the upgrade isn't final {FINAL:?} after all faults were mended"
             );
-            self.finalize();
+            let is_ordered = self.finalize();
+            // Finalizing needs an answer from every node, so it seldom succeeds among random faults. These come while the groups take the
+            // new rules.
+            if is_ordered && !std::mem::replace(&mut has_struck, true) {
+                self.history.count("upgrades made final beside faults");
+                (0..3).for_each(|_| self.strike());
+                self.run_for(Duration::from_secs(1));
+                self.heal();
+            }
             self.run_for(LOOK);
         }
         self.tell("the upgrade is final");
@@ -107,22 +116,25 @@ impl World<'_> {
         }
     }
 
-    /// Sends the command once, and waits for its end. It may fail.
-    fn finalize(&mut self) {
+    /// Sends the command once, and waits for its end. Returns whether it has succeeded.
+    fn finalize(&mut self) -> bool {
         self.rollout.is_ordered = true;
         let running = self.running();
         let node = client_address(running[self.rng.random_range(0..running.len())]);
-        let done = Rc::new(Cell::new(false));
+        let done = Rc::new(Cell::new(None));
         let ending = Rc::clone(&done);
         let name = format!("finalize-{}", self.sim.elapsed().as_millis());
         self.sim.client(name, async move {
             let finalize = command(&["QUORATE", "UPGRADE", "FINALIZE"]);
-            Client::new(node).send(&[finalize]).await;
-            ending.set(true);
+            let sent = Client::new(node).send(&[finalize]).await;
+            ending.set(Some(
+                matches!(sent, Sent::Replied(replies) if !matches!(replies[0], Frame::Error(_))),
+            ));
             Ok(())
         });
-        while !done.get() {
+        while done.get().is_none() {
             self.step();
         }
+        done.get() == Some(true)
     }
 }

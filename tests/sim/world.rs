@@ -425,7 +425,7 @@ impl World<'_> {
         self.tell("mended");
     }
 
-    fn heal(&mut self) {
+    pub fn heal(&mut self) {
         for host in &self.hosts {
             host.flush_ms.store(self.profile.flush_ms, Ordering::Relaxed);
         }
