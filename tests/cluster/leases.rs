@@ -33,10 +33,10 @@ fn every_node_reads_under_leases_and_sees_each_acknowledged_write() {
     for node in NODES {
         wait_until_local(&nodes, node, keys.len(), |client| drop(call(client, &mget)));
         wait_until_local(&nodes, node, keys.len(), |client| {
-            drop(client.multi(&gets).expect("it answers"))
+            drop(client.multi(&gets).expect("it answers"));
         });
         wait_until_local(&nodes, node, 1, |client| {
-            assert!(call(client, &["WATCH", &keys[0]]).is_ok())
+            assert!(call(client, &["WATCH", &keys[0]]).is_ok());
         });
         let script = ["EVAL", "return redis.call('GET', KEYS[1])", "1", &keys[0]];
         wait_until_local(&nodes, node, 1, |client| drop(call(client, &script)));

@@ -32,9 +32,12 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
 /// Where the search begins. For faults that few seeds find, this is the seed that found them last; any other only takes longer.
 fn first_seed_for(mutant: Mutant) -> u64 {
     match mutant.name() {
-        "acknowledged-before-write" => 34,
-        "id-used-again" => 45,
+        "acknowledged-before-write" => 58,
+        "vote-not-waited-for" | "id-used-again" => 62,
         "lease-forgotten-at-restart" => 45,
+        "lease-kept-over-restart" => 15,
+        "lease-kept-after-slots-left" => 18,
+        "stamped-value-lost" => 5,
         "script-time-unseen" => 7,
         _ => 0,
     }

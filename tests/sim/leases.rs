@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use quorate::base::GroupId;
 use quorate::config::Reads;
 use rand::RngExt;
@@ -131,8 +132,11 @@ impl World<'_> {
                 Rc::clone(&counters),
                 Rc::clone(&self.history),
             );
+            // A write would tell a follower that slots have left.
+            let writes = trial != Trial::Slots || node == self.preferred(GroupId::Shard(0));
             self.sim.client(format!("leases-{node}"), async move {
-                tokio::join!(count(node, keys, counting), read(node, keys, reading, history));
+                let counts = OptionFuture::from(writes.then(|| count(node, keys, counting)));
+                tokio::join!(counts, read(node, keys, reading, history));
                 Ok(())
             });
         }
@@ -178,7 +182,8 @@ impl World<'_> {
                 self.reset_links(leader);
             }
             Trial::Slots => {
-                self.slow_disk(follower, 300);
+                let flush_ms = self.rng.random_range(40..120);
+                self.slow_disk(follower, flush_ms);
                 self.order(&["QUORATE", "SHARDS", "SET", ["3", "1"][round % 2]], &[leader]);
                 self.pause_for(2000..2500);
                 self.slow_disk(follower, 1);

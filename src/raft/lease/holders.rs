@@ -29,7 +29,7 @@ const LOST: Duration = Duration::from_secs(2);
 /// The followers with leases.
 #[derive(Default)]
 pub(crate) struct Holders {
-    holders: watch::Sender<BTreeMap<NodeId, Holder>>,
+    by_node: watch::Sender<BTreeMap<NodeId, Holder>>,
     /// The highest commit index that this replica has sent to a follower.
     told: AtomicU64,
     waits: Arc<Count>,
@@ -75,7 +75,7 @@ impl Holders {
     /// Registers a lease, and returns the log's last index. Entries up to there may be committed without a receipt.
     fn grant(&self, node: NodeId, vote: Vote, last_index: impl FnOnce() -> u64) -> Option<u64> {
         let (now, mut granted) = (Instant::now(), None);
-        self.holders.send_if_modified(|holders| {
+        self.by_node.send_if_modified(|holders| {
             let before = holders.get_mut(&node).filter(|holder| holder.vote == vote);
             if before
                 .as_ref()
@@ -107,7 +107,7 @@ impl Holders {
     /// Asks a follower for a receipt of the entries up to `index`, if it has a lease and wasn't asked yet.
     pub(crate) fn ask(self: &Arc<Self>, links: &Links, group: GroupId, node: NodeId, vote: Vote, index: u64) {
         let mut is_due = false;
-        self.holders.send_if_modified(|holders| {
+        self.by_node.send_if_modified(|holders| {
             let holder = holders.get_mut(&node);
             if let Some(holder) = holder.filter(|it| it.lacks(&vote, index) && it.asked < index) {
                 (is_due, holder.asked) = (true, index);
@@ -133,7 +133,7 @@ impl Holders {
 
     /// Records that a follower knows of the entries up to an index. `None`: a request for a receipt has failed.
     fn note(&self, node: NodeId, vote: &Vote, index: Option<u64>) {
-        self.holders.send_if_modified(|holders| {
+        self.by_node.send_if_modified(|holders| {
             let Some(holder) = holders.get_mut(&node).filter(|holder| holder.vote == *vote) else {
                 return false;
             };
@@ -157,7 +157,7 @@ impl Holders {
         index: u64,
     ) {
         let lacking: SmallVec<[(NodeId, Instant); 2]> = {
-            let holders = self.holders.borrow();
+            let holders = self.by_node.borrow();
             let lacking = holders
                 .iter()
                 .filter(|(node, it)| **node != from && it.lacks(&vote, index));
@@ -169,7 +169,7 @@ impl Holders {
         for &(node, _) in &lacking {
             self.ask(links, group, node, vote, index);
         }
-        let mut holders = self.holders.subscribe();
+        let mut holders = self.by_node.subscribe();
         for (node, until) in lacking {
             let knows = holders.wait_for(|all| all.get(&node).is_none_or(|it| !it.lacks(&vote, index)));
             if timeout_at(until, knows).await.is_err() {
@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     fn lacks(holders: &Holders, vote: Vote, index: u64) -> bool {
-        holders.holders.borrow()[&2].lacks(&vote, index)
+        holders.by_node.borrow()[&2].lacks(&vote, index)
     }
 
     #[tokio::test(start_paused = true)]
@@ -243,7 +243,7 @@ mod tests {
     async fn a_follower_that_owes_a_receipt_gets_no_lease() {
         let (holders, vote) = (Holders::default(), Vote::new_committed(1, 1));
         holders.grant(2, vote, || 10);
-        holders.holders.send_modify(|all| {
+        holders.by_node.send_modify(|all| {
             let holder = all.get_mut(&2).expect("it has a lease");
             (holder.asked, holder.owes) = (11, Some(Instant::now()));
         });
