@@ -152,7 +152,7 @@ pub struct NodeSection {
     pub redis_cluster: Option<SocketAddr>,
     pub tls: TlsPorts,
     pub zone: Option<String>,
-    /// Threads for clients and groups; 0: chosen by the number of processors.
+    /// Threads for clients and groups; 0: the node's share of its machine's processors.
     pub threads: usize,
     /// Directory of this node's archive, in place of the cluster's ([`ArchiveSection`]). Empty: the node archives nothing.
     pub archive: Option<PathBuf>,

@@ -1,43 +1,102 @@
 //! How many threads serve a node's clients and groups.
 
-use super::NodeSection;
+use std::net::SocketAddr;
+
+use super::{Config, NodeSection};
+use quorate_base::NodeId;
 
 /// Largest number that can be configured.
 pub(crate) const THREADS_MAX: usize = 64;
 
 impl NodeSection {
-    /// Number of threads that serve clients and groups.
+    /// Number of threads that serve clients and groups. For a node that leaves it open, call [`Config::choose_threads`] first.
     #[must_use]
     pub fn threads(&self) -> usize {
-        match self.threads {
-            0 => threads_for(std::thread::available_parallelism().map_or(1, usize::from)),
-            given => given,
+        self.threads.max(1)
+    }
+
+    /// The host in the node's peer address. `None` for all addresses that mean this machine.
+    fn machine(&self) -> Option<String> {
+        let address = self.peer_address().to_lowercase();
+        if let Ok(address) = address.parse::<SocketAddr>() {
+            let ip = address.ip().to_canonical();
+            return (!ip.is_loopback() && !ip.is_unspecified()).then(|| ip.to_string());
         }
+        let (host, _) = address.rsplit_once(':')?;
+        (host != "localhost").then(|| host.into())
     }
 }
 
-/// Default for a machine with this many processors: a quarter of them, at least one. A second thread makes
-/// every request cost a fifth more (`docs/performance.md`), and the other processors are needed for disk I/O,
-/// snapshots, the system and other programs.
-fn threads_for(processors: usize) -> usize {
-    (processors / 4).clamp(1, THREADS_MAX)
+impl Config {
+    /// Gives a node that runs on this machine its share of the processors, unless it has a number of threads. Only the processors count
+    /// that the process's affinity mask and cgroup quota allow.
+    pub fn choose_threads(&mut self, id: NodeId) {
+        self.share_processors(id, std::thread::available_parallelism().map_or(1, usize::from));
+    }
+
+    /// The nodes on a machine get equal shares, rounded down: a thread without a processor of its own only adds task switches.
+    fn share_processors(&mut self, id: NodeId, processors: usize) {
+        let Some(at) = self
+            .nodes
+            .iter()
+            .position(|node| node.id == id && node.threads == 0)
+        else {
+            return;
+        };
+        let machine = self.nodes[at].machine();
+        let sharing = self.nodes.iter().filter(|node| node.machine() == machine).count();
+        self.nodes[at].threads = (processors / sharing).clamp(1, THREADS_MAX);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Config;
+
+    fn dev(nodes: u16) -> Config {
+        Config::dev(nodes, 1, 7001, "./quorate-data".into()).expect("valid")
+    }
+
+    /// The threads that each node chooses on a machine with so many processors.
+    fn threads(mut config: Config, processors: usize) -> Vec<usize> {
+        for id in 1..=config.nodes.len() as NodeId {
+            config.share_processors(id, processors);
+        }
+        config.nodes.iter().map(NodeSection::threads).collect()
+    }
+
+    /// Nodes with these peer addresses, as a node that has joined knows them.
+    fn at(peers: &[&str]) -> Config {
+        let section = |(id, peer): (NodeId, &&str)| {
+            NodeSection::elsewhere(id, ["a:1", peer, "a:2"], [None; 2], None).expect("valid")
+        };
+        let founded = dev(1);
+        let nodes = (1..).zip(peers).map(section).collect();
+        founded.shared().config(nodes, founded.placement(), "data".into())
+    }
 
     #[test]
-    fn a_node_uses_a_quarter_of_the_processors() {
-        let threads = [1, 2, 7, 8, 16, 1000].map(threads_for);
-        assert_eq!(threads, [1, 1, 1, 2, 4, 64]);
+    fn a_node_with_a_machine_of_its_own_uses_all_processors() {
+        for (processors, expected) in [(1, 1), (2, 2), (16, 16), (1000, 64)] {
+            assert_eq!(threads(dev(1), processors), [expected]);
+            let apart = at(&["db1:7101", "192.0.2.2:7101", "[2001:db8::3]:7101"]);
+            assert_eq!(threads(apart, processors), [expected; 3]);
+        }
+    }
+
+    #[test]
+    fn nodes_on_one_machine_share_its_processors() {
+        assert_eq!(threads(dev(3), 2), [1; 3]);
+        assert_eq!(threads(dev(3), 16), [5; 3]);
+        let here = at(&["127.0.0.1:1", "127.0.0.2:1", "[::1]:1", "localhost:2"]);
+        assert_eq!(threads(here, 16), [4; 4]);
+        assert_eq!(threads(at(&["db1:1", "DB1:2", "db2:1"]), 16), [8, 8, 16]);
     }
 
     #[test]
     fn the_configured_number_takes_precedence() {
-        let mut config = Config::dev(1, 1, 7001, "./quorate-data".into()).expect("valid");
+        let mut config = dev(2);
         config.nodes[0].threads = 3;
-        assert_eq!(config.nodes[0].threads(), 3);
+        assert_eq!(threads(config, 16), [3, 8]);
     }
 }

@@ -1,6 +1,6 @@
 //! Starts and stops a complete node: its threads (`threads.rs`), its listeners, the cluster node, the client sessions and the admin port.
 //!
-//! A node has one thread on small machines, and a pool on others (`config/threads.rs`). In a pool any two tasks may run at the same moment,
+//! A node has one thread if it has one processor, and else a pool (`config/threads.rs`). In a pool any two tasks may run at the same moment,
 //! so no code may rely on tasks taking turns. Client connections share these threads: with a separate thread for them, 64 clients get a
 //! fifth fewer replies on two processors, because each reply wakes another thread. Tests drop a [`Server`] to simulate a crash.
 
@@ -90,8 +90,9 @@ impl Server {
     ///
     /// # Errors
     /// An address is in use, or the node can't use its data directory.
-    pub fn start(options: ServerOptions) -> Result<Server, ServerError> {
+    pub fn start(mut options: ServerOptions) -> Result<Server, ServerError> {
         let id = options.node;
+        Arc::make_mut(&mut options.config).choose_threads(id);
         let (stop, stopped) = oneshot::channel();
         let (bound, binding) = std_mpsc::sync_channel(1);
         let (ready_tx, ready) = watch::channel(false);
