@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
-use quorate::config::Config;
+use quorate::base::limits::SHARDS_MAX;
+use quorate::config::{Config, NodeSection};
 use quorate::host::{look_up, random_u64};
 
 use super::{certificate, init_node, out};
@@ -21,6 +22,9 @@ const FILE: &str = "quorate.toml";
 /// Explains every key.
 const TEMPLATE: &str = include_str!("../../cluster-configs/three-nodes.toml");
 const NODES_MAX: usize = 99;
+/// Limits for the number of shards without `--shards`.
+const CHOSEN_SHARDS_MIN: usize = 4;
+const CHOSEN_SHARDS_MAX: usize = 32;
 /// How long to look for a machine whose name may be mistyped.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -37,6 +41,11 @@ pub struct InitOptions {
     /// Number of nodes, if all run on this machine.
     #[arg(long, default_value_t = 3)]
     nodes: usize,
+    /// Number of shards. Default: one for every two processors that a node would use on this machine, from 4 to 32.
+    ///
+    /// More shards keep more processors busy, but cost throughput while there are few clients.
+    #[arg(long, conflicts_with = "join", value_parser = clap::value_parser!(u16).range(1..=i64::from(SHARDS_MAX)))]
+    shards: Option<u16>,
     /// Port of the first node for Redis clients. Ports for peers start at this + 100, admin ports at + 200.
     #[arg(long, default_value_t = 7001)]
     base_port: u16,
@@ -111,7 +120,12 @@ fn init(options: &InitOptions) -> Result<String, String> {
     if count == 0 || count > NODES_MAX {
         return Err(format!("{count} nodes: must be 1 to {NODES_MAX}"));
     }
-    let mut text = config(hosts, count, options.base_port)?;
+    let text = config(hosts, count, options.base_port)?;
+    let (shards, why) = match options.shards {
+        Some(given) => (given.into(), String::new()),
+        None => choose_shards(processors_of_a_node(&text)?),
+    };
+    let mut text = text.replace("\nshards = 4\n", &format!("\nshards = {shards}\n"));
     let protection = Protection::of(hosts, options);
     let mut certificates = Vec::new();
     if protection.by_tls {
@@ -132,7 +146,25 @@ fn init(options: &InitOptions) -> Result<String, String> {
     write(&path, &text, protection.by_password)?;
     certificate::write(&dir.join(certificate::DIR), &certificates)?;
     warn_of_unknown(hosts);
-    Ok(next_steps(&path, hosts, count, options))
+    let next = next_steps(&path, hosts, count, options);
+    Ok(format!("Wrote {}.\n{why}\n{next}", path.display()))
+}
+
+/// How many processors the first node of a config file would use on this machine.
+fn processors_of_a_node(text: &str) -> Result<usize, String> {
+    let mut config = Config::parse(text, FILE).map_err(|e| e.to_string())?;
+    config.choose_threads(1);
+    Ok(config.node(1).map_or(1, NodeSection::threads))
+}
+
+/// The number of shards for nodes with so many processors each, and the lines that explain it.
+fn choose_shards(processors: usize) -> (usize, String) {
+    let shards = (processors / 2).clamp(CHOSEN_SHARDS_MIN, CHOSEN_SHARDS_MAX);
+    let why = format!(
+        "It has {shards} shards: one for every two processors of a node, from {CHOSEN_SHARDS_MIN} to {CHOSEN_SHARDS_MAX}. On this machine, a \
+         node would use {processors}.\nFor other machines, change `shards` in the file before the first start, or give --shards.\n"
+    );
+    (shards, why)
 }
 
 fn is_working_directory(dir: &Path) -> bool {
@@ -298,7 +330,7 @@ fn next_steps(path: &Path, hosts: &[String], count: usize, options: &InitOptions
     let (file, base) = (path.display(), options.base_port);
     let dir = path.with_file_name(certificate::DIR);
     let dir = dir.display();
-    let mut text = format!("Wrote {file}.\n\n");
+    let mut text = String::new();
     text += if hosts.is_empty() {
         "Start the nodes, each in a terminal of its own:\n"
     } else if by_tls {
@@ -353,6 +385,7 @@ mod tests {
         InitOptions {
             arguments,
             nodes: 3,
+            shards: None,
             base_port: 7001,
             join: Vec::new(),
             tls,
@@ -395,6 +428,26 @@ mod tests {
             assert_eq!(config.cluster.replication, if count < 3 { 1 } else { 3 });
         }
         assert!(config(&[], 3, 65_400).is_err_and(|why| why.contains("--base-port 65400")));
+    }
+
+    #[test]
+    fn the_number_of_shards_suits_the_processors_unless_it_is_given() {
+        let chosen = [1, 2, 9, 16, 64, 1000].map(|processors| choose_shards(processors).0);
+        assert_eq!(chosen, [4, 4, 4, 8, 32, 32]);
+        let written = |shards| {
+            let dir = tempfile::tempdir().expect("a directory can be made");
+            let options = InitOptions {
+                shards,
+                ..options(vec![dir.path().display().to_string()], false)
+            };
+            let said = init(&options).expect("it is written");
+            let config = Config::load(&dir.path().join(FILE)).expect("a valid config");
+            (config.cluster.shards, said)
+        };
+        let (shards, said) = written(None);
+        assert!(said.contains(&format!("It has {shards} shards: ")), "{said}");
+        let (shards, said) = written(Some(7));
+        assert!(shards == 7 && !said.contains("processors"), "{shards}: {said}");
     }
 
     #[test]
