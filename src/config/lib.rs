@@ -130,7 +130,7 @@ pub enum Reads {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Leading {
-    /// The one on the node whose clients send most of the group's writes; `Spread` if there is no such node.
+    /// The one on the node whose clients send most of the group's writes; `Spread` if there is no such node. Leaders avoid busy nodes.
     #[default]
     Near,
     /// Leaders are spread evenly over the nodes.

@@ -6,6 +6,7 @@
 //! | random numbers | the system's generator | one generator for the thread, see [`simulate`] |
 //! | blocking work | tokio's blocking threads, or a thread with lower priority | runs at once, in its task |
 //! | free memory | [`system_memory`] | [`LookAtMemory`] |
+//! | the load of threads | [`system_busy_time`] | [`BusyTime`] |
 //! | long computations | [`elsewhere`] | run at once, in their task |
 //! | wall clock | [`Clock`] | [`Clock`] |
 //! | the clock of leases | [`system_uptime`] | [`Uptime`] |
@@ -16,6 +17,8 @@
 // The client alone uses only a part of it.
 #![cfg_attr(not(feature = "server"), allow(dead_code))]
 
+#[cfg(feature = "server")]
+mod busy;
 mod chance;
 #[cfg(feature = "server")]
 mod door;
@@ -42,6 +45,8 @@ use std::pin::Pin;
 #[cfg(feature = "server")]
 use std::{io, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
+#[cfg(feature = "server")]
+pub use busy::{BusyTime, system_busy_time};
 pub use chance::{generator, is_simulated, random_u64, simulate};
 #[cfg(feature = "server")]
 pub use elsewhere::elsewhere;

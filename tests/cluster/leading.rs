@@ -1,13 +1,18 @@
-//! A shard's leadership moves to the node through which most of its writes come, unless the config says `leaders = "spread"`. Clients
-//! see no error meanwhile, and no write is lost.
+//! A shard's leadership moves to the node through which most of its writes come, unless that node is busy or the config says
+//! `leaders = "spread"`. Clients see no error meanwhile, and no write is lost.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use quorate::base::GroupId;
+use quorate::cluster::Env;
+use quorate::gateway::{Server, ServerOptions};
 
 use crate::bank::StopAtEnd;
-use crate::nodes::{NODES, Nodes};
-use crate::wait::{eventually, within};
+use crate::nodes::{NODES, Nodes, one_coordinator};
+use crate::wait::{eventually, now, within};
 use crate::wire::Reply;
 
 const SHARD: &str = "shard-0";
@@ -80,7 +85,7 @@ fn leadership_moves_to_the_node_that_most_writes_come_through() {
 #[test]
 fn leadership_does_not_move_if_the_config_says_spread() {
     let nodes = start("spread");
-    let preferred = nodes.config.placement()[&quorate::base::GroupId::Shard(0)][0];
+    let preferred = nodes.config.placement()[&GroupId::Shard(0)][0];
     eventually("the preferred node leads", FOLLOWS, || {
         led_at(&nodes, preferred).then_some(())
     });
@@ -93,4 +98,55 @@ fn leadership_does_not_move_if_the_config_says_spread() {
         assert_eq!(went, None, "node {other} leads");
     });
     assert!(led_at(&nodes, preferred));
+}
+
+/// Starts a node in this process. Its threads seem idle until `busy_since` is set, and saturated from then on.
+fn start_here(nodes: &Nodes, node: u64, busy_since: Arc<OnceLock<Instant>>) -> Server {
+    let env = Env {
+        busy_time: Arc::new(move || busy_since.get().map_or(Duration::ZERO, Instant::elapsed)),
+        ..Env::real(&nodes.node_dir(node))
+    };
+    let config = Arc::new(nodes.config.clone());
+    Server::start(ServerOptions { config, node, env }).expect("the node starts")
+}
+
+#[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
+fn a_busy_node_hands_leadership_back_and_does_not_get_it_again() {
+    let nodes = Nodes::prepare(|text| {
+        let text = one_coordinator(text).replace("\nshards = 4\n", "\nshards = 1\n");
+        text.replace("leaders = \"spread\"", "leaders = \"near\"")
+    });
+    let placement = nodes.config.placement();
+    let preferred = placement[&GroupId::Shard(0)][0];
+    let is_spare = |node: &u64| placement.values().all(|replicas| replicas[0] != *node);
+    let gateway = NODES
+        .into_iter()
+        .find(is_spare)
+        .expect("three nodes have two groups");
+    let busy_since = Arc::new(OnceLock::new());
+    let servers = NODES.map(|node| {
+        let since = (node == gateway).then(|| Arc::clone(&busy_since));
+        start_here(&nodes, node, since.unwrap_or_default())
+    });
+    eventually("the nodes are ready", FOLLOWS, || {
+        servers
+            .iter()
+            .all(|server| *server.ready().borrow())
+            .then_some(())
+    });
+    for node in NODES {
+        nodes.wait_member(node);
+    }
+    while_counting(&nodes, gateway, 0, || {
+        eventually("the idle gateway leads", FOLLOWS, || {
+            led_at(&nodes, gateway).then_some(())
+        });
+        busy_since.set(now()).expect("it is set once");
+        eventually("the preferred node leads again", FOLLOWS, || {
+            led_at(&nodes, preferred).then_some(())
+        });
+        let went = within(STAYS, || led_at(&nodes, gateway).then_some(()));
+        assert_eq!(went, None, "the busy gateway leads");
+    });
 }

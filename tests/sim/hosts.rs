@@ -147,6 +147,7 @@ impl Host {
                 Ok(disk)
             }),
             look_at_memory: Arc::new(|| None),
+            busy_time: Arc::new(|| Duration::ZERO),
             start_flusher: Arc::new(move |flusher| {
                 tokio::spawn(flush(flusher, Arc::clone(&flush_ms)));
                 Ok(None)

@@ -161,6 +161,12 @@ impl Node {
         self.node_state().leader_watch.clocks().off()
     }
 
+    /// The percentage of the last two seconds in which this node's threads have worked. `None` just after its start.
+    #[must_use]
+    pub fn busy_percent(&self) -> Option<u8> {
+        self.node_state().leader_watch.own_load()
+    }
+
     /// The peers that aren't linked.
     #[must_use]
     pub fn missing(&self) -> Vec<Missing> {

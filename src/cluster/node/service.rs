@@ -90,6 +90,9 @@ impl NodeState {
         Some(match request {
             PeerRequest::Release => PeerReply::Release(release(router)),
             PeerRequest::Pulse => PeerReply::Pulse(self.leader_watch.pulse()),
+            PeerRequest::PulseWithLoad => {
+                PeerReply::PulseWithLoad(self.leader_watch.pulse(), self.leader_watch.own_load())
+            }
             PeerRequest::About => PeerReply::About(Box::new(self.about(router))),
             PeerRequest::Users(known) => PeerReply::Users(self.users.newer_than(*known)),
             PeerRequest::StoredSettings(known) => PeerReply::StoredSettings(

@@ -159,6 +159,8 @@ pub enum PeerRequest {
     BeginBatch(Box<Txn>, Vec<Member>),
     /// Any node: run this job with the others on its keys.
     Visit(Box<Visit>),
+    /// Any node: as `Pulse`, and how busy it is.
+    PulseWithLoad,
 }
 
 impl PeerRequest {
@@ -199,6 +201,7 @@ impl PeerRequest {
             | PeerRequest::ClusterState
             | PeerRequest::BeginBatch(..)
             | PeerRequest::Visit(_)
+            | PeerRequest::PulseWithLoad
             | PeerRequest::Holdings => 18,
             PeerRequest::Settings(all) if all.iter().any(|(one, _)| *one >= Setting::ScriptTimeLimit) => 18,
             PeerRequest::Propose(_)
@@ -336,6 +339,8 @@ pub enum PeerReply {
     Vote(Vote, Vec<ChannelMessage>),
     ScriptNames(Vec<String>),
     Visited(Visited),
+    /// With the percentage of time in which the node's threads have worked lately. `None`: it has only just started.
+    PulseWithLoad(Pulse, Option<u8>),
 }
 
 impl PeerReply {
@@ -425,7 +430,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 22] = [
+        let cases: [(PeerRequest, &[u8]); 23] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -448,6 +453,7 @@ mod tests {
             (PeerRequest::NewSettings(Arc::default()), &[1, 3, 38, 0, 0, 0]),
             (PeerRequest::ClusterState, &[1, 3, 40]),
             (PeerRequest::Holdings, &[1, 3, 41]),
+            (PeerRequest::PulseWithLoad, &[1, 3, 44]),
         ];
         for (ask, bytes) in cases {
             assert_eq!(of(ask), bytes);

@@ -1,4 +1,4 @@
-//! A node's environment: clock, network, disk and memory. A simulation replaces it.
+//! A node's environment: clock, network, disk, memory and load. A simulation replaces it.
 
 use std::io;
 use std::path::Path;
@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use quorate_host::{Clock, LookAtMemory, Network, Tcp, Uptime, system_clock, system_memory, system_uptime};
+use quorate_host::{
+    BusyTime, Clock, LookAtMemory, Network, Tcp, Uptime, system_busy_time, system_clock, system_memory,
+    system_uptime,
+};
 use quorate_storage::{Directory, Disk, StartFlusher, Synced, Tell, flusher_thread};
 
 /// Opens the node's disk. Called when its addresses are already bound.
@@ -21,6 +24,7 @@ pub struct Env {
     pub open_disk: Arc<OpenDisk>,
     pub start_flusher: Arc<StartFlusher>,
     pub look_at_memory: LookAtMemory,
+    pub busy_time: BusyTime,
 }
 
 impl Env {
@@ -35,6 +39,7 @@ impl Env {
             open_disk: Arc::new(move || Ok(Arc::new(Directory::open(&dir)?))),
             start_flusher: Arc::new(flusher_thread),
             look_at_memory: system_memory(Path::new("/")),
+            busy_time: system_busy_time(),
         }
     }
 }

@@ -232,6 +232,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     };
     let replicas = start_groups(&node, &journal, &snapshots, env.uptime).await?;
     watch_disk(&node, journal);
+    tasks::measure_load(&node, env.busy_time);
     tasks::follow_map(&node, &replicas, &store, &fatal_tx, announcing, answer);
     tasks::change_map_after(&node, pending, store.clone());
     tasks::start_tasks(&node, &replicas, store, fatal_tx);

@@ -24,6 +24,7 @@ use crate::upkeep::moving::Moving;
 use crate::upkeep::planning::Planning;
 use crate::upkeep::relieving::Relieving;
 use crate::upkeep::slots::SlotMoving;
+use quorate_host::BusyTime;
 use quorate_raft::ClusterData;
 use quorate_storage::Store;
 
@@ -184,6 +185,11 @@ pub(super) fn start_tasks(
     start_digests(node);
 }
 
+pub(super) fn measure_load(node: &Node, busy_time: BusyTime) {
+    let loads = node.node_state().leader_watch.loads().clone();
+    quorate_host::spawn(loads.measure(node.id(), busy_time));
+}
+
 fn start_housekeeping(node: &Node, fatal: watch::Sender<Option<String>>) {
     let inner = &node.inner;
     let housekeeping = Housekeeping {
@@ -195,6 +201,7 @@ fn start_housekeeping(node: &Node, fatal: watch::Sender<Option<String>>) {
         memory: inner.node_state.memory.clone(),
         settings: inner.node_state.settings.clone(),
         clocks: inner.node_state.leader_watch.clocks().clone(),
+        loads: inner.node_state.leader_watch.loads().clone(),
         agreed: inner.node_state.leader_watch.agreed().clone(),
         router: inner.router.clone(),
         snapshot_log_bytes: inner.config.limits.snapshot_log_bytes,

@@ -11,6 +11,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::filling::{Filling, Sizes};
 use super::leaders::Leaders;
+use super::loads::Loads;
 use super::rules::{Agreed, Raising};
 use crate::blocking::blocked_clients::BlockedClients;
 use crate::memory::Memory;
@@ -44,6 +45,7 @@ pub(crate) struct Housekeeping {
     pub memory: Memory,
     pub settings: Settings,
     pub clocks: Clocks,
+    pub loads: Loads,
     pub agreed: Agreed,
     pub router: Router,
     pub snapshot_log_bytes: u64,
@@ -114,10 +116,7 @@ impl Housekeeping {
                 balanced = Instant::now();
                 let mut there = may_lead(&linked, &connected_before, &self.links.hellos().borrow());
                 there.retain(|&node| self.clocks.is_right(node));
-                let writes = self.router.writers().take();
-                for group in groups.iter().filter(|group| group.is_leader()) {
-                    self.hand_over(group, &there, &mut leaders, &writes).await;
-                }
+                self.balance(&groups, &there, &mut leaders).await;
                 connected_before = linked;
             }
         }
@@ -205,6 +204,28 @@ impl Housekeeping {
         }
         if !is_off {
             leaderless.clear();
+        }
+    }
+
+    /// Checks for each group that is led here whether one of the nodes in `there` should lead it.
+    async fn balance(&self, groups: &[Group], there: &[NodeId], leaders: &mut Leaders) {
+        let led = || groups.iter().filter(|group| group.is_leader());
+        let (map, now) = (self.router.map().get(), Instant::now());
+        let placed = map
+            .groups
+            .values()
+            .filter(|replicas| replicas.first() == Some(&self.me));
+        let has_surplus = led().count() > placed.count();
+        let others = there.iter().filter(|&&node| self.groups.room().may_lead(node));
+        let load = |&node: &NodeId| Some((node, self.loads.of(node, now)?));
+        let loads = match self.leaders {
+            Leading::Near => others.chain([&self.me]).filter_map(load).collect(),
+            Leading::Spread => BTreeMap::new(),
+        };
+        leaders.begin_check(self.me, loads, has_surplus);
+        let writes = self.router.writers().take();
+        for group in led() {
+            self.hand_over(group, there, leaders, &writes).await;
         }
     }
 

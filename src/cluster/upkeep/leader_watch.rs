@@ -1,8 +1,8 @@
-//! Asks all linked nodes twice a second which groups they lead and what their clocks show.
+//! Asks all linked nodes twice a second which groups they lead, what their clocks show and how busy they are.
 //!
 //! ```text
 //!  groups led here ─▶ does a quorum still hold the leader's vote? (`raft/confirm.rs`) ─▶ confirmation: leader, time
-//!  each peer       ─▶ PeerRequest::Pulse ─▶ its clock, and its own confirmations
+//!  each peer       ─▶ PeerRequest::Pulse ─▶ its clock, its load, and its own confirmations
 //! ```
 //!
 //! openraft alone cannot tell who leads: a leader that has lost its quorum still believes that it leads, and a
@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::delays::{Delay, Delays};
+use super::loads::Loads;
 use super::outage::Outage;
 use super::rules::{Agreed, HOME};
 use crate::rpc::known_map::KnownMap;
@@ -57,6 +58,7 @@ struct Inner {
     me: NodeId,
     clocks: Clocks,
     delays: Delays,
+    loads: Loads,
     confirmed: Mutex<BTreeMap<GroupId, Confirmation>>,
     /// Where the logs of the groups led here ended when that was last confirmed.
     ends: Mutex<BTreeMap<GroupId, (LogEnd, Instant)>>,
@@ -72,6 +74,7 @@ impl LeaderWatch {
             me,
             clocks,
             delays: Delays::default(),
+            loads: Loads::default(),
             confirmed: Mutex::default(),
             ends: Mutex::default(),
             agreed: Agreed::default(),
@@ -91,6 +94,18 @@ impl LeaderWatch {
     #[must_use]
     pub(crate) fn delays(&self) -> &Delays {
         &self.inner.delays
+    }
+
+    #[must_use]
+    pub(crate) fn loads(&self) -> &Loads {
+        &self.inner.loads
+    }
+
+    /// How busy this node is, in percent.
+    #[must_use]
+    pub(crate) fn own_load(&self) -> Option<u8> {
+        let load = self.inner.loads.of(self.inner.me, Instant::now());
+        load.map(|load| load.percent)
     }
 
     /// The rules that the cluster agrees on.
@@ -257,24 +272,34 @@ impl LeaderWatch {
 
     async fn ask_peer(&self, peer: NodeId, router: &Router) {
         let begun = Instant::now();
+        let ask = if router.understands(peer, &PeerRequest::PulseWithLoad) {
+            PeerRequest::PulseWithLoad
+        } else {
+            PeerRequest::Pulse
+        };
         // Any group will do, because the request is for the node.
-        let asking = router.try_node(peer, GroupId::Coordinator(0), &PeerRequest::Pulse);
-        let answer = timeout(ANSWER, asking).await;
+        let answer = timeout(ANSWER, router.try_node(peer, GroupId::Coordinator(0), &ask)).await;
         self.inner.delays.note(Delay::RoundTrip(peer), begun.elapsed());
-        // Otherwise the peer did not answer in time, or is still starting.
-        if let Ok(Ok(PeerReply::Pulse(pulse))) = answer {
-            self.inner.clocks.hear(peer, pulse.clock, begun.elapsed());
-            self.inner.agreed.hear(pulse.agreed);
-            self.inner.map.hear(pulse.epoch);
-            if pulse.users > self.inner.users.version() {
-                self.fetch_users(peer, router).await;
-            }
-            let relies_for = Duration::from_millis(pulse.users_ms.into());
-            self.inner.users.rely_until(pulse.users, begun + relies_for);
-            for (group, age) in pulse.leads {
-                if let Some(at) = begun.checked_sub(Duration::from_millis(age.into())) {
-                    self.note(group, peer, at);
-                }
+        let (pulse, load) = match answer {
+            Ok(Ok(PeerReply::PulseWithLoad(pulse, load))) => (pulse, load),
+            Ok(Ok(PeerReply::Pulse(pulse))) => (pulse, None),
+            // The peer did not answer in time, or is still starting.
+            _ => return,
+        };
+        if let Some(percent) = load {
+            self.inner.loads.note(peer, percent, Instant::now());
+        }
+        self.inner.clocks.hear(peer, pulse.clock, begun.elapsed());
+        self.inner.agreed.hear(pulse.agreed);
+        self.inner.map.hear(pulse.epoch);
+        if pulse.users > self.inner.users.version() {
+            self.fetch_users(peer, router).await;
+        }
+        let relies_for = Duration::from_millis(pulse.users_ms.into());
+        self.inner.users.rely_until(pulse.users, begun + relies_for);
+        for (group, age) in pulse.leads {
+            if let Some(at) = begun.checked_sub(Duration::from_millis(age.into())) {
+                self.note(group, peer, at);
             }
         }
     }

@@ -7,29 +7,50 @@
 //! workload".
 //!
 //! Only writes count, because followers answer reads.
+//!
+//! Load limits this (`loads.rs`). No leader moves to a busy node from one that has more room, and a busy node that
+//! leads more groups than the placement gives it hands them back, one in each check. Each transfer is a short pause
+//! for clients, so it takes more to undo one than to leave it. A node whose load is unknown counts as neither busy
+//! nor as having room.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::loads::{BUSY, Load};
 use crate::rpc::writers::Writes;
 use quorate_base::{GroupId, NodeId};
 
 /// At a lower rate of writes, another leader isn't worth an election.
 const WRITES_A_SECOND_MIN: f64 = 200.0;
 const WRITES_MIN: u64 = 16;
-/// Leadership moves towards the writes after so many checks in a row have found the same node.
+/// Leadership moves towards the writes after so many checks in a row have found the same node, and away from a
+/// busy node after so many have found it busy.
 const LOOKS: u32 = 2;
 /// A leader that was near the writes stays for so many checks after they have stopped.
 const QUIET_LOOKS: u32 = 30;
 /// A leader that is younger than this has not seen enough writes.
 const NEW: Duration = Duration::from_secs(1);
+/// A leader doesn't move to a busy node if its own has a load that is lower by so many percentage points.
+const STAY_GAP: u8 = 10;
+/// A busy node hands a leader back to one whose load is lower by so many.
+const HAND_BACK_GAP: u8 = 30;
+/// A group that returns after it was handed back is not handed back again within this time. One group may carry
+/// enough load to close the gap between two nodes.
+const HAND_BACK_AGAIN: Duration = Duration::from_secs(60);
 
 /// The groups that are led here, with what their last checks have found.
 #[derive(Debug, Default)]
 pub(crate) struct Leaders {
     tenures: BTreeMap<GroupId, Tenure>,
+    /// The loads that are known in this check.
+    loads: BTreeMap<NodeId, Load>,
+    /// The number of checks in a row that have found this node at [`BUSY`] or above.
+    busy_looks: u32,
+    /// Whether this check may still hand a group back.
+    may_hand_back: bool,
+    handed_back: BTreeMap<GroupId, Instant>,
 }
 
 #[derive(Debug)]
@@ -60,6 +81,18 @@ impl Leaders {
         });
     }
 
+    /// Begins a check of all groups. `has_surplus`: `me` leads more groups than the placement gives it.
+    pub(crate) fn begin_check(&mut self, me: NodeId, loads: BTreeMap<NodeId, Load>, has_surplus: bool) {
+        let is_busy = loads.get(&me).is_some_and(|load| load.percent >= BUSY);
+        self.busy_looks = if is_busy {
+            LOOKS.min(self.busy_looks + 1)
+        } else {
+            0
+        };
+        self.may_hand_back = has_surplus && self.busy_looks == LOOKS;
+        self.loads = loads;
+    }
+
     /// Returns the node that should lead the group, which `me` leads now. `preferred` is the placement's
     /// choice, and `writes` are those since the last check.
     pub(crate) fn look(
@@ -78,7 +111,29 @@ impl Leaders {
         if now.duration_since(tenure.since) < NEW {
             return me;
         }
-        tenure.look(me, preferred, writes, seconds)
+        let (wanted, since) = (tenure.look(me, preferred, writes, seconds), tenure.since);
+        if wanted != me && !(self.is_busy(wanted) && self.has_more_room(me, wanted, STAY_GAP)) {
+            return wanted;
+        }
+        let handed_back = self.handed_back.get(&group);
+        let has_returned = handed_back.is_some_and(|&at| at < since && now < at + HAND_BACK_AGAIN);
+        let has_room = !self.is_busy(preferred) && self.has_more_room(preferred, me, HAND_BACK_GAP);
+        if !self.may_hand_back || !has_room || has_returned {
+            return me;
+        }
+        self.may_hand_back = false;
+        self.handed_back.insert(group, now);
+        preferred
+    }
+
+    fn is_busy(&self, node: NodeId) -> bool {
+        self.loads.get(&node).is_some_and(|load| load.busy)
+    }
+
+    /// Whether both loads are known, and that of `node` is lower by at least `gap`.
+    fn has_more_room(&self, node: NodeId, than: NodeId, gap: u8) -> bool {
+        let both = self.loads.get(&node).zip(self.loads.get(&than));
+        both.is_some_and(|(one, other)| other.percent.saturating_sub(one.percent) >= gap)
     }
 }
 
@@ -135,6 +190,63 @@ mod tests {
             let writes = writes.iter().copied().collect();
             self.leaders.look(GROUP, 1, 2, &writes, self.now)
         }
+
+        /// A check in which all writes come from `gateway`, and nodes have these loads in percent.
+        fn check(&mut self, gateway: NodeId, loads: &[(NodeId, u8)], has_surplus: bool) -> NodeId {
+            let load = |&(node, percent): &(NodeId, u8)| {
+                let busy = percent >= BUSY;
+                (node, Load { percent, busy })
+            };
+            self.leaders
+                .begin_check(1, loads.iter().map(load).collect(), has_surplus);
+            self.look(&[(gateway, 5000)])
+        }
+    }
+
+    /// The results of the first two checks of a group.
+    fn checked(gateway: NodeId, loads: &[(NodeId, u8)], has_surplus: bool) -> [NodeId; 2] {
+        let mut group = Group::new();
+        [(); 2].map(|()| group.check(gateway, loads, has_surplus))
+    }
+
+    #[test]
+    fn a_leader_does_not_move_to_a_busy_node_while_its_own_has_more_room() {
+        assert_eq!(checked(3, &[(1, 20), (3, 85)], false), [1, 1]);
+        assert_eq!(checked(3, &[(1, 20), (3, 70)], false), [1, 3], "not busy");
+        assert_eq!(checked(3, &[(1, 86), (3, 95)], false), [1, 3], "no more room");
+        assert_eq!(checked(3, &[(1, 20)], false), [1, 3], "its load is unknown");
+        let mut group = Group::new();
+        group.check(3, &[(1, 20), (2, 90)], false);
+        assert_eq!(group.look(&[]), 1, "nor to the preferred node");
+    }
+
+    #[test]
+    fn a_busy_node_hands_its_surplus_back_to_nodes_with_room() {
+        assert_eq!(checked(1, &[(1, 85), (2, 55)], true), [1, 2]);
+        assert_eq!(checked(1, &[(1, 84), (2, 10)], true), [1, 1], "not busy");
+        assert_eq!(checked(1, &[(1, 85), (2, 56)], true), [1, 1], "too little room");
+        assert_eq!(checked(1, &[(1, 99), (2, 10)], false), [1, 1], "no surplus");
+        assert_eq!(checked(1, &[(1, 99)], true), [1, 1], "its load is unknown");
+    }
+
+    #[test]
+    fn a_check_hands_back_one_group_and_none_that_has_just_returned() {
+        let (mut group, loads) = (Group::new(), [(1, 95), (2, 20)]);
+        let other = GroupId::Shard(1);
+        group.leaders.see(other, true, group.now);
+        let look_at_other =
+            |group: &mut Group| group.leaders.look(other, 1, 2, &[(1, 5000)].into(), group.now);
+        group.check(1, &loads, true);
+        assert_eq!(group.check(1, &loads, true), 2);
+        assert_eq!(look_at_other(&mut group), 1);
+        group.leaders.see(GROUP, false, group.now);
+        group.leaders.see(GROUP, true, group.now + NEW / 2);
+        assert_eq!(group.check(1, &loads, true), 1);
+        assert_eq!(look_at_other(&mut group), 2);
+        for _ in 2..HAND_BACK_AGAIN.as_secs() / LOOK.as_secs() {
+            assert_eq!(group.check(1, &loads, true), 1);
+        }
+        assert_eq!(group.check(1, &loads, true), 2);
     }
 
     #[test]

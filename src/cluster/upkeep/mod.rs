@@ -10,6 +10,7 @@ mod filling;
 pub(crate) mod housekeeping;
 pub(crate) mod leader_watch;
 mod leaders;
+pub(crate) mod loads;
 pub(crate) mod moving;
 pub(crate) mod outage;
 pub(crate) mod planning;

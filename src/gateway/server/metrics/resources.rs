@@ -18,6 +18,12 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &Node
         "CPU time of the process",
         system + user,
     );
+    page.gauges(
+        "quorate_threads_busy_ratio",
+        "Share of the last two seconds in which the threads for clients and groups have worked",
+        node.busy_percent()
+            .map(|percent| (String::new(), f64::from(percent) / 100.0)),
+    );
     page.gauge(
         "process_resident_memory_bytes",
         "Resident memory of the process",
