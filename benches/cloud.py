@@ -17,28 +17,24 @@ Prints a Markdown table of medians in ms. Transactions have two random keys, whi
 import argparse
 import contextlib
 import itertools
-import json
 import pathlib
 import shutil
-import signal
 import subprocess
-import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Literal, NamedTuple
 
-from beside import Client, redis_server
-from growth import Cluster, Result, free_ports, load
+from beside import Client
+from growth import Cluster, bench_at, free_ports
+from peers import KEYS, SYNCING, VALUE, server, servers, start_replicated, start_single, wait_until
 
-SHARDS, KEYS, VALUE = 4, 100_000, 100
-PATIENCE_SECONDS = 60
+SHARDS = 4
 # Between the writes of a client that waits for a failover. More than 200 a second would draw the leader to its node.
 PACE_SECONDS = 0.01
 # Writes that each of these clients has to get through, before the kill and after it.
 WRITES_AROUND_KILL = 50
-SYNCING = ("--appendonly", "yes", "--appendfsync", "always")
 
 
 class Row(NamedTuple):
@@ -60,14 +56,6 @@ ROWS = {
     "watch": Row("`WATCH`, read, `EXEC`, one client", "watch2", 1, "one"),
 }
 NAMES = [*ROWS, "kill"]
-
-
-def wait_until(what: str, holds: Callable[[], bool]) -> None:
-    end = time.monotonic() + PATIENCE_SECONDS
-    while not holds():
-        if time.monotonic() > end:
-            raise TimeoutError(f"not in {PATIENCE_SECONDS} s: {what}")
-        time.sleep(0.05)
 
 
 def listens(port: int) -> bool:
@@ -101,7 +89,7 @@ class Cloud:
 
 
 class SlowCluster(Cluster):
-    """Three nodes with slow disks, which reach each other's peer ports through a relay. `stack` ends them, also if they fail to start."""
+    """Three nodes with slow disks, which reach each other's peer ports through a relay. `stack` ends them."""
 
     def __init__(self, stack: contextlib.ExitStack, cloud: Cloud, binary: str, reads: str) -> None:
         self.cloud = cloud
@@ -115,49 +103,18 @@ class SlowCluster(Cluster):
             return text.replace("[cluster]\n", f'[cluster]\nreads = "{reads}"\n')
 
         stack.enter_context(cloud.links(targets))
-        try:
-            super().__init__(binary, SHARDS, ports=ports[:9], edit=edit)
-        finally:
-            if hasattr(self, "nodes"):
-                stack.callback(self.close)
+        super().__init__(binary, SHARDS, ports=ports[:9], edit=edit)
+        stack.callback(self.close)
 
     def launched(self, node: int, under: Iterable[str] = ()) -> subprocess.Popen[bytes]:
         return super().launched(node, [*self.cloud.slow_disk, *under])
-
-    def wait(self, port: int, shards: int) -> None:
-        """Also fail at once, with its log, if the node ends: it may not know the mode of `reads`."""
-        at = self.ports.index(port) // 3
-        wait_until(f"node {at + 1} listens", lambda: self.nodes[at].poll() is not None or self.try_set(port, 0))
-        if self.nodes[at].poll() is not None:
-            sys.exit(f"node {at + 1} has ended:\n{(self.dir / f'{at + 1}.log').read_text()}")
-        super().wait(port, shards)
-
-
-def server(program: list[str], port: int, *options: str) -> contextlib.AbstractContextManager[int]:
-    return redis_server(port, "--bind", "127.0.0.1", *options, program=program)
-
-
-def start_valkey(stack: contextlib.ExitStack, cloud: Cloud, path: str) -> int:
-    """Start a primary and two replicas, and return the primary's port when they have the keys."""
-    primary, link, *replicas = free_ports(4)
-    program = [*cloud.slow_disk, path]
-    stack.enter_context(server(program, primary, *SYNCING, "--repl-diskless-sync-delay", "0"))
-    stack.enter_context(cloud.links({link: primary}))
-    for port in replicas:
-        stack.enter_context(server(program, port, *SYNCING, "--replicaof", "127.0.0.1", str(link)))
-    load(primary, KEYS, VALUE)
-    client = Client(primary)
-    wait_until("both replicas have synced", lambda: client.pipeline(["SET ready 1", "WAITAOF 1 2 1000"])[1] == b":1\r\n:2\r\n")
-    return primary
 
 
 def median_ms(args: argparse.Namespace, row: Row, ports: list[int], *options: str) -> float:
     """Measure a row at the three `ports`, which are the same for a single server."""
 
     def run(ports: list[int]) -> float:
-        command = [args.load or args.binary, "bench", "--addr", ",".join(f"127.0.0.1:{port}" for port in ports), "--json", "-t", row.test]
-        command += ["-c", str(row.clients), "-k", str(KEYS), "-d", str(VALUE), "-s", str(args.seconds), *options]
-        result: Result = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
+        [result] = bench_at(args.load or args.binary, ports, [row.test], row.clients, KEYS, args.seconds, "-d", str(VALUE), *options)
         return result["p50_us"] / 1e3
 
     # In one median of all clients, a slow node would hardly count, since it answers few of the requests.
@@ -219,9 +176,8 @@ def print_table(args: argparse.Namespace, stack: contextlib.ExitStack, cloud: Cl
     bare = bare_round_ms(args, cloud)
     cluster = SlowCluster(stack, cloud, args.binary, args.reads)
     cluster.load(KEYS, VALUE)
-    redis = stack.enter_context(server([args.redis], free_ports(1)[0]))
-    load(redis, KEYS, VALUE)
-    valkey = start_valkey(stack, cloud, args.valkey) if args.valkey else None
+    redis = start_single(stack, [args.redis]).ports[0]
+    valkey = start_replicated(stack, [*cloud.slow_disk, args.valkey], cloud.links).ports[0] if args.valkey else None
     print(f'| p50, ms | Quorate, `reads = "{args.reads}"` | plain Redis | Valkey, `WAITAOF 1 1` |\n|---|--:|--:|--:|', flush=True)
     # The servers take turns row by row, since a machine's speed changes within minutes.
     for row in (row for name, row in ROWS.items() if name in args.rows):
@@ -257,9 +213,7 @@ def main() -> None:
     for program in (args.binary, args.load, args.redis, args.valkey, "cc"):
         if program and not shutil.which(program):
             parser.error(f"{program} is no program that can be run")
-    # Ends the servers after `kill`, too.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with tempfile.TemporaryDirectory(prefix="quorate-cloud.") as folder, contextlib.ExitStack() as stack:
+    with tempfile.TemporaryDirectory(prefix="quorate-cloud.") as folder, servers() as stack:
         print_table(args, stack, Cloud(pathlib.Path(folder), args.link_us, args.sync_us))
 
 

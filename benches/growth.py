@@ -15,7 +15,6 @@ import csv
 import json
 import pathlib
 import shutil
-import signal
 import socket
 import statistics
 import subprocess
@@ -32,6 +31,8 @@ KEYS = [10_000, 100_000, 1_000_000, 5_000_000]
 SHARDS_COMMON, CLIENTS_COMMON, KEYS_COMMON = 4, 64, 100_000
 START_SECONDS = 60
 LEADERS_SECONDS = 60
+# Leaders follow the writes within about 6 s. If none has moved for this long, none will.
+SETTLED_SECONDS = 8
 REST_SECONDS = 180
 QUIET_SECONDS = 2
 LOAD_PIPELINE = 500
@@ -64,13 +65,14 @@ def free_ports(count: int) -> list[int]:
 
 
 def config(shards: int, ports: list[int], threads: int) -> str:
+    count = len(ports) // 3
     own = f"threads = {threads}\n" if threads else ""  # older builds don't know this key
     nodes = [
         f'[[node]]\nid = {n + 1}\nclient = "127.0.0.1:{ports[3 * n]}"\npeer = "127.0.0.1:{ports[3 * n + 1]}"\n'
         f'admin = "127.0.0.1:{ports[3 * n + 2]}"\n{own}'
-        for n in range(3)
+        for n in range(count)
     ]
-    return f'[cluster]\nname = "growth"\nshards = {shards}\n\n' + "\n".join(nodes)
+    return f'[cluster]\nname = "growth"\nshards = {shards}\nreplication = {3 if count >= 3 else 1}\n\n' + "\n".join(nodes)
 
 
 def load(port: int, keys: int, size: int) -> None:
@@ -87,7 +89,10 @@ def load(port: int, keys: int, size: int) -> None:
 
 
 class Cluster:
-    """Three nodes on free ports, with their data in a temporary folder. `more` is appended to their config file, and `edit` may change it."""
+    """Nodes with their data in a temporary folder: three on free ports, or one for every three `ports` (client, peer, admin).
+
+    `more` is appended to their config file, and `edit` may change it.
+    """
 
     def __init__(
         self, binary: str, shards: int, threads: int = 0, more: str = "", ports: list[int] | None = None, edit: Callable[[str], str] = str
@@ -97,9 +102,16 @@ class Cluster:
         self.ports = ports or free_ports(9)
         self.port = self.ports[0]
         (self.dir / "c.toml").write_text(edit(config(shards, self.ports, threads) + more))
-        self.nodes = [self.launched(node) for node in (1, 2, 3)]
-        for port in self.ports[::3]:
-            self.wait(port, shards)
+        self.numbers = range(1, len(self.ports) // 3 + 1)
+        self.nodes: list[subprocess.Popen[bytes]] = []
+        try:
+            for node in self.numbers:
+                self.nodes.append(self.launched(node))
+            for port in self.ports[::3]:
+                self.wait(port, shards)
+        except BaseException:
+            self.close()
+            raise
 
     def launched(self, node: int, under: Iterable[str] = ()) -> subprocess.Popen[bytes]:
         """Start a node. `under` is a program with arguments that runs it, such as valgrind."""
@@ -114,12 +126,12 @@ class Cluster:
             self.nodes[node - 1] = self.launched(node)
 
     def wait(self, port: int, shards: int) -> None:
-        """Wait until every shard accepts writes through this node."""
-        end = time.monotonic() + START_SECONDS
+        """Wait until every shard accepts writes through this node. Fails with its log, at once if it ends."""
+        end, at = time.monotonic() + START_SECONDS, self.ports.index(port) // 3
         for probe in range(8 * shards):
             while not self.try_set(port, probe):
-                if time.monotonic() > end:
-                    raise TimeoutError(f"port {port} does not serve; see {self.dir}")
+                if self.nodes[at].poll() is not None or time.monotonic() > end:
+                    raise RuntimeError(f"node {at + 1} does not serve:\n{(self.dir / f'{at + 1}.log').read_text()}")
                 time.sleep(0.05)
 
     @staticmethod
@@ -152,6 +164,20 @@ class Cluster:
                 raise TimeoutError(f"leaders do not come to node 1; see {self.dir}")
             bench(self.binary, self, ["set"], CLIENTS_COMMON, KEYS_COMMON, 1)
 
+    def settle_leaders(self, write: Callable[[], object]) -> None:
+        """Call `write` until node 1 leads all shards, or until the leaders stay where they are."""
+        end, since, leaders = time.monotonic() + LEADERS_SECONDS, time.monotonic(), self.leaders()
+        while set(leaders.values()) != {1} and time.monotonic() < since + SETTLED_SECONDS:
+            if since > end:
+                raise TimeoutError(f"leaders still move after {LEADERS_SECONDS} s")
+            write()
+            if (now := self.leaders()) != leaders:
+                since, leaders = time.monotonic(), now
+
+    def leaders(self) -> dict[str, int | None]:
+        """Return the leader of each shard."""
+        return {group["group"]: group["leader"] for node in self.numbers for group in self.groups(node) if group["group"].startswith("shard")}
+
     def leads(self, node: int) -> bool:
         """Return whether a node leads all shards."""
         shards = [group for group in self.groups(node) if group["group"].startswith("shard")]
@@ -161,7 +187,7 @@ class Cluster:
         """Wait until, for QUIET_SECONDS, all groups hibernate and no node writes a snapshot. Hibernating groups write those that are due."""
         end, since = time.monotonic() + REST_SECONDS, time.monotonic()
         while time.monotonic() < since + QUIET_SECONDS:
-            if not all(map(self.rests, (1, 2, 3))):
+            if not all(map(self.rests, self.numbers)):
                 since = time.monotonic()
             if since > end:
                 raise TimeoutError(f"the cluster does not come to rest; see {self.dir}")
@@ -178,8 +204,9 @@ class Cluster:
             return b"rdb_bgsave_in_progress:1" in reply.read(int(reply.readline()[1:]))
 
     def close(self) -> None:
+        # The data is deleted anyway, and a graceful stop takes seconds.
         for node in self.nodes:
-            node.send_signal(signal.SIGTERM)
+            node.kill()
         for node in self.nodes:
             node.wait()
         shutil.rmtree(self.dir)
@@ -188,9 +215,14 @@ class Cluster:
 def bench(
     binary: str, cluster: Cluster, tests: list[str], clients: int, keys: int, seconds: int, pipeline: int = 1
 ) -> list[Result]:
-    command = [binary, "bench", "--addr", f"127.0.0.1:{cluster.port}", "--json", "-t", ",".join(tests)]
-    command += ["-c", str(clients), "-k", str(keys), "-s", str(seconds), "-P", str(pipeline)]
-    done = subprocess.run(command, check=True, capture_output=True, text=True)
+    return bench_at(binary, [cluster.port], tests, clients, keys, seconds, "-P", str(pipeline))
+
+
+def bench_at(binary: str, ports: list[int], tests: list[str], clients: int, keys: int, seconds: int, *options: str) -> list[Result]:
+    """Run `quorate bench` with its clients spread over the ports. Fails if a request does."""
+    command = [binary, "bench", "--addr", ",".join(f"127.0.0.1:{port}" for port in ports), "--json", "-t", ",".join(tests)]
+    command += ["-c", str(clients), "-k", str(keys), "-s", str(seconds), *options]
+    done = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True)
     return [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
 
 

@@ -9,69 +9,37 @@ processor time of all three nodes per command, also in relation to the first bui
 """
 
 import argparse
-import os
-import pathlib
 import statistics
 
-from growth import Cluster, bench
+from peers import KEYS, Run, Test, add_turn_options, in_turns, median, ratios, servers, start_quorate
 
-SHARDS, VALUE = 4, 100
-TICKS = os.sysconf("SC_CLK_TCK")
-
-
-def processor_seconds(cluster: Cluster) -> float:
-    """Return the processor time that all nodes have used, in user and kernel mode."""
-    stats = [pathlib.Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split() for node in cluster.nodes]
-    return sum(int(stat[11]) + int(stat[12]) for stat in stats) / TICKS
-
-
-def measured(args: argparse.Namespace, binary: str, cluster: Cluster, test: str) -> tuple[float, float, float]:
-    name, clients, *depth = test.split(":")
-    pipeline = int(depth[0]) if depth else 1
-    before = processor_seconds(cluster)
-    [result] = bench(binary, cluster, [name], int(clients), args.keys, args.seconds, pipeline)
-    # `quorate bench` warms up for one second, presumably at the same rate, before it counts.
-    each = (processor_seconds(cluster) - before) / (result["per_second"] * (args.seconds + 1))
-    return result["per_second"], result["p50_us"] / 1e3, each * 1e6
+SHARDS = 4
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", nargs="+", metavar="NAME=BINARY[@THREADS] or TEST")
-    parser.add_argument("--keys", type=int, default=100_000)
-    parser.add_argument("--turns", type=int, default=5)
-    parser.add_argument("--seconds", type=int, default=3)
+    parser.add_argument("--keys", type=int, default=KEYS)
+    add_turn_options(parser, turns=5, seconds=3)
     parser.add_argument("--load", help="the program that puts the load on; the last build, if nothing is named")
     args = parser.parse_intermixed_args()
+    if args.turns < 2:
+        parser.error("quartiles need two turns")
     named = [what.split("=", 1) for what in args.what if "=" in what]
     builds = {name: binary.partition("@") for name, binary in named}
-    tests = [what for what in args.what if "=" not in what]
+    tests = {what: Test.parse(what) for what in args.what if "=" not in what}
     # The same load generator for all builds, so that only the servers differ.
     load = args.load or list(builds.values())[-1][0]
-    clusters: dict[str, Cluster] = {}
-    figures: dict[tuple[str, str], list[tuple[float, float, float]]] = {}
-    try:
-        for name, (binary, _, threads) in builds.items():
-            clusters[name] = Cluster(binary, SHARDS, int(threads or 0))
-            clusters[name].load(args.keys, VALUE)
-            clusters[name].gather_leaders()
-        for cluster in clusters.values():
-            cluster.rest()
-        for turn in range(args.turns):
-            for test in tests:
-                # The order changes, because a cluster may do better or worse after another one.
-                order = list(clusters.items())
-                for name, cluster in order if turn % 2 == 0 else reversed(order):
-                    figures.setdefault((test, name), []).append(measured(args, load, cluster, test))
-    finally:
-        for cluster in clusters.values():
-            cluster.close()
+    with servers() as stack:
+        targets = {name: start_quorate(stack, binary, SHARDS, int(threads or 0), keys=args.keys) for name, (binary, _, threads) in builds.items()}
+        rows = [[Run(target, test) for target in targets.values()] for test in tests.values()]
+        figures = in_turns(load, rows, args.turns, args.seconds, args.keys)
     print("| test | build | a second | p50, ms | processor, µs each | processor, × the first build |\n|---|---|--:|--:|--:|--:|")
-    for (test, name), all_of in sorted(figures.items(), key=lambda item: tests.index(item[0][0])):
-        rate, p50, each = (statistics.median(column) for column in zip(*all_of))
-        first = figures[(test, next(iter(clusters)))]
-        low, middle, high = statistics.quantiles([mine[2] / other[2] for mine, other in zip(all_of, first)], n=4)
-        print(f"| {test} | {name} | {rate:,.0f} | {p50:.2f} | {each:.1f} | {middle:.2f} ({low:.2f} to {high:.2f}) |")
+    for test, row in zip(tests, figures):
+        for name, turns in zip(builds, row):
+            rate, p50, each = (median(turns, field) for field in ("rate", "p50_ms", "processor_us"))
+            low, middle, high = statistics.quantiles(ratios(turns, row[0], "processor_us"), n=4)
+            print(f"| {test} | {name} | {rate:,.0f} | {p50:.2f} | {each:.1f} | {middle:.2f} ({low:.2f} to {high:.2f}) |")
 
 
 if __name__ == "__main__":
