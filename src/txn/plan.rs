@@ -149,16 +149,15 @@ impl Plan {
                 })
             }
             Touches::Keys(keys) => {
+                let mut shards = keys.iter().map(|key| shard_of(key));
+                if let Some(shard) = shards.next().filter(|&first| shards.all(|other| other == first)) {
+                    return Some(Gather::One(shard, self.push(shard, command.clone())));
+                }
                 let mut by_shard: BTreeMap<u16, Vec<usize>> = BTreeMap::new();
                 for (at, key) in keys.iter().enumerate() {
                     by_shard.entry(shard_of(key)).or_default().push(at);
                 }
-                match by_shard.first_key_value() {
-                    Some((&shard, _)) if by_shard.len() == 1 => {
-                        Some(Gather::One(shard, self.push(shard, command.clone())))
-                    }
-                    _ => self.split(command, alone, by_shard),
-                }
+                self.split(command, alone, by_shard)
             }
         }
     }

@@ -112,8 +112,8 @@ impl Node {
     /// # Errors
     /// After every error except `Unknown`, nothing was executed.
     pub fn execute(&self, request: Execution) -> BoxFuture<'_, Result<Outcome>> {
-        let deadline = self.write_options(&request).deadline;
-        Box::pin(self.route(request, true, deadline))
+        let asked = self.write_options(&request);
+        Box::pin(self.route(request, true, asked))
     }
 
     fn write_options(&self, request: &Execution) -> WriteOptions {
@@ -131,11 +131,8 @@ impl Node {
     }
 
     /// Executes a request on the route that [`classify`] chooses. `may_merge` is false after its batch has failed.
-    async fn route(&self, request: Execution, may_merge: bool, deadline: Instant) -> Result<Outcome> {
-        let asked = WriteOptions {
-            deadline,
-            ..self.write_options(&request)
-        };
+    async fn route(&self, request: Execution, may_merge: bool, asked: WriteOptions) -> Result<Outcome> {
+        let deadline = asked.deadline;
         let (mut waits, watches) = (Waits::until(deadline), !request.conditions.is_empty());
         let done = loop {
             let mut plan = self.plan_for(&request.commands, &request.conditions);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::moved::Waits;
-use super::{Execution, Outcome};
+use super::{Execution, Outcome, WriteOptions};
 use crate::jobs::{Scheduled, Told, Waiting};
 use crate::node::Node;
 use crate::rpc::{sent, traces};
@@ -87,7 +87,13 @@ impl Node {
             match self.prepare_again(&one, next, &mut waits).await {
                 Next::Answer(result) => return result,
                 Next::Settle(result) => return self.settle_failed(&one.job, result).await,
-                Next::Leave => return Box::pin(self.route(one.job.request, false, deadline)).await,
+                Next::Leave => {
+                    let asked = WriteOptions {
+                        deadline,
+                        ..self.write_options(&one.job.request)
+                    };
+                    return Box::pin(self.route(one.job.request, false, asked)).await;
+                }
                 _ => {}
             }
         }

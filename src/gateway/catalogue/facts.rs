@@ -90,7 +90,7 @@ pub fn is_newer(name: &str) -> bool {
 }
 
 /// Whether a command has subcommands.
-fn is_container(name: &str) -> bool {
+pub(super) fn is_container(name: &str) -> bool {
     matches!(
         name,
         "acl"

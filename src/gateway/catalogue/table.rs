@@ -149,8 +149,8 @@ subcommands! {
 /// The index of a command's subcommand in [`SUBCOMMANDS`].
 #[must_use]
 pub fn subcommand(of: &str, name: Option<&Bytes>) -> Option<usize> {
-    let is =
-        |sub: &Sub| sub.of == of && name.is_some_and(|name| name.eq_ignore_ascii_case(sub.name.as_bytes()));
+    let name = name.filter(|_| facts::is_container(of))?;
+    let is = |sub: &Sub| sub.of == of && name.eq_ignore_ascii_case(sub.name.as_bytes());
     SUBCOMMANDS.iter().position(is)
 }
 
@@ -159,7 +159,7 @@ pub fn subcommand(of: &str, name: Option<&Bytes>) -> Option<usize> {
 /// # Errors
 /// Redis's error if one of them is wrong.
 fn check_sub(of: &'static str, args: &[Bytes]) -> Result<(), Reply> {
-    if !SUBCOMMANDS.iter().any(|sub| sub.of == of) {
+    if !(facts::is_container(of) && SUBCOMMANDS.iter().any(|sub| sub.of == of)) {
         return Ok(());
     }
     let given = args.first().map(|sub| commands::shown(sub).into_owned());
