@@ -16,6 +16,7 @@ use crate::rpc::visits::{Visit, Visited};
 use crate::time::HybridClock;
 use quorate_base::{Millis, NodeId};
 use quorate_host::BoxFuture;
+use quorate_host::Stripes;
 
 /// Runs a job that another gateway has forwarded. `None`: the node has stopped.
 type Host = Box<dyn Fn(Visit) -> Option<BoxFuture<'static, Visited>> + Send + Sync>;
@@ -38,7 +39,7 @@ pub(crate) struct ExecutionState {
     pub host: OnceLock<Host>,
     /// For each shard: the epoch of the cluster map, and the [settled](quorate_machine::Shard::settled) version that the shard has told
     /// then. A version of another epoch may be that of a group which is gone.
-    settled: Mutex<BTreeMap<u16, (u64, u64)>>,
+    settled: Stripes<BTreeMap<u16, (u64, u64)>>,
     /// The latest replicated time that a group without a replica here has told, and when.
     far_time: Mutex<Option<(Millis, Instant)>>,
 }
@@ -55,19 +56,19 @@ impl ExecutionState {
             profiles: Arc::default(),
             outcomes: Outcomes::default(),
             host: OnceLock::new(),
-            settled: Mutex::default(),
+            settled: Stripes::default(),
             far_time: Mutex::default(),
         }
     }
 
     /// The settled version that a shard has told in this epoch.
     pub(crate) fn settled(&self, shard: u16, epoch: u64) -> Option<u64> {
-        let told = self.settled.lock().get(&shard).copied();
+        let told = self.settled.of(shard.into()).get(&shard).copied();
         told.filter(|(of, _)| *of == epoch).map(|(_, version)| version)
     }
 
     pub(crate) fn note_settled(&self, shard: u16, epoch: u64, version: u64) {
-        self.settled.lock().insert(shard, (epoch, version));
+        self.settled.of(shard.into()).insert(shard, (epoch, version));
     }
 
     /// An estimate of the latest replicated time of the groups without a replica here. 0 if none has told it.

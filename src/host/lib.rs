@@ -39,6 +39,8 @@ mod node_network;
 mod renewal;
 #[cfg(feature = "server")]
 mod secret;
+#[cfg(feature = "server")]
+mod stripes;
 pub mod tls;
 
 use std::pin::Pin;
@@ -65,6 +67,8 @@ pub use node_network::{NodeNetwork, Proofs};
 pub use renewal::{Renewable, keep_fresh};
 #[cfg(feature = "server")]
 pub use secret::{PROOF_MARK, Secrets};
+#[cfg(feature = "server")]
+pub use stripes::Stripes;
 
 #[cfg(feature = "server")]
 use quorate_base::{Micros, Millis};

@@ -5,10 +5,11 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use openraft::Snapshot;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::disk_space::DiskSpace;
@@ -24,7 +25,8 @@ use quorate_storage::Snapshots;
 
 /// The registry of this node's groups.
 pub struct Groups {
-    replicas: RwLock<BTreeMap<GroupId, Group>>,
+    /// Each request reads it, without a lock.
+    replicas: ArcSwap<BTreeMap<GroupId, Group>>,
     links: Links,
     service: OnceLock<ServiceHandler>,
     latest: Latest,
@@ -42,7 +44,7 @@ impl Groups {
     #[must_use]
     pub fn new(links: &Links, snapshots: Snapshots, refilling: bool) -> Arc<Groups> {
         let groups = Arc::new(Groups {
-            replicas: RwLock::new(BTreeMap::new()),
+            replicas: ArcSwap::default(),
             links: links.clone(),
             service: OnceLock::new(),
             latest: Latest::default(),
@@ -63,7 +65,18 @@ impl Groups {
     }
 
     pub fn insert(&self, group: Group) {
-        self.replicas.write().insert(group.id(), group);
+        self.replace(group.id(), Some(&group));
+    }
+
+    /// Sets the replica of a group, and returns the one before.
+    fn replace(&self, id: GroupId, replica: Option<&Group>) -> Option<Group> {
+        let before = self.replicas.rcu(|all| {
+            let mut all = BTreeMap::clone(all);
+            all.remove(&id);
+            all.extend(replica.map(|replica| (id, replica.clone())));
+            all
+        });
+        before.get(&id).cloned()
     }
 
     /// Stops the replica of a group, and deletes its log and snapshots. Its vote stays on disk, so that a replica that is started here
@@ -73,8 +86,7 @@ impl Groups {
     /// # Errors
     /// The journal's. The replica has stopped.
     pub async fn remove(&self, group: GroupId) -> io::Result<()> {
-        let replica = self.replicas.write().remove(&group);
-        match replica {
+        match self.replace(group, None) {
             Some(replica) => replica.remove().await,
             None => Ok(()),
         }
@@ -82,18 +94,18 @@ impl Groups {
 
     /// Drops all replicas. Must be called when a node ends, because links, groups and this registry refer to each other.
     pub fn clear(&self) {
-        self.replicas.write().clear();
+        self.replicas.store(Arc::default());
     }
 
     #[must_use]
     pub fn get(&self, group: GroupId) -> Option<Group> {
-        self.replicas.read().get(&group).cloned()
+        self.replicas.load().get(&group).cloned()
     }
 
     /// Whether this replica still belongs to the node, and was not removed.
     #[must_use]
     pub fn has(&self, replica: &Group) -> bool {
-        let replicas = self.replicas.read();
+        let replicas = self.replicas.load();
         let now = replicas.get(&replica.id());
         now.is_some_and(|now| Arc::ptr_eq(&now.inner, &replica.inner))
     }
@@ -101,7 +113,7 @@ impl Groups {
     /// The groups with a replica here.
     #[must_use]
     pub fn all(&self) -> Vec<Group> {
-        self.replicas.read().values().cloned().collect()
+        self.replicas.load().values().cloned().collect()
     }
 
     /// Waits until no group's state is occupied: see [`Group::is_occupied`]. Gives up after as many waits as there are groups.

@@ -9,11 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use quorate_base::limits::SESSION_NUMBERS_MAX;
 use quorate_base::{GroupId, NodeId, RequestId, SessionId, gateway_session};
-use quorate_host::random_u64;
+use quorate_host::{Stripes, random_u64};
 
 /// How long the outcome of a request can be looked up by its id after the client got `UNKNOWN`.
 pub(crate) const UNKNOWN_KEPT: Duration = Duration::from_secs(60);
@@ -21,31 +19,19 @@ pub(crate) const UNKNOWN_KEPT: Duration = Duration::from_secs(60);
 /// The request numbers of one process. Clones share them.
 #[derive(Debug, Clone)]
 pub(crate) struct Numbering {
-    inner: Arc<Mutex<Inner>>,
-}
-
-#[derive(Debug)]
-struct Inner {
     node: NodeId,
-    next: u64,
-    sessions: BTreeMap<GroupId, Session>,
+    /// By the group's number.
+    sessions: Arc<Stripes<BTreeMap<GroupId, Session>>>,
 }
 
 /// The current session with a group.
 #[derive(Debug)]
 struct Session {
     id: SessionId,
-    /// All numbers from the oldest open one on, in ascending order.
-    numbers: VecDeque<Given>,
-    given: usize,
-}
-
-#[derive(Debug)]
-struct Given {
-    seq: u64,
-    /// How many numbers the session had assigned before this one.
-    before: usize,
-    open: bool,
+    /// For each number from the oldest open one on.
+    is_open: VecDeque<bool>,
+    /// The first of these numbers.
+    oldest: u64,
 }
 
 /// A number in use. After it is dropped, a later request tells the group that it is finished, and the group may
@@ -62,44 +48,35 @@ impl Numbering {
     #[must_use]
     pub(crate) fn new(node: NodeId) -> Numbering {
         Numbering {
-            inner: Arc::new(Mutex::new(Inner {
-                node,
-                next: 1,
-                sessions: BTreeMap::new(),
-            })),
+            node,
+            sessions: Arc::default(),
         }
     }
 
     /// Assigns the next number, for a request to `group`.
     #[must_use]
     pub(crate) fn begin(&self, group: GroupId) -> Numbered {
-        let mut inner = self.inner.lock();
-        let (node, seq) = (inner.node, inner.next);
-        inner.next += 1;
+        let mut sessions = self.sessions.of(group.number());
         let new = || Session {
             // Random, so that it differs from the sessions of this node's earlier processes.
-            id: gateway_session(node, group, random_u64() as u32),
-            numbers: VecDeque::new(),
-            given: 0,
+            id: gateway_session(self.node, group, random_u64() as u32),
+            is_open: VecDeque::new(),
+            oldest: 1,
         };
-        let session = inner.sessions.entry(group).or_insert_with(new);
-        let oldest = session.numbers.front();
-        if oldest.is_some_and(|oldest| session.given - oldest.before >= SESSION_NUMBERS_MAX) {
-            *session = new();
+        let session = sessions.entry(group).or_insert_with(new);
+        if session.is_open.len() >= SESSION_NUMBERS_MAX {
+            // The numbers go on, so that they stay unique even if the new session should get the id of an old one.
+            let oldest = session.next();
+            *session = Session { oldest, ..new() };
         }
-        session.numbers.push_back(Given {
-            seq,
-            before: session.given,
-            open: true,
-        });
-        session.given += 1;
-        let below = session.numbers.front().map_or(seq, |oldest| oldest.seq);
+        let seq = session.next();
+        session.is_open.push_back(true);
         Numbered {
             id: RequestId {
                 session: session.id,
                 seq,
             },
-            below,
+            below: session.oldest,
             group,
             numbering: self.clone(),
         }
@@ -108,8 +85,8 @@ impl Numbering {
 
 impl Drop for Numbered {
     fn drop(&mut self) {
-        let mut inner = self.numbering.inner.lock();
-        let session = inner.sessions.get_mut(&self.group);
+        let mut sessions = self.numbering.sessions.of(self.group.number());
+        let session = sessions.get_mut(&self.group);
         if let Some(session) = session.filter(|session| session.id == self.id.session) {
             session.close(self.id.seq);
         }
@@ -117,12 +94,18 @@ impl Drop for Numbered {
 }
 
 impl Session {
+    fn next(&self) -> u64 {
+        self.oldest + self.is_open.len() as u64
+    }
+
     fn close(&mut self, seq: u64) {
-        if let Ok(at) = self.numbers.binary_search_by_key(&seq, |given| given.seq) {
-            self.numbers[at].open = false;
+        let at = seq.checked_sub(self.oldest);
+        if let Some(is_open) = at.and_then(|at| self.is_open.get_mut(at as usize)) {
+            *is_open = false;
         }
-        while self.numbers.front().is_some_and(|oldest| !oldest.open) {
-            self.numbers.pop_front();
+        while self.is_open.front() == Some(&false) {
+            self.is_open.pop_front();
+            self.oldest += 1;
         }
     }
 }
@@ -138,9 +121,9 @@ mod tests {
         let first = numbering.begin(a);
         let other = numbering.begin(b);
         let second = numbering.begin(a);
-        assert_eq!((first.below, other.below, second.below), (1, 2, 1));
+        assert_eq!((first.below, other.below, second.below), (1, 1, 1));
         drop(first);
-        assert_eq!(numbering.begin(a).below, 3);
+        assert_eq!(numbering.begin(a).below, 2);
     }
 
     #[test]

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -21,7 +20,7 @@ use super::writers::Writers;
 use quorate_base::codec::CodecError;
 use quorate_base::limits::LARGE_BYTES;
 use quorate_base::{GroupId, NodeId, codec};
-use quorate_host::elsewhere;
+use quorate_host::{Stripes, elsewhere};
 use quorate_machine::Read;
 use quorate_raft::{Group, Groups, Links, Missing, NOT_FINAL, SlowSteps};
 
@@ -64,7 +63,8 @@ pub(super) struct Inner {
     pub(super) groups: Arc<Groups>,
     pub(super) links: Links,
     pub(super) map: KnownMap,
-    hints: Mutex<BTreeMap<GroupId, NodeId>>,
+    /// The node that has answered last, by the group's number.
+    hints: Stripes<BTreeMap<GroupId, NodeId>>,
     pub(super) writers: Writers,
     pub(super) service: Arc<dyn Service>,
 }
@@ -78,15 +78,19 @@ impl Router {
         map: KnownMap,
         service: Arc<dyn Service>,
     ) -> Router {
-        let first = |(&group, replicas): (&GroupId, &Vec<NodeId>)| Some((group, *replicas.first()?));
-        let hints = map.get().groups.iter().filter_map(first).collect();
+        let hints = Stripes::<BTreeMap<GroupId, NodeId>>::default();
+        for (&group, replicas) in &map.get().groups {
+            hints
+                .of(group.number())
+                .extend(replicas.first().map(|&first| (group, first)));
+        }
         Router {
             inner: Arc::new(Inner {
                 me,
                 groups,
                 links,
                 map,
-                hints: Mutex::new(hints),
+                hints,
                 writers: Writers::default(),
                 service,
             }),
@@ -260,7 +264,7 @@ impl Router {
 
     fn known_leader(&self, group: GroupId) -> Option<NodeId> {
         let local = self.inner.groups.get(group).and_then(|group| group.leader().0);
-        local.or_else(|| self.inner.hints.lock().get(&group).copied())
+        local.or_else(|| self.inner.hints.of(group.number()).get(&group).copied())
     }
 
     /// Which of the `count` coordinators should run a transaction over `shards`. See [`nearest`].
@@ -346,7 +350,7 @@ impl Router {
     }
 
     pub fn remember(&self, group: GroupId, leader: NodeId) {
-        self.inner.hints.lock().insert(group, leader);
+        self.inner.hints.of(group.number()).insert(group, leader);
     }
 
     /// The member to ask next, after `node` gave no useful answer.

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use quorate_base::{GroupId, NodeId};
+use quorate_host::Stripes;
 
 /// One of so many writes is sampled. It is a prime, so that a client that uses a few keys in turn doesn't always show the same one.
 const SAMPLE_EVERY: u64 = 13;
@@ -17,7 +17,8 @@ const SAMPLES_MAX: usize = 8192;
 /// Counts writes to the groups that are led here, by the gateway that they came from. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Writers {
-    counts: Arc<Mutex<Counts>>,
+    /// By the group's number.
+    counts: Arc<Stripes<Counts>>,
 }
 
 #[derive(Debug, Default)]
@@ -39,7 +40,7 @@ pub(crate) type Writes = BTreeMap<NodeId, u64>;
 impl Writers {
     /// Counts a write to `group` that a client of `node` has sent. `slot` is called only if the write is sampled.
     pub fn note(&self, group: GroupId, node: NodeId, slot: impl FnOnce() -> Option<u16>) {
-        let mut counts = self.counts.lock();
+        let mut counts = self.counts.of(group.number());
         let count = counts.by.entry(group).or_default().entry(node).or_default();
         *count += 1;
         if count.is_multiple_of(SAMPLE_EVERY) {
@@ -55,7 +56,7 @@ impl Writers {
     pub(crate) fn note_prepared(&self, group: GroupId, node: NodeId, commands: u64) {
         *self
             .counts
-            .lock()
+            .of(group.number())
             .prepared
             .entry(group)
             .or_default()
@@ -68,7 +69,7 @@ impl Writers {
     pub(crate) fn by_slot(&self, group: GroupId) -> BTreeMap<u16, u64> {
         let samples = self
             .counts
-            .lock()
+            .of(group.number())
             .samples
             .get(&group)
             .cloned()
@@ -87,28 +88,38 @@ impl Writers {
     /// Returns the counts since the last call, and resets them.
     #[must_use]
     pub fn take(&self) -> BTreeMap<GroupId, Writes> {
-        let mut counts = self.counts.lock();
-        let (mut taken, now) = (std::mem::take(&mut counts.by), Instant::now());
-        if let Some(before) = counts.taken.replace(now) {
-            let ms = u64::try_from((now - before).as_millis()).unwrap_or(u64::MAX);
-            let rate = |writes: &Writes| writes.values().sum::<u64>() * 1000 / ms.max(1);
-            counts.rates = taken
-                .iter()
-                .map(|(&group, writes)| (group, rate(writes)))
-                .collect();
-        }
-        for (group, prepared) in std::mem::take(&mut counts.prepared) {
-            for (node, commands) in prepared {
-                *taken.entry(group).or_default().entry(node).or_default() += commands;
-            }
-        }
-        taken
+        self.counts.each().flat_map(|mut counts| counts.take()).collect()
     }
 
     /// Requests a second that have lately written to a group that is led here.
     #[must_use]
     pub fn rate(&self, group: GroupId) -> u64 {
-        self.counts.lock().rates.get(&group).copied().unwrap_or(0)
+        self.counts
+            .of(group.number())
+            .rates
+            .get(&group)
+            .copied()
+            .unwrap_or(0)
+    }
+}
+
+impl Counts {
+    fn take(&mut self) -> BTreeMap<GroupId, Writes> {
+        let (mut taken, now) = (std::mem::take(&mut self.by), Instant::now());
+        if let Some(before) = self.taken.replace(now) {
+            let ms = u64::try_from((now - before).as_millis()).unwrap_or(u64::MAX);
+            let rate = |writes: &Writes| writes.values().sum::<u64>() * 1000 / ms.max(1);
+            self.rates = taken
+                .iter()
+                .map(|(&group, writes)| (group, rate(writes)))
+                .collect();
+        }
+        for (group, prepared) in std::mem::take(&mut self.prepared) {
+            for (node, commands) in prepared {
+                *taken.entry(group).or_default().entry(node).or_default() += commands;
+            }
+        }
+        taken
     }
 }
 

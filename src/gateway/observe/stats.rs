@@ -17,6 +17,7 @@ use crate::catalogue::facts;
 use crate::catalogue::table::{self, GATEWAY_COMMANDS, SUBCOMMANDS};
 use quorate_base::Reply;
 use quorate_base::limits::{ERROR_KIND_BYTES_MAX, ERROR_KINDS_MAX};
+use quorate_host::Stripes;
 use quorate_machine::commands::{self, COMMANDS, Spec};
 
 /// Samples of the counters from which [`Stats::rates`] are computed, and the time between two samples.
@@ -81,8 +82,8 @@ pub(crate) struct Calls {
     micros: AtomicU64,
     rejected: AtomicU64,
     failed: AtomicU64,
-    /// Latencies in nanoseconds, created at the first call.
-    spread: OnceLock<Mutex<Histogram<u32>>>,
+    /// Latencies in nanoseconds, by thread. Created at the first call.
+    spread: OnceLock<Stripes<Option<Histogram<u32>>>>,
 }
 
 impl Calls {
@@ -93,28 +94,28 @@ impl Calls {
             self.failed.fetch_add(failed, Ordering::Relaxed);
         }
         let Some(waited) = waited else { return };
-        if let Some(spread) = self.spread() {
+        let mut spread = self.spread.get_or_init(Stripes::default).of_thread();
+        if spread.is_none() {
+            *spread = Histogram::new_with_bounds(NANOS_MIN, NANOS_MAX, 2).ok();
+        }
+        if let Some(spread) = spread.as_mut() {
             let nanos = u64::try_from(waited.as_nanos()).unwrap_or(NANOS_MAX);
-            spread
-                .lock()
-                .saturating_record_n(nanos.max(NANOS_MIN), calls as u32);
+            spread.saturating_record_n(nanos.max(NANOS_MIN), calls as u32);
         }
     }
 
-    fn spread(&self) -> Option<&Mutex<Histogram<u32>>> {
-        if let Some(spread) = self.spread.get() {
-            return Some(spread);
-        }
-        let spread = Histogram::new_with_bounds(NANOS_MIN, NANOS_MAX, 2).ok()?;
-        Some(self.spread.get_or_init(|| Mutex::new(spread)))
+    /// The latencies of all threads. `None` if there are none.
+    fn spread(&self) -> Option<Histogram<u32>> {
+        let all = self.spread.get()?.each().filter_map(|spread| spread.clone());
+        all.reduce(|sum, more| sum + more)
     }
 
     fn reset(&self) {
         for count in [&self.count, &self.micros, &self.rejected, &self.failed] {
             count.store(0, Ordering::Relaxed);
         }
-        if let Some(spread) = self.spread.get() {
-            spread.lock().reset();
+        for mut spread in self.spread.get().into_iter().flat_map(Stripes::each) {
+            *spread = None;
         }
     }
 }
@@ -242,11 +243,8 @@ impl Stats {
     /// Applies `look` to the latencies, in nanoseconds, of each command that has any.
     pub(crate) fn spreads<T>(&self, look: impl Fn(&Histogram<u32>) -> T) -> Vec<(String, T)> {
         let all = StatsSlot::all().zip(&self.by_command);
-        let known = all.filter_map(|((_, name), of)| {
-            let spread = of.spread.get()?.lock();
-            (!spread.is_empty()).then(|| (name, look(&spread)))
-        });
-        known.collect()
+        all.filter_map(|((_, name), of)| Some((name, look(&of.spread()?))))
+            .collect()
     }
 
     /// Takes a sample of the counters. Called every [`SAMPLE_EVERY`].

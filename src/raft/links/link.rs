@@ -23,7 +23,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -129,7 +129,7 @@ pub(crate) struct Inner {
     /// Why peers aren't linked.
     pub(crate) troubles: Mutex<BTreeMap<NodeId, Trouble>>,
     greeting: Mutex<Greeting>,
-    pub(super) conns: Mutex<BTreeMap<NodeId, Conn>>,
+    pub(super) conns: RwLock<BTreeMap<NodeId, Conn>>,
     next_call: AtomicU64,
     next_conn: AtomicU64,
     dispatch: OnceLock<Arc<dyn Dispatch>>,
@@ -173,7 +173,7 @@ impl Links {
                 options,
                 troubles: Mutex::default(),
                 greeting: Mutex::new(Greeting { hello, offer }),
-                conns: Mutex::new(BTreeMap::new()),
+                conns: RwLock::default(),
                 next_call: AtomicU64::new(1),
                 next_conn: AtomicU64::new(1),
                 dispatch: OnceLock::new(),
@@ -196,7 +196,7 @@ impl Links {
         let has_changed = *greeting != before;
         drop(greeting);
         if has_changed {
-            self.inner.conns.lock().clear();
+            self.inner.conns.write().clear();
             self.inner.linked.send_replace(());
         }
     }
@@ -211,7 +211,7 @@ impl Links {
             .await;
         let all_there = linked.wait_for(|()| {
             let hellos = self.inner.hellos.borrow();
-            let conns = self.inner.conns.lock();
+            let conns = self.inner.conns.read();
             hellos.keys().all(|peer| conns.contains_key(peer))
         });
         let _ = tokio::time::timeout(timeout, all_there).await;
@@ -242,7 +242,7 @@ impl Links {
     /// The peers that are linked now.
     #[must_use]
     pub fn connected(&self) -> Vec<NodeId> {
-        self.inner.conns.lock().keys().copied().collect()
+        self.inner.conns.read().keys().copied().collect()
     }
 
     /// Accepts connections on `listener`, and connects to the peers. Runs until the runtime ends.
@@ -302,7 +302,7 @@ impl Links {
             pending: Pending::default(),
         };
         let pending = Arc::clone(&conn.pending);
-        self.inner.conns.lock().insert(peer, conn);
+        self.inner.conns.write().insert(peer, conn);
         if *self.inner.greeting.lock() != mine || !self.knows(peer) {
             // This node's greeting has changed during the handshake. Links from before that have to end, so that the peers get the new one.
             // Or the peer was removed.
@@ -335,7 +335,7 @@ impl Links {
 
     /// Removes a link, unless another one has replaced it.
     fn leave(&self, peer: NodeId, number: u64) {
-        let mut conns = self.inner.conns.lock();
+        let mut conns = self.inner.conns.write();
         if conns.get(&peer).is_some_and(|conn| conn.number == number) {
             conns.remove(&peer);
         }
@@ -343,7 +343,7 @@ impl Links {
 
     /// Ends the link to a removed node after [`FAREWELL`], if the node hasn't ended it by then.
     pub(super) fn leave_later(&self, peer: NodeId) {
-        let number = self.inner.conns.lock().get(&peer).map(|conn| conn.number);
+        let number = self.inner.conns.read().get(&peer).map(|conn| conn.number);
         if let Some(number) = number {
             let links = self.clone();
             quorate_host::spawn(async move {

@@ -81,7 +81,7 @@ impl Links {
             self.leave_later(*node);
         }
         for (node, _) in &changed.new {
-            self.inner.conns.lock().remove(node);
+            self.inner.conns.write().remove(node);
         }
         self.inner.hellos.send_if_modified(|hellos| {
             let (before, peers) = (hellos.len(), self.inner.peers.lock());

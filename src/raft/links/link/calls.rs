@@ -14,7 +14,7 @@ impl Links {
     /// The wire version that this node and a peer speak with each other. `None`: they aren't linked.
     #[must_use]
     pub fn version(&self, peer: NodeId) -> Option<u32> {
-        self.inner.conns.lock().get(&peer).map(|conn| conn.version)
+        self.inner.conns.read().get(&peer).map(|conn| conn.version)
     }
 
     /// Sends a call at once, in order with other calls, and returns a future for the answer.
@@ -40,7 +40,7 @@ impl Links {
         let conn = self
             .inner
             .conns
-            .lock()
+            .read()
             .get(&peer)
             .cloned()
             .ok_or(LinkError::NotConnected(peer))?;
