@@ -64,8 +64,8 @@ impl Groups {
         let _ = self.service.set(service);
     }
 
-    pub fn insert(&self, group: Group) {
-        self.replace(group.id(), Some(&group));
+    pub fn insert(&self, group: &Group) {
+        self.replace(group.id(), Some(group));
     }
 
     /// Sets the replica of a group, and returns the one before.

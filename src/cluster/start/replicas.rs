@@ -72,7 +72,7 @@ impl Replicas {
         let (journal, snapshots) = (self.journal.clone(), self.snapshots.clone());
         let confirmer = self.confirmer.clone();
         let started = Group::start(group, options, journal, snapshots, self.links.clone(), confirmer).await?;
-        self.groups.insert(started.clone());
+        self.groups.insert(&started);
         Ok(started)
     }
 

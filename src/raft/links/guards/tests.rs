@@ -89,7 +89,7 @@ impl Replica {
         let options = options(&groups, members);
         let group = Group::start(GROUP, options, journal, snapshots, links, confirmer).await;
         let group = group.expect("it starts");
-        groups.insert(group.clone());
+        groups.insert(&group);
         Replica {
             groups,
             group,
