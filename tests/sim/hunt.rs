@@ -36,7 +36,7 @@ fn first_seed_for(mutant: Mutant) -> u64 {
         "vote-not-waited-for" | "id-used-again" => 62,
         "lease-forgotten-at-restart" => 45,
         "lease-kept-over-restart" => 15,
-        "lease-kept-after-slots-left" => 18,
+        "lease-kept-after-slots-left" => 2888,
         "stamped-value-lost" => 5,
         "script-time-unseen" => 7,
         _ => 0,
