@@ -15,8 +15,7 @@ use crate::recent::Recent;
 use crate::rpc::visits::{Visit, Visited};
 use crate::time::HybridClock;
 use quorate_base::{Millis, NodeId};
-use quorate_host::BoxFuture;
-use quorate_host::Stripes;
+use quorate_host::{BoxFuture, Stripes};
 
 /// Runs a job that another gateway has forwarded. `None`: the node has stopped.
 type Host = Box<dyn Fn(Visit) -> Option<BoxFuture<'static, Visited>> + Send + Sync>;

@@ -297,6 +297,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_latencies_of_all_threads_are_added_up() {
+        let (stats, places) = (Stats::new(), [Some(StatsSlot::named("get"))]);
+        std::thread::scope(|scope| {
+            for _ in 0..3 {
+                scope.spawn(|| stats.ran(&places, &[Reply::Nil], Duration::from_micros(50), true));
+            }
+        });
+        assert_eq!(stats.spreads(Histogram::len), [("get".to_owned(), 3)]);
+    }
+
+    #[test]
+    fn each_subcommand_has_counters_of_its_own() {
+        for sub in SUBCOMMANDS {
+            let own = StatsSlot::of_own(sub.of, &[Bytes::from_static(sub.name.as_bytes())]);
+            assert_ne!(own, StatsSlot::of_own(sub.of, &[]), "{} {}", sub.of, sub.name);
+        }
+    }
+
+    #[test]
     fn the_time_of_a_burst_is_divided_among_its_commands_and_failures_are_counted() {
         let stats = Stats::new();
         let places = ["get", "get", "set", "get"].map(|name| Some(StatsSlot::named(name)));
