@@ -15,7 +15,7 @@ from beside import Client, redis_server
 from growth import CLIENTS_COMMON, Cluster, bench_at, free_ports, load
 
 KEYS, VALUE = 100_000, 100
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 SYNCING = ("--appendonly", "yes", "--appendfsync", "always")
 TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -54,10 +54,10 @@ class Run(NamedTuple):
 
 
 def wait_until(what: str, holds: Callable[[], bool]) -> None:
-    end = time.monotonic() + PATIENCE_SECONDS
+    end = time.monotonic() + TIMEOUT_SECONDS
     while not holds():
         if time.monotonic() > end:
-            raise TimeoutError(f"not in {PATIENCE_SECONDS} s: {what}")
+            raise TimeoutError(f"not in {TIMEOUT_SECONDS} s: {what}")
         time.sleep(0.05)
 
 
