@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
 use crate::rpc::payloads::WaiterId;
 use crate::rpc::router::Router;
+use crate::rpc::search::Search;
 use quorate_base::slot::slot_of;
 use quorate_base::{GroupId, NodeId};
 use quorate_machine::commands::{Need, Waits};
@@ -193,16 +194,19 @@ struct Waiting {
 
 impl Waiting {
     async fn run(mut self) -> GroupId {
+        let mut search = Search::default();
         loop {
             let node = *self.node.lock();
             let next = match self.wait_at(node).await {
                 Some(Ok(PeerReply::Turn)) => return self.group,
                 // Another node seems to lead.
                 None => self.router.leader(self.group),
-                Some(Err((Failure::NotLeader(Some(hint)), _))) if hint != node => hint,
+                Some(Err((Failure::NotLeader(Some(hint)), _))) if hint != node && search.follows_hint() => {
+                    hint
+                }
                 Some(_) => {
                     tokio::time::sleep(PAUSE).await;
-                    self.router.next(self.group, node)
+                    self.router.next(self.group, node, &mut search)
                 }
             };
             *self.node.lock() = next;

@@ -12,6 +12,7 @@ mod nearest;
 mod newer_map;
 pub(crate) mod payloads;
 pub(crate) mod router;
+pub(crate) mod search;
 pub mod sent;
 pub(crate) mod steps;
 pub mod traces;

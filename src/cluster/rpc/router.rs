@@ -16,6 +16,7 @@ use super::incoming::Service;
 use super::known_map::KnownMap;
 use super::messages::{Envelope, Failure, PeerReply, PeerRequest};
 use super::nearest::nearest;
+use super::search::Search;
 use super::writers::Writers;
 use quorate_base::codec::CodecError;
 use quorate_base::limits::LARGE_BYTES;
@@ -153,7 +154,7 @@ impl Router {
     ) -> Result<(PeerReply, bool), RouteError> {
         let mut open = None;
         let mut last = String::from("no leader is known");
-        let mut pause = PAUSE_MIN;
+        let (mut pause, mut search) = (PAUSE_MIN, Search::default());
         let mut target = self.leader(group);
         if self.reads_here(group, target, ask) {
             target = self.inner.me;
@@ -184,13 +185,9 @@ impl Router {
                 {
                     Some(target)
                 }
-                Failure::NoRoom(why) => {
-                    return Err(match open {
-                        Some(_) => RouteError::Unknown(why),
-                        None => RouteError::NoRoom(why),
-                    });
-                }
-                Failure::NotLeader(hint) => hint.filter(|&node| node != target),
+                Failure::NoRoom(why) if open.is_some() => return Err(RouteError::Unknown(why)),
+                Failure::NoRoom(why) => return Err(RouteError::NoRoom(why)),
+                Failure::NotLeader(hint) => hint.filter(|&node| node != target && search.follows_hint()),
                 Failure::Unknown(why) | Failure::Stopped(why) => {
                     last = why;
                     if sent {
@@ -210,7 +207,8 @@ impl Router {
                 hint => {
                     let elected = self.pause(group, deadline.min(Instant::now() + pause)).await;
                     pause = (pause * 2).min(PAUSE_MAX);
-                    target = elected.or(hint).unwrap_or_else(|| self.next(group, target));
+                    let known = elected.or(hint);
+                    target = known.unwrap_or_else(|| self.next(group, target, &mut search));
                 }
             }
         }
@@ -354,22 +352,11 @@ impl Router {
     }
 
     /// The member to ask next, after `node` gave no useful answer.
-    pub fn next(&self, group: GroupId, node: NodeId) -> NodeId {
-        let known = self.known_leader(group);
-        if let Some(known) = known.filter(|&known| known != node && self.is_reachable(known)) {
-            return known;
-        }
-        let replicas = self.inner.map.replicas(group);
-        if replicas.is_empty() {
-            return node;
-        }
-        let at = replicas.iter().position(|&replica| replica == node);
-        let next = at.map_or(0, |at| at + 1);
-        let others = (next..next + replicas.len()).map(|i| replicas[i % replicas.len()]);
-        others
-            .into_iter()
-            .find(|&other| self.is_reachable(other))
-            .unwrap_or(node)
+    pub(crate) fn next(&self, group: GroupId, node: NodeId, search: &mut Search) -> NodeId {
+        let known = self.known_leader(group).filter(|&known| self.is_reachable(known));
+        let mut replicas = self.inner.map.replicas(group);
+        replicas.retain(|&replica| self.is_reachable(replica));
+        search.next(node, known, &replicas)
     }
 
     fn is_reachable(&self, node: NodeId) -> bool {
