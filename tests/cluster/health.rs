@@ -258,6 +258,33 @@ fn no_key_expires_early_when_a_leaders_clock_jumps_a_day_ahead() {
 }
 
 #[test]
+fn a_node_with_a_wrong_clock_leads_if_only_it_has_the_log_of_a_dead_leader() {
+    let mut clocks = Clocks::start();
+    clocks.set(3, DAY_MS);
+    let nodes = &mut clocks.nodes;
+    let keys = nodes.key_per_shard("kept");
+    nodes.kill(2);
+    let all = |nodes: &Nodes, node, command: &str| {
+        let replies = keys
+            .iter()
+            .map(|key| nodes.client(node).call(&[command, key]).ok()?.number());
+        replies.collect::<Option<Vec<_>>>()
+    };
+    eventually("node 1 leads all shards", SOON, || {
+        let leads = |shard| nodes.leader(3, &format!("shard-{shard}")) == Some(1);
+        (0..keys.len()).all(leads).then_some(())
+    });
+    let written = eventually("nodes 1 and 3 take writes", SOON, || all(nodes, 1, "INCR"));
+    nodes.kill(1);
+    nodes.start_node(2);
+    let next = eventually("nodes 2 and 3 take writes", SOON, || all(nodes, 2, "INCR"));
+    assert!(
+        next.iter().zip(&written).all(|(next, written)| next > written),
+        "{next:?} after {written:?}"
+    );
+}
+
+#[test]
 fn transactions_and_expiry_work_after_all_clocks_were_a_day_ahead() {
     let mut clocks = Clocks::start();
     let mut client = clocks.nodes.client(1);

@@ -10,9 +10,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::filling::{Filling, Sizes};
+use super::leader_watch::LeaderWatch;
 use super::leaders::Leaders;
-use super::loads::Loads;
-use super::rules::{Agreed, Raising};
+use super::rules::Raising;
 use crate::blocking::blocked_clients::BlockedClients;
 use crate::memory::Memory;
 use crate::rpc::router::Router;
@@ -22,7 +22,7 @@ use crate::tracking::Sources;
 use quorate_base::{GroupId, NodeId};
 use quorate_config::Leading;
 use quorate_machine::{Body, Machine, Request};
-use quorate_raft::{Clocks, Group, Groups, Links, PeerHello};
+use quorate_raft::{Group, Groups, Links, PeerHello};
 
 const TICK: Duration = Duration::from_millis(100);
 /// The log that is kept behind a snapshot is the size of log that makes a snapshot due, divided by this.
@@ -44,9 +44,7 @@ pub(crate) struct Housekeeping {
     pub sources: Sources,
     pub memory: Memory,
     pub settings: Settings,
-    pub clocks: Clocks,
-    pub loads: Loads,
-    pub agreed: Agreed,
+    pub leader_watch: LeaderWatch,
     pub router: Router,
     pub snapshot_log_bytes: u64,
     pub leaders: Leading,
@@ -65,7 +63,7 @@ impl Housekeeping {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut balanced, mut tidied) = (Instant::now(), Instant::now());
         let mut leaders = Leaders::default();
-        let mut raising = Raising::new(self.agreed.clone());
+        let mut raising = Raising::new(self.leader_watch.agreed().clone());
         let mut connected_before: Vec<NodeId> = Vec::new();
         let mut cut: BTreeMap<GroupId, Instant> = BTreeMap::new();
         let (mut leaderless, mut filling) = (BTreeMap::new(), Filling::default());
@@ -115,7 +113,7 @@ impl Housekeeping {
             if balanced.elapsed() >= BALANCE_EVERY {
                 balanced = Instant::now();
                 let mut there = may_lead(&linked, &connected_before, &self.links.hellos().borrow());
-                there.retain(|&node| self.clocks.is_right(node));
+                there.retain(|&node| self.leader_watch.clocks().is_right(node));
                 self.balance(&groups, &there, &mut leaders).await;
                 connected_before = linked;
             }
@@ -191,13 +189,14 @@ impl Housekeeping {
     /// While this node's clock is wrong, its replicas stand for election only in groups that have had no leader for
     /// [`OTHERS_FIRST`]. They can't abstain for good, because only this node may have the newest log.
     fn abstain(&self, groups: &[Group], leaderless: &mut BTreeMap<GroupId, Instant>) {
-        let (is_off, now) = (self.clocks.off().is_some(), Instant::now());
+        let (is_off, now) = (self.leader_watch.clocks().off().is_some(), Instant::now());
         if !is_off && leaderless.is_empty() {
             return;
         }
         for group in groups {
             let since = *leaderless.entry(group.id()).or_insert(now);
-            if group.leader().0.is_some() {
+            // The replica itself remembers its last leader for as long as it abstains, even a dead one.
+            if self.leader_watch.leader(group.id(), &self.router).is_some() {
                 leaderless.insert(group.id(), now);
             }
             group.abstain(is_off && now - since < OTHERS_FIRST);
@@ -217,7 +216,7 @@ impl Housekeeping {
             .filter(|replicas| replicas.first() == Some(&self.me));
         let has_surplus = led().count() > placed.count();
         let others = there.iter().filter(|&&node| self.groups.room().may_lead(node));
-        let load = |&node: &NodeId| Some((node, self.loads.of(node, now)?));
+        let load = |&node: &NodeId| Some((node, self.leader_watch.loads().of(node, now)?));
         let loads = match self.leaders {
             Leading::Near => others.chain([&self.me]).filter_map(load).collect(),
             Leading::Spread => BTreeMap::new(),
@@ -264,7 +263,7 @@ impl Housekeeping {
             Leading::Spread => &nobody,
         };
         let mut to = leaders.look(group.id(), self.me, replicas[0], writes, Instant::now());
-        if self.clocks.off().is_some() && (to == self.me || !there.contains(&to)) {
+        if self.leader_watch.clocks().off().is_some() && (to == self.me || !there.contains(&to)) {
             let other = replicas.iter().copied().find(|node| with_room(&node));
             to = other.unwrap_or(self.me);
         }
