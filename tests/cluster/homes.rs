@@ -257,6 +257,29 @@ fn call_once(client: &mut Client, session: usize, seq: u64, script: &[&str]) -> 
 }
 
 #[test]
+fn a_numbered_script_waits_for_a_home_that_is_busy_for_longer_than_an_election() {
+    let nodes = Nodes::start(|text| text);
+    let (guest, others) = guest_and_others(&nodes, "n");
+    let (mut client, mut at_home) = (nodes.client(guest), nodes.client((guest + 1) % 3 + 1));
+    assert!(call(&mut at_home, &["CONFIG", "SET", "lua-time-limit", "2000"]).is_ok());
+    counting(clients_of(&nodes, &others), &["n"], || {
+        through_home(
+            &nodes,
+            (guest, &mut client),
+            &["EVAL", COUNT, "1", "n"],
+            "committed",
+        );
+        scope(|scope| {
+            let endless = scope.spawn(|| call(&mut at_home, &["EVAL", "while true do end", "1", "n"]));
+            for seq in (1..).take_while(|_| !endless.is_finished()) {
+                let reply = call_once(&mut client, 1, seq, &["EVAL", COUNT, "1", "n"]);
+                assert!(matches!(reply, Reply::Int(_)), "{reply:?}");
+            }
+        });
+    });
+}
+
+#[test]
 fn numbered_scripts_on_a_busy_key_never_abort_and_their_copies_get_the_same_reply() {
     const CALLS: u64 = 30;
     let nodes = Nodes::start(|text| text);

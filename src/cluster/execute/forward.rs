@@ -6,13 +6,14 @@
 //!
 //! Two nodes may both take themselves for the home. That costs only speed: their batches take turns, and the commits' conditions decide.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use fail::fail_point;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::moved::Waits;
 use super::schedule::evals;
@@ -138,21 +139,23 @@ impl Node {
         Ok((one, next))
     }
 
-    /// How long a gateway waits for an answer of the home: the time of an election. By then, a home that has failed has a successor.
+    /// The longest time for which a gateway waits for a home. It leaves the gateway as much to run the job itself.
     fn home_timeout(&self) -> Duration {
-        Duration::from_millis(self.config().timeouts.election_max_ms)
+        self.request_timeout() / 2
     }
 
-    /// `None` if there is no answer in time.
+    /// `None` if there is no answer in time, or the home's shard has got another leader. A home that is only busy is waited for, since
+    /// giving up aborts a job with its client's number.
     async fn ask_home(&self, home: Home, request: PeerRequest) -> Option<Visited> {
         let (shard, limit) = (GroupId::Shard(home.shard), Instant::now() + self.home_timeout());
-        match self
-            .router()
-            .ask_member(home.node, shard, &request, limit)
-            .await?
-        {
-            PeerReply::Visited(visited) => Some(visited),
-            _ => None,
+        let election = Duration::from_millis(self.config().timeouts.election_max_ms);
+        let mut asked = pin!(self.router().ask_member(home.node, shard, &request, limit));
+        loop {
+            match timeout(election, &mut asked).await {
+                Ok(Some(PeerReply::Visited(visited))) => return Some(visited),
+                Err(_) if self.router().leader(shard) == home.node => {}
+                _ => return None,
+            }
         }
     }
 
