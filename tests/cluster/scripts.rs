@@ -157,6 +157,13 @@ fn scripts_have_limits_and_can_be_killed_without_a_trace() {
     let mut client = nodes.client(1);
     let endless = "redis.call('set', KEYS[1], 'x') while true do pcall(function() while true do end end) end";
     let mut other = nodes.client(1);
+    let allow =
+        |client: &mut Client, ms| assert!(call(client, &["CONFIG", "SET", "lua-time-limit", ms]).is_ok());
+    allow(&mut client, "300");
+    let reply = call(&mut client, &["EVAL", endless, "1", "k"]);
+    assert!(error(&reply).contains("300 ms"), "{reply:?}");
+    // The other limits must be reached first, also on a slow machine.
+    allow(&mut client, "60000");
     let backtracks = "redis.call('set', KEYS[1], 'x') return ('a'):rep(100000):find('.-.-.-b')";
     for script in [endless, backtracks] {
         client
@@ -170,8 +177,6 @@ fn scripts_have_limits_and_can_be_killed_without_a_trace() {
         let reply = client.receive().expect("an answer");
         assert!(error(&reply).contains("was killed"), "{script}: {reply:?}");
     }
-    let reply = call(&mut client, &["EVAL", endless, "1", "k"]);
-    assert!(error(&reply).contains("5000 ms"), "{reply:?}");
     assert_eq!(
         call(&mut other, &["EXISTS", "k"]),
         Reply::Int(0),
