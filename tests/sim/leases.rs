@@ -1,11 +1,10 @@
-//! A scenario for read leases. Clients at all nodes read counters all the time, so every replica holds a lease. Faults last about as long as
+//! A scenario for read leases. Clients at all nodes read a counter all the time, so every replica holds a lease. Faults last about as long as
 //! a lease, and the clocks of leases drift as far as they may. No read may return less than an earlier read or write did.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::OptionFuture;
 use quorate::base::GroupId;
 use quorate::config::Reads;
 use rand::RngExt;
@@ -14,12 +13,12 @@ use rand::rngs::SmallRng;
 use crate::client::{Client, number};
 use crate::history::Shared as History;
 use crate::hosts::DriftingClock;
-use crate::profile::{Profile, Scenario};
+use crate::profile::{Profile, Scenario, config};
 use crate::verify::until;
 use crate::world::{World, client_address};
 
-/// Enough that some of them leave when a shard is added.
-const KEYS: usize = 4;
+/// It is in slot 0, which is the first to leave its shard.
+const KEY: &str = "06S";
 const ROUNDS: usize = 4;
 const READ_EVERY: Duration = Duration::from_millis(3);
 /// A client gives up after this time, so that it is there when the next lease or leader is.
@@ -36,7 +35,7 @@ pub enum Trial {
     Reset,
     /// The same, and the only follower with a promise restarts at that moment.
     ResetAndRestart,
-    /// Slots leave while a follower is slow to apply entries.
+    /// The key's slot leaves a shard, and a follower doesn't hear that this is committed.
     Slots,
     /// A node is paused, a leader crashes, or the mode changes. There are five voters.
     Mixed,
@@ -55,31 +54,27 @@ const TRIALS: [Trial; 7] = [
 ];
 
 #[derive(Default)]
-struct Counters {
-    /// For each key, the highest value that any client has seen.
-    seen: [Cell<i64>; KEYS],
-    /// No counter is incremented.
+struct Counter {
+    /// The highest value that any client has seen.
+    seen: Cell<i64>,
+    /// The counter isn't incremented.
     rest: Cell<bool>,
     stop: Cell<bool>,
 }
 
-impl Counters {
-    fn note(&self, key: usize, value: i64) {
-        self.seen[key].set(self.seen[key].get().max(value));
+impl Counter {
+    fn note(&self, value: i64) {
+        self.seen.set(self.seen.get().max(value));
     }
 }
 
-fn name(key: usize) -> String {
-    format!("leased-{key}")
-}
-
-async fn count(node: usize, keys: usize, counters: Rc<Counters>) {
+async fn count(node: usize, counter: Rc<Counter>) {
     let mut client = Client::new(client_address(node));
-    for key in (0..keys).cycle().take_while(|_| !counters.stop.get()) {
-        until(READ_EVERY, async || (!counters.rest.get()).then_some(())).await;
+    while !counter.stop.get() {
+        until(READ_EVERY, async || (!counter.rest.get()).then_some(())).await;
         // A write waits for a lease at the most.
-        match tokio::time::timeout(Duration::from_millis(400), client.done(&["INCR", &name(key)])).await {
-            Ok(reply) => counters.note(key, reply.as_ref().and_then(number).unwrap_or(0)),
+        match tokio::time::timeout(Duration::from_millis(400), client.done(&["INCR", KEY])).await {
+            Ok(reply) => counter.note(reply.as_ref().and_then(number).unwrap_or(0)),
             Err(_) => client = Client::new(client_address(node)),
         }
         // Leaves time in which followers have applied everything.
@@ -87,13 +82,13 @@ async fn count(node: usize, keys: usize, counters: Rc<Counters>) {
     }
 }
 
-async fn read(node: usize, keys: usize, counters: Rc<Counters>, history: History) {
+async fn read(node: usize, counter: Rc<Counter>, history: History) {
     let mut client = Client::new(client_address(node));
-    for key in (0..keys).cycle().take_while(|_| !counters.stop.get()) {
-        let before = counters.seen[key].get();
-        match tokio::time::timeout(TIMEOUT, client.get_at_least(&name(key), before)).await {
+    while !counter.stop.get() {
+        let before = counter.seen.get();
+        match tokio::time::timeout(TIMEOUT, client.get_at_least(KEY, before)).await {
             Ok(Some(value)) => {
-                counters.note(key, value);
+                counter.note(value);
                 history.count("reads beside leases");
             }
             Ok(None) | Err(_) => client = Client::new(client_address(node)),
@@ -106,7 +101,7 @@ impl Profile {
     pub fn draw_leases(seed: u64, rng: &mut SmallRng) -> Profile {
         let trial = TRIALS[seed as usize % TRIALS.len()];
         Profile {
-            shards: 1,
+            shards: if trial == Trial::Slots { 3 } else { 1 },
             coordinators: 1,
             clients: 0,
             latency_ms: 1,
@@ -124,19 +119,12 @@ impl Profile {
 impl World<'_> {
     /// The scenario, up to the point where all faults are repaired.
     pub fn have_leases_tried(&mut self, trial: Trial) {
-        let counters = Rc::new(Counters::default());
-        let keys = if trial == Trial::Slots { KEYS } else { 1 };
+        let counter = Rc::new(Counter::default());
         for node in 0..self.hosts.len() {
-            let (counting, reading, history) = (
-                Rc::clone(&counters),
-                Rc::clone(&counters),
-                Rc::clone(&self.history),
-            );
-            // A write would tell a follower that slots have left.
-            let writes = trial != Trial::Slots || node == self.preferred(GroupId::Shard(0));
+            let (counting, reading, history) =
+                (Rc::clone(&counter), Rc::clone(&counter), Rc::clone(&self.history));
             self.sim.client(format!("leases-{node}"), async move {
-                let counts = OptionFuture::from(writes.then(|| count(node, keys, counting)));
-                tokio::join!(counts, read(node, keys, reading, history));
+                tokio::join!(count(node, counting), read(node, reading, history));
                 Ok(())
             });
         }
@@ -147,10 +135,10 @@ impl World<'_> {
                     .set_rate(DriftingClock::RATES[self.rng.random_range(0..6_usize).saturating_sub(3)]);
             }
             self.pause_for(1200..1500);
-            self.try_leases(trial, round, &counters);
+            self.try_leases(trial, round, &counter);
             self.mend();
         }
-        counters.stop.set(true);
+        counter.stop.set(true);
     }
 
     fn pause_for(&mut self, ms: std::ops::Range<u64>) {
@@ -158,7 +146,7 @@ impl World<'_> {
         self.run_for(Duration::from_millis(ms));
     }
 
-    fn try_leases(&mut self, trial: Trial, round: usize, counters: &Counters) {
+    fn try_leases(&mut self, trial: Trial, round: usize, counter: &Counter) {
         let (leader, voters) = (
             self.preferred(GroupId::Shard(0)),
             usize::from(self.profile.founders),
@@ -171,23 +159,17 @@ impl World<'_> {
             Trial::Reset => self.reset_links(leader),
             Trial::ResetAndRestart => {
                 // The other follower must have the whole log and no promise, so that it can be elected at once.
-                counters.rest.set(true);
+                counter.rest.set(true);
                 self.pause_for(50..60);
                 self.hosts[3 - leader - follower]
                     .paused_peers
                     .reset(self.hosts[leader].ip);
                 self.pause_for(280..380);
                 self.reboot(follower);
-                counters.rest.set(false);
+                counter.rest.set(false);
                 self.reset_links(leader);
             }
-            Trial::Slots => {
-                let flush_ms = self.rng.random_range(40..120);
-                self.slow_disk(follower, flush_ms);
-                self.order(&["QUORATE", "SHARDS", "SET", ["3", "1"][round % 2]], &[leader]);
-                self.pause_for(2000..2500);
-                self.slow_disk(follower, 1);
-            }
+            Trial::Slots => self.move_the_slot(counter, round),
             Trial::Mixed => self.mix_faults(leader, follower, round),
             Trial::Members if round == 0 => self.begin(voters),
             Trial::Members if round == 1 => {
@@ -208,6 +190,44 @@ impl World<'_> {
         for &(node, peer) in pairs {
             self.resume_reading(node, peer);
         }
+    }
+
+    /// Moves the key's slot to the next shard. The node that leads neither stops hearing the old owner's leader as soon as it has received
+    /// the entry that releases the slot.
+    fn move_the_slot(&mut self, counter: &Counter, round: usize) {
+        let first = config(&self.profile).ring().shard_of(KEY.as_bytes());
+        let [from, to, third] = [0, 1, 2].map(|next| (first + round as u16 + next) % 3);
+        let [leader, follower] = [from, third].map(|shard| self.preferred(GroupId::Shard(shard)));
+        counter.rest.set(true);
+        // Leaves time between the receipt of an entry and its commit.
+        let others = [leader, 3 - leader - follower];
+        for node in others {
+            self.slow_disk(node, 30);
+        }
+        self.pause_for(100..110);
+        // The third entry of a move releases the slot.
+        let released = self.last_log(follower, GroupId::Shard(from)) + 3;
+        self.order(
+            &[
+                "QUORATE",
+                "SHARDS",
+                "MOVE",
+                &from.to_string(),
+                &to.to_string(),
+                "1",
+            ],
+            &[leader],
+        );
+        self.run_until_entry(follower, GroupId::Shard(from), released);
+        self.pause_reading(follower, leader);
+        for node in others {
+            self.slow_disk(node, 1);
+        }
+        // An earlier write would go to the old owner, and wait there for the lease.
+        self.pause_for(70..130);
+        counter.rest.set(false);
+        self.pause_for(400..500);
+        self.resume_reading(follower, leader);
     }
 
     fn let_a_follower_lag(&mut self, leader: usize, follower: usize, restarts: bool) {

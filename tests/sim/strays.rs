@@ -80,21 +80,20 @@ pub fn replica(status: &Value, group: GroupId) -> Option<&Value> {
     groups.find(|replica| replica["group"].as_str() == Some(name.as_str()))
 }
 
-/// The index of the last entry in a node's log of the shard.
-fn last_log(status: &Value) -> Option<u64> {
-    replica(status, SHARD)?["last_log"].as_u64()
+/// The index of the last entry in a node's log of a group.
+fn last_log(status: &Value, group: GroupId) -> Option<u64> {
+    replica(status, group)?["last_log"].as_u64()
 }
 
-/// Waits until a node's log of the shard has entries after this index.
-async fn wait_for_entry(node: SocketAddr, last: u64, there: Rc<Cell<bool>>) {
+/// Waits until a node's log of a group has an entry with this index.
+async fn wait_for_entry(node: SocketAddr, group: GroupId, index: u64) {
     let mut client = Client::new(node);
     until(LOOK_EVERY, async || {
         let status = client.done(&["QUORATE", "STATUS"]).await?;
         let status: Value = serde_json::from_str(&text(&status)?).expect("a status is JSON");
-        (last_log(&status)? > last).then_some(())
+        (last_log(&status, group)? >= index).then_some(())
     })
     .await;
-    there.set(true);
 }
 
 /// The id of the node on a host, as long as no node was removed.
@@ -127,6 +126,33 @@ impl World<'_> {
         });
         self.run_for(WATCHED);
         shared.stop.set(true);
+    }
+
+    /// The index of the last entry in the log that a host has of a group.
+    pub fn last_log(&mut self, host: usize, group: GroupId) -> u64 {
+        let status = self.statuses(&[host]).pop();
+        let last = status.and_then(|status| last_log(&status, group));
+        last.expect("the node has a replica")
+    }
+
+    /// Runs until a host has received the entry of a group with this index, which is a step of a plan.
+    pub fn run_until_entry(&mut self, host: usize, group: GroupId, index: u64) {
+        let there = Rc::new(Cell::new(false));
+        let coming = Rc::clone(&there);
+        let name = format!("onlooker-{}", self.sim.elapsed().as_millis());
+        self.sim.client(name, async move {
+            wait_for_entry(client_address(host), group, index).await;
+            coming.set(true);
+            Ok(())
+        });
+        let end = self.sim.elapsed() + STEP;
+        while !there.get() {
+            assert!(
+                self.sim.elapsed() < end,
+                "{group} has no entry {index} within {STEP:?}"
+            );
+            self.step();
+        }
     }
 
     pub fn cut_off(&mut self, host: usize, others: &[usize]) {
@@ -230,20 +256,9 @@ impl World<'_> {
         // Without writes, so that the old leader's log has no entry that isn't committed.
         shared.held.set(true);
         self.run_for(Duration::from_secs(2));
-        let last = self.statuses(&[leader]).pop().as_ref().and_then(last_log);
-        let last = last.expect("the leader has a replica");
-        let there = Rc::new(Cell::new(false));
-        let coming = Rc::clone(&there);
-        self.sim.client("onlooker", async move {
-            wait_for_entry(client_address(learner), last, coming).await;
-            Ok(())
-        });
+        let last = self.last_log(leader, SHARD);
         self.order(&["QUORATE", "REMOVE", &node_on(leader).to_string()], &[one]);
-        let end = self.sim.elapsed() + STEP;
-        while !there.get() {
-            assert!(self.sim.elapsed() < end, "no replica is added within {STEP:?}");
-            self.step();
-        }
+        self.run_until_entry(learner, SHARD, last + 1);
         // The learner has the log now, and the leader takes the next step within 100 ms.
         self.cut_off(leader, &[one, other]);
         self.cut_off(learner, &[one, other]);
