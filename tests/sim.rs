@@ -4,12 +4,14 @@
 //! a third one, slots move between shards, in a fourth, nodes are upgraded while they come and go, and in a fifth, scripts of all
 //! nodes use the same keys. Further ones have pipelines, messages, and writes without an answer.
 //!
-//! The seed alone determines a run, so every failure can be replayed.
+//! The seed alone determines a run, so every failure can be replayed. For that, each run has a process of its own: tokio numbers tasks
+//! across all threads, and drops those of a crashed node in an order that depends on their numbers.
 //!
 //! ```text
 //! QUORATE_SIM_SEEDS=20000 cargo test --release --test sim     more runs; QUORATE_SIM_FIRST: the first seed,
 //!                                                             QUORATE_SIM_THREADS: how many run in parallel
-//! QUORATE_SIM_SEED=17 cargo test --test sim -- --nocapture    one run of each test; prints its event log if it fails
+//! QUORATE_SIM_SEED=17 cargo test --test sim -- --nocapture    one run of each test; prints its last events if it fails,
+//!                                                             and all events with QUORATE_SIM_TELL=1
 //! cargo test --test sim every_planted_fault -- --ignored --nocapture
 //!                                                             checks that the simulation finds planted faults
 //!                                                             (src/base/mutant.rs); prints the table in docs/testing.md
@@ -87,12 +89,11 @@ mod workload;
 #[path = "sim/world.rs"]
 mod world;
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::Once;
+use std::process::Command;
 
-use profile::Profile;
+use profile::{Profile, Scenario};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use world::World;
@@ -108,6 +109,12 @@ struct Runs {
     seeds: u64,
     /// Chooses the profile for a seed.
     draw: fn(u64, &mut SmallRng) -> Profile,
+}
+
+impl Runs {
+    fn scenario(&self, seed: u64) -> Scenario {
+        (self.draw)(seed, &mut SmallRng::seed_from_u64(seed)).scenario
+    }
 }
 
 /// Includes seed 8, which found reads that were confirmed by late answers (`late.rs`).
@@ -170,59 +177,72 @@ const OF_LEASES: Runs = Runs {
     seeds: 7,
     draw: Profile::draw_leases,
 };
-static HOOK: Once = Once::new();
-
-thread_local! {
-    /// The seed that this thread runs, for the panic hook.
-    static SEED: Cell<u64> = const { Cell::new(0) };
-}
 /// How many of its last events a failing run prints.
 const STORY_LINES: usize = 300;
+/// Begins the line in which a run reports its [`Stats`].
+const COUNTS: &str = "counts: ";
 
-type Stats = BTreeMap<&'static str, u64>;
+/// How often each kind of event occurred.
+type Stats = BTreeMap<String, u64>;
 
 fn number_from(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().expect("a number"))
 }
 
-/// Runs one seed. Returns its event log and how often each kind of event occurred. `tell`: print the log if the run fails.
-fn run(runs: &Runs, seed: u64, tell: bool) -> (Vec<String>, Stats) {
+/// Runs one seed in this process.
+fn run_here(runs: &Runs, seed: u64) {
+    trace();
+    #[cfg(any(feature = "mutants", debug_assertions))]
+    if let Ok(name) = std::env::var("QUORATE_MUTANT") {
+        quorate::base::mutant::activate(&name).expect("a mutant's name");
+    }
     // A panic inside a node can abort the process while tokio's runtime shuts down, so the hook prints the seed at once.
-    HOOK.call_once(|| {
-        let usual = panic::take_hook();
-        panic::set_hook(Box::new(move |info| {
-            let text = info.payload().downcast_ref::<String>().map_or("", String::as_str);
-            let text = info.payload().downcast_ref::<&str>().copied().unwrap_or(text);
-            let text = text.lines().next().unwrap_or_default();
-            println!("seed {} panics: {text}", SEED.get());
-            usual(info);
-        }));
-    });
-    SEED.set(seed);
+    let usual = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        let text = info.payload().downcast_ref::<String>().map_or("", String::as_str);
+        let text = info.payload().downcast_ref::<&str>().copied().unwrap_or(text);
+        println!("seed {seed} panics: {}", text.lines().next().unwrap_or_default());
+        usual(info);
+    }));
     let mut world = World::new(seed, runs.draw);
     let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));
-    let story = world.history.story.borrow().clone();
-    if let Err(why) = outcome {
-        if tell {
-            let from = story.len().saturating_sub(STORY_LINES);
-            story[from..].iter().for_each(|line| println!("{line}"));
-        }
-        println!("seed {seed} fails; to replay it:");
-        println!(
-            "    QUORATE_SIM_SEED={seed} cargo test --test sim {} -- --nocapture",
-            runs.test
-        );
-        resume_unwind(why);
-    }
-    let stats = world.history.stats.borrow().clone();
-    (story, stats)
+    let story = world.history.story.borrow();
+    let told = match outcome {
+        _ if std::env::var_os("QUORATE_SIM_TELL").is_some() => story.len(),
+        Ok(()) => 0,
+        Err(_) => STORY_LINES.min(story.len()),
+    };
+    println!("{}", story[story.len() - told..].join("\n"));
+    outcome.unwrap_or_else(|why| resume_unwind(why));
+    println!("{COUNTS}{}", serde_json::json!(*world.history.stats.borrow()));
+}
+
+/// The command that runs one seed in a process of its own.
+fn process_for(runs: &Runs, seed: u64) -> Command {
+    let mut command = Command::new(std::env::current_exe().expect("this test"));
+    command.args([runs.test, "--exact", "--nocapture"]);
+    command.env("QUORATE_SIM_SEED", seed.to_string());
+    command
+}
+
+fn run_apart(runs: &Runs, seed: u64) -> Stats {
+    let output = process_for(runs, seed).output().expect("this test can be run");
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.success(),
+        "{said}{}\nseed {seed} fails; to replay it:\n    QUORATE_SIM_SEED={seed} cargo test --test sim {} -- --nocapture",
+        String::from_utf8_lossy(&output.stderr),
+        runs.test
+    );
+    let counts = said.lines().find_map(|line| line.strip_prefix(COUNTS));
+    serde_json::from_str(counts.expect("a run reports its counts")).expect("counts are JSON")
 }
 
 /// Whether the seed draws the scenario that `QUORATE_SIM_SCENARIO` names, if that is set.
 fn is_wanted(runs: &Runs, seed: u64) -> bool {
-    let drawn = || (runs.draw)(seed, &mut SmallRng::seed_from_u64(seed)).scenario;
-    std::env::var("QUORATE_SIM_SCENARIO").map_or(true, |wanted| format!("{:?}", drawn()) == wanted)
+    std::env::var("QUORATE_SIM_SCENARIO")
+        .map_or(true, |wanted| format!("{:?}", runs.scenario(seed)) == wanted)
 }
 
 fn trace() {
@@ -239,18 +259,8 @@ fn trace() {
 
 /// Runs one seed, if the environment names it, or all. Returns how often each kind of event occurred, and the number of seeds.
 fn run_all(runs: &Runs) -> Option<(Stats, u64)> {
-    trace();
-    #[cfg(any(feature = "mutants", debug_assertions))]
-    if let Ok(name) = std::env::var("QUORATE_MUTANT") {
-        quorate::base::mutant::activate(&name).expect("a mutant's name");
-    }
     if let Some(seed) = number_from("QUORATE_SIM_SEED") {
-        let (story, _) = run(runs, seed, true);
-        if std::env::var_os("QUORATE_SIM_TELL").is_some() {
-            for line in &story {
-                println!("{line}");
-            }
-        }
+        run_here(runs, seed);
         return None;
     }
     let first = number_from("QUORATE_SIM_FIRST").unwrap_or(0);
@@ -259,23 +269,15 @@ fn run_all(runs: &Runs) -> Option<(Stats, u64)> {
     let seen: Vec<Stats> = std::thread::scope(|scope| {
         let part = |thread| {
             move || {
-                let mut all = Stats::new();
-                for seed in (first + thread..first + seeds).step_by(usize::try_from(threads).expect("few")) {
-                    if !is_wanted(runs, seed) {
-                        continue;
-                    }
-                    let (_, stats) = run(runs, seed, false);
-                    for (what, n) in stats {
-                        *all.entry(what).or_default() += n;
-                    }
-                }
-                all
+                let own = (first + thread..first + seeds).step_by(usize::try_from(threads).expect("few"));
+                let wanted = own.filter(|&seed| is_wanted(runs, seed));
+                wanted.map(|seed| run_apart(runs, seed)).collect::<Vec<Stats>>()
             }
         };
         let running: Vec<_> = (0..threads).map(|thread| scope.spawn(part(thread))).collect();
         running
             .into_iter()
-            .map(|thread| thread.join().unwrap_or_else(|why| resume_unwind(why)))
+            .flat_map(|thread| thread.join().unwrap_or_else(|why| resume_unwind(why)))
             .collect()
     });
     let mut all = Stats::new();
@@ -439,14 +441,10 @@ fn clusters_stay_consistent_under_random_faults() {
     }
 }
 
-/// Runs each seed in a process of its own, as a replay does. Within one process, a second run can differ by
-/// milliseconds, because some dependency keeps a counter.
 #[test]
 fn the_same_seed_replays_the_same_run() {
     let story = |seed: u64| {
-        let output = std::process::Command::new(std::env::current_exe().expect("this test"))
-            .args([USUAL.test, "--exact", "--nocapture"])
-            .env("QUORATE_SIM_SEED", seed.to_string())
+        let output = process_for(&USUAL, seed)
             .env("QUORATE_SIM_TELL", "1")
             .output()
             .expect("this test can be run");

@@ -1,16 +1,14 @@
 //! Tests the simulation: activates each planted fault that needs whole nodes, and looks for the first seed that
-//! fails. Each search is a process of its own, since a panic inside a node may abort the process.
-
-use std::process::Command;
+//! fails.
 
 use quorate::base::mutant::{Hunt, Mutant};
 
 use crate::leases::Trial;
 use crate::profile::Scenario;
-use crate::{OF_EMPTIED, OF_MEMBERS, OF_SCRIPTS, OF_SHARDS, USUAL};
+use crate::{OF_EMPTIED, OF_MEMBERS, OF_SCRIPTS, OF_SHARDS, USUAL, process_for};
 
 /// How many seeds may be tried for each fault; `QUORATE_MUTATION_SEEDS` overrides it.
-const SEEDS: &str = "400";
+const SEEDS: u64 = 400;
 /// How much of the failure's message the table shows.
 const SEEN_CHARS: usize = 70;
 
@@ -36,15 +34,19 @@ fn first_seed_for(mutant: Mutant) -> u64 {
         "vote-not-waited-for" | "id-used-again" => 62,
         "lease-forgotten-at-restart" => 45,
         "lease-kept-over-restart" => 15,
-        "lease-kept-after-slots-left" => 2888,
+        "lease-kept-after-slots-left" => 11,
         "stamped-value-lost" => 5,
-        "script-time-unseen" => 7,
+        "script-time-unseen" | "lease-without-margin" => 7,
+        "found-vote-leads" => 54,
+        "records-follow-keys" => 4,
+        "versions-dont-rise" => 3,
+        "silent-home-taken-for-abort" | "vote-forgotten-on-removal" | "stale-ring" => 2,
         _ => 0,
     }
 }
 
 /// The first seed that fails, and the beginning of its message.
-fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
+fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
     let runs = match mutant.hunt() {
         _ if matches!(mutant, Mutant::RequestsUnnumbered | Mutant::UnknownToldAsRefused) => {
             &crate::OF_UNANSWERED
@@ -58,24 +60,18 @@ fn hunt(mutant: Mutant, seeds: &str) -> Option<(u64, String)> {
         Hunt::Messages => &crate::OF_MESSAGES,
         _ => &USUAL,
     };
-    let output = Command::new(std::env::current_exe().expect("this test"))
-        .args([runs.test, "--exact", "--nocapture"])
-        .env("QUORATE_MUTANT", mutant.name())
-        .env("QUORATE_SIM_SEEDS", seeds)
-        .envs(scenario_for(mutant).map(|it| ("QUORATE_SIM_SCENARIO", format!("{it:?}"))))
-        .env("QUORATE_SIM_FIRST", first_seed_for(mutant).to_string())
-        .env("RUST_BACKTRACE", "0")
-        .output()
-        .expect("this test can be run");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    let found = said
-        .lines()
-        .find_map(|line| line.strip_prefix("seed ")?.split_once(" panics: "));
-    let (seed, why) = found?;
-    Some((
-        seed.parse().expect("a seed"),
-        why.chars().take(SEEN_CHARS).collect(),
-    ))
+    let first = first_seed_for(mutant);
+    let is_staged = |seed: &u64| scenario_for(mutant).is_none_or(|staged| runs.scenario(*seed) == staged);
+    (first..first + seeds).filter(is_staged).find_map(|seed| {
+        let output = process_for(runs, seed)
+            .env("QUORATE_MUTANT", mutant.name())
+            .env("RUST_BACKTRACE", "0")
+            .output()
+            .expect("this test can be run");
+        let said = String::from_utf8_lossy(&output.stdout);
+        let (_, why) = said.lines().find_map(|line| line.split_once(" panics: "))?;
+        Some((seed, why.chars().take(SEEN_CHARS).collect()))
+    })
 }
 
 /// Each of these faults has a scenario of its own, so they are found at once.
@@ -86,7 +82,7 @@ fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
         (Mutant::TermWithoutEntry, 1),
         (Mutant::NewReplicaTakesAnyTerm, 2),
     ] {
-        let found = hunt(mutant, &OF_EMPTIED.seeds.to_string());
+        let found = hunt(mutant, OF_EMPTIED.seeds);
         println!("{}: {found:?}", mutant.name());
         assert_eq!(found.map(|(seed, _)| seed), Some(seed), "{}", mutant.name());
     }
@@ -95,7 +91,7 @@ fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
 #[test]
 #[ignore = "takes minutes: .ci/run runs it"]
 fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
-    let seeds = std::env::var("QUORATE_MUTATION_SEEDS").unwrap_or_else(|_| SEEDS.into());
+    let seeds = crate::number_from("QUORATE_MUTATION_SEEDS").unwrap_or(SEEDS);
     // The other tests of this file hunt the rest.
     let of_nodes = Mutant::ALL.iter().filter(|mutant| {
         matches!(
@@ -107,7 +103,7 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     println!("| mutant | breaks | seed | what was seen | what it does |\n|---|---|---|---|---|");
     for &mutant in of_nodes {
         let (name, promise, what) = (mutant.name(), mutant.promise(), mutant.what());
-        match hunt(mutant, &seeds) {
+        match hunt(mutant, seeds) {
             Some((seed, seen)) => println!("| `{name}` | {promise} | {seed} | {seen} | {what} |"),
             None => missed.push(name),
         }
@@ -125,7 +121,7 @@ fn the_simulation_finds_the_faults_of_pipelines() {
         (Mutant::NilUnasked, "XREAD has found nothing"),
         (Mutant::RefusedWatchForgotten, "EXEC has run"),
     ] {
-        let found = hunt(mutant, "8");
+        let found = hunt(mutant, 8);
         println!("{}: {found:?}", mutant.name());
         let is_by_checker = |(_, seen): &(u64, String)| seen.starts_with(failure);
         assert!(
@@ -138,7 +134,7 @@ fn the_simulation_finds_the_faults_of_pipelines() {
 
 #[test]
 fn the_simulation_finds_a_script_whose_time_goes_back() {
-    let found = hunt(Mutant::ScriptTimeUnseen, "4");
+    let found = hunt(Mutant::ScriptTimeUnseen, 4);
     let is_by_time = |(_, seen): &(u64, String)| seen.starts_with("a script's time");
     assert!(found.as_ref().is_some_and(is_by_time), "{found:?}");
 }
@@ -150,7 +146,7 @@ fn the_simulation_finds_messages_that_are_late_or_lost() {
         (Mutant::UnlockedBeforeMessages, "a message is out of order"),
         (Mutant::SubscriptionUnannounced, "a message is lost"),
     ] {
-        let found = hunt(mutant, "12");
+        let found = hunt(mutant, 12);
         println!("{}: {found:?}", mutant.name());
         assert!(
             found.is_some_and(|(_, seen)| seen.starts_with(failure)),

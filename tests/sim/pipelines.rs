@@ -43,7 +43,7 @@ const PAUSE_MS: u64 = 60;
 /// Checks that a series of runs has seen at least `least` pipelines of each kind.
 pub fn check_enough(seen: &Stats, least: u64) {
     for what in DONE.as_flattened() {
-        let count = seen.get(what).copied().unwrap_or(0);
+        let count = seen.get(*what).copied().unwrap_or(0);
         assert!(count >= least, "the runs contain {count} {what}, not {least}");
     }
 }

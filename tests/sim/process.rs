@@ -88,7 +88,10 @@ impl Process {
             match join(&store, self.env.network.as_ref(), &file, &file.join).await {
                 Ok(joined) => break joined,
                 // The others may still have links to the node that was here before.
-                Err(JoinError::Nobody(_) | JoinError::Address { .. }) => {}
+                Err(error @ (JoinError::Nobody(_) | JoinError::Address { .. })) => {
+                    self.history
+                        .tell(|| format!("host {} can't join: {error}", self.host));
+                }
                 Err(error) => return error.to_string(),
             }
             drop(store);

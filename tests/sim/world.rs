@@ -431,10 +431,11 @@ impl World<'_> {
         }
         self.mend();
         let limit = self.sim.elapsed() + HEALED;
-        while !self.hosts.iter().all(Host::is_as_it_should) {
+        while let Some(host) = self.hosts.iter().position(|host| !host.is_as_it_should()) {
             assert!(
                 self.sim.elapsed() < limit,
-                "not ready {HEALED:?} after all faults were mended"
+                "host {} is not ready {HEALED:?} after all faults were mended",
+                host + 1
             );
             self.step();
         }
