@@ -1,7 +1,7 @@
 //! Tests with real clusters: each starts three `quorate server` processes from `cluster-configs/three-nodes.toml`, on free ports
 //! and in a temporary directory. Nodes are killed with `kill -9` or at failpoints, and lose, fill or damage their disks.
 //!
-//! At most four clusters run at a time. `QUORATE_TEST_SECONDS` lengthens the tests that kill nodes in turn under load, and
+//! At most six clusters run at a time. `QUORATE_TEST_SECONDS` lengthens the tests that kill nodes in turn under load, and
 //! `QUORATE_TEST_LOCKS=10000` the test of locks (`cluster/fencing.rs`).
 //! When a test fails, it prints the last lines of each node's log.
 

@@ -31,7 +31,7 @@ const LEAST_REPLIES: usize = 2000;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MOST_PAGES: usize = 100_000;
 
-/// Only one test runs at a time, since the scripts delete all keys.
+/// The scripts delete all keys, so only one test at a time may use the server at `QUORATE_GOLDEN_ADDR`.
 static TURN: Mutex<()> = Mutex::new(());
 
 #[derive(Clone, Copy, PartialEq)]
@@ -223,7 +223,6 @@ const NAMES_DATABASES: &[&str] = &["SELECT", "select", "RESET", "@0__", "db=", "
 
 /// Replays the scripts on connections that have selected this database.
 fn replay_all(protocol: Protocol, database: &str) {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let mut scripts = load(Path::new(SCRIPTS)).expect("the golden scripts can be read");
     let names_one = |step: &Step| {
         let parts = [&step.text].into_iter().chain(step.expected.iter().flatten());
@@ -241,8 +240,9 @@ fn replay_all(protocol: Protocol, database: &str) {
     }
     let replies: usize = scripts.iter().map(|script| script.steps.len()).sum();
     assert!(replies >= LEAST_REPLIES, "only {replies} replies in {SCRIPTS}");
-    let cluster;
+    let (cluster, _turn);
     let addrs: Vec<SocketAddr> = if let Ok(addr) = env::var("QUORATE_GOLDEN_ADDR") {
+        _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         addr.to_socket_addrs()
             .expect("QUORATE_GOLDEN_ADDR is host:port")
             .collect()

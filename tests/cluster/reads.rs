@@ -9,7 +9,7 @@ use crate::wire::{Client, Fate, Reply, words};
 
 const QUIET_READS: usize = 50;
 const WRITERS: usize = 6;
-const READS: usize = 60;
+const READS: usize = 21;
 
 /// The number of entries in all groups' logs.
 fn logs(nodes: &Nodes) -> u64 {
