@@ -93,8 +93,7 @@ use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::process::Command;
 
-use profile::{Profile, Scenario};
-use rand::SeedableRng;
+use profile::Profile;
 use rand::rngs::SmallRng;
 use world::World;
 
@@ -109,12 +108,6 @@ struct Runs {
     seeds: u64,
     /// Chooses the profile for a seed.
     draw: fn(u64, &mut SmallRng) -> Profile,
-}
-
-impl Runs {
-    fn scenario(&self, seed: u64) -> Scenario {
-        (self.draw)(seed, &mut SmallRng::seed_from_u64(seed)).scenario
-    }
 }
 
 /// Includes seed 8, which found reads that were confirmed by late answers (`late.rs`).
@@ -239,12 +232,6 @@ fn run_apart(runs: &Runs, seed: u64) -> Stats {
     serde_json::from_str(counts.expect("a run reports its counts")).expect("counts are JSON")
 }
 
-/// Whether the seed draws the scenario that `QUORATE_SIM_SCENARIO` names, if that is set.
-fn is_wanted(runs: &Runs, seed: u64) -> bool {
-    std::env::var("QUORATE_SIM_SCENARIO")
-        .map_or(true, |wanted| format!("{:?}", runs.scenario(seed)) == wanted)
-}
-
 fn trace() {
     if std::env::var_os("QUORATE_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_env("QUORATE_LOG");
@@ -270,8 +257,7 @@ fn run_all(runs: &Runs) -> Option<(Stats, u64)> {
         let part = |thread| {
             move || {
                 let own = (first + thread..first + seeds).step_by(usize::try_from(threads).expect("few"));
-                let wanted = own.filter(|&seed| is_wanted(runs, seed));
-                wanted.map(|seed| run_apart(runs, seed)).collect::<Vec<Stats>>()
+                own.map(|seed| run_apart(runs, seed)).collect::<Vec<Stats>>()
             }
         };
         let running: Vec<_> = (0..threads).map(|thread| scope.spawn(part(thread))).collect();

@@ -2,6 +2,8 @@
 //! fails.
 
 use quorate::base::mutant::{Hunt, Mutant};
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 
 use crate::leases::Trial;
 use crate::profile::Scenario;
@@ -61,7 +63,8 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         _ => &USUAL,
     };
     let first = first_seed_for(mutant);
-    let is_staged = |seed: &u64| scenario_for(mutant).is_none_or(|staged| runs.scenario(*seed) == staged);
+    let drawn = |seed| (runs.draw)(seed, &mut SmallRng::seed_from_u64(seed)).scenario;
+    let is_staged = |seed: &u64| scenario_for(mutant).is_none_or(|staged| drawn(*seed) == staged);
     (first..first + seeds).filter(is_staged).find_map(|seed| {
         let output = process_for(runs, seed)
             .env("QUORATE_MUTANT", mutant.name())
