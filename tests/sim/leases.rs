@@ -192,8 +192,8 @@ impl World<'_> {
         }
     }
 
-    /// Moves the key's slot to the next shard. The node that leads neither stops hearing the old owner's leader as soon as it has received
-    /// the entry that releases the slot.
+    /// Moves the key's slot to the next shard. The third node, which leads neither shard, is cut off from the old owner's leader as soon as
+    /// it has received the entry that releases the slot.
     fn move_the_slot(&mut self, counter: &Counter, round: usize) {
         let first = config(&self.profile).ring().shard_of(KEY.as_bytes());
         let [from, to, third] = [0, 1, 2].map(|next| (first + round as u16 + next) % 3);

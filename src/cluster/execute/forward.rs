@@ -139,7 +139,7 @@ impl Node {
         Ok((one, next))
     }
 
-    /// The longest time for which a gateway waits for a home. It leaves the gateway as much to run the job itself.
+    /// The longest time for which a gateway waits for a home. The other half of the timeout is for running the job here.
     fn home_timeout(&self) -> Duration {
         self.request_timeout() / 2
     }
