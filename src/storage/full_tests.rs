@@ -1,6 +1,7 @@
 //! Tests with a disk that fills up at any write and has space again later. No appended record may be lost,
-//! and no caller may get an error.
+//! and no caller may get an error. The disk also knows which files have writes that were not synced.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,9 +10,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::journal_tests::{Contents, contents, entries, purge};
-use super::{Create, Database, Directory, Disk, DiskFile, DiskReader, Done, Journal, Record, Space, Store};
+use super::{
+    Create, Database, Directory, Disk, DiskFile, DiskReader, Done, Journal, Record, Space, Store, Synced,
+};
 
 /// So small that every other frame starts a new segment, and large frames need a segment of their own size.
 const SEGMENT_BYTES: u64 = 4096;
@@ -25,6 +29,7 @@ struct Filling {
     dir: Directory,
     left: Arc<AtomicU64>,
     refused: Arc<AtomicU64>,
+    unsynced: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl Filling {
@@ -33,6 +38,7 @@ impl Filling {
             dir: Directory::open(dir).expect("opens"),
             left: Arc::new(AtomicU64::new(left)),
             refused: Arc::default(),
+            unsynced: Arc::default(),
         }
     }
 
@@ -50,11 +56,13 @@ impl Filling {
 
 struct FillingFile {
     disk: Filling,
+    name: String,
     file: Box<dyn DiskFile>,
 }
 
 impl DiskFile for FillingFile {
     fn write_at(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
+        self.disk.unsynced.lock().insert(self.name.clone());
         if let Err(full) = self.disk.take() {
             // Write as much as would fit. A write below two sectors is all or nothing.
             let part = bytes.len() / 2 / SECTOR * SECTOR;
@@ -65,6 +73,7 @@ impl DiskFile for FillingFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        self.disk.unsynced.lock().remove(&self.name);
         self.file.sync()
     }
 }
@@ -84,8 +93,8 @@ impl Disk for Filling {
         self.dir.create(file, bytes)
     }
     fn open(&self, file: &str) -> io::Result<Box<dyn DiskFile>> {
-        let (disk, file) = (self.clone(), self.dir.open(file)?);
-        Ok(Box::new(FillingFile { disk, file }))
+        let (disk, name, file) = (self.clone(), file.to_owned(), self.dir.open(file)?);
+        Ok(Box::new(FillingFile { disk, name, file }))
     }
     fn open_to_read(&self, file: &str) -> io::Result<Option<Box<dyn DiskReader>>> {
         self.dir.open_to_read(file)
@@ -211,6 +220,30 @@ fn closing_a_journal_with_a_full_disk_reports_records_as_not_durable() {
     drop(journal);
     let why = done.recv().expect("told").expect_err("not durable").to_string();
     assert!(why.contains("no room"), "{why}");
+}
+
+/// Raft takes all that it finds at a start for durable, and acknowledges it without another write.
+#[test]
+fn a_frame_that_was_written_but_not_synced_is_durable_after_the_next_start() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let disk = Filling::open(dir.path(), ENDLESS);
+    let (sender, flusher) = sync_channel(1);
+    let keep = move |flusher| {
+        sender
+            .send(flusher)
+            .map(|()| None)
+            .map_err(|_| io::Error::other("the test has ended"))
+    };
+    let store = Store::open(Arc::new(disk.clone())).expect("the store opens");
+    let journal = Journal::open_with(store, &keep, Box::new(Synced::tell)).expect("the journal opens");
+    let _never_told = append(&journal, entries(1, 1, 1, 10));
+    assert!(flusher.recv().expect("it was handed over").write_waiting());
+    drop(journal);
+    assert_eq!(disk.unsynced.lock().len(), 1);
+
+    let journal = open(&disk);
+    assert_eq!(contents(&journal, 1).entries.len(), 1);
+    assert_eq!(*disk.unsynced.lock(), BTreeSet::new());
 }
 
 #[test]

@@ -128,7 +128,7 @@ impl Journal {
             }
             Ok(())
         });
-        let (segments, next) = opened?;
+        let (mut segments, next) = opened?;
         let watermark = Watermark::open(store.disk.as_ref())?;
         if next < watermark.next() {
             let acknowledged = watermark.next();
@@ -136,6 +136,10 @@ impl Journal {
                 "the journal ends before frame {next}, but frames before {acknowledged} were acknowledged: it was truncated or replaced, \
                  or copied while its node was running. {KEEP_IT}"
             )));
+        }
+        // The last process may have ended before its sync. Raft takes all that it finds for durable, and acknowledges it without a write.
+        if next > watermark.next() {
+            segments.sync_last_frame()?;
         }
         let logs = replayed.into_iter().map(|(group, log)| {
             let lacks = |index| damaged(format!("the journal lacks entry {index} of group {group}"));

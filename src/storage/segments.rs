@@ -293,6 +293,26 @@ impl Segments {
         Ok(())
     }
 
+    /// Makes the last frame that a start has found durable. It is written again, because after a failed sync the kernel takes its pages
+    /// for clean.
+    ///
+    /// # Errors
+    /// I/O errors. A disk without room for the write is no error: that one is a precaution.
+    pub(crate) fn sync_last_frame(&mut self) -> io::Result<()> {
+        let (Some(segment), Some(head)) = (self.live.back(), &mut self.head) else {
+            return Ok(());
+        };
+        let bytes = read(self.disk.as_ref(), segment.name)?;
+        let length = frames(&bytes)
+            .last()
+            .map_or(0, |(header, _)| HEADER_BYTES + header.length);
+        let begin = self.at - length as u64;
+        match head.write_at(&bytes[begin as usize..][..length], begin) {
+            Err(e) if !is_full(&e) => Err(e),
+            _ => head.sync(),
+        }
+    }
+
     /// Releases segments that have only frames before `floor`, for reuse or deletion. A durable frame must
     /// already contain this `floor`: a start requires all frames from the newest floor.
     ///
