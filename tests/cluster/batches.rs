@@ -201,13 +201,53 @@ fn workers_that_move_jobs_to_lists_of_their_own_all_get_their_share() {
 /// time of their commit unless its shard holds back writes for long enough.
 #[test]
 fn workers_on_other_shards_get_their_share_of_jobs_on_slow_disks() {
+    share_jobs(&on_slow_disks(), 60);
+}
+
+fn on_slow_disks() -> Nodes {
     let mut nodes = Nodes::prepare(|text| text);
     for node in NODES {
         let env = &mut nodes.launches.entry(node).or_default().env;
         env.push(("FAILPOINTS".into(), "journal-sync=sleep(60)".into()));
     }
     nodes.start_all();
-    share_jobs(&nodes, 60);
+    nodes
+}
+
+/// Each try without locks looks for the absent key, and waits for two transactions in vain.
+#[test]
+fn a_read_of_shards_that_transactions_keep_locked_tries_only_once_without_locks() {
+    const READS: u64 = 4;
+    let nodes = on_slow_disks();
+    let keys = nodes.key_per_shard("k");
+    let (mut writer, mut reader) = (nodes.client(1), nodes.client(1));
+    let mut write = |n: String| assert!(call(&mut writer, &["MSET", &keys[0], &n, &keys[1], &n]).is_ok());
+    write("first".into());
+    scope(|scope| {
+        let reading = scope.spawn(|| {
+            for _ in 0..READS {
+                let values = call(&mut reader, &["MGET", &keys[0], &keys[1], "absent"]);
+                assert!(
+                    matches!(&values, Reply::Array(values) if values[0] == values[1]),
+                    "{values:?}"
+                );
+            }
+        });
+        for n in (0u64..).take_while(|_| !reading.is_finished()) {
+            write(n.to_string());
+        }
+    });
+    let misses = |node| {
+        let info = call(&mut nodes.client(node), &["INFO", "stats"])
+            .text()
+            .expect("a text");
+        let count = info
+            .lines()
+            .find_map(|line| line.strip_prefix("keyspace_misses:"));
+        count.expect("INFO has it").parse::<u64>().expect("a number")
+    };
+    let misses: u64 = NODES.map(misses).iter().sum();
+    assert!((READS..2 * READS).contains(&misses), "{misses} tries");
 }
 
 fn share_jobs(nodes: &Nodes, jobs: usize) {

@@ -49,6 +49,8 @@ pub use quorate_txn::{Execution, Outcome};
 
 /// Maximum number of tries to read several shards without locks.
 const SNAPSHOT_TRIES: usize = 3;
+/// No further try begins after this time. A try that takes longer has mostly waited for the locks of writers, and so would the next one.
+const SNAPSHOT_TIME: Duration = Duration::from_millis(2);
 /// Most bytes of replies from one shard to a pipeline that runs as a transaction.
 const PIPELINE_VOTE_BYTES: u64 = 128 << 10;
 
@@ -274,6 +276,7 @@ impl Node {
 
     /// Reads several shards as of one moment. `None`: the data has changed during each try, so locks are needed.
     async fn read_snapshot(&self, plan: &Plan, deadline: Instant) -> Result<Option<Ran>> {
+        let last_try = Instant::now() + SNAPSHOT_TIME;
         for _ in 0..SNAPSHOT_TRIES {
             let wanted = ReadOptions {
                 versions: true,
@@ -294,6 +297,9 @@ impl Node {
                 .is_some()
             {
                 return Ok(Some(Ran::Replies(replies)));
+            }
+            if Instant::now() >= last_try {
+                break;
             }
         }
         Ok(None)
