@@ -204,6 +204,9 @@ pub const SESSION_LOCKS_BYTES_MAX: usize = 256 << 10;
 pub const LISTENED_BYTES_MAX: usize = 256 << 20;
 /// Approximate memory of a subscription besides the name.
 pub const LISTENED_COST: usize = 192;
+/// Channels whose messages may have been lost, in one note. With more, or with a longer name, all channels count.
+pub const NOTED_CHANNELS_MAX: usize = 1024;
+pub const NOTED_CHANNEL_BYTES_MAX: usize = 1024;
 /// Longest name of a client, and longest name and version of its library.
 pub const CLIENT_NAME_BYTES_MAX: usize = 4 << 10;
 /// Messages that a subscriber may leave unread before it is disconnected: their number, and their size.

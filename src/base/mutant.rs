@@ -386,6 +386,8 @@ mutants! {
     UnlockedBeforeMessages "unlocked-before-messages" "P15" Messages;
     /// `SUBSCRIBE` is confirmed before the other nodes know of it.
     SubscriptionUnannounced "subscription-unannounced" "P15" Messages;
+    /// A new leader takes it that the one before has delivered the messages of all its entries.
+    FailedLeaderTrusted "failed-leader-trusted" "P15" Messages;
 
     // ── The gateway's part, again
     /// A gateway that has asked two leaders trusts the second one's "no".

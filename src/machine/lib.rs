@@ -38,6 +38,7 @@ pub mod settings;
 mod shard;
 mod slots;
 mod snapshot;
+mod unsure;
 pub mod users;
 pub mod values;
 mod writes;
@@ -75,6 +76,7 @@ pub use shard::strict::Failed;
 pub use shard::{Fate, Shard};
 pub use slots::{Arrival, Arriving, Closed, Released, SlotSet, SlotState, SlotStep};
 pub use snapshot::{Frozen, Thaw};
+pub use unsure::Unsure;
 pub use writes::Writes;
 
 use std::sync::Arc;

@@ -11,10 +11,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Rules;
-use quorate_base::AttemptId;
+use super::unsure::{Recent, Unsure};
 use quorate_base::database::{name_of, split};
 use quorate_base::events::Events;
 use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
+use quorate_base::{AttemptId, Millis};
 
 /// A message on a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,6 +149,8 @@ pub struct Notices {
     /// Number of messages that didn't fit into `out`.
     lost: usize,
     prepared: BTreeMap<AttemptId, Prepared>,
+    /// What other nodes were to publish.
+    of_others: Recent,
 }
 
 impl Notices {
@@ -157,8 +160,17 @@ impl Notices {
     }
 
     /// To be called before each entry. `own`: this node has proposed it.
-    pub fn applies_own(&mut self, own: bool) {
+    pub fn begin_entry(&mut self, own: bool, time: Millis) {
         self.own = own;
+        if !own {
+            self.of_others.begin_entry(time, self.collects());
+        }
+    }
+
+    /// Takes what the last entries of other nodes have published.
+    #[must_use]
+    pub fn take_unsure(&mut self) -> [Unsure; 2] {
+        self.of_others.take()
     }
 
     /// Whether events of the current entry have to be published here.
@@ -179,8 +191,14 @@ impl Notices {
 
     /// Queues what a request of the current entry has published, if this node has proposed it.
     pub(super) fn tell(&mut self, all: Vec<Publication>) {
-        if self.own && !all.is_empty() {
-            self.queue(self.messages(all));
+        if all.is_empty() {
+            return;
+        }
+        let messages = self.messages(all);
+        if self.own {
+            self.queue(messages);
+        } else {
+            messages.iter().for_each(|message| self.of_others.add(message));
         }
     }
 

@@ -6,7 +6,7 @@ mod reads;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -88,6 +88,8 @@ pub(super) struct Inner {
     /// Set by [`Group::may_elect`]. After that, only [`Group::abstain`] keeps the replica from standing for election.
     pub(super) stands: AtomicBool,
     pub(super) abstains: AtomicBool,
+    /// The newest term in which [`Group::take_unsure`] has nothing more to return.
+    pub(super) messages_settled_in: AtomicU64,
     /// The last known leader and its term. Every request asks for them, and copying all of openraft's metrics would cost too much.
     pub(super) leader: Arc<Mutex<(Option<NodeId>, u64)>>,
     /// The last known leader, for tasks that wait for another one.
@@ -176,6 +178,7 @@ impl Group {
             leases: options.leases,
             abstains: AtomicBool::new(false),
             stands: AtomicBool::new(false),
+            messages_settled_in: AtomicU64::new(0),
             leader,
             elected,
         });
@@ -202,6 +205,12 @@ impl Group {
     pub(super) fn called(&self, call: &Call) {
         if let Call::Append(GroupId::Shard(_), rpc) = call {
             self.inner.shared.leases.holding.receive(rpc, self.applied());
+        }
+        if let Call::TransferLeader(_, rpc) = call
+            && *rpc.to_node_id() == self.inner.shared.node
+        {
+            let term = rpc.from_leader().leader_id.term + 1;
+            self.inner.messages_settled_in.fetch_max(term, Ordering::Relaxed);
         }
         match call {
             Call::Lease(..) | Call::Receipt(..) => {}

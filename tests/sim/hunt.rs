@@ -148,6 +148,7 @@ fn the_simulation_finds_messages_that_are_late_or_lost() {
         (Mutant::AnswersOvertakeMessages, "a message is out of order"),
         (Mutant::UnlockedBeforeMessages, "a message is out of order"),
         (Mutant::SubscriptionUnannounced, "a message is lost"),
+        (Mutant::FailedLeaderTrusted, "a message is lost with its leader"),
     ] {
         let found = hunt(mutant, 12);
         println!("{}: {found:?}", mutant.name());

@@ -73,7 +73,8 @@ impl Node {
         }
     }
 
-    /// To be called if a leader may have failed after it had committed a request, and before it had published its messages.
+    /// To be called if a leader may have failed after it had committed a request, and before it had published its messages. The next leader
+    /// doesn't notice that if it has taken over by a transfer.
     fn doubt_messages(&self, ask: &PeerRequest) {
         for command in work_of(ask.clone()).commands {
             if let Command::Publish { messages, .. } = command {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use fail::fail_point;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -22,6 +23,9 @@ pub(crate) async fn run(pubsub: PubSub, router: Router, group: Group) {
     loop {
         let mut outbox = group.next_outbox().await;
         let (mut messages, lost) = (std::mem::take(&mut outbox.messages), outbox.lost);
+        if !messages.is_empty() {
+            fail_point!("shard-publishes", |_| std::process::abort());
+        }
         if lost > 0 {
             tracing::warn!(group = %group.id(), lost, "dropping messages and keyspace events: they arrive faster than they can be published");
             messages.push(ChannelMessage::new(MISSED_CHANNEL, "overflow"));

@@ -5,7 +5,8 @@
 //!  a node doesn't confirm a message ─▶ its channel is noted ─▶ the node is linked again ─▶ it disconnects the channel's subscribers
 //! ```
 //!
-//! The other nodes get a copy of the note, so that it outlasts a restart. Those that listen to [`MISSED_CHANNEL`] stay, and get a message there instead.
+//! The other nodes get a copy of the note, so that it outlasts a restart. If a leader fails before it can note anything, the next one notes
+//! the channels of its last entries for all nodes. Clients that listen to [`MISSED_CHANNEL`] stay, and get a message there instead.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,19 +16,20 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::delivery::ask;
-use super::{PubSub, State, kind_of};
+use super::{Name, PubSub, State, kind_of};
 use crate::rpc::payloads::{Kind, PubSubRequest};
 use crate::rpc::router::Router;
+use quorate_base::limits::{NOTED_CHANNEL_BYTES_MAX, NOTED_CHANNELS_MAX};
 use quorate_base::{MISSED_CHANNEL, NodeId};
-use quorate_machine::ChannelMessage;
+use quorate_machine::{ChannelMessage, Unsure};
+use quorate_raft::Group;
 
 /// How often to look for lost links.
 const LOOK: Duration = Duration::from_millis(100);
-/// Most channels that are noted for one node, and the longest name of one. Beyond these, all channels count.
-const CHANNELS_MAX: usize = 1024;
-const CHANNEL_BYTES_MAX: usize = 1024;
+/// How the channels of keyspace events begin.
+const EVENT_PREFIXES: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 
-/// The channels whose messages a node may have missed.
+/// The channels whose messages a node may have missed. A name with [`Kind::Pattern`] stands for all channels that begin with it.
 #[derive(Debug, Default)]
 pub(super) struct Undelivered {
     channels: BTreeSet<(Kind, Bytes)>,
@@ -41,8 +43,22 @@ impl Undelivered {
         if self.is_all {
             return;
         }
-        self.is_all = self.channels.len() >= CHANNELS_MAX || channel.len() > CHANNEL_BYTES_MAX;
+        self.is_all = self.channels.len() >= NOTED_CHANNELS_MAX || channel.len() > NOTED_CHANNEL_BYTES_MAX;
         self.is_news |= self.is_all || self.channels.insert((kind, Bytes::copy_from_slice(channel)));
+    }
+
+    fn add_unsure(&mut self, unsure: &Unsure) {
+        self.is_news |= unsure.is_all && !self.is_all;
+        self.is_all |= unsure.is_all;
+        for channel in &unsure.channels {
+            self.add(Kind::Channel, channel);
+        }
+        for channel in &unsure.shard_channels {
+            self.add(Kind::ShardChannel, channel);
+        }
+        for prefix in EVENT_PREFIXES.iter().filter(|_| unsure.has_events) {
+            self.add(Kind::Pattern, prefix);
+        }
     }
 
     /// `None`: all.
@@ -51,19 +67,34 @@ impl Undelivered {
     }
 }
 
+/// Whether a subscription may get messages on a channel that begins with `prefix`.
+fn may_hear((kind, name): &Name, prefix: &[u8]) -> bool {
+    let wildcard = name.iter().position(|byte| b"*?[\\".contains(byte));
+    match (kind, wildcard) {
+        (Kind::ShardChannel, _) => false,
+        (Kind::Pattern, Some(at)) if at < prefix.len() => prefix.starts_with(&name[..at]),
+        _ => name.starts_with(prefix),
+    }
+}
+
 impl State {
     /// Ends the connections of the clients that would have got a message on one of these channels, or on any. Returns their number.
     pub(super) fn disconnect(&mut self, channels: Option<Vec<(Kind, Bytes)>>) -> u64 {
         let ids = match channels {
             None => self.names.values().flatten().copied().collect(),
-            Some(channels) => {
-                let subscribers = channels
-                    .iter()
-                    .flat_map(|(kind, channel)| self.subscribers(*kind, channel));
-                subscribers.map(|(id, _)| id).collect()
-            }
+            Some(channels) => channels.iter().flat_map(|name| self.affected_by(name)).collect(),
         };
         self.disconnect_clients(ids)
+    }
+
+    /// The clients that a name in [`Undelivered`] concerns.
+    fn affected_by(&self, (kind, channel): &Name) -> Vec<u64> {
+        if *kind == Kind::Pattern {
+            let names = self.names.iter().filter(|(name, _)| may_hear(name, channel));
+            return names.flat_map(|(_, ids)| ids).copied().collect();
+        }
+        let subscribers = self.subscribers(*kind, channel);
+        subscribers.into_iter().map(|(id, _)| id).collect()
     }
 
     /// Notes that a node has not confirmed these messages.
@@ -115,6 +146,28 @@ impl PubSub {
         }
     }
 
+    /// Notes for all nodes what the failed predecessors of this node's new leaders may not have delivered. False if there is nothing.
+    fn note_failed_leaders(&self, router: &Router) -> bool {
+        let mut all: Vec<Unsure> = router
+            .groups()
+            .iter()
+            .filter_map(Group::take_unsure)
+            .flatten()
+            .collect();
+        all.retain(|unsure| *unsure != Unsure::default());
+        for unsure in &all {
+            for &node in router.map().get().nodes.keys() {
+                self.inner
+                    .lock()
+                    .undelivered
+                    .entry(node)
+                    .or_default()
+                    .add_unsure(unsure);
+            }
+        }
+        !all.is_empty()
+    }
+
     /// Notes that no node has got some messages, whose channels are not known.
     pub(super) fn note_dropped(&self, router: &Router) {
         for &node in router.map().get().nodes.keys() {
@@ -158,6 +211,10 @@ pub(crate) async fn run(pubsub: PubSub, router: Router) {
         if is_new || now != before {
             pubsub.tell(&Bytes::from_static(MISSED_CHANNEL), &Bytes::from_static(b"links"));
         }
+        if pubsub.note_failed_leaders(&router) {
+            let (pubsub, router) = (pubsub.clone(), router.clone());
+            quorate_host::spawn(async move { pubsub.share_notes(&router).await });
+        }
         for &node in now.iter().chain([&router.me()]) {
             let undelivered = pubsub.inner.lock().undelivered.remove(&node);
             if let Some(undelivered) = undelivered.filter(|all| all.is_all || !all.channels.is_empty()) {
@@ -165,5 +222,30 @@ pub(crate) async fn run(pubsub: PubSub, router: Router) {
             }
         }
         before = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_concerns_the_channels_and_patterns_that_can_begin_with_it() {
+        let hears = |kind, name: &'static str| may_hear(&(kind, name.into()), b"__keyevent@");
+        for pattern in [
+            "*",
+            "*:expired",
+            "__key*__:*",
+            "__keyevent@0__:*",
+            "__keyevent@0__:del",
+            "_?keyevent*",
+        ] {
+            assert!(hears(Kind::Pattern, pattern), "{pattern}");
+        }
+        for pattern in ["news.*", "__key", "__keyspace@*", ""] {
+            assert!(!hears(Kind::Pattern, pattern), "{pattern}");
+        }
+        assert!(hears(Kind::Channel, "__keyevent@0__:del"));
+        assert!(!hears(Kind::Channel, "*") && !hears(Kind::ShardChannel, "__keyevent@0__:del"));
     }
 }

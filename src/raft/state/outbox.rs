@@ -1,12 +1,14 @@
 //! The messages that applied entries have published, and the responses that wait for them. A response is sent only when all messages up to
 //! its entry are delivered. So whatever its client or coordinator publishes next comes after them (promise P15).
 
+use std::sync::atomic::Ordering;
+
 use super::shared::State;
 use super::slow::Applied;
 use crate::group::Group;
 use crate::waiter::Waiter;
 use quorate_base::{Mutant, mutant};
-use quorate_machine::ChannelMessage;
+use quorate_machine::{ChannelMessage, Unsure};
 
 type Answers = Vec<(Waiter<Applied>, Applied)>;
 
@@ -75,6 +77,22 @@ impl State {
 }
 
 impl Group {
+    /// What earlier leaders may have failed to deliver. Returns it once in each term that this replica leads, unless that began with a
+    /// transfer: a leader that hands over is still there to deliver.
+    #[must_use]
+    pub fn take_unsure(&self) -> Option<[Unsure; 2]> {
+        let (term, settled) = (self.leads_in()?, &self.inner.messages_settled_in);
+        if settled.load(Ordering::Relaxed) >= term || self.is_occupied() {
+            return None;
+        }
+        self.inner.shared.with(|state| {
+            state.applied.filter(|applied| applied.leader_id.term == term)?;
+            settled.fetch_max(term, Ordering::Relaxed);
+            let unsure = state.machine.interest()?.notices.take_unsure();
+            (!mutant::is(Mutant::FailedLeaderTrusted)).then_some(unsure)
+        })
+    }
+
     /// Waits for the next messages. Exactly one task has to call this, and again as soon as it has answered the last outbox.
     pub async fn next_outbox(&self) -> Outbox {
         loop {

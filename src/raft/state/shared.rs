@@ -402,7 +402,7 @@ impl Shared {
         let began = proposed.as_ref().map(|proposed| (proposed.at, Instant::now()));
         let (waiters, present) = proposed.map_or_else(Default::default, |it| (it.waiters, it.present));
         if let Some(interest) = state.machine.interest() {
-            interest.notices.applies_own(own);
+            interest.notices.begin_entry(own, batch.time);
         }
         state.bytes_since_snapshot += bytes;
         state.applied = Some(id);

@@ -1,7 +1,10 @@
 //! What one Redis does for all its clients at once holds for the clients of all nodes.
 
+use quorate::base::GroupId;
+
 use super::{pipe, say};
 use crate::eventually;
+use crate::failpoints::start_with_failing_leader;
 use crate::nodes::{Nodes, READY};
 use crate::wire::{Reply, encode};
 
@@ -45,6 +48,69 @@ fn miss_a_message(meanwhile: impl Fn(&mut Nodes)) {
     let one = Reply::Array(vec![Reply::Bulk("other".into()), Reply::Int(1)]);
     let is_there = || (say(&mut publisher, "PUBSUB NUMSUB other") == one).then_some(());
     eventually("the other subscriber is still there", READY, is_there);
+}
+
+#[test]
+fn subscribers_are_disconnected_if_a_leader_dies_between_a_commit_and_its_messages() {
+    let mut nodes = Nodes::prepare(|config| config);
+    let leader = start_with_failing_leader(&mut nodes, GroupId::Shard(0), "shard-publishes");
+    let (key, other) = (nodes.key_per_shard("k").remove(0), leader % 3 + 1);
+    let mut writer = nodes.client(leader);
+    assert!(say(&mut writer, "CONFIG SET notify-keyspace-events E$").is_ok());
+    let subscriptions = [
+        "SUBSCRIBE news",
+        "SUBSCRIBE __keyevent@0__:set",
+        "PSUBSCRIBE __key*",
+        "SUBSCRIBE other",
+    ];
+    let [news, event, events, mut unaffected] = subscriptions.map(|request| {
+        let mut subscriber = nodes.client(other);
+        say(&mut subscriber, request);
+        subscriber
+    });
+    let script = "redis.call('set', KEYS[1], 'new') redis.call('publish', 'news', 'lost')";
+    assert!(
+        writer.call(&["EVAL", script, "1", &key]).is_err(),
+        "the leader dies"
+    );
+    for mut subscriber in [news, event, events] {
+        let end = subscriber.receive().err().map(|error| error.kind());
+        assert_eq!(end, Some(std::io::ErrorKind::UnexpectedEof));
+    }
+    let mut client = nodes.client(other);
+    assert_eq!(
+        say(&mut client, &format!("GET {key}")).text().as_deref(),
+        Some("new")
+    );
+    assert_eq!(say(&mut client, "PUBLISH other heard"), Reply::Int(1));
+    assert!(unaffected.receive().is_ok());
+}
+
+#[test]
+fn subscribers_of_events_stay_connected_while_other_nodes_restart_in_good_order() {
+    let mut nodes = Nodes::start(|config| config);
+    let (mut writer, mut subscriber) = (nodes.client(1), nodes.client(1));
+    assert!(say(&mut writer, "CONFIG SET notify-keyspace-events E$").is_ok());
+    say(&mut subscriber, "SUBSCRIBE __keyevent@0__:set");
+    let keys = nodes.key_per_shard("k");
+    let mut write_and_hear = || {
+        for key in &keys {
+            assert!(say(&mut writer, &format!("SET {key} 1")).is_ok());
+            let heard = subscriber.receive().expect("it is still connected");
+            assert!(
+                matches!(&heard, Reply::Array(parts) if parts[2].text().as_ref() == Some(key)),
+                "{heard:?}"
+            );
+        }
+    };
+    for node in [2, 3] {
+        write_and_hear();
+        nodes.signal(node, "TERM");
+        nodes.wait_end(node, READY);
+        nodes.launch(node, None);
+        nodes.wait_ready(node);
+    }
+    write_and_hear();
 }
 
 #[test]

@@ -133,7 +133,7 @@ impl World {
         }
         group.waiting.insert(Ticket { index, at: 0 }, (slot, prepares));
         if let Some(interest) = group.machine.interest() {
-            interest.notices.applies_own(true);
+            interest.notices.begin_entry(true, 0);
         }
         let batch = Batch {
             origin: Origin {
