@@ -78,6 +78,8 @@ mod tokens;
 mod trusting;
 #[path = "sim/unanswered.rs"]
 mod unanswered;
+#[path = "sim/unpublished.rs"]
+mod unpublished;
 #[path = "sim/upgrading.rs"]
 mod upgrading;
 #[path = "sim/usurp.rs"]
@@ -157,6 +159,12 @@ const OF_MESSAGES: Runs = Runs {
     test: "messages_follow_commits",
     seeds: 3,
     draw: Profile::draw_messages,
+};
+/// Runs in which a leader crashes before it has published. These seeds have each kind.
+const OF_UNPUBLISHED: Runs = Runs {
+    test: "no_message_is_silently_lost_with_its_leader",
+    seeds: 3,
+    draw: Profile::draw_unpublished,
 };
 /// Runs in which writes are executed without an answer.
 const OF_UNANSWERED: Runs = Runs {
@@ -379,6 +387,17 @@ fn messages_follow_commits() {
         (&all, seeds),
         &["messages in order", "new subscriptions"],
     );
+}
+
+#[test]
+fn no_message_is_silently_lost_with_its_leader() {
+    if let Some((all, seeds)) = run_all(&OF_UNPUBLISHED) {
+        check_rare(
+            &OF_UNPUBLISHED,
+            (&all, seeds),
+            &["publishers crashed after the commit"],
+        );
+    }
 }
 
 #[test]

@@ -388,6 +388,10 @@ mutants! {
     SubscriptionUnannounced "subscription-unannounced" "P15" Messages;
     /// A new leader takes it that the one before has delivered the messages of all its entries.
     FailedLeaderTrusted "failed-leader-trusted" "P15" Messages;
+    /// A coordinator logs a commit before its messages are delivered.
+    RecordedBeforeMessages "recorded-before-messages" "P15" Messages;
+    /// A leader hands over before its messages are delivered.
+    TransferredBeforeMessages "transferred-before-messages" "P15" Messages;
 
     // ── The gateway's part, again
     /// A gateway that has asked two leaders trusts the second one's "no".

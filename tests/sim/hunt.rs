@@ -7,6 +7,7 @@ use rand::rngs::SmallRng;
 
 use crate::leases::Trial;
 use crate::profile::Scenario;
+use crate::unpublished::Publisher;
 use crate::{OF_EMPTIED, OF_MEMBERS, OF_SCRIPTS, OF_SHARDS, USUAL, process_for};
 
 /// How many seeds may be tried for each fault; `QUORATE_MUTATION_SEEDS` overrides it.
@@ -25,6 +26,9 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
         "lease-outlives-leader" => Some(Scenario::Leasing(Trial::Reset)),
         "lease-forgotten-at-restart" => Some(Scenario::Leasing(Trial::ResetAndRestart)),
         "lease-kept-after-slots-left" => Some(Scenario::Leasing(Trial::Slots)),
+        "failed-leader-trusted" => Some(Scenario::Unpublished(Publisher::Shard)),
+        "recorded-before-messages" => Some(Scenario::Unpublished(Publisher::Coordinator)),
+        "transferred-before-messages" => Some(Scenario::Unpublished(Publisher::LeavingShard)),
         _ => None,
     }
 }
@@ -59,6 +63,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Homes => &OF_SCRIPTS,
         Hunt::Pipelines => &crate::OF_PIPELINES,
         Hunt::Leases => &crate::OF_LEASES,
+        Hunt::Messages if scenario_for(mutant).is_some() => &crate::OF_UNPUBLISHED,
         Hunt::Messages => &crate::OF_MESSAGES,
         _ => &USUAL,
     };
@@ -148,7 +153,6 @@ fn the_simulation_finds_messages_that_are_late_or_lost() {
         (Mutant::AnswersOvertakeMessages, "a message is out of order"),
         (Mutant::UnlockedBeforeMessages, "a message is out of order"),
         (Mutant::SubscriptionUnannounced, "a message is lost"),
-        (Mutant::FailedLeaderTrusted, "a message is lost with its leader"),
     ] {
         let found = hunt(mutant, 12);
         println!("{}: {found:?}", mutant.name());
@@ -157,5 +161,19 @@ fn the_simulation_finds_messages_that_are_late_or_lost() {
             "{}",
             mutant.name()
         );
+    }
+}
+
+#[test]
+fn the_simulation_finds_messages_that_are_lost_with_their_leader() {
+    for mutant in [
+        Mutant::FailedLeaderTrusted,
+        Mutant::RecordedBeforeMessages,
+        Mutant::TransferredBeforeMessages,
+    ] {
+        let found = hunt(mutant, 120);
+        println!("{}: {found:?}", mutant.name());
+        let is_lost = |(_, seen): (u64, String)| seen.starts_with("a message is lost with its leader");
+        assert!(found.is_some_and(is_lost), "{}", mutant.name());
     }
 }

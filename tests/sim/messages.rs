@@ -1,20 +1,17 @@
 //! The scenario in which scripts publish the numbers that they count, and subscribers check their order (P15). Links are held up for a
 //! while, so that a message that isn't waited for is overtaken.
 //!
-//! A subscriber may miss a message or get one late, if its connection ends afterwards. At the end, a leader crashes between a commit and
-//! its message.
+//! A subscriber may miss a message or get one late, if its connection ends afterwards. No node crashes here: `unpublished.rs` has that.
 
 use std::time::Duration;
 
-use quorate::base::GroupId;
 use rand::RngExt;
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::{Client, command, number};
-use crate::profile::config;
 use crate::workload::Worker;
-use crate::world::{World, client_address};
+use crate::world::World;
 
 /// A node disconnects a subscriber within this time after a missed message.
 const DISCONNECTS: Duration = Duration::from_secs(8);
@@ -38,42 +35,6 @@ impl World<'_> {
             self.run_for(lasts);
             self.resume_reading(node, other);
         }
-        self.run_for(Duration::from_secs(2));
-        self.have_a_leader_crash_before_it_publishes();
-    }
-
-    /// The client is at the leader's node, so no gateway is left that knows of the message.
-    fn have_a_leader_crash_before_it_publishes(&mut self) {
-        let leader = self.preferred(GroupId::Shard(config(&self.profile).ring().shard_of(b"last")));
-        let other = (leader + 1) % self.hosts.len();
-        self.sim.client("last subscriber", async move {
-            let mut subscriber = Client::new(client_address(other));
-            subscriber
-                .done(&["SUBSCRIBE", "last"])
-                .await
-                .expect("its node is up");
-            if hear(&mut subscriber, Instant::now() + DISCONNECTS).await.is_err() {
-                let value = Client::new(client_address(other)).done(&["GET", "last"]).await;
-                assert!(
-                    value.as_ref().and_then(number).is_none(),
-                    "a message is lost with its leader"
-                );
-            }
-            Ok(())
-        });
-        self.run_for(Duration::from_millis(500));
-        self.cut_both(leader, other);
-        self.sim.client("last publisher", async move {
-            let script = "redis.call('publish', 'last', redis.call('incr', KEYS[1]))";
-            Client::new(client_address(leader))
-                .done(&["EVAL", script, "1", "last"])
-                .await;
-            Ok(())
-        });
-        // Longer than the commit waits for a lease, and shorter than the timeout of a delivery.
-        self.run_for(Duration::from_millis(800));
-        self.crash(leader);
-        self.run_for(Duration::from_secs(3));
     }
 }
 

@@ -7,6 +7,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use crate::leases::Trial;
+use crate::unpublished::Publisher;
 use crate::world::{ADMIN_PORT, CLIENT_PORT, NODES, PEER_PORT, address};
 
 /// One run's parameters.
@@ -50,6 +51,8 @@ pub enum Scenario {
     Pipelining,
     /// Scripts publish messages, while links are held up (`messages.rs`).
     Publishing,
+    /// A leader crashes between a commit and its message (`unpublished.rs`).
+    Unpublished(Publisher),
     /// Nodes hear nothing while their own messages arrive (`unanswered.rs`).
     Unanswered,
     /// All nodes read under leases, while faults last about as long as a lease (`leases.rs`).
@@ -131,6 +134,7 @@ impl Profile {
             | Scenario::Leasing(_)
             | Scenario::Pipelining
             | Scenario::Publishing
+            | Scenario::Unpublished(_)
             | Scenario::Unanswered
             | Scenario::Moving
             | Scenario::Strayed
@@ -204,6 +208,20 @@ impl Profile {
         Profile {
             clients: 7,
             scenario: Scenario::Publishing,
+            ..Profile::draw_scripts(seed, rng)
+        }
+    }
+
+    /// Draws a run in which a leader crashes before it has published. The seed chooses which.
+    pub fn draw_unpublished(seed: u64, rng: &mut SmallRng) -> Profile {
+        let publishers = [Publisher::Shard, Publisher::Coordinator, Publisher::LeavingShard];
+        Profile {
+            shards: 4,
+            coordinators: 3,
+            clients: 0,
+            latency_ms: 1,
+            flush_ms: 1,
+            scenario: Scenario::Unpublished(publishers[(seed % 3) as usize]),
             ..Profile::draw_scripts(seed, rng)
         }
     }

@@ -171,6 +171,7 @@ impl World<'_> {
             Scenario::Crowding => self.have_clients_crowd(),
             Scenario::Pipelining => self.have_clients_pipeline(),
             Scenario::Publishing => self.have_clients_publish(),
+            Scenario::Unpublished(publisher) => self.have_a_publisher_crash(publisher),
             Scenario::Unanswered => self.have_answers_stay_away(),
             Scenario::Leasing(trial) => self.have_leases_tried(trial),
             Scenario::Usurped => self.usurp_a_leader(),

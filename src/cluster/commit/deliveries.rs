@@ -139,12 +139,13 @@ impl Driver {
     pub(super) fn deliver_messages(&self, due: Vec<(AttemptId, Vec<ChannelMessage>)>, effects: Vec<Effect>) {
         let (delivery, pubsub) = (self.delivery(), self.pubsub.clone());
         quorate_host::spawn(async move {
+            let attempts = due.iter().map(|(attempt, _)| *attempt).collect();
             for (attempt, messages) in due {
                 pubsub
                     .deliver(messages, Source::Commit(attempt), &delivery.router)
                     .await;
             }
-            delivery.report(Report::Published(effects)).await;
+            delivery.report(Report::Published(attempts, effects)).await;
         });
     }
 

@@ -49,8 +49,8 @@ pub(super) enum Report {
     Undecided(Staged),
     Decided(TxnId, Decision),
     Acknowledged(Finish, GroupId),
-    /// The messages are delivered for which these effects have waited.
-    Published(Vec<Effect>),
+    /// The messages of these attempts are delivered, for which these effects have waited.
+    Published(Vec<AttemptId>, Vec<Effect>),
 }
 
 pub(crate) struct Driver {
@@ -270,6 +270,9 @@ impl Driver {
     /// logged before the answer, so that the answer is final.
     fn query(&self, attempt: AttemptId, deadline: Millis, answer: oneshot::Sender<PeerReply>) {
         let Some(leading) = &self.leading else { return };
+        if leading.unpublished.is_under_way(attempt) {
+            return send(answer, PeerReply::Decision(None));
+        }
         if let Some(decision) = self.recorded(attempt.txn) {
             return send(answer, PeerReply::Decision(Some(decision)));
         }
@@ -355,7 +358,10 @@ impl Driver {
                 leading.unpublished.add(attempt, shard, messages);
                 coordinator.inquired(attempt, shard, vote)
             }
-            Report::Published(effects) => return self.perform_at_once(effects),
+            Report::Published(attempts, mut effects) => {
+                effects.extend(leading.unpublished.delivered(&attempts));
+                return self.perform_at_once(effects);
+            }
             Report::Undecided(staged) => coordinator.undecided(&staged),
             Report::Unreachable(attempt) => coordinator.unreachable(attempt),
             Report::Decided(txn, decision) => {
@@ -383,7 +389,7 @@ impl Driver {
     /// transaction on the same keys stays behind the commit.
     fn perform(&mut self, mut effects: Vec<Effect>) {
         let leading = self.leading.as_mut();
-        let due = leading.map(|leading| leading.unpublished.take_due(&effects));
+        let due = leading.map(|leading| leading.unpublished.take_due(&mut effects));
         let Some(due) = due.filter(|due| !due.is_empty()) else {
             return self.perform_at_once(effects);
         };

@@ -9,7 +9,7 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::RouteError;
 use crate::tracking;
 use quorate_base::{Error, GroupId, Mutant, Result, mutant};
-use quorate_machine::{Body, Command, Refusal, Request, Response};
+use quorate_machine::{Body, Refusal, Request, Response};
 use quorate_txn::Work;
 
 impl Node {
@@ -46,9 +46,6 @@ impl Node {
             },
         });
         let replied = self.router().ask_counting(group, &ask, asked.deadline).await;
-        if matches!(replied, Ok((_, true)) | Err(RouteError::Unknown(_))) {
-            self.doubt_messages(&ask);
-        }
         let replied = match replied.map(|(reply, _)| reply) {
             Err(RouteError::NoRoom(why)) => self.withdraw(why, group, &number, asked.deadline).await?,
             replied => replied,
@@ -70,16 +67,6 @@ impl Node {
             Err(RouteError::NotDone(why) | RouteError::NoRoom(why)) => Err(Error::Unavailable(why)),
             Err(RouteError::Busy) => Err(busy()),
             Err(RouteError::Unknown(why)) => Err(self.unknown(group, number, why)),
-        }
-    }
-
-    /// To be called if a leader may have failed after it had committed a request, and before it had published its messages. The next leader
-    /// doesn't notice that if it has taken over by a transfer.
-    fn doubt_messages(&self, ask: &PeerRequest) {
-        for command in work_of(ask.clone()).commands {
-            if let Command::Publish { messages, .. } = command {
-                self.pubsub().note_unsure(&messages, self.router());
-            }
         }
     }
 

@@ -139,13 +139,6 @@ impl State {
 }
 
 impl PubSub {
-    /// Notes that any node may have missed these messages.
-    pub(crate) fn note_unsure(&self, messages: &[ChannelMessage], router: &Router) {
-        for &node in router.map().get().nodes.keys() {
-            self.inner.lock().note_undelivered(node, messages);
-        }
-    }
-
     /// Notes for all nodes what the failed predecessors of this node's new leaders may not have delivered. False if there is nothing.
     fn note_failed_leaders(&self, router: &Router) -> bool {
         let mut all: Vec<Unsure> = router

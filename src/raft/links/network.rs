@@ -345,6 +345,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
+        // openraft limits this wait. After that the followers hold an election, whose winner knows that messages may be missing.
+        let last = req.last_log_id().map_or(0, |id| id.index);
+        self.shared.wait_until_delivered(last).await;
         match self
             .ask(Call::TransferLeader(self.group, req), option.hard_ttl())
             .await?

@@ -2,13 +2,17 @@
 //! its entry are delivered. So whatever its client or coordinator publishes next comes after them (promise P15).
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use super::shared::State;
+use super::shared::{Shared, State};
 use super::slow::Applied;
 use crate::group::Group;
 use crate::waiter::Waiter;
-use quorate_base::{Mutant, mutant};
+use quorate_base::{GroupId, Mutant, mutant};
 use quorate_machine::{ChannelMessage, Unsure};
+
+/// How often a leader that hands over looks whether its messages are delivered.
+const LOOK: Duration = Duration::from_millis(1);
 
 type Answers = Vec<(Waiter<Applied>, Applied)>;
 
@@ -76,9 +80,33 @@ impl State {
     }
 }
 
+impl Shared {
+    /// Waits until this replica has applied the log up to `index`, and has no message left to deliver.
+    pub(crate) async fn wait_until_delivered(&self, index: u64) {
+        if matches!(self.group, GroupId::Coordinator(_)) || mutant::is(Mutant::TransferredBeforeMessages) {
+            return;
+        }
+        let is_done = |state: &mut State| {
+            state.applied.map_or(0, |id| id.index) >= index
+                && !state.pending.is_delivering
+                && state
+                    .machine
+                    .interest()
+                    .is_none_or(|interest| interest.notices.is_empty())
+        };
+        loop {
+            self.occupation.over().await;
+            if self.with(is_done) {
+                return;
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+}
+
 impl Group {
     /// What earlier leaders may have failed to deliver. Returns it once in each term that this replica leads, unless that began with a
-    /// transfer: a leader that hands over is still there to deliver.
+    /// transfer: a leader hands over only when it has delivered everything.
     #[must_use]
     pub fn take_unsure(&self) -> Option<[Unsure; 2]> {
         let (term, settled) = (self.leads_in()?, &self.inner.messages_settled_in);
