@@ -196,9 +196,10 @@ impl Notices {
         }
         let messages = self.messages(all);
         if self.own {
-            self.queue(messages);
-        } else {
-            messages.iter().for_each(|message| self.of_others.add(message));
+            return self.queue(messages);
+        }
+        for message in &messages {
+            self.of_others.add(message);
         }
     }
 

@@ -45,8 +45,7 @@ impl Node {
                 mode: asked.mode,
             },
         });
-        let replied = self.router().ask_counting(group, &ask, asked.deadline).await;
-        let replied = match replied.map(|(reply, _)| reply) {
+        let replied = match self.router().ask(group, &ask, asked.deadline).await {
             Err(RouteError::NoRoom(why)) => self.withdraw(why, group, &number, asked.deadline).await?,
             replied => replied,
         };

@@ -87,7 +87,7 @@ fn subscribers_are_disconnected_if_a_leader_dies_between_a_commit_and_its_messag
 }
 
 #[test]
-fn subscribers_of_events_stay_connected_while_other_nodes_restart_in_good_order() {
+fn subscribers_of_events_stay_connected_while_other_nodes_restart_gracefully() {
     let mut nodes = Nodes::start(|config| config);
     let (mut writer, mut subscriber) = (nodes.client(1), nodes.client(1));
     assert!(say(&mut writer, "CONFIG SET notify-keyspace-events E$").is_ok());
