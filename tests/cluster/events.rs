@@ -69,6 +69,8 @@ fn call(client: &mut Client, request: &[&str]) -> Reply {
     client.call(request).expect("the node is up")
 }
 
+const MISSED: &str = "__quorate__:missed";
+
 struct Listener {
     client: Client,
 }
@@ -82,10 +84,11 @@ impl Listener {
         Listener { client }
     }
 
-    /// The next message's channel and text, or `None` if there is none within `timeout`.
+    /// The channel and text of the next message for a pattern, or `None` if there is none within `timeout`.
     fn next(&mut self, timeout: Duration) -> Option<(String, String)> {
         self.client.wait_for(timeout).expect("a time-out can be set");
         match self.client.receive() {
+            Ok(Reply::Array(parts)) if parts[1].text().as_deref() == Some(MISSED) => self.next(timeout),
             Ok(Reply::Array(parts)) => Some((parts[2].text()?, parts[3].text()?)),
             Ok(other) => panic!("not a message: {other:?}"),
             Err(_) => None,
@@ -199,7 +202,10 @@ fn every_node_sends_each_enabled_event_once() {
         assert_eq!(heard, expected);
         assert_eq!(listener.next(Duration::from_millis(300)), None, "each once");
     }
-    // The next leaders send events as well.
+    // The next leaders send events as well. Without this subscription, the listeners would be disconnected.
+    for listener in &mut listeners {
+        call(&mut listener.client, &["SUBSCRIBE", MISSED]);
+    }
     cluster.kill_node(1);
     let mut client = Client::open(cluster.addrs()[2]).expect("the node is up");
     for key in ["a", "b", "c", "d"] {
