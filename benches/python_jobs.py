@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 PROCESSES = 4
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 
 
 class Part(NamedTuple):
@@ -43,12 +43,12 @@ def rq(own: Part) -> None:
     client = redis.Redis.from_url(own.url)
     queue = Queue(own.queue, connection=client)
     client.ping()
-    own.together.wait(PATIENCE_SECONDS)
+    own.together.wait(TIMEOUT_SECONDS)
     for _ in range(own.jobs):
         queue.enqueue(job)
-    own.together.wait(PATIENCE_SECONDS)
+    own.together.wait(TIMEOUT_SECONDS)
     worker = SimpleWorker([queue], connection=client)
-    own.together.wait(PATIENCE_SECONDS)
+    own.together.wait(TIMEOUT_SECONDS)
     worker.work(logging_level="ERROR")
 
 
@@ -65,11 +65,11 @@ def celery(own: Part) -> None:
     app.conf.update(task_default_queue=own.queue, broker_connection_retry_on_startup=True)
     with app.connection_for_write() as connection:
         connection.ensure_connection()
-    own.together.wait(PATIENCE_SECONDS)
+    own.together.wait(TIMEOUT_SECONDS)
     for _ in range(own.jobs):
         task.delay()
-    own.together.wait(PATIENCE_SECONDS)
-    worker_ready.connect(lambda **_: own.together.wait(PATIENCE_SECONDS), weak=False)
+    own.together.wait(TIMEOUT_SECONDS)
+    worker_ready.connect(lambda **_: own.together.wait(TIMEOUT_SECONDS), weak=False)
     app.Worker(pool="solo", hostname=f"{own.number}@{own.queue}", loglevel="ERROR", quiet=True).start()
 
 
@@ -93,10 +93,10 @@ def rates(library: Callable[[Part], None], addresses: list[str], jobs: int) -> t
     times = []
     try:
         for _ in range(3):
-            together.wait(PATIENCE_SECONDS)
+            together.wait(TIMEOUT_SECONDS)
             times.append(time.perf_counter())
         for _ in range(each * PROCESSES):
-            if not done.acquire(timeout=PATIENCE_SECONDS):
+            if not done.acquire(timeout=TIMEOUT_SECONDS):
                 raise TimeoutError(f"{library.__name__} has not run all of its {each * PROCESSES} jobs")
         end = time.perf_counter()
     finally:

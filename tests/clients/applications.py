@@ -23,7 +23,7 @@ from functools import partial
 
 from support import ledger, npm, workers
 from support.nodes import ROOT, Nodes
-from support.wait import PATIENCE_SECONDS, wait_until
+from support.wait import TIMEOUT_SECONDS, wait_until
 
 SECONDS = int(os.environ.get("QUORATE_TEST_SECONDS", "15"))
 # The work that each application must do before a node is killed, while it is down, and after all are back.
@@ -114,7 +114,7 @@ class RedisPy:
 
     def finish(self):
         self.run.stop.set()
-        end = time.monotonic() + PATIENCE_SECONDS
+        end = time.monotonic() + TIMEOUT_SECONDS
         for thread in self.run.threads:
             thread.join(max(0, end - time.monotonic()))
             self.raise_failures()
@@ -148,7 +148,7 @@ class IoRedis:
 
     def finish(self):
         self.process.stdin.close()
-        self.reader.join(PATIENCE_SECONDS)
+        self.reader.join(TIMEOUT_SECONDS)
         assert self.process.wait(10) == 0, f"node ended with {self.process.returncode}; see its output above"
         return self.ledger
 

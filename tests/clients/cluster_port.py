@@ -26,7 +26,7 @@ from redis.cluster import ClusterNode, RedisCluster
 
 from support import npm
 from support.nodes import ROOT, Nodes
-from support.wait import PATIENCE_SECONDS, wait_until
+from support.wait import TIMEOUT_SECONDS, wait_until
 
 # Keys to be written before a node is killed, while it is down, and after it is back.
 STEP = 200
@@ -91,7 +91,7 @@ class RedisPy:
 
     def finish(self):
         self.over.set()
-        self.thread.join(PATIENCE_SECONDS)
+        self.thread.join(TIMEOUT_SECONDS)
         assert not self.thread.is_alive(), "the thread does not end"
         self.raise_failure()
 
@@ -121,7 +121,7 @@ class IoRedis:
 
     def finish(self):
         self.process.stdin.close()
-        self.reader.join(PATIENCE_SECONDS)
+        self.reader.join(TIMEOUT_SECONDS)
         assert self.process.wait(10) == 0, f"node ended with {self.process.returncode}; see its output above"
 
     def close(self):

@@ -17,7 +17,7 @@ import sys
 from support.jobs import run_each
 from support.nodes import ROOT
 from support.npm import install
-from support.wait import PATIENCE_SECONDS, wait_until
+from support.wait import TIMEOUT_SECONDS, wait_until
 
 JOBS = 60
 DATABASES = 16
@@ -103,7 +103,7 @@ def test_celery(nodes, folder):
     try:
         results = [tasks.square.delay(n) for n in range(JOBS)]
         through_kills(nodes, lambda: client.hlen("runs:celery"))
-        assert [result.get(timeout=PATIENCE_SECONDS) for result in results] == [n * n for n in range(JOBS)]
+        assert [result.get(timeout=TIMEOUT_SECONDS) for result in results] == [n * n for n in range(JOBS)]
         all_ran(client, "celery")
         stored, queues = (counts_by_database(nodes, pattern) for pattern in ("celery-task-meta-*", "_kombu.binding.*"))
         assert stored == {1: JOBS}, f"results by database: {stored}"
@@ -151,7 +151,7 @@ def test_bullmq(nodes, folder):
     process = subprocess.Popen([node, script, str(port), str(JOBS), str(database)], cwd=folder, env=env)
     try:
         through_kills(nodes, lambda: client.hlen("runs:bullmq"))
-        assert process.wait(PATIENCE_SECONDS) == 0, f"bullmq.mjs exited with {process.returncode}"
+        assert process.wait(TIMEOUT_SECONDS) == 0, f"bullmq.mjs exited with {process.returncode}"
         all_ran(client, "bullmq")
         keys = counts_by_database(nodes, "bull:*")
         assert list(keys) == [database], f"keys by database: {keys}"

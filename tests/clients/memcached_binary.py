@@ -23,7 +23,7 @@ from support import npm
 from support.dev import NODES, Cluster
 
 SCRIPT = pathlib.Path(__file__).resolve().parent / "support/memjs.mjs"
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 MANY = {f"many{n}": f"value {n}" for n in range(500)}
 
 
@@ -82,7 +82,7 @@ def main():
 
         def memjs(port, _):
             command = [node, SCRIPT, f"127.0.0.1:{port}"]
-            subprocess.run(command, cwd=folder, env=env, check=True, timeout=PATIENCE_SECONDS)
+            subprocess.run(command, cwd=folder, env=env, check=True, timeout=TIMEOUT_SECONDS)
 
         cluster = Cluster(os.environ.get("QUORATE_BIN", "target/debug/quorate"), folder)
         try:

@@ -31,7 +31,7 @@ from support import queue_plan
 from support.nodes import ROOT, Nodes
 from support.npm import install
 from support.ports import is_free
-from support.wait import PATIENCE_SECONDS, wait_until
+from support.wait import TIMEOUT_SECONDS, wait_until
 
 SCRIPT = ROOT / "tests/clients/support/queue_life.mjs"
 WORKERS = 3
@@ -100,7 +100,7 @@ class Workers:
         for process, _ in self.processes.values():
             process.send_signal(signal.SIGTERM)
         for process, _ in self.processes.values():
-            assert process.wait(PATIENCE_SECONDS) == 0, f"a worker ended with {process.returncode}"
+            assert process.wait(TIMEOUT_SECONDS) == 0, f"a worker ended with {process.returncode}"
 
     def kill(self):
         with self.mutex:

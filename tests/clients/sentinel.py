@@ -17,7 +17,7 @@ import redis
 from redis.sentinel import Sentinel
 
 from support.jobs import run_each
-from support.wait import PATIENCE_SECONDS, wait_until
+from support.wait import TIMEOUT_SECONDS, wait_until
 
 NAME = "mymaster"
 KILLS = 3
@@ -110,7 +110,7 @@ def test_celery(nodes, folder):
     finally:
         worker.send_signal(signal.SIGTERM)
         try:
-            worker.wait(PATIENCE_SECONDS / 4)
+            worker.wait(TIMEOUT_SECONDS / 4)
         except subprocess.TimeoutExpired:
             worker.kill()
 

@@ -25,7 +25,7 @@ import sys
 import tempfile
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
-from record import PATIENCE, Connection, List, Map, Text, check_version, start_server
+from record import TIMEOUT_SECONDS, Connection, List, Map, Text, check_version, start_server
 
 CATALOGUE = pathlib.Path(__file__).resolve().parents[2] / "src/gateway/catalogue"
 MARKS = {"key_spec_index": "#", "token": "=", "since": "+", "deprecated_since": "-"}
@@ -128,7 +128,7 @@ def main():
             docs = plain(connection.call([b"COMMAND", b"DOCS"]))
         finally:
             server.terminate()
-            server.wait(timeout=PATIENCE)
+            server.wait(timeout=TIMEOUT_SECONDS)
     # The licence of Redis's texts, at the top, stays.
     licence = (CATALOGUE / "docs.txt").read_text().split("\n\n")[0] + "\n"
     texts = {

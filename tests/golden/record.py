@@ -37,7 +37,7 @@ from support.started import started
 
 HERE = pathlib.Path(__file__).resolve().parent
 VERSION = "7.0."
-PATIENCE = 20.0
+TIMEOUT_SECONDS = 20.0
 COMMAND = re.compile(r"(c\d+)> (.*)")
 DIRECTIVES = {"any", "sorted", "between", "mask", "scan", "until"}
 MARKS = {b"*": "", b"~": "~", b">": ">"}
@@ -97,7 +97,7 @@ def render(reply):
 
 class Connection:
     def __init__(self, port, protocol):
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=PATIENCE)
+        self.socket = socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT_SECONDS)
         self.file = self.socket.makefile("rb")
         if protocol == 3 and not isinstance(self.call([b"HELLO", b"3"]), Map):
             raise RuntimeError("HELLO 3 was refused")
@@ -214,7 +214,7 @@ def scan(connection, args):
 
 
 def until(connection, args, wanted):
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
         reply = connection.call(args)
         if render(reply) == wanted or time.monotonic() > deadline:
@@ -357,7 +357,7 @@ def main():
             return record_all(port, check)
         finally:
             server.terminate()
-            server.wait(timeout=PATIENCE)
+            server.wait(timeout=TIMEOUT_SECONDS)
 
 
 if __name__ == "__main__":

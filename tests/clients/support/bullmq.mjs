@@ -3,7 +3,7 @@
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
 
-import { again, pause, quiet } from './patience.mjs';
+import { again, pause, quiet } from './retry.mjs';
 
 const require = createRequire(join(process.cwd(), 'package.json'));
 const { Queue, QueueEvents, Worker } = require('bullmq');

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 import sys
 
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 
 
 def install(folder, *packages):
@@ -16,5 +16,5 @@ def install(folder, *packages):
     npm, node = (shutil.which(name, path=paths) for name in ("npm", "node"))
     env = dict(os.environ, PATH=paths)
     command = [npm, "install", "--no-audit", "--no-fund", "--ignore-scripts", "--silent", *packages]
-    subprocess.run(command, cwd=folder, env=env, check=True, timeout=PATIENCE_SECONDS)
+    subprocess.run(command, cwd=folder, env=env, check=True, timeout=TIMEOUT_SECONDS)
     return node, env

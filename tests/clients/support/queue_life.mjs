@@ -4,7 +4,7 @@ import { appendFileSync, readFileSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
 
-import { again, pause, quiet } from './patience.mjs';
+import { again, pause, quiet } from './retry.mjs';
 
 const require = createRequire(join(process.cwd(), 'package.json'));
 const { FlowProducer, Queue, Worker } = require('bullmq');
@@ -12,7 +12,7 @@ const { FlowProducer, Queue, Worker } = require('bullmq');
 const BULK = 100;
 const PAGE = 100;
 const STATES = ['completed', 'failed', 'active', 'waiting', 'delayed', 'prioritized', 'waiting-children'];
-const PATIENCE_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 
 const [part, port, folder, ...more] = process.argv.slice(2);
 const plan = JSON.parse(readFileSync(join(folder, 'plan.json')));
@@ -53,7 +53,7 @@ async function settle() {
     for (const name of Object.keys(plan.totals)) counts[name] = await again(() => queue(name).getJobCounts(...STATES));
     if (Object.entries(plan.totals).every(([name, total]) => counts[name].completed + counts[name].failed >= total)) break;
     if (JSON.stringify(counts) !== before) [before, since] = [JSON.stringify(counts), performance.now()];
-    if (performance.now() - since > PATIENCE_MS) break;
+    if (performance.now() - since > TIMEOUT_MS) break;
     await pause(500);
   }
   const found = [];

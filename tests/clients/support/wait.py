@@ -2,11 +2,11 @@
 
 import time
 
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 LOOK_EVERY_SECONDS = 0.05
 
 
-def wait_until(what, holds, seconds=PATIENCE_SECONDS):
+def wait_until(what, holds, seconds=TIMEOUT_SECONDS):
     """Returns when `holds()` is true, and fails with `what` after `seconds`. An exception of `holds()` ends the wait."""
     end = time.monotonic() + seconds
     while not holds():
