@@ -163,7 +163,8 @@ fn page() -> String {
          - A number of 2^63 or more that a script returns becomes the largest integer; that includes 2^63 - 1, which Lua rounds up. In \
          Redis the result is undefined, usually the smallest integer.\n\
          - A score of zero has no sign. Redis keeps the sign in large sorted sets and loses it in small ones.\n\
-         - Where the order of members and fields is undefined, it is not the order of Redis.\n\
+         - Where the order of members and fields is undefined, it is not the order of Redis. But as in Redis, a hash with up to 512 \
+         fields keeps them in the order in which they were added, unless a name or value has over 64 bytes.\n\
          - `XADD … ~` and `XTRIM … ~` trim exactly, but remove at most LIMIT entries (10,000 by default). Redis removes whole nodes of \
          100 entries.\n\
          - A consumer that is blocked in `XREADGROUP` gets `NOGROUP` when the stream or the group is deleted, as in Redis 7.2.\n\
@@ -181,7 +182,6 @@ fn page() -> String {
          - `MRESTORE` is Quorate's own. It does for each key what `RESTORE key unix-ms payload REPLACE ABSTTL` does, and writes none if any \
          argument is wrong. `DUMPED_BYTES_MAX` limits all values together. `quorate restore` uses it.\n\
          - `OBJECT ENCODING` depends on the current size: a collection that has shrunk counts as small again.\n\
-         - `SETBIT`, `BITFIELD` and `PFADD` rewrite the whole string, which is slow for bitmaps of several megabytes.\n\
          - After a refused `SELECT`, `AUTH`, `WATCH` or `MULTI`, the commands that rely on it \
          [are refused](connections.md#refused-commands-that-set-state).\n\
          - `CONFIG SET` changes [the whole cluster, for good](settings.md), so `CONFIG REWRITE` has nothing to do. Settings that tune Redis's \

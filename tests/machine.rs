@@ -6,6 +6,8 @@
 
 #[path = "machine/collections.rs"]
 mod collections;
+#[path = "machine/compact.rs"]
+mod compact;
 #[path = "machine/coordinator.rs"]
 mod coordinator;
 #[path = "machine/copies.rs"]

@@ -108,7 +108,7 @@ pub const JOURNAL_FREE_SEGMENTS_MAX: usize = 4;
 pub const JOURNAL_SLACK_BYTES: u64 = 16 << 20;
 /// A node's log entries in memory. Older ones are read back from the journal, for example for a follower that
 /// is behind.
-pub const JOURNAL_MEMORY_BYTES: usize = 32 << 20;
+pub const JOURNAL_MEMORY_BYTES: usize = 8 << 20;
 /// Operations that wait for a node's flusher.
 pub const JOURNAL_QUEUE_MAX: usize = 64 << 10;
 
@@ -154,12 +154,11 @@ pub const CLOCK_OFF_MS: i64 = 10_000;
 pub const SCRIPT_TIME_AHEAD_MS: u64 = 2 * CLOCK_OFF_MS.unsigned_abs();
 /// Keys removed by one expiry entry in the log.
 pub const EXPIRE_KEYS_MAX: usize = 512;
-/// Keys that one log entry evicts because memory was already above its limit.
-pub const EVICT_KEYS_MAX: usize = 512;
-/// Keys that one log entry evicts to make room for its own data as well.
-pub const EVICT_FOR_ENTRY_KEYS_MAX: usize = 64 << 10;
-/// Candidates for eviction that are kept ready for a shard.
-pub const EVICT_POOL_KEYS: usize = 512;
+/// Keys that a node samples for one round of eviction.
+pub const EVICT_SAMPLE_KEYS_MAX: usize = 16 << 10;
+/// Reads that a replica reports to the others in one log entry, and the bytes of their keys. It leaves out further ones.
+pub const REPORTED_READS_MAX: usize = 4 << 10;
+pub const REPORTED_READS_BYTES_MAX: usize = 256 << 10;
 /// Part of the machine's or container's memory that keys leave free: a 32nd, but at least and at most this much. On
 /// machines with less than 384 MiB it is a third.
 pub const MEMORY_RESERVE_BYTES_MIN: u64 = 128 << 20;

@@ -17,18 +17,26 @@ pub enum Policy {
     VolatileLfu,
     VolatileRandom,
     VolatileTtl,
+    AllKeysLrm,
+    VolatileLrm,
+    AllKeysS3Fifo,
+    VolatileS3Fifo,
 }
 
 impl Policy {
-    /// In the order in which Redis lists them.
-    pub const ALL: [Policy; 8] = [
+    /// In the order in which Redis lists those that it has.
+    pub const ALL: [Policy; 12] = [
         Policy::VolatileLru,
         Policy::VolatileLfu,
         Policy::VolatileRandom,
         Policy::VolatileTtl,
+        Policy::VolatileLrm,
+        Policy::VolatileS3Fifo,
         Policy::AllKeysLru,
         Policy::AllKeysLfu,
         Policy::AllKeysRandom,
+        Policy::AllKeysLrm,
+        Policy::AllKeysS3Fifo,
         Policy::NoEviction,
     ];
 
@@ -43,6 +51,10 @@ impl Policy {
             Policy::VolatileLfu => "volatile-lfu",
             Policy::VolatileRandom => "volatile-random",
             Policy::VolatileTtl => "volatile-ttl",
+            Policy::AllKeysLrm => "allkeys-lrm",
+            Policy::VolatileLrm => "volatile-lrm",
+            Policy::AllKeysS3Fifo => "allkeys-s3fifo",
+            Policy::VolatileS3Fifo => "volatile-s3fifo",
         }
     }
 
@@ -51,7 +63,12 @@ impl Policy {
     pub const fn only_volatile(self) -> bool {
         matches!(
             self,
-            Policy::VolatileLru | Policy::VolatileLfu | Policy::VolatileRandom | Policy::VolatileTtl
+            Policy::VolatileLru
+                | Policy::VolatileLfu
+                | Policy::VolatileRandom
+                | Policy::VolatileTtl
+                | Policy::VolatileLrm
+                | Policy::VolatileS3Fifo
         )
     }
 
@@ -65,6 +82,18 @@ impl Policy {
     #[must_use]
     pub const fn is_lru(self) -> bool {
         matches!(self, Policy::AllKeysLru | Policy::VolatileLru)
+    }
+
+    /// True if the policy depends on when a key was last modified.
+    #[must_use]
+    pub const fn is_lrm(self) -> bool {
+        matches!(self, Policy::AllKeysLrm | Policy::VolatileLrm)
+    }
+
+    /// True if the policy first evicts keys that were not used again after they were added.
+    #[must_use]
+    pub const fn is_s3fifo(self) -> bool {
+        matches!(self, Policy::AllKeysS3Fifo | Policy::VolatileS3Fifo)
     }
 
     /// Inverse of `as u64`; unknown codes yield the default.

@@ -242,9 +242,11 @@ mod tests {
         written.library(b"#!lua name=l");
         for database in [0, 3] {
             written.database(database);
-            written.key(b"a", &value, None).expect("a value");
-            written.key(b"b", &value, Some(7)).expect("a value");
-            written.key(mark::NAME.as_bytes(), &value, None).expect("a value");
+            written.key(b"a", value.view(), None).expect("a value");
+            written.key(b"b", value.view(), Some(7)).expect("a value");
+            written
+                .key(mark::NAME.as_bytes(), value.view(), None)
+                .expect("a value");
         }
         let mut bytes = written.end();
         let expected = Contents {
@@ -287,12 +289,17 @@ mod tests {
     #[test]
     fn a_hash_whose_fields_expire_may_be_gone_after_a_restore() {
         let mut value = Value::empty(Kind::Hash);
-        assert!(hash::insert(&mut value, b"field", b"text"));
+        assert!(hash::insert(
+            &mut value,
+            b"field",
+            b"text",
+            crate::machine::Rules::NEWEST
+        ));
         let mut written = FileWriter::begin(0);
         written.database(0);
-        written.key(b"lasts", &value, None).expect("a value");
+        written.key(b"lasts", value.view(), None).expect("a value");
         assert!(hash::expire(&mut value, b"field", 1000));
-        written.key(b"expires", &value, None).expect("a value");
+        written.key(b"expires", value.view(), None).expect("a value");
         let found = looked_through(&written.end(), false).expect("it is whole");
         assert_eq!(found.keys, [(0, 2)].into());
         assert_eq!(found.lasting, [(0, 1)].into());

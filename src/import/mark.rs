@@ -85,8 +85,8 @@ impl Mark {
     /// Whether a value, as `DUMP` gives it, is a mark.
     pub(crate) fn is_in(payload: &[u8]) -> bool {
         let value = crate::machine::rdb::load(payload).ok();
-        let text = value.as_ref().and_then(|value| value.as_str());
-        text.is_some_and(|text| serde_json::from_slice::<Mark>(text).is_ok())
+        let text = value.as_ref().and_then(crate::machine::values::Value::as_str);
+        text.is_some_and(|text| serde_json::from_slice::<Mark>(&text.whole()).is_ok())
     }
 
     /// The mark in the cluster, if an import isn't complete.

@@ -40,7 +40,7 @@ impl Pieces {
     /// The payload is malformed, or has a part that is too large for any command.
     pub fn of(payload: &[u8]) -> Result<Pieces, Refused> {
         let value = rdb::load_within(payload, IMPORTED_BYTES_MAX)?;
-        let groups = stream::of(&value).map(groups_of).transpose()?;
+        let groups = stream::of(value.view()).map(groups_of).transpose()?;
         let groups = groups.unwrap_or_default().into();
         Ok(Pieces { value, groups })
     }
@@ -55,7 +55,7 @@ impl Pieces {
 
     fn commands<'a>(&'a self, key: &'a [u8]) -> Commands<'a> {
         let value = &self.value;
-        if let Some(stream) = stream::of(value) {
+        if let Some(stream) = stream::of(value.view()) {
             let groups = command(&[b"RESTORE", key, b"0", &self.groups]);
             return Box::new(once(groups).chain(entries(key, stream)));
         }
@@ -63,19 +63,23 @@ impl Pieces {
             Some(Kind::List) => adding(
                 "RPUSH",
                 key,
-                list::iter(value, End::Left).map(|item| command(&[&item[..]])),
+                list::iter(value.view(), End::Left).map(|item| command(&[&item[..]])),
             ),
-            Some(Kind::Set) => adding("SADD", key, set::iter(value).map(|item| command(&[&item[..]]))),
+            Some(Kind::Set) => adding(
+                "SADD",
+                key,
+                set::iter(value.view()).map(|item| command(&[&item[..]])),
+            ),
             Some(Kind::Zset) => {
-                let members = zset::iter(value).map(|(member, score)| {
+                let members = zset::iter(value.view()).map(|(member, score)| {
                     command(&[float::general(score.into_inner()).as_bytes(), &member])
                 });
                 adding("ZADD", key, members)
             }
             Some(Kind::Hash) => {
-                let fields = hash::iter(value).map(|(field, text)| command(&[&field[..], &text]));
-                let expiries = hash::iter(value).filter_map(move |(field, _)| {
-                    let at = hash::expiry(value, &field)?.to_string();
+                let fields = hash::iter(value.view()).map(|(field, text)| command(&[&field[..], &text]));
+                let expiries = hash::iter(value.view()).filter_map(move |(field, _)| {
+                    let at = hash::expiry(value.view(), &field)?.to_string();
                     Some(command(&[
                         b"HPEXPIREAT",
                         key,
@@ -90,7 +94,7 @@ impl Pieces {
             Some(Kind::Stream) | None => Box::new(
                 value
                     .as_str()
-                    .map(|string| command(&[b"SET", key, string]))
+                    .map(|string| command(&[b"SET", key, &string.whole()]))
                     .into_iter(),
             ),
         }
@@ -107,7 +111,7 @@ fn groups_of(whole: &Stream) -> Result<Vec<u8>, Refused> {
     if let Some(producers) = whole.producers() {
         *empty.producers_mut() = producers.clone();
     }
-    let payload = rdb::dump(&value)?;
+    let payload = rdb::dump(value.view())?;
     if are_needed(&payload) {
         return Err(Refused::TooLarge(BULK_BYTES_MAX));
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::keyspace::Database;
 use super::keyspace::slots::{PLACES, place_of};
 use super::overlay::Overlay;
-use super::values::Value;
+use super::values::ValueRef;
 use super::writes::Written;
 use quorate_base::database::{key_in, name_of, split};
 use quorate_base::slot::{SLOTS, slot_of_name};
@@ -20,7 +20,7 @@ const DRAWS_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct KeyPage<'a> {
     /// Keys that exist, with their values.
-    pub keys: Vec<(Bytes, &'a Value)>,
+    pub keys: Vec<(Bytes, ValueRef<'a>)>,
     /// How many keys were read, expired ones included.
     pub looked_at: usize,
     /// The place where the next page begins. `None`: the slot has no more keys.
@@ -69,17 +69,15 @@ impl Overlay<'_> {
 
     /// The names and values of one slot of the chosen database, sorted by name, without expired ones.
     #[must_use]
-    pub(crate) fn slot_keys(&self, slot: u16) -> Vec<(Bytes, &Value)> {
-        let mut keys: BTreeMap<Bytes, &Value> = BTreeMap::new();
+    pub(crate) fn slot_keys(&self, slot: u16) -> Vec<(Bytes, ValueRef<'_>)> {
+        let mut keys: BTreeMap<Bytes, ValueRef<'_>> = BTreeMap::new();
         if let Some(database) = self.kept_database() {
-            let live = database
-                .slot(slot)
-                .filter(|(_, object)| !object.is_gone(self.now()));
-            keys.extend(live.map(|(name, object)| (Bytes::copy_from_slice(name), object.value())));
+            let live = database.slot(slot).filter(|object| !object.is_gone(self.now()));
+            keys.extend(live.map(|key| (Bytes::copy_from_slice(key.name()), key.value())));
         }
         for (name, write) in self.written().filter(|(name, _)| slot_of_name(name) == slot) {
             match write {
-                Some((value, _)) => drop(keys.insert(name, value)),
+                Some((value, _)) => drop(keys.insert(name, value.view())),
                 None => drop(keys.remove(&name)),
             }
         }
@@ -87,7 +85,7 @@ impl Overlay<'_> {
     }
 
     /// All names and values of the chosen database, by slot and then by name, without expired ones.
-    pub(crate) fn all_keys(&self) -> impl Iterator<Item = (Bytes, &Value)> {
+    pub(crate) fn all_keys(&self) -> impl Iterator<Item = (Bytes, ValueRef<'_>)> {
         (0..SLOTS).flat_map(|slot| self.slot_keys(slot))
     }
 
@@ -106,7 +104,7 @@ impl Overlay<'_> {
     pub(crate) fn key_page(&self, slot: u16, from: u64, count: usize) -> KeyPage<'_> {
         let kept = self
             .kept_database()
-            .and_then(|database| database.slot_page(slot, from, count));
+            .and_then(|database| database.scan(slot, from, count));
         let next = kept.as_ref().and_then(|page| page.next);
         let kept = kept.map_or_else(Vec::new, |page| page.keys);
         let places = from..next.unwrap_or(PLACES);
@@ -117,13 +115,13 @@ impl Overlay<'_> {
         let written: BTreeMap<Bytes, &Written> = written.collect();
         let added = written
             .iter()
-            .filter_map(|(name, write)| Some((name.clone(), &write.as_ref()?.0)));
-        let added: Vec<(Bytes, &Value)> = added.collect();
+            .filter_map(|(name, write)| Some((name.clone(), write.as_ref()?.0.view())));
+        let added: Vec<(Bytes, ValueRef<'_>)> = added.collect();
         let looked_at = kept.len() + added.len();
         let live = kept
             .into_iter()
-            .filter(|(name, object)| !object.is_gone(self.now()) && !written.contains_key(&name[..]));
-        let live = live.map(|(name, object)| (Bytes::copy_from_slice(name), object.value()));
+            .filter(|key| !key.is_gone(self.now()) && !written.contains_key(key.name()));
+        let live = live.map(|key| (Bytes::copy_from_slice(key.name()), key.value()));
         KeyPage {
             keys: live.chain(added).collect(),
             looked_at,
@@ -185,9 +183,9 @@ impl Overlay<'_> {
             Some(last) => last.more - 1,
             None => 0,
         };
-        let (key, object) = self.kept_database()?.nth(nth.checked_add_signed(-more)?)?;
-        let live = !object.is_gone(self.now()) || self.has_written(key);
-        live.then(|| Bytes::copy_from_slice(key))
+        let key = self.kept_database()?.nth(nth.checked_add_signed(-more)?)?;
+        let live = !key.is_gone(self.now()) || self.has_written(key.name());
+        live.then(|| Bytes::copy_from_slice(key.name()))
     }
 }
 

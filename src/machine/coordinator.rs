@@ -117,6 +117,7 @@ impl Coordinator {
                 Body::Withdraw => self.withdraw(request.id),
                 Body::Run { .. }
                 | Body::Evict(_)
+                | Body::Used(_)
                 | Body::Full
                 | Body::Prepare(_)
                 | Body::Finish(_)

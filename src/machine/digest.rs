@@ -17,7 +17,7 @@ use std::{fmt, io};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::keyspace::Object;
+use super::keyspace::Stored;
 use super::members::Claims;
 use super::settings::StoredSettings;
 use super::slots::SlotState;
@@ -44,22 +44,22 @@ impl fmt::Display for Digest {
 }
 
 /// A key's summand in the digest.
-pub(super) fn share(key: &[u8], object: &Object) -> u64 {
-    share_of(key, object.expires(), object.version(), object.value().hash())
+pub(super) fn share(key: Stored<'_>) -> u64 {
+    share_at(key, key.version())
 }
 
-/// As [`share`], for an object that gets this version where it arrives.
-pub(super) fn share_at(key: &[u8], object: &Object, version: u64) -> u64 {
-    share_of(key, object.expires(), version, object.value().hash())
+/// As [`share`], for a key that gets this version where it arrives.
+pub(super) fn share_at(key: Stored<'_>, version: u64) -> u64 {
+    share_of(key.name(), key.expires(), version, key.value().hash())
 }
 
 /// As [`share`], but computes the value's hash from its bytes instead of using the stored one.
-pub(super) fn share_by_bytes(key: &[u8], object: &Object) -> u64 {
+pub(super) fn share_by_bytes(key: Stored<'_>) -> u64 {
     share_of(
-        key,
-        object.expires(),
-        object.version(),
-        object.value().hash_by_bytes(),
+        key.name(),
+        key.expires(),
+        key.version(),
+        key.value().hash_by_bytes(),
     )
 }
 

@@ -153,7 +153,7 @@ impl Effects {
             let is_replaced = group.keys.iter().any(|key| self.replaced.contains(key));
             if is_replaced || !group.is_cheaper_than(now) {
                 for key in group.keys.into_iter().filter(|key| self.written.contains(key)) {
-                    let value = now.get(&key).map(|it| (it.value().clone(), it.expires()));
+                    let value = now.get(&key).map(|it| (it.value().to_value(), it.expires()));
                     all.push(Command::Put { key, value });
                 }
             } else if now.rules >= Rules::REDO {

@@ -58,6 +58,7 @@ fn changed_by(body: &Body) -> Keys {
         | Body::Forget(_)
         | Body::Withdraw
         | Body::Digest
+        | Body::Used(_)
         | Body::Full => none,
         Body::Slots(_) if mutant::is(Mutant::LeaseKeptAfterSlotsLeft) => none,
         _ => None,

@@ -1,9 +1,9 @@
 //! Stores the keys of one shard, by database and slot. Slots are copied on write: a snapshot copies at most 16384 pointers a database, and
-//! the first write to a slot after that copies at most one tree of about a thousand keys.
+//! the first write to a slot after that copies one page of about a hundred keys.
 //!
-//! Submodules: `object` has a key's value, expiry and cost; `database` the keys of one database; `slots`, `tree` and `slot_counts` the keys
+//! Submodules: `object` has a key's value, expiry and cost; `database` the keys of one database; `slots`, `page` and `slot_counts` the keys
 //! of one slot and their number; `arriving` keys that move between shards; `grants` the tokens of locks. The others differ between
-//! replicas: `access` records uses of keys for eviction, `interest` and `tracked` writes that this node wants to hear of, `tally` counts
+//! replicas: `access` records uses of keys for eviction, `sampling` finds candidates for it, `interest` and `tracked` writes that this node wants to hear of, `tally` counts
 //! for `INFO`.
 
 pub mod access;
@@ -12,12 +12,14 @@ pub mod database;
 pub mod grants;
 pub mod interest;
 pub mod object;
+mod page;
 mod reuse;
+pub(crate) mod sampling;
 mod slot_counts;
 pub mod slots;
 pub mod tally;
 pub mod tracked;
-mod tree;
+mod warming;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,16 +28,17 @@ use bytes::Bytes;
 
 use self::access::Access;
 pub use self::database::Database;
-use self::database::Expiries;
 use self::grants::Grants;
 use self::interest::WriteWatch;
-pub use self::object::{Object, cost};
-pub use self::slots::{Slot, SlotPage};
+pub use self::object::{Object, Record, cost};
+use self::page::Expiries;
+pub use self::page::Stored;
+pub use self::slots::Slot;
 use self::tally::Tally;
 use super::arrangement::Arrangement;
 use super::request::Response;
 use super::rules::Rules;
-pub use super::values::{Blob, Key, Value};
+pub use super::values::{Blob, Key, Value, ValueRef};
 use quorate_base::Millis;
 use quorate_base::database::{key_in, split};
 
@@ -77,9 +80,9 @@ impl Garbage {
         self.0.is_empty() && self.1.is_empty()
     }
 
-    fn add(&mut self, old: Option<Object>) {
+    fn add(&mut self, old: Option<Value>) {
         if let Some(old) = old {
-            self.add_value(old.into_value());
+            self.add_value(old);
         }
     }
 
@@ -151,21 +154,21 @@ impl Keyspace {
     pub fn digest(&self) -> u64 {
         let digests = self
             .stored()
-            .map(|(number, all)| all.whole_digest(number, all.digest));
+            .map(|(number, all)| all.whole_digest(number, all.sums.digest));
         digests.fold(0, u64::wrapping_add)
     }
 
     /// The memory that all keys take, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.stored().map(|(_, database)| database.bytes).sum()
+        self.stored().map(|(_, database)| database.sums.bytes).sum()
     }
 
     /// The same, computed by a walk over all keys.
     #[must_use]
     pub fn bytes_by_walk(&self) -> u64 {
         let all = self.stored().flat_map(|(_, database)| database.iter());
-        all.map(|(name, object)| cost(name, object)).sum()
+        all.map(Stored::cost).sum()
     }
 
     /// The same as [`Keyspace::digest`], computed by a walk over all keys.
@@ -178,14 +181,14 @@ impl Keyspace {
     }
 
     #[must_use]
-    pub fn get(&self, key: &[u8]) -> Option<&Object> {
+    pub fn get(&self, key: &[u8]) -> Option<Stored<'_>> {
         let (database, name) = split(key);
         self.database(database)?.get(name)
     }
 
     /// As [`Keyspace::get`], with the log index of the entry that last changed the key, be it by `SWAPDB`.
     #[must_use]
-    pub(crate) fn get_versioned(&self, key: &[u8]) -> Option<(&Object, u64)> {
+    pub(crate) fn get_versioned(&self, key: &[u8]) -> Option<(Stored<'_>, u64)> {
         let (database, name) = split(key);
         let database = self.database(database)?;
         let object = database.get(name)?;
@@ -194,29 +197,25 @@ impl Keyspace {
 
     /// Sets a key, or removes it if `object` is `None`.
     pub fn set(&mut self, key: &[u8], object: Option<Object>) {
-        let Some(object) = object else {
-            return self.remove(key);
-        };
-        self.put_with(key, |old| {
-            // Copies the new string over the old one and frees the new one: it is in the processor's cache, so that is cheaper.
-            let overwritten = match (object.value(), old) {
-                (Value::Str(new), Some(old)) => old.overwrite(new, object.expires(), object.version()),
-                _ => false,
-            };
-            (!overwritten).then_some(object)
-        });
+        match object {
+            Some(object) => self.put(key, object.as_record()),
+            None => self.remove(key),
+        }
     }
 
-    /// Sets a string. Overwrites the old one in place if possible, which needs no allocation.
     pub(crate) fn put_str(&mut self, key: &[u8], value: &[u8], expires: Option<Millis>, version: u64) {
-        self.put_with(key, |old| {
-            let overwritten = old.is_some_and(|old| old.overwrite(value, expires, version));
-            (!overwritten).then(|| Object::new(Value::Str(Blob::from(value)), expires, version))
-        });
+        let value = ValueRef::of_flat(None, value);
+        self.put(
+            key,
+            Record {
+                value,
+                expires,
+                version,
+            },
+        );
     }
 
-    /// Stores the object that `make` returns; see [`Database`].
-    fn put_with(&mut self, key: &[u8], make: impl FnOnce(Option<&mut Object>) -> Option<Object>) {
+    fn put(&mut self, key: &[u8], record: Record<'_>) {
         self.interest.note(key);
         let (number, name) = split(key);
         let database = match number {
@@ -224,7 +223,7 @@ impl Keyspace {
             _ => self.others.entry(number).or_default(),
         };
         let access = &self.access;
-        let old = database.put_with(name, make, |object| access.write(object));
+        let old = database.put(name, record, |key| access.write(key));
         self.garbage.add(old);
     }
 
@@ -233,9 +232,9 @@ impl Keyspace {
         let removed = self
             .database_mut(number)
             .and_then(|database| database.remove(name));
-        if removed.is_some() {
+        if let Some(old) = removed {
             self.interest.note(key);
-            self.garbage.add(removed);
+            self.garbage.add(old);
         }
     }
 
@@ -260,7 +259,7 @@ impl Keyspace {
             _ => self.others.get_mut(&number)?,
         };
         let access = &self.access;
-        let (result, edited) = database.edit(name, version, edit, |object| access.write(object))?;
+        let (result, edited) = database.edit(name, version, edit, |key| access.write(key))?;
         match edited {
             Edited::Nothing => {}
             Edited::Changed => self.interest.note(key),
@@ -349,15 +348,16 @@ impl Keyspace {
     pub fn expiring(&self, now: Millis) -> impl Iterator<Item = (Millis, Bytes)> {
         let indexes = self
             .databases()
-            .map(|(number, database)| (number, database.expiries.iter()));
+            .map(|(number, database)| (number, database.expiring()));
         in_order(indexes, now)
     }
 
     /// The hashes with fields that expire at or before `now`, earliest first.
     pub fn expiring_fields(&self, now: Millis) -> impl Iterator<Item = (Millis, Bytes)> {
-        let indexes = self
-            .databases()
-            .map(|(number, database)| (number, database.field_expiries.iter()));
+        let indexes = self.databases().map(|(number, database)| {
+            let hashes = database.field_expiries.iter();
+            (number, hashes.map(|(at, name)| (*at, &name[..])))
+        });
         in_order(indexes, now)
     }
 
@@ -380,12 +380,12 @@ impl Keyspace {
         self.loaded(number).placed = placed;
     }
 
-    /// Adds keys of one slot of a database from a snapshot. They must be sorted.
+    /// Adds keys of one slot of a database from a snapshot, with their uses as far as these are given.
     ///
     /// # Errors
     /// The keys belong to several slots, or one of them exists already.
-    pub fn load(&mut self, number: u16, keys: Vec<(Key, Object)>) -> Result<(), String> {
-        self.loaded(number).load(keys)
+    pub fn load(&mut self, number: u16, keys: &[(Key, Object)], uses: &[u32]) -> Result<(), String> {
+        self.loaded(number).load(keys, uses)
     }
 
     /// Adds a further piece of a large value from a snapshot.
@@ -394,7 +394,7 @@ impl Keyspace {
     /// The key doesn't exist, or the piece doesn't fit its value.
     pub(crate) fn load_more(&mut self, number: u16, name: &[u8], piece: Value) -> Result<(), String> {
         let database = self.loaded(number);
-        let version = database.get(name).map_or(0, Object::version);
+        let version = database.get(name).map_or(0, Stored::version);
         match database.edit(name, version, |value| (value.absorb(piece), true), |_| {}) {
             Some((taken, _)) => taken.map_err(|why| format!("the snapshot holds {why}")),
             None => Err("the snapshot holds a piece of a value without its beginning".into()),
@@ -414,7 +414,7 @@ impl Keyspace {
 
 /// Merges the indexes of several databases up to `now`.
 fn in_order<'a>(
-    indexes: impl Iterator<Item = (u16, impl Iterator<Item = &'a (Millis, Key)>)>,
+    indexes: impl Iterator<Item = (u16, impl Iterator<Item = (Millis, &'a [u8])>)>,
     now: Millis,
 ) -> impl Iterator<Item = (Millis, Bytes)> {
     let mut indexes: Vec<_> = indexes
@@ -428,7 +428,7 @@ fn in_order<'a>(
         let (_, at) = next.min()?;
         let (number, index) = &mut indexes[at];
         let (expires, name) = index.next()?;
-        Some((*expires, key_in(*number, &Bytes::copy_from_slice(name))))
+        Some((expires, key_in(*number, &Bytes::copy_from_slice(name))))
     })
 }
 
@@ -448,17 +448,17 @@ mod tests {
     #[test]
     fn a_slot_is_loaded_in_pieces_without_duplicates_and_keys_of_other_slots() {
         let mut keyspace = Keyspace::default();
-        assert_eq!(keyspace.load(0, keys(&["{a}1", "{a}2"])), Ok(()));
-        assert_eq!(keyspace.load(0, keys(&["{a}3"])), Ok(()));
+        assert_eq!(keyspace.load(0, &keys(&["{a}1", "{a}2"]), &[]), Ok(()));
+        assert_eq!(keyspace.load(0, &keys(&["{a}3"]), &[]), Ok(()));
         assert_eq!((keyspace.len(), keyspace.expiring(7).count()), (3, 3));
         assert_eq!(keyspace.digest(), keyspace.digest_by_walk());
         assert_eq!(keyspace.bytes(), keyspace.bytes_by_walk());
         assert!(
-            keyspace.load(0, keys(&["{a}3"])).is_err(),
+            keyspace.load(0, &keys(&["{a}3"]), &[]).is_err(),
             "the key exists already"
         );
         assert!(
-            keyspace.load(0, keys(&["{b}1", "{c}1"])).is_err(),
+            keyspace.load(0, &keys(&["{b}1", "{c}1"]), &[]).is_err(),
             "two slots in one piece"
         );
     }
@@ -477,7 +477,6 @@ mod tests {
             ("eleven", None),
             ("twelve", None),
         ];
-        // Created anew each time, because a string that the test still refers to isn't overwritten in place.
         let object = |at: usize| {
             let (text, expires) = steps[at];
             Object::new(Value::Str(Blob::from(text.as_bytes())), expires, at as u64)
@@ -487,13 +486,13 @@ mod tests {
             let mut copy = None;
             for (at, (_, expires)) in steps.iter().enumerate() {
                 keyspace.set(b"key", Some(object(at)));
-                assert_eq!(keyspace.get(b"key"), Some(&object(at)));
+                assert_eq!(keyspace.get(b"key").map(Stored::to_object), Some(object(at)));
                 assert_eq!(keyspace.digest(), keyspace.digest_by_walk());
                 assert_eq!(keyspace.bytes(), keyspace.bytes_by_walk());
                 let expiring: Vec<Millis> = keyspace.expiring(10).map(|(at, _)| at).collect();
                 assert_eq!(expiring, Vec::from_iter(*expires));
                 if let Some(copy) = copy.as_ref().map(|copy: &Keyspace| copy.get(b"key")) {
-                    assert_eq!(copy, Some(&object(at - 1)));
+                    assert_eq!(copy.map(Stored::to_object), Some(object(at - 1)));
                 }
                 copy = hold.then(|| keyspace.clone());
             }

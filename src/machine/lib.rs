@@ -9,7 +9,7 @@
 //!
 //! Nothing here reads a clock or creates randomness: each entry contains the time and a random seed.
 //!
-//! Not here: the choice of the keys to evict (`cluster/memory/mod.rs`). Log entries name them.
+//! Not here: the choice of the keys to evict (`cluster/memory/evictor.rs`). Log entries name them.
 
 #![warn(unreachable_pub)]
 
@@ -52,8 +52,9 @@ pub use footprint::Footprint;
 pub use functions::dump::{dumped_codes, too_much};
 pub use functions::{Function, FunctionChange, FunctionFlag, Libraries, Library, RestorePolicy};
 pub use items::are_long;
-pub use keyspace::access::{Access, Counted};
+pub use keyspace::access::{Access, Counted, Use};
 pub use keyspace::interest::WriteWatch;
+pub use keyspace::sampling::{Candidate, Walk};
 pub use keyspace::tally::Tally;
 pub use keyspace::tracked::{Changes, Tracked, TrackerId};
 pub use locks::{Scope, scope_of};
@@ -66,7 +67,6 @@ pub use request::{
 };
 pub use rules::Rules;
 pub use shard::departing::SlotsCopy;
-pub use shard::eviction::{Candidate, Walk};
 pub use shard::listing::{Listing, Row, State, Wait};
 pub use shard::recovery::{Holdings, SlotRepair};
 pub use shard::replies::{LARGE_VOTE, ReplySize};

@@ -10,12 +10,12 @@ use bytes::Bytes;
 
 use super::arrangement::Arrangement;
 use super::keyspace::grants::Grants;
-use super::keyspace::{Blob, Edited, Keyspace, Object, Value};
+use super::keyspace::{Blob, Edited, Keyspace, Object, Stored, Value, ValueRef};
 use super::notices::{Before, Publication, Touched};
 use super::read::Held;
 use super::rules::Rules;
 use super::shard::removals::bucket_of;
-use super::values::Kind;
+use super::values::{Draft, Kind, Text};
 use super::writes::{Writes, version_after, write_key};
 use super::{Command, Touches};
 use quorate_base::database::split;
@@ -33,6 +33,14 @@ enum Base<'a> {
         version: u64,
         done: Done,
     },
+}
+
+/// What kind of use of its key a lookup is.
+#[derive(Debug, Clone, Copy)]
+enum Lookups {
+    Ignored,
+    Read,
+    Write,
 }
 
 /// What direct writes have changed.
@@ -60,8 +68,7 @@ pub struct Overlay<'a> {
     published: Vec<Publication>,
     /// See [`Overlay::take_written`].
     written: Vec<Bytes>,
-    /// Whether lookups count as uses of their keys.
-    uses: bool,
+    lookups: Lookups,
     /// The database that commands on all keys mean, such as `DBSIZE`.
     pub(super) database: u16,
     /// The fencing tokens for locks that commands take.
@@ -109,7 +116,7 @@ impl<'a> Overlay<'a> {
             touched: None,
             published: Vec::new(),
             written: Vec::new(),
-            uses: false,
+            lookups: Lookups::Ignored,
             database: 0,
             grants,
         }
@@ -139,9 +146,13 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Sets whether further lookups count as uses of their keys.
-    pub(super) fn uses(&mut self, uses: bool) {
-        self.uses = uses;
+    /// Lets further lookups count as the uses of keys that they are for this command.
+    pub(super) fn look_up_for(&mut self, command: &Command) {
+        self.lookups = match (command.is_access(), command.is_write()) {
+            (false, _) => Lookups::Ignored,
+            (true, false) => Lookups::Read,
+            (true, true) => Lookups::Write,
+        };
     }
 
     /// The rules that commands follow, where versions of Quorate differ.
@@ -158,7 +169,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// What the keyspace below has for a key, without the buffered writes of single keys.
-    pub(super) fn kept(&self, key: &[u8]) -> Option<&Object> {
+    pub(super) fn kept(&self, key: &[u8]) -> Option<Stored<'_>> {
         if self.writes.databases.is_unchanged() {
             return self.base().get(key);
         }
@@ -205,13 +216,15 @@ impl<'a> Overlay<'a> {
 
     /// The value and expiry of a key, unless it is absent or expired.
     #[must_use]
-    pub fn get(&self, key: &[u8]) -> Option<(&Value, Option<Millis>)> {
+    pub fn get(&self, key: &[u8]) -> Option<(ValueRef<'_>, Option<Millis>)> {
         if let Some(write) = self.writes.keys.get(key) {
-            return write.as_ref().map(|(value, expires)| (value, *expires));
+            return write.as_ref().map(|(value, expires)| (value.view(), *expires));
         }
-        let object = self.kept(key).filter(|object| self.finds(object));
-        if let Some(object) = object.filter(|_| self.uses) {
-            self.base().access.read(object, self.now);
+        let object = self.kept(key).filter(|object| self.finds(*object));
+        match (object, self.lookups) {
+            (Some(object), Lookups::Read) => self.base().access.read(key, object, self.now),
+            (Some(object), Lookups::Write) => self.base().access.touch(object, self.now),
+            (None, _) | (_, Lookups::Ignored) => {}
         }
         let (hits, misses) = self.looked.get();
         self.looked.set(if object.is_some() {
@@ -223,7 +236,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Whether lookups find this object: it has not expired.
-    fn finds(&self, object: &Object) -> bool {
+    fn finds(&self, object: Stored<'_>) -> bool {
         mutant::is(Mutant::ExpiredKeysAreFound) || !object.expired(self.now)
     }
 
@@ -262,7 +275,7 @@ impl<'a> Overlay<'a> {
     ///
     /// # Errors
     /// `WRONGTYPE`: the key has another type.
-    pub(crate) fn get_str(&self, key: &[u8]) -> Result<Option<&Blob>, Reply> {
+    pub(crate) fn get_str(&self, key: &[u8]) -> Result<Option<Text<'_>>, Reply> {
         match self.get(key) {
             None => Ok(None),
             Some((value, _)) => value.as_str().map(Some).ok_or_else(Reply::wrong_type),
@@ -273,7 +286,7 @@ impl<'a> Overlay<'a> {
     ///
     /// # Errors
     /// `WRONGTYPE`: the key has another type.
-    pub fn collection(&self, key: &[u8], kind: Kind) -> Result<Option<&Value>, Reply> {
+    pub fn collection(&self, key: &[u8], kind: Kind) -> Result<Option<ValueRef<'_>>, Reply> {
         match self.get(key) {
             None => Ok(None),
             Some((value, _)) if value.kind() == Some(kind) => Ok(Some(value)),
@@ -296,7 +309,7 @@ impl<'a> Overlay<'a> {
             return Ok(None);
         };
         if let Base::Kept(_) | Base::Scratch(_) = self.base {
-            let mut value = value.clone();
+            let mut value = value.to_value();
             let expires = self.get(key).and_then(|(_, expires)| expires);
             let (result, changed) = edit(&mut value);
             if changed {
@@ -416,6 +429,14 @@ impl<'a> Overlay<'a> {
             return keyspace.put_str(key, value, expires, version_after(keyspace, key, *version));
         }
         self.put(key, Value::Str(Blob::from(value)), expires);
+    }
+
+    /// Stores a string of which parts were changed.
+    pub(crate) fn put_draft(&mut self, key: &Bytes, draft: Draft, expires: Option<Millis>) {
+        match draft {
+            Draft::Flat(bytes) => self.put_str(key, &bytes, expires),
+            Draft::Chunked(chunks) => self.put(key, Value::Chunked(chunks.into()), expires),
+        }
     }
 
     /// Removes a key, and returns whether it existed.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::copy::{Moment, Part, PartStart, ShardCopy};
-use super::keyspace::{Object, Value};
+use super::keyspace::{Stored, Value};
 use super::locks::{Scope, scope_of};
 use super::map::ClusterMap;
 use super::overlay::Overlay;
@@ -278,7 +278,7 @@ impl Shard {
             return ReadOutcome::Ready(Seen::TooMuch(bytes));
         }
         self.note_reads(keys, now);
-        let held = there.map(|held| held.map(|(value, expires)| (value.clone(), expires)));
+        let held = there.map(|held| held.map(|(value, expires)| (value.to_value(), expires)));
         let touched = keys.iter().map(|key| self.touched(key.clone()));
         ReadOutcome::Ready(Seen::Values {
             held: held.collect(),
@@ -330,7 +330,7 @@ impl Shard {
     /// A key's version, or 0 if it is absent at time `now`.
     #[must_use]
     pub fn version(&self, key: &[u8], now: Millis) -> u64 {
-        let is_there = |object: &Object| mutant::is(Mutant::WatchBlindToExpiry) || !object.expired(now);
+        let is_there = |object: &Stored<'_>| mutant::is(Mutant::WatchBlindToExpiry) || !object.expired(now);
         let found = self.keyspace.get_versioned(key);
         found
             .filter(|(object, _)| is_there(object))

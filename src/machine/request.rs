@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::keyspace::object::{EXPIRY_COST, KEY_COST};
+use super::keyspace::object::KEY_COST;
 use super::map::{MapChange, MapRefusal};
 use super::members::Member;
 use super::settings::SettingsChange;
@@ -99,6 +99,8 @@ pub enum Body {
     Recovered(Box<ClusterState>),
     /// Coordinator: as [`Body::Stage`], for a transaction that commits these numbered requests. It is aborted unless all of them are new.
     StageBatch(Box<Stage>, Vec<Member>),
+    /// Shard: a replica has answered reads of these keys (`keyspace/access.rs`). Changes nothing of the replicated state.
+    Used(Vec<(Bytes, u32)>),
 }
 
 /// How the commands of a [`Body::Run`] depend on each other.
@@ -349,10 +351,7 @@ pub enum Response {
 /// Bytes of memory that a command may add: its arguments, and the overhead of its keys.
 fn growth(command: &Command) -> u64 {
     let keys = match command.touches() {
-        Touches::Keys(keys) => keys
-            .into_iter()
-            .map(|key| key.len() as u64 + KEY_COST + EXPIRY_COST)
-            .sum(),
+        Touches::Keys(keys) => keys.into_iter().map(|key| key.len() as u64 + KEY_COST).sum(),
         Touches::Everything | Touches::Shard(_) => 0,
     };
     command.weight() as u64 + keys
@@ -409,7 +408,7 @@ impl Request {
     #[must_use]
     pub fn is_follow_up(&self) -> bool {
         match &self.body {
-            Body::Finish(_) | Body::Retire(_) | Body::Forget(_) => true,
+            Body::Finish(_) | Body::Retire(_) | Body::Forget(_) | Body::Used(_) => true,
             Body::Decide(decide) => decide.acknowledged,
             _ => false,
         }
@@ -461,6 +460,7 @@ impl Request {
             }
             Body::Forget(attempts) => attempts.len() * 32,
             Body::Evict(keys) => keys.iter().map(|(key, _)| key.len() + 16).sum(),
+            Body::Used(keys) => keys.iter().map(|(key, _)| key.len() + 8).sum(),
             Body::Functions(change) => change.weight(),
             Body::Map(_) | Body::Settings(_) => 4096,
             Body::Recovered(state) => 4096 + state.users.weight(),

@@ -64,6 +64,11 @@ impl Rules {
     /// All nodes keep the promises that read leases rest on, and none relies on openraft's leases. Of the same release as
     /// [`Rules::WHOLE_REPLIES`].
     pub const READ_LEASES: Rules = Rules::WHOLE_REPLIES;
+    /// Long strings that are changed in part become [`Value::Chunked`](crate::values::Value::Chunked), hashes stay packed as long as in
+    /// Redis, and `MEMORY USAGE` tells the size of compact keys. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const COMPACT_VALUES: Rules = Rules::WHOLE_REPLIES;
+    /// [`Body::Used`], and snapshots may have the uses of keys. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const SHARED_USES: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -121,6 +126,7 @@ impl Request {
             Body::Slots(_) => return Rules::MOVING_SLOTS,
             Body::Settings(_) => return Rules::STORED_SETTINGS,
             Body::Recovered(_) => return Rules::RECOVERY,
+            Body::Used(_) => return Rules::SHARED_USES,
             Body::StageBatch(..) => return Rules::NUMBERED_BATCHES,
             Body::Map(_) | Body::Users(_) if self.id.is_some() => return Rules::NUMBERED_CHANGES,
             _ => return Rules::FIRST,

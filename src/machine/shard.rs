@@ -300,17 +300,8 @@ impl Shard {
                 Some(Response::Done)
             }
             Body::Inquire { attempt, deadline } => Some(self.inquire(*attempt, *deadline, applying)),
-            Body::Sweep => {
-                self.sweep(applying.version);
-                Some(Response::Done)
-            }
-            Body::Digest => Some(Response::Done),
-            Body::Evict(keys) => {
-                self.evict(keys, applying.version);
-                Some(Response::Done)
-            }
-            Body::Full => {
-                applying.full = true;
+            Body::Sweep | Body::Digest | Body::Evict(_) | Body::Full | Body::Used(_) => {
+                self.keep_house(&request.body, applying);
                 Some(Response::Done)
             }
             Body::Withdraw => {

@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::keyspace::object::warm_strings;
-use super::keyspace::{FrozenDatabase, Key, Keyspace, Object, Slot, Value};
+use super::keyspace::{FrozenDatabase, Key, Keyspace, Object, Record, Slot, Value};
 use super::map::ClusterMap;
 use super::members::Claims;
 use super::settings::StoredSettings;
 use super::shard::{Head, Shard};
 use super::slots::SlotState;
 use super::users::Users;
+use super::values::Text;
 use super::{Coordinator, Libraries, Machine, Rules};
 use quorate_base::codec::{self, CodecError};
 use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
 use quorate_base::{Mutant, mutant};
 
 /// The version of the format. Older ones are still read: 4 had a slot in one section, 5 a value, 6 no streams, 7 no functions, 8 no
-/// rules, 9 one database, no map, no users and no slots that move, 10 no settings and no batches. All others are refused.
+/// rules, 9 one database, no map, no users and no slots that move, 10 no settings, no batches, no uses of keys and no chunked strings. All others are refused.
 const FORMAT_VERSION: u32 = 11;
 /// A state that needs nothing newer is written in an older format, so that the program from before an upgrade can still read it.
 const FORMAT_WITHOUT_SETTINGS: u32 = 10;
@@ -59,6 +59,8 @@ enum Section<S, H, C, M, L> {
     Settings(Arc<StoredSettings>),
     /// The numbered requests in a coordinator's staged batches, if there are any.
     Claims(Claims),
+    /// The uses of the keys in the next section (`keyspace/access.rs`), if eviction depends on them.
+    Uses(Vec<u32>),
 }
 
 /// An immutable copy of the state.
@@ -70,6 +72,7 @@ pub enum Frozen {
         libraries: Libraries,
         slots: Box<SlotState>,
         databases: Vec<FrozenDatabase>,
+        has_uses: bool,
     },
     Coordinator(Box<Coordinator>),
 }
@@ -87,6 +90,7 @@ impl Machine {
                     libraries: shard.libraries().clone(),
                     slots: Box::new(shard.slots().clone()),
                     databases: keyspace.freeze(),
+                    has_uses: keyspace.access.is_needed() && keyspace.rules >= Rules::SHARED_USES,
                 }
             }
             Machine::Coordinator(coordinator) => {
@@ -101,7 +105,11 @@ impl Machine {
     /// The state cannot be encoded.
     pub fn digest(&self) -> Result<u32, CodecError> {
         let mut crc = crc32fast::Hasher::new();
-        self.freeze().sections(|section| {
+        let mut frozen = self.freeze();
+        if let Frozen::Shard { has_uses, .. } = &mut frozen {
+            *has_uses = false;
+        }
+        frozen.sections(|section| {
             crc.update(section);
             Ok::<(), CodecError>(())
         })?;
@@ -153,7 +161,7 @@ fn remembered_by_coordinator(mut coordinator: Coordinator) -> Coordinator {
 fn remembered_keys(mut keys: Vec<(Key, Object)>) -> Vec<(Key, Object)> {
     if mutant::is(Mutant::ExpiriesLostInSnapshot) {
         for (_, object) in &mut keys {
-            *object = Object::new(object.value().clone(), None, object.version());
+            *object = Object::new(object.value().to_value(), None, object.version());
         }
     }
     keys
@@ -175,6 +183,7 @@ impl Frozen {
             {
                 FORMAT_VERSION
             }
+            Frozen::Shard { rules, .. } if *rules >= Rules::COMPACT_VALUES => FORMAT_VERSION,
             Frozen::Shard { databases, slots, .. }
                 if !databases.iter().all(FrozenDatabase::is_plain) || !slots.is_new() =>
             {
@@ -233,6 +242,7 @@ impl Frozen {
                 libraries,
                 slots,
                 databases,
+                has_uses,
                 ..
             } => {
                 write(&Section::Shard(head))?;
@@ -248,7 +258,7 @@ impl Frozen {
                         write(&Section::Database { number, placed })?;
                     }
                     for slot in &database.slots {
-                        write_slot(slot, &mut write)?;
+                        write_slot(slot, *has_uses, &mut write)?;
                     }
                 }
                 Ok(())
@@ -261,46 +271,50 @@ impl Frozen {
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 enum Piece<'a> {
-    Whole(&'a Object),
+    Whole(Record<'a>),
     First(Object),
 }
 
 type Out<'a> =
-    Section<&'a [(&'a Key, Piece<'a>)], &'a Head, &'a Coordinator, (&'a Key, Value), &'a Libraries>;
+    Section<&'a [(Text<'a>, Piece<'a>)], &'a Head, &'a Coordinator, (Text<'a>, Value), &'a Libraries>;
 
-fn write_slot<E>(slot: &Slot, write: &mut impl FnMut(&Out<'_>) -> Result<(), E>) -> Result<(), E> {
-    let mut keys = Vec::new();
-    let mut bytes = 0;
-    if let Slot::Small(tree) = slot {
-        warm_strings(tree.values());
-    }
-    for (key, object) in slot.in_order() {
-        let is_large = object.value().weight() > SNAPSHOT_SECTION_BYTES;
-        let pieces = is_large.then(|| object.value().pieces(SNAPSHOT_SECTION_BYTES));
-        let mut more = pieces.into_iter().flatten().skip(1).peekable();
-        if more.peek().is_none() {
-            keys.push((key, Piece::Whole(object)));
-            bytes += key.len() + object.value().weight();
-        } else if let Some(first) = object.value().pieces(SNAPSHOT_SECTION_BYTES).next() {
-            keys.push((
-                key,
-                Piece::First(Object::new(first, object.expires(), object.version())),
-            ));
-            bytes += SNAPSHOT_SECTION_BYTES;
+fn write_slot<E>(
+    slot: &Slot,
+    has_uses: bool,
+    write: &mut impl FnMut(&Out<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    let (mut keys, mut uses, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut all = slot.in_order().peekable();
+    while let Some(key) = all.next() {
+        let (name, value) = (Text::Slice(key.name()), key.value());
+        let is_large = value.weight() > SNAPSHOT_SECTION_BYTES;
+        let mut pieces = is_large
+            .then(|| value.pieces(SNAPSHOT_SECTION_BYTES))
+            .into_iter()
+            .flatten()
+            .peekable();
+        match pieces.next().filter(|_| pieces.peek().is_some()) {
+            Some(first) => keys.push((
+                name,
+                Piece::First(Object::new(first, key.expires(), key.version())),
+            )),
+            None => keys.push((name, Piece::Whole(key.record()))),
         }
-        if bytes >= SNAPSHOT_SECTION_BYTES {
+        bytes += name.len() + value.weight();
+        uses.extend(has_uses.then(|| key.uses()));
+        if bytes >= SNAPSHOT_SECTION_BYTES || all.peek().is_none() {
+            if has_uses {
+                write(&Section::Uses(std::mem::take(&mut uses)))?;
+            }
             write(&Section::Keys(&keys))?;
             keys.clear();
             bytes = 0;
         }
-        for piece in more {
-            write(&Section::More((key, piece)))?;
+        for piece in pieces {
+            write(&Section::More((name, piece)))?;
         }
     }
-    if keys.is_empty() {
-        return Ok(());
-    }
-    write(&Section::Keys(&keys))
+    Ok(())
 }
 
 /// Rebuilds a state from the bytes of a snapshot, which may arrive in pieces of any size.
@@ -313,6 +327,8 @@ pub struct Thaw {
     keyspace: Keyspace,
     /// The database of the next keys.
     database: u16,
+    /// The uses of the next keys.
+    uses: Vec<u32>,
     libraries: Libraries,
     slots: SlotState,
     rules: Option<Rules>,
@@ -348,7 +364,11 @@ impl Thaw {
                     self.database = number;
                     self.keyspace.load_database(number, placed);
                 }
-                Section::Keys(keys) => self.keyspace.load(self.database, remembered_keys(keys))?,
+                Section::Uses(uses) => self.uses = uses,
+                Section::Keys(keys) => {
+                    let uses = std::mem::take(&mut self.uses);
+                    self.keyspace.load(self.database, &remembered_keys(keys), &uses)?;
+                }
                 Section::More((name, piece)) => self.keyspace.load_more(self.database, &name, piece)?,
                 Section::Libraries(libraries) => self.libraries = libraries,
                 Section::Map(map) => self.map = Some(Box::new(map)),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::arrangement::Arrangement;
-use super::keyspace::{Keyspace, Object, Value};
+use super::keyspace::{Keyspace, Object, Stored, Value};
 use quorate_base::database::{key_in, name_of, split};
 use quorate_base::{Millis, Mutant, mutant};
 
@@ -70,7 +70,7 @@ pub(super) fn write_key(
 /// The version of a key after the log entry `entry` has written it.
 pub(super) fn version_after(keyspace: &Keyspace, key: &[u8], entry: u64) -> u64 {
     if mutant::is(Mutant::WritesKeepOldVersion) {
-        return keyspace.get(key).map_or(entry, Object::version);
+        return keyspace.get(key).map_or(entry, Stored::version);
     }
     entry
 }

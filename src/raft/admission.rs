@@ -1,17 +1,71 @@
-//! What the memory limit (`cluster/memory/mod.rs`) needs from consensus: [`Admission`] puts evictions in front of a log entry's requests,
-//! and [`Used`] counts the bytes that the node's replicas hold.
+//! What the memory limit (`cluster/memory/mod.rs`) needs from consensus: [`Admission`] decides whether writes fit, [`Backpressure`] holds
+//! them back while keys are evicted, and [`Used`] counts the bytes that the node's replicas hold.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::proposer::Proposal;
 use quorate_base::GroupId;
-use quorate_machine::{Body, Machine, Request};
 
-/// Adds requests to log entries.
+/// What happens to the requests that need memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// So many of them are proposed now. The others wait.
+    Admit(usize),
+    /// All are proposed behind [`Body::Full`](quorate_machine::Body::Full), so that the shard refuses them.
+    Refuse,
+}
+
+/// Decides whether writes fit into memory. The leader asks for each log entry, so it must not block.
 pub trait Admission: Send + Sync {
-    /// Returns what the next log entry has to do before `requests`. The leader calls this for each entry while it holds the state's
-    /// lock, so it must not block.
-    fn before(&self, group: GroupId, machine: &Machine, requests: &[Request]) -> Vec<Body>;
+    /// Whether any log entry fits.
+    fn has_plenty(&self, group: GroupId) -> bool;
+
+    /// `growths` are the bytes that the waiting requests may add, in their order. There is at least one.
+    fn admit(&self, group: GroupId, growths: &[u64]) -> Verdict;
+}
+
+/// The writes of a group that wait for memory. All other requests, evictions among them, pass.
+#[derive(Default)]
+pub(crate) struct Backpressure {
+    held: Vec<Proposal>,
+}
+
+impl Backpressure {
+    pub(crate) fn holds_any(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Takes the proposals that have to wait from `waiting`, and adds those that need not wait any more. Returns whether memory is full.
+    pub(crate) fn arrange(
+        &mut self,
+        admission: &dyn Admission,
+        group: GroupId,
+        waiting: &mut Vec<Proposal>,
+    ) -> bool {
+        waiting.splice(0..0, self.held.drain(..));
+        if admission.has_plenty(group) {
+            return false;
+        }
+        let growths = waiting.iter().map(|proposal| proposal.request.growth());
+        let growths: Vec<u64> = growths.filter(|growth| *growth > 0).collect();
+        if growths.is_empty() {
+            return false;
+        }
+        match admission.admit(group, &growths) {
+            Verdict::Refuse => return true,
+            Verdict::Admit(count) if count >= growths.len() => {}
+            Verdict::Admit(count) => {
+                let mut seen = 0;
+                self.held.extend(waiting.extract_if(.., |proposal| {
+                    let grows = proposal.request.growth() > 0;
+                    seen += usize::from(grows);
+                    grows && seen > count
+                }));
+            }
+        }
+        false
+    }
 }
 
 /// Bytes of the keys and values in all replicas of a node. Clones share the counters.

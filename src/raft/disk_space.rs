@@ -123,7 +123,7 @@ impl Need {
             Body::Run { commands, .. } => Need::of(commands),
             Body::Prepare(prepare) => Need::of(&prepare.commands),
             Body::Slots(step) if !step.is_import() => None,
-            Body::Functions(_) | Body::Slots(_) => Some(Need {
+            Body::Functions(_) | Body::Slots(_) | Body::Used(_) => Some(Need {
                 bytes: request.weight() as u64,
                 grows: true,
             }),

@@ -47,7 +47,7 @@ mod state;
 mod upkeep;
 mod waiter;
 
-pub use admission::{Admission, Used};
+pub use admission::{Admission, Used, Verdict};
 pub use clocks::{ClockVerdict, Clocks};
 pub use confirm::Confirmer;
 pub use disk_space::{DiskLevel, DiskSpace, Need};

@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::Raft;
-use super::admission::Admission;
+use super::admission::{Admission, Backpressure};
 use super::clocks::Clocks;
 use super::depth::Depth;
 use super::entry::Payload;
@@ -85,6 +85,7 @@ pub(crate) struct Proposer {
     held: Vec<Proposal>,
     reserved: Option<Instant>,
     precedence: Precedence,
+    backpressure: Backpressure,
     /// Follow-up requests that are delayed, and until when.
     lingering: Vec<Proposal>,
     until: Instant,
@@ -139,6 +140,7 @@ impl Proposer {
             held: Vec::new(),
             reserved: None,
             precedence: Precedence::default(),
+            backpressure: Backpressure::default(),
             lingering: Vec::new(),
             until: Instant::now(),
         }
@@ -149,8 +151,8 @@ impl Proposer {
         let mut waiting = Vec::new();
         let mut under_way = FuturesUnordered::new();
         loop {
-            // Which writes must wait for a blocked client follows from the applied state, so that has to be the latest one.
-            let depth = if self.precedence.has_blocked_clients() {
+            // Which writes must wait for a blocked client or for memory follows from the applied state, so that has to be the latest one.
+            let depth = if self.precedence.has_blocked_clients() || self.backpressure.holds_any() {
                 1
             } else {
                 self.depth.get()
@@ -191,16 +193,13 @@ impl Proposer {
                 () = until(self.reserved), if free && self.reserved.is_some() => {
                     self.reserved = self.shared.reservations.hold_back(&mut waiting, &mut self.held);
                 }
-                () = until(self.precedence.holds_any().then(|| Instant::now() + precedence::LOOK)), if free => {}
+                () = until(self.holds_any().then(|| Instant::now() + precedence::LOOK)), if free => {}
                 Ok(()) = self.hurry.changed(), if lingers => {}
                 () = tokio::time::sleep_until(self.until), if lingers => {}
             }
             self.shared.occupation.over().await;
-            self.shared
-                .with(|state| self.precedence.arrange(&state.machine, &mut waiting));
-            let due = *self.hurry.borrow_and_update()
-                || self.precedence.holds_any()
-                || Instant::now() >= self.until;
+            let is_full = self.arrange(&mut waiting);
+            let due = *self.hurry.borrow_and_update() || self.holds_any() || Instant::now() >= self.until;
             if waiting.is_empty() && !due && self.lingering.len() < BATCH_REQUESTS_MAX {
                 continue;
             }
@@ -208,10 +207,22 @@ impl Proposer {
             all.append(&mut waiting);
             while !all.is_empty() {
                 let batch = take_batch(&mut all);
-                let outcome = self.propose(batch).await;
+                let outcome = self.propose(batch, is_full).await;
                 under_way.extend(outcome);
             }
         }
+    }
+
+    fn holds_any(&self) -> bool {
+        self.precedence.holds_any() || self.backpressure.holds_any()
+    }
+
+    /// Leaves in `waiting` the proposals that wait neither for a blocked client nor for memory. Returns whether memory is full.
+    fn arrange(&mut self, waiting: &mut Vec<Proposal>) -> bool {
+        self.shared
+            .with(|state| self.precedence.arrange(&state.machine, waiting));
+        self.backpressure
+            .arrange(&*self.admission, self.shared.group, waiting)
     }
 
     /// Delays the follow-up requests in `waiting`, unless a request is parked on a lock.
@@ -228,7 +239,11 @@ impl Proposer {
         self.lingering.extend(is_follow_up);
     }
 
-    async fn propose(&mut self, batch: Vec<Proposal>) -> Option<impl Future<Output = Ended> + use<>> {
+    async fn propose(
+        &mut self,
+        batch: Vec<Proposal>,
+        is_full: bool,
+    ) -> Option<impl Future<Output = Ended> + use<>> {
         self.hibernation.wake();
         self.shared.pace.note_use();
         let nonce = self.next_nonce;
@@ -236,12 +251,10 @@ impl Proposer {
         let (mut requests, mut waiters, present) = Self::take_apart(batch);
         self.clocks.sure().await;
         self.shared.occupation.over().await;
-        let before = self.shared.with(|state| {
-            self.admission
-                .before(self.shared.group, &state.machine, &requests)
-        });
-        waiters.splice(0..0, before.iter().map(|_| Waiter::nobody()));
-        requests.splice(0..0, before.into_iter().map(Request::anonymous));
+        if is_full {
+            waiters.insert(0, Waiter::nobody());
+            requests.insert(0, Request::anonymous(Body::Full));
+        }
         let time = self.shared.now(self.clocks.now());
         let seed = random_u64();
         let origin = Origin {

@@ -64,7 +64,7 @@ impl Used {
         for condition in touched {
             if let Condition::Key { key: name, version } = condition.clone().for_commit() {
                 used.shards.entry(shard_of(&name)).or_default().push(Key {
-                    held: values.get(&name).map(|it| (it.value().clone(), it.expires())),
+                    held: values.get(&name).map(|it| (it.value().to_value(), it.expires())),
                     fate: written.get(&name).copied().unwrap_or(Fate::Read(version)),
                     name,
                 });

@@ -131,12 +131,12 @@ fn small_keys_by_the_thousand_are_bounded_too() {
     let nodes = start("allkeys-random");
     let mut clients = NODES.map(|node| nodes.client(node));
     let mut worst = 0;
-    for round in 0..80 {
+    for round in 0..130 {
         let sets: Vec<Vec<String>> = if round % 2 == 0 {
             let set = |n| vec!["SET".into(), format!("k{round}:{n}"), "x".into()];
             (0..1000).map(set).collect()
         } else {
-            // In one entry of one shard, whose keys take ten times what the command has.
+            // In one entry of one shard, whose keys take three times what the command has.
             let pairs = (0..2000).flat_map(|n| [format!("{{x}}{round}:{n}"), "x".into()]);
             vec![std::iter::once("MSET".to_string()).chain(pairs).collect()]
         };
@@ -148,7 +148,8 @@ fn small_keys_by_the_thousand_are_bounded_too() {
     let memory = memory(&nodes, 1);
     println!("{memory}, {worst} bytes at the most");
     assert!(worst <= LIMIT + SLACK / 16, "{worst} bytes are used of {LIMIT}");
-    // The last entry made room for two thousand keys as if each were to expire, and other nodes' entries at the same moment.
+    assert!(number(&memory, "evicted") > 20_000, "{memory}");
+    // Each node may have made room for its last entries, and its headroom.
     assert!(number(&memory, "used") > LIMIT / 20 * 17, "{memory}");
     assert_equal(&nodes);
 }
@@ -286,4 +287,122 @@ fn operators_are_told_of_refused_writes_when_no_key_expires_and_the_policy_evict
             .is_ok()
     );
     assert_eq!(memory(&nodes, 1)["refuses"], false);
+}
+
+fn call(client: &mut Client, request: &[&str]) -> Reply {
+    client.call(request).expect("an answer")
+}
+
+/// How many of the keys that [`fill`] has written exist. Asking is no use of them.
+fn count(client: &mut Client, name: &str, keys: std::ops::Range<usize>) -> i64 {
+    let exists: Vec<String> = std::iter::once("EXISTS".into())
+        .chain(keys.map(|n| format!("{name}{n}")))
+        .collect();
+    let reply = client.pipeline(&[exists]).expect("an answer");
+    reply[0].number().expect("a number")
+}
+
+fn wait_until_idle(client: &mut Client, key: &str, seconds: i64) {
+    eventually("a key that was not used for some seconds", TIMEOUT, || {
+        call(client, &["OBJECT", "IDLETIME", key])
+            .number()
+            .filter(|idle| *idle >= seconds)
+    });
+}
+
+#[test]
+fn a_busy_key_grows_at_the_expense_of_unused_keys_on_all_shards() {
+    for policy in ["allkeys-lru", "volatile-lru", "allkeys-s3fifo"] {
+        let nodes = start(policy);
+        let mut client = nodes.client(2);
+        let value = "v".repeat(VALUE);
+        // None of them is on the busy key's shard.
+        let shards = nodes.key_per_shard("tag");
+        let sets = (0..3000).map(|n| {
+            [
+                "SET",
+                &format!("{{{}}}{n}", shards[1 + n % 3]),
+                &value,
+                "EX",
+                "1000",
+            ]
+            .map(String::from)
+            .to_vec()
+        });
+        assert!(
+            client
+                .pipeline(&sets.collect::<Vec<_>>())
+                .expect("answers")
+                .iter()
+                .all(Reply::is_ok)
+        );
+        wait_until_idle(&mut client, &format!("{{{}}}2999", shards[3]), 1);
+        let push = [&["RPUSH", &shards[0]][..], &[&value[..]; 50]].concat();
+        for round in 1..=60 {
+            assert_eq!(call(&mut client, &push).number(), Some(round * 50), "{policy}");
+        }
+        let used = number(&memory(&nodes, 2), "used");
+        assert!(
+            (LIMIT / 10 * 9..LIMIT + SLACK / 8).contains(&used),
+            "{policy}: {used} bytes"
+        );
+        assert_equal(&nodes);
+    }
+}
+
+#[test]
+fn writes_go_on_while_a_lowered_limit_is_reached_and_a_value_above_the_limit_is_not_refused() {
+    let nodes = start("allkeys-lrm");
+    let mut client = nodes.client(1);
+    assert!(fill(&mut client, "old", 0..3000).iter().all(Reply::is_ok));
+    assert!(call(&mut client, &["CONFIG", "SET", "maxmemory", "1mb"]).is_ok());
+    assert!(fill(&mut client, "new", 0..200).iter().all(Reply::is_ok));
+    let settled = || {
+        let is_below = |node| number(&memory(&nodes, node), "used") <= 1 << 20;
+        NODES.into_iter().all(is_below).then_some(())
+    };
+    eventually("the new limit holds", TIMEOUT, settled);
+    let used = number(&memory(&nodes, 1), "used");
+    assert!(used > 850_000, "{used} bytes are left");
+    assert!(call(&mut client, &["SET", "large", &"v".repeat(2 << 20)]).is_ok());
+    eventually("the limit holds again", TIMEOUT, settled);
+    assert_equal(&nodes);
+}
+
+#[test]
+fn keys_that_were_read_at_a_node_that_is_gone_stay_after_a_restart_of_the_others() {
+    let mut nodes = start("allkeys-lru");
+    let mut client = nodes.client(3);
+    fill(&mut client, "hot", 0..300);
+    fill(&mut client, "cold", 0..2700);
+    // Reads are reported only if the last use is some seconds ago.
+    wait_until_idle(&mut client, "cold2699", 4);
+    for n in 0..300 {
+        assert!(matches!(
+            call(&mut client, &["GET", &format!("hot{n}")]),
+            Reply::Bulk(_)
+        ));
+    }
+    // A report is sent every second.
+    wait_until_idle(&mut client, "hot299", 4);
+    nodes.kill_all();
+    for node in [1, 2] {
+        nodes.launch(node, None);
+    }
+    for node in [1, 2] {
+        nodes.wait_ready(node);
+    }
+    let mut client = nodes.client(1);
+    eventually("all keys", TIMEOUT, || {
+        (call(&mut client, &["DBSIZE"]).number() == Some(3000)).then_some(())
+    });
+    assert!(fill(&mut client, "new", 0..2000).iter().all(Reply::is_ok));
+    let (hot, cold) = (
+        count(&mut client, "hot", 0..300),
+        count(&mut client, "cold", 0..2700),
+    );
+    assert!(
+        hot > 285 && cold < 1500,
+        "{hot} of 300 hot keys are left, and {cold} of 2,700 cold ones"
+    );
 }

@@ -163,7 +163,7 @@ fn info_counts_commands_errors_and_keys() {
     let latencies = info(me, "latencystats");
     assert!(latencies["latency_percentiles_usec_get"].starts_with("p50="));
     assert!(number(me, "stats", "total_net_input_bytes") > 500);
-    assert!(number(me, "memory", "used_memory") > 5 * 96);
+    assert!(number(me, "memory", "used_memory") > 5 * 16);
     assert!(number(me, "memory", "used_memory_rss") > 1 << 20);
     assert_eq!(sum(&mut clients, "keyspace_hits") - hits, 4);
     assert_eq!(sum(&mut clients, "keyspace_misses") - misses, 4);

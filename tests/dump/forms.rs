@@ -363,6 +363,6 @@ fn memcached_items_are_dumped_as_plain_strings() {
         told: 0,
     }));
     let plain = Value::Str(Blob::from(&b"seven"[..]));
-    assert_eq!(rdb::dump(&stored), rdb::dump(&plain));
-    assert_eq!(rdb::load(&rdb::dump(&stored).expect("it fits")), Ok(plain));
+    assert_eq!(rdb::dump(stored.view()), rdb::dump(plain.view()));
+    assert_eq!(rdb::load(&rdb::dump(stored.view()).expect("it fits")), Ok(plain));
 }

@@ -113,7 +113,7 @@ fn a_corrupt_payload_is_refused_or_gives_a_valid_value() {
         if let Ok(value) = rdb::load(&trailer::seal(body.clone())) {
             prop_assert_eq!(value.hash(), value.hash_by_bytes());
             prop_assert!(!value.is_empty());
-            let again = rdb::dump(&value).and_then(|payload| rdb::load(&payload));
+            let again = rdb::dump(value.view()).and_then(|payload| rdb::load(&payload));
             match again {
                 Ok(again) => prop_assert_eq!(in_order(again), in_order(value)),
                 Err(Refused::TooLarge(_)) => {}
@@ -142,7 +142,7 @@ fn in_order(value: Value) -> Value {
     if value.kind() != Some(Kind::Set) {
         return value;
     }
-    let mut members: Vec<_> = set::iter(&value).map(|member| member.to_vec()).collect();
+    let mut members: Vec<_> = set::iter(value.view()).map(|member| member.to_vec()).collect();
     members.sort();
     set::of(members.iter().map(|member| &member[..]))
 }

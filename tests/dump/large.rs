@@ -21,7 +21,12 @@ fn of(kind: Kind, count: u32) -> Value {
         match kind {
             Kind::List => list::push(&mut value, End::Right, name),
             Kind::Set => drop(set::insert(&mut value, name)),
-            Kind::Hash => drop(hash::insert(&mut value, name, name)),
+            Kind::Hash => drop(hash::insert(
+                &mut value,
+                name,
+                name,
+                quorate::machine::Rules::NEWEST,
+            )),
             _ => drop(zset::insert(
                 &mut value,
                 name,
@@ -37,7 +42,7 @@ fn collections_with_a_million_elements_are_dumped_and_restored() {
     for kind in [Kind::List, Kind::Set, Kind::Hash, Kind::Zset] {
         let value = of(kind, 1_000_000);
         let begin = Instant::now();
-        let payload = rdb::dump(&value).expect("it fits");
+        let payload = rdb::dump(value.view()).expect("it fits");
         let dumped = begin.elapsed();
         let again = rdb::load(&payload).expect("it is a payload");
         eprintln!(
@@ -67,5 +72,5 @@ fn dump_of_a_value_that_is_too_large_fails_and_names_the_limit() {
         "{text}"
     );
     let many = of(Kind::List, 6_000_000);
-    assert!(matches!(rdb::dump(&many), Err(Refused::TooLarge(_))));
+    assert!(matches!(rdb::dump(many.view()), Err(Refused::TooLarge(_))));
 }

@@ -104,8 +104,15 @@ fn mrestore_writes_nothing_if_any_argument_is_wrong() {
 
 #[test]
 fn payloads_that_are_loaded_together_have_a_common_limit() {
-    let payload = rdb::dump(&Value::Str(Blob::from(&[0; 4000][..]))).expect("it is small");
-    let load = |count| rdb::load_all(std::iter::repeat_n(&payload[..], count), 10_000).map(|all| all.len());
+    let payload = rdb::dump(Value::Str(Blob::from(&[0; 4000][..])).view()).expect("it is small");
+    let load = |count| {
+        rdb::load_all(
+            std::iter::repeat_n(&payload[..], count),
+            10_000,
+            quorate::machine::Rules::NEWEST,
+        )
+        .map(|all| all.len())
+    };
     assert_eq!([load(2), load(3)], [Ok(2), Err(Refused::TooLarge(10_000))]);
 }
 
@@ -155,13 +162,18 @@ fn write_file(path: &Path, middle: &[u8]) {
     for n in 0..KEYS {
         let string = Value::Str(Blob::from(n.to_string().as_bytes()));
         let mut fields = Value::empty(Kind::Hash);
-        assert!(hash::insert(&mut fields, b"field", n.to_string().as_bytes()));
+        assert!(hash::insert(
+            &mut fields,
+            b"field",
+            n.to_string().as_bytes(),
+            quorate::machine::Rules::NEWEST
+        ));
         for (sort, value, expires) in [
             ("plain", &string, None),
             ("expiring", &string, Some(EXPIRES + n)),
             ("hash", &fields, None),
         ] {
-            file.key(format!("{{one}}{sort}:{n}").as_bytes(), value, expires)
+            file.key(format!("{{one}}{sort}:{n}").as_bytes(), value.view(), expires)
                 .expect("a value");
         }
         if n == KEYS / 2 {
@@ -220,7 +232,7 @@ fn keys_that_the_cluster_refuses_do_not_cost_the_others_of_their_slot() {
     let mut refused = FileWriter::part(0);
     let long = format!("{{one}}long{}", "x".repeat(KEY_BYTES_MAX));
     refused
-        .key(long.as_bytes(), &Value::Str(Blob::from(&b"text"[..])), None)
+        .key(long.as_bytes(), Value::Str(Blob::from(&b"text"[..])).view(), None)
         .expect("a value");
     refused.add(&[&[form::SET_LISTPACK, 14][..], b"{one}malformed", &[3, 1, 2, 3]].concat());
     write_file(&file, &refused.take());
@@ -245,8 +257,12 @@ fn an_import_of_many_databases_needs_few_file_descriptors() {
     for database in 0..DATABASES {
         file.database(database);
         for n in 0..EACH {
-            file.key(n.to_string().as_bytes(), &Value::Str(Blob::from(&b"v"[..])), None)
-                .expect("a value");
+            file.key(
+                n.to_string().as_bytes(),
+                Value::Str(Blob::from(&b"v"[..])).view(),
+                None,
+            )
+            .expect("a value");
         }
     }
     std::fs::write(&path, file.end()).expect("there is room");

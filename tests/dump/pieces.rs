@@ -68,7 +68,9 @@ fn a_list_above_the_limit_of_restore_is_imported_backed_up_and_restored() {
     }
     let mut written = FileWriter::begin(0);
     written.database(0);
-    written.key(b"large", &value, Some(EXPIRES)).expect("a value");
+    written
+        .key(b"large", value.view(), Some(EXPIRES))
+        .expect("a value");
     let folder = tempfile::TempDir::new().expect("a temporary folder");
     let (file, backups) = (folder.path().join("dump.rdb"), folder.path().join("backups"));
     std::fs::write(&file, written.end()).expect("there is room");

@@ -2,7 +2,7 @@
 
 use quorate::base::limits::SNAPSHOT_SECTION_BYTES;
 use quorate::machine::Frozen;
-use quorate::machine::keyspace::{Keyspace, Object};
+use quorate::machine::keyspace::{Keyspace, Stored};
 
 use crate::snapshot::{bytes_of, thaw};
 use crate::talk::*;
@@ -124,7 +124,7 @@ fn changes_of_a_prepare_become_visible_at_the_commit() {
 
 /// The log index of the entry that last changed a key.
 fn version(talk: &Talk, key: &str) -> Option<u64> {
-    keyspace(talk).get(key.as_bytes()).map(Object::version)
+    keyspace(talk).get(key.as_bytes()).map(Stored::version)
 }
 
 #[test]

@@ -14,6 +14,8 @@ use quorate::machine::{
     Body, Command, Mode, Moment, PartStart, Request, Response, ShardCopy, SlotSet, SlotStep,
 };
 
+use quorate::machine::values::Text;
+
 use crate::talk::{Talk, attempt, finish, first_phase, prepare};
 
 const EXPIRES: Millis = 5000;
@@ -114,7 +116,7 @@ fn each_key_is_in_one_part() {
             .remove(&(entry.database, entry.key))
             .expect("it is there, and only once");
         let value = load(&entry.payload.expect("it is small")).expect("a value");
-        assert_eq!(value.as_str().map(|value| &value[..]), Some(&expected[..]));
+        assert_eq!(value.as_str().map(Text::whole).as_deref(), Some(&expected[..]));
     }
     assert!(all.is_empty(), "missing: {:?}", all.keys());
 }
@@ -132,7 +134,7 @@ fn later_writes_are_not_in_a_copy() {
         .find(|entry| entry.key == "a")
         .expect("it is there");
     let value = load(of_a.payload.as_ref().expect("it is small")).expect("a value");
-    assert_eq!(value.as_str().map(|value| &value[..]), Some(&b"1"[..]));
+    assert_eq!(value.as_str().map(Text::whole).as_deref(), Some(&b"1"[..]));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! A run writes directly to the keyspace, or to a buffer first if it may be rolled back. Both ways must have the same effect.
 
 use quorate::base::GroupId;
-use quorate::machine::keyspace::{Key, Object};
+use quorate::machine::keyspace::Object;
 use quorate::machine::{Body, Mode, Request, Response, Shard};
 
 use crate::talk::{Talk, commands_of};
@@ -120,7 +120,9 @@ fn removals_by_direct_runs_are_remembered_for_watch() {
     }
 }
 
-fn objects(shard: &Shard) -> impl Iterator<Item = (&Key, &Object)> {
+fn objects(shard: &Shard) -> impl Iterator<Item = (&[u8], Object)> {
     let databases = shard.keyspace().databases();
-    databases.flat_map(|(_, database)| database.iter())
+    databases
+        .flat_map(|(_, database)| database.iter())
+        .map(|key| (key.name(), key.to_object()))
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate::base::Reply;
 use quorate::base::memory::Policy;
 use quorate::machine::keyspace::Keyspace;
-use quorate::machine::{Body, Counted, Mode, No, Request, Response, Vote, Walk};
+use quorate::machine::{Body, Counted, Mode, No, Request, Response, Thaw, Vote, Walk};
 
 use crate::talk::*;
 
@@ -174,40 +174,92 @@ fn a_walk_comes_by_every_key_also_of_one_large_slot() {
     assert_eq!((seen.len(), seen.values().max()), (600, Some(&1)));
 }
 
+fn counting(counted: Counted) -> Talk {
+    let mut talk = Talk::shard();
+    talk.machine.access().expect("a shard").count(counted, 1000);
+    talk
+}
+
+/// The keys in the order in which a policy evicts them.
+fn order(talk: &Talk, policy: Policy) -> String {
+    let mut found = talk
+        .state()
+        .candidates(&mut Walk::default(), policy, 100, talk.now + 5000);
+    found.sort_by_key(|one| one.worth(policy, 0));
+    let keys: Vec<_> = found
+        .iter()
+        .map(|one| String::from_utf8_lossy(&one.key))
+        .collect();
+    keys.join(" ")
+}
+
+/// Writes `a` to `d` in this order, and reads some of them later.
+fn used(counted: Counted) -> Talk {
+    let mut talk = counting(counted);
+    for write in ["SET a 1", "SET b 1 PX 90000", "SET c 1 PX 80000", "SET d 1"] {
+        talk.run(write);
+    }
+    talk.now = 21_000;
+    talk.read("GET a; GET a; MGET b x; TTL d; EXISTS d; TYPE d", &[]);
+    talk
+}
+
+const OFTEN: Counted = Counted::Often {
+    log_factor: 0,
+    decay_minutes: 0,
+};
+
 #[test]
 fn candidates_are_what_the_policy_says() {
-    let mut talk = Talk::shard();
-    let count = |talk: &mut Talk, counted| {
-        if let Some(access) = talk.machine.access() {
-            access.count(counted, 1000);
-        }
-    };
-    count(&mut talk, Counted::Last);
-    talk.run("SET a 1; SET b 1 PX 90000; SET c 1 PX 80000; SET d 1");
-    talk.now = 21_000;
-    talk.read("GET a; MGET b x; TTL d; EXISTS d; TYPE d", &[]);
-    let order = |talk: &Talk, policy| {
-        let mut found = talk
-            .state()
-            .candidates(&mut Walk::default(), policy, 100, talk.now + 5000);
-        found.sort_by_key(|one| one.worth);
-        let keys = found
-            .into_iter()
-            .map(|one| String::from_utf8_lossy(&one.key).into_owned());
-        keys.collect::<Vec<_>>().join(" ")
-    };
-    // c and d were not asked for since; of equals the order is not defined.
-    assert!(["c d", "d c"].contains(&&order(&talk, Policy::AllKeysLru)[..3]));
+    let talk = used(Counted::Last);
+    assert_eq!(order(&talk, Policy::AllKeysLru), "c d a b");
     assert_eq!(order(&talk, Policy::VolatileLru), "c b");
     assert_eq!(order(&talk, Policy::VolatileTtl), "c b");
     assert_eq!(order(&talk, Policy::NoEviction), "");
-    count(
-        &mut talk,
-        Counted::Often {
-            log_factor: 0,
-            decay_minutes: 0,
-        },
-    );
-    talk.read("GET d; GET d; GET d; GET a; GET a; GET b", &[]);
-    assert_eq!(order(&talk, Policy::AllKeysLfu), "c b a d");
+    assert_eq!(order(&used(OFTEN), Policy::AllKeysLfu), "c d b a");
+    let mut talk = used(Counted::Written);
+    talk.run("SETNX a 2; SET b 2 KEEPTTL");
+    assert_eq!(order(&talk, Policy::AllKeysLrm), "a c d b");
+    assert_eq!(order(&talk, Policy::VolatileLrm), "c b");
+}
+
+#[test]
+fn s3fifo_evicts_keys_without_a_hit_first_but_gives_the_newest_a_chance_and_remembers_evicted_ones() {
+    let mut talk = used(Counted::Hits);
+    talk.run("HSET e f 1; EXPIRE e 1000");
+    talk.run("SET f 1");
+    assert_eq!(order(&talk, Policy::AllKeysS3Fifo), "c d e b a f");
+    talk.ask(evict(&[("c", talk.version("c"))]));
+    talk.run("SET c 1");
+    assert_eq!(order(&talk, Policy::AllKeysS3Fifo), "d e b c a f");
+}
+
+#[test]
+fn another_replica_and_a_snapshot_know_the_reads_without_a_change_of_the_digests() {
+    for (counted, policy) in [
+        (Counted::Last, Policy::AllKeysLru),
+        (OFTEN, Policy::AllKeysLfu),
+        (Counted::Hits, Policy::AllKeysS3Fifo),
+    ] {
+        let (mut reader, mut other) = (used(counted), counting(counted));
+        for write in ["SET a 1", "SET b 1 PX 90000", "SET c 1 PX 80000", "SET d 1"] {
+            other.run(write);
+        }
+        other.now = reader.now;
+        let wanted = order(&reader, policy);
+        assert_ne!(order(&other, policy), wanted);
+        assert_eq!(other.digest(), reader.digest());
+        let reads = reader.machine.access().expect("a shard").take_unreported();
+        other.ask(Request::anonymous(Body::Used(reads)));
+        assert_eq!(order(&other, policy), wanted);
+        let mut thaw = Thaw::default();
+        let written = other.machine.freeze().sections(|bytes| {
+            thaw.take(bytes).expect("a section is read");
+            Ok::<(), quorate::base::codec::CodecError>(())
+        });
+        written.expect("a snapshot is written");
+        other.machine = thaw.finish().expect("it is complete");
+        other.machine.access().expect("a shard").count(counted, other.now);
+        assert_eq!(order(&other, policy), wanted);
+    }
 }

@@ -399,9 +399,9 @@ type Content = BTreeMap<(u16, Vec<u8>), (Value, Option<Millis>)>;
 fn content(talk: &Talk) -> Content {
     let databases = talk.state().keyspace().databases();
     let keys = databases.flat_map(|(number, database)| {
-        database.iter().map(move |(name, object)| {
-            let held = (object.value().clone(), object.expires());
-            ((number, name.to_vec()), held)
+        database.iter().map(move |object| {
+            let held = (object.value().to_value(), object.expires());
+            ((number, object.name().to_vec()), held)
         })
     });
     keys.collect()

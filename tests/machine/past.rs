@@ -98,7 +98,7 @@ fn found(past: &Past) -> Vec<BTreeMap<String, String>> {
         let entries = entries(copy).0.into_iter();
         let key = entries.map(|entry| {
             let value = load(&entry.payload.expect("it is small")).expect("a value");
-            (text(&entry.key), text(&value.as_str().expect("a string")[..]))
+            (text(&entry.key), text(&value.as_str().expect("a string").whole()))
         });
         key.collect()
     });

@@ -170,7 +170,7 @@ impl World {
     fn newest(&self, n: usize) -> Option<u64> {
         let values = self.shards.iter().filter_map(|talk| {
             let object = talk.state().keyspace().get(key(n).as_bytes())?;
-            String::from_utf8_lossy(&object.value().as_str()?[..])
+            String::from_utf8_lossy(&object.value().as_str()?.whole())
                 .parse()
                 .ok()
         });

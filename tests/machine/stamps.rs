@@ -67,7 +67,7 @@ fn a_stamp_covers_only_the_value_and_expiry_that_the_shard_has_come_to() {
             .keyspace()
             .get(key.as_bytes())
             .expect("it was written");
-        (object.value().clone(), object.expires())
+        (object.value().to_value(), object.expires())
     };
     let (list, expires) = held("a");
     assert!(stamp.covers(b"a", &held("a")) && stamp.covers(b"b", &held("b")));

@@ -37,7 +37,7 @@ fn objects(machine: &Machine) -> Vec<String> {
     keyspace
         .databases()
         .flat_map(|(_, database)| database.iter())
-        .map(|(key, object)| format!("{key:?} {object:?}"))
+        .map(|key| format!("{:?} {:?}", key.name(), key.to_object()))
         .collect()
 }
 

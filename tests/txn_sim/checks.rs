@@ -393,7 +393,7 @@ impl World {
                     let Some(text) = object.value().as_str() else {
                         unreachable!("the workloads write only strings: {object:?}");
                     };
-                    text[..] == cell.value[..]
+                    text.is(&cell.value)
                         && object.expires() == cell.expires
                         && object.value().token().unwrap_or(0) == cell.token
                 }

@@ -198,7 +198,7 @@ impl World {
         let shard = self.shards[usize::from(n)].shard();
         let keys = self.model.cells(usize::from(n)).keys();
         keys.filter(|key| shard.locks().owner(key).is_some())
-            .filter_map(|key| Some((key.clone(), shard.keyspace().get(key)?.clone())))
+            .filter_map(|key| Some((key.clone(), shard.keyspace().get(key)?.to_object())))
             .collect()
     }
 

@@ -195,5 +195,5 @@ fn has_changed(group: &Group, key: &[u8], stamped: &Stamped) -> bool {
 /// When a key or the first field of its hash expires.
 pub(super) fn soonest(held: &Held) -> Option<Millis> {
     let (value, expires) = held.as_ref()?;
-    value.next_expiry().into_iter().chain(*expires).min()
+    value.view().next_expiry().into_iter().chain(*expires).min()
 }

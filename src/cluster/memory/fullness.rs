@@ -88,7 +88,7 @@ impl Fullnesses {
     }
 
     /// The tighter of this node's limits: `maxmemory`, or the machine's memory.
-    fn mine(&self) -> Option<Fullness> {
+    pub(crate) fn mine(&self) -> Option<Fullness> {
         let used = self.used.get();
         let maxmemory = Some(self.settings.maxmemory()).filter(|limit| *limit > 0);
         let limits = [
@@ -106,6 +106,12 @@ impl Fullnesses {
 
     /// The fullest of these nodes. `None`: there is no limit.
     pub(crate) fn tightest<'a>(&self, members: impl Iterator<Item = &'a NodeId>) -> Option<Fullness> {
+        let all = self.tightest_other(members).into_iter().chain(self.mine());
+        all.max_by_key(Fullness::share)
+    }
+
+    /// The fullest of these nodes, without this one. `None`: none is near its limit.
+    pub(crate) fn tightest_other<'a>(&self, members: impl Iterator<Item = &'a NodeId>) -> Option<Fullness> {
         let here = self.used.get();
         let heard = self.heard.lock();
         let others = members.filter_map(|node| heard.get(node));
@@ -115,7 +121,7 @@ impl Fullnesses {
             limit: heard.limit,
             by_machine: heard.by_machine,
         };
-        others.map(by_now).chain(self.mine()).max_by_key(Fullness::share)
+        others.map(by_now).max_by_key(Fullness::share)
     }
 
     /// Takes in a report of another node.
@@ -128,6 +134,11 @@ impl Fullnesses {
             here: self.used.get(),
         };
         self.heard.lock().insert(node, heard);
+    }
+
+    /// Drops the last report of another node.
+    pub(crate) fn forget(&self, node: NodeId) {
+        self.heard.lock().remove(&node);
     }
 
     /// Must be held by evictions and reports, which follow the settings. `None`: the settings are changing.

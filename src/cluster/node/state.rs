@@ -100,7 +100,13 @@ impl NodeState {
         let (clock, users) = (clocks.clock(), KnownUsers::default());
         let settings = Settings::new(config.setting_values());
         let tracking = Tracking::new(me, &map.get().groups, settings.clone());
-        let memory = Memory::new(settings.clone(), Arc::clone(&clock), map.clone(), look_at_memory);
+        let memory = Memory::new(
+            me,
+            settings.clone(),
+            Arc::clone(&clock),
+            map.clone(),
+            look_at_memory,
+        );
         NodeState {
             started: Instant::now(),
             blocked_clients: BlockedClients::new(clock),

@@ -163,6 +163,12 @@ pub enum PeerRequest {
     PulseWithLoad,
 }
 
+/// Whether a setting or its value came with wire version 18.
+fn is_since_18(setting: Setting, value: u64) -> bool {
+    setting >= Setting::ScriptTimeLimit
+        || setting == Setting::MaxMemoryPolicy && value > quorate_base::Policy::VolatileTtl as u64
+}
+
 impl PeerRequest {
     /// Copies the parts that refer to the received message, so that its buffer can be freed.
     pub fn detach(&mut self) {
@@ -202,8 +208,9 @@ impl PeerRequest {
             | PeerRequest::BeginBatch(..)
             | PeerRequest::Visit(_)
             | PeerRequest::PulseWithLoad
+            | PeerRequest::Memory(MemoryRequest::Uses(_))
             | PeerRequest::Holdings => 18,
-            PeerRequest::Settings(all) if all.iter().any(|(one, _)| *one >= Setting::ScriptTimeLimit) => 18,
+            PeerRequest::Settings(all) if all.iter().any(|&(one, value)| is_since_18(one, value)) => 18,
             PeerRequest::Propose(_)
             | PeerRequest::Read(_)
             | PeerRequest::Begin(_)
@@ -278,7 +285,7 @@ impl PeerRequest {
             }
             PeerRequest::Script(ScriptRequest::Load(body)) => body.len(),
             PeerRequest::NewUsers(users) => users.weight(),
-            PeerRequest::Memory(MemoryRequest::Accesses(keys))
+            PeerRequest::Memory(MemoryRequest::Accesses(keys) | MemoryRequest::Uses(keys))
             | PeerRequest::Track(TrackRequest::Keys { keys, .. }) => keys.iter().map(Bytes::len).sum(),
             _ => 0,
         }

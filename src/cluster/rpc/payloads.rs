@@ -223,8 +223,10 @@ pub struct Fullness {
 pub enum MemoryRequest {
     /// A node's used memory and its limit. 0: no limit.
     Full(NodeId, Fullness),
-    /// Asks a replica of a shard for idle times and counters.
+    /// Asks a replica of a shard for idle times and counters. No idle time is longer than the replica has run.
     Accesses(Vec<Bytes>),
+    /// The same for eviction, with the uses from before the replica's start.
+    Uses(Vec<Bytes>),
 }
 
 /// The kind of a subscription.

@@ -166,7 +166,7 @@ pub(super) fn start_tasks(
     quorate_host::spawn(forgetting::run(Arc::clone(groups), router.clone()));
     quorate_host::spawn(bootstrap::run(Arc::clone(&inner.config), router.clone()));
     let memory = inner.node_state.memory.clone();
-    quorate_host::spawn(memory.run(Arc::clone(groups), router.clone(), inner.id));
+    quorate_host::spawn(memory.run(router.clone()));
     quorate_host::spawn(node.clone().start_batches());
     let weak = Arc::downgrade(inner);
     let host = move |visit| {

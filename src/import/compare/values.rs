@@ -74,27 +74,31 @@ fn items(payload: &[u8], now: Millis) -> Vec<Vec<u8>> {
     };
     value.drop_expired(now);
     if let Some(string) = value.as_str() {
-        let string = string.to_vec();
+        let string = string.whole().into_owned();
         return match hll_registers(&string) {
             Some(registers) => vec![b"HyperLogLog".to_vec(), registers],
             None => vec![string],
         };
     }
     let mut items: Vec<Vec<u8>> = match value.kind() {
-        Some(Kind::List) => return list::iter(&value, End::Left).map(|item| item.to_vec()).collect(),
-        Some(Kind::Set) => set::iter(&value).map(|item| item.to_vec()).collect(),
+        Some(Kind::List) => {
+            return list::iter(value.view(), End::Left)
+                .map(|item| item.to_vec())
+                .collect();
+        }
+        Some(Kind::Set) => set::iter(value.view()).map(|item| item.to_vec()).collect(),
         Some(Kind::Zset) => {
-            let each = zset::iter(&value);
+            let each = zset::iter(value.view());
             each.map(|(member, score)| joined(&[&member, &score.into_inner().to_le_bytes()]))
                 .collect()
         }
         Some(Kind::Hash) => {
-            let expiry = |field: &[u8]| hash::expiry(&value, field).unwrap_or(0).to_le_bytes();
-            let each = hash::iter(&value);
+            let expiry = |field: &[u8]| hash::expiry(value.view(), field).unwrap_or(0).to_le_bytes();
+            let each = hash::iter(value.view());
             each.map(|(field, text)| joined(&[&field, &text, &expiry(&field)]))
                 .collect()
         }
-        Some(Kind::Stream) | None => stream::of(&value).map(of_stream).unwrap_or_default(),
+        Some(Kind::Stream) | None => stream::of(value.view()).map(of_stream).unwrap_or_default(),
     };
     items.sort_unstable();
     items
@@ -124,7 +128,7 @@ mod tests {
 
     #[test]
     fn equal_sets_in_another_order_are_equal() {
-        let payload = |members: [&[u8]; 2]| dump(&set::of(members)).expect("it is small");
+        let payload = |members: [&[u8]; 2]| dump(set::of(members).view()).expect("it is small");
         let (one, other) = (payload([b"a", b"b"]), payload([b"b", b"a"]));
         assert_eq!(items(&one, 0), items(&other, 0));
         assert_ne!(items(&one, 0), items(&payload([b"a", b"c"]), 0));
@@ -134,9 +138,14 @@ mod tests {
     fn a_field_that_expires_during_the_comparison_makes_no_difference() {
         let mut value = Value::empty(Kind::Hash);
         let mut answer = |field: &[u8], expires| {
-            assert!(hash::insert(&mut value, field, b"text"));
+            assert!(hash::insert(
+                &mut value,
+                field,
+                b"text",
+                crate::machine::Rules::NEWEST
+            ));
             assert!(expires == 0 || hash::expire(&mut value, field, expires));
-            (Bytes::from(dump(&value).expect("it is small")), 0)
+            (Bytes::from(dump(value.view()).expect("it is small")), 0)
         };
         let (without, with, later) = (answer(b"a", 0), answer(b"b", 5001), answer(b"c", 50_000));
         assert!(are_same(&without, &with, 5000));

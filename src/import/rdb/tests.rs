@@ -30,7 +30,7 @@ fn all(file: Vec<u8>) -> io::Result<Vec<Entry>> {
 fn string(entry: &Entry) -> Vec<u8> {
     let payload = entry.payload.as_ref().expect("it can be taken");
     let value = rdb::load(payload).expect("RESTORE takes it");
-    value.as_str().expect("a string").to_vec()
+    value.as_str().expect("a string").whole().into_owned()
 }
 
 #[test]

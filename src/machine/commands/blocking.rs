@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::args::{Args, parse_f64, parse_i64};
 use super::{Command, Done, lists, zsets};
 use crate::overlay::Overlay;
+use crate::values::Kind;
+use crate::values::ValueRef;
 use crate::values::stream::{self, Id};
-use crate::values::{Kind, Value};
 use quorate_base::database::name_of;
 use quorate_base::{Millis, Reply};
 
@@ -68,11 +69,11 @@ impl Need {
     /// How many commands with this need could now run one after another, each of which would pop at least one element
     /// or get an error.
     #[must_use]
-    pub(crate) fn served_by(&self, value: Option<&Value>, now: Millis) -> usize {
+    pub(crate) fn served_by(&self, value: Option<ValueRef<'_>>, now: Millis) -> usize {
         match self {
             Need::Turn => 1,
             Need::Lock(_) => usize::from(value.is_none()),
-            Need::List | Need::SortedSet => value.filter(|value| self.suits(value)).map_or(0, Value::len),
+            Need::List | Need::SortedSet => value.filter(|value| self.suits(*value)).map_or(0, ValueRef::len),
             Need::After(_) | Need::Undelivered(_) | Need::Claimable { .. } => {
                 self.served_by_stream(value.and_then(stream::of), now)
             }
@@ -88,13 +89,13 @@ impl Need {
     /// Whether `value` has the type that the command needs. If not, the command doesn't wait. Neither does it for a lock that its owner
     /// holds already.
     #[must_use]
-    pub fn suits(&self, value: &Value) -> bool {
+    pub fn suits(&self, value: ValueRef<'_>) -> bool {
         let kind = match self {
             Need::List => Kind::List,
             Need::SortedSet => Kind::Zset,
             Need::After(_) | Need::Undelivered(_) | Need::Claimable { .. } => Kind::Stream,
             Need::Turn => return true,
-            Need::Lock(owner) => return value.as_str().is_some_and(|holder| holder[..] != owner.0[..]),
+            Need::Lock(owner) => return value.as_str().is_some_and(|holder| !holder.is(&owner.0)),
         };
         value.kind() == Some(kind)
     }

@@ -43,7 +43,10 @@ pub(crate) fn restore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if view.rules() < Rules::REDIS_8 && rdb::is_of_redis_8(payload) {
         return Err(refusal(Refused::Format));
     }
-    put(view, &key, rdb::load(payload).map_err(refusal)?, expires);
+    let values = rdb::load_all([&payload[..]].into_iter(), DUMPED_BYTES_MAX, view.rules());
+    for value in values.map_err(refusal)? {
+        put(view, &key, value, expires);
+    }
     Ok(Reply::ok())
 }
 
@@ -57,7 +60,7 @@ pub(crate) fn mrestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         keys.push((a.next()?, expiry(a.next()?, true, view.now())?, a.next()?));
     }
     let payloads = keys.iter().map(|(_, _, payload)| &payload[..]);
-    let values = rdb::load_all(payloads, DUMPED_BYTES_MAX).map_err(refusal)?;
+    let values = rdb::load_all(payloads, DUMPED_BYTES_MAX, view.rules()).map_err(refusal)?;
     for ((key, expires, _), value) in keys.into_iter().zip(values) {
         put(view, key, value, expires);
     }

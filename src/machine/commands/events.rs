@@ -15,7 +15,7 @@ use super::expiry::Expiry;
 use super::memcached::Memcached;
 use super::strings::SetReply;
 use super::{Command, Touches};
-use crate::keyspace::Blob;
+use crate::keyspace::Value;
 use crate::notices::{Before, Notice, Touched};
 use crate::overlay::Overlay;
 use quorate_base::Reply;
@@ -311,9 +311,9 @@ impl Collector {
 }
 
 /// The string that a command on bits is about to change. If it is the same afterwards, there is no event.
-fn bits(name: &str, args: &[Bytes], view: &Overlay<'_>) -> Option<Blob> {
+fn bits(name: &str, args: &[Bytes], view: &Overlay<'_>) -> Option<Value> {
     let key = args.first().filter(|_| matches!(name, "setbit" | "bitfield"))?;
-    view.get_str(key).ok().flatten().cloned()
+    view.get(key).map(|(value, _)| value.to_value())
 }
 
 fn zadd_increments(args: &[Bytes]) -> bool {
@@ -337,7 +337,8 @@ pub(super) fn run_recorded(command: &Command, view: &mut Overlay<'_>) -> Reply {
     let bits = bits(name, args, view);
     let reply = command.perform(view);
     let mut touched = view.take_touched();
-    if bits.is_some() && bits == self::bits(name, args, view) {
+    let text = bits.as_ref().and_then(Value::as_str);
+    if text.is_some() && text == self::bits(name, args, view).as_ref().and_then(Value::as_str) {
         touched.clear();
     }
     let after = Streams::look(name, args, command, view);

@@ -10,12 +10,13 @@ use super::random::{self, Draw};
 use super::scan::members::{Scanned, scan};
 use super::{Done, parse_f64};
 use crate::overlay::Overlay;
-use crate::values::{Item, Kind, Value, hash};
+use crate::values::ValueRef;
+use crate::values::{Item, Kind, hash};
 use quorate_base::Reply;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
-fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<&'a Value>, Reply> {
+fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<ValueRef<'a>>, Reply> {
     view.collection(key, Kind::Hash)
 }
 
@@ -29,10 +30,11 @@ fn set_all(view: View<'_, '_>, a: &mut Args<'_>) -> Result<usize, Reply> {
         return Err(wrong_arity(a.name()));
     }
     let pairs = a.all();
+    let rules = view.rules();
     view.edit_or_new(&key, Kind::Hash, |value| {
         let pairs = pairs.chunks_exact(2);
         let added = pairs
-            .filter(|pair| hash::insert(value, &pair[0], &pair[1]))
+            .filter(|pair| hash::insert(value, &pair[0], &pair[1], rules))
             .count();
         (added, true)
     })
@@ -48,9 +50,10 @@ pub(crate) fn hmset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 pub(crate) fn hsetnx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field, new) = (a.key()?, a.key()?, a.key()?);
+    let rules = view.rules();
     let added = view.edit_or_new(&key, Kind::Hash, |value| {
-        let absent = hash::get(value, &field).is_none();
-        let added = absent && hash::insert(value, &field, &new);
+        let absent = hash::get(value.view(), &field).is_none();
+        let added = absent && hash::insert(value, &field, &new, rules);
         (added, added)
     })?;
     Ok(Reply::Int(i64::from(added)))
@@ -78,7 +81,7 @@ pub(crate) fn hdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 pub(crate) fn hlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    Ok(Reply::count(read(view, &a.key()?)?.map_or(0, Value::len)))
+    Ok(Reply::count(read(view, &a.key()?)?.map_or(0, ValueRef::len)))
 }
 
 pub(crate) fn hstrlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -122,8 +125,9 @@ pub(crate) fn hincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     };
     let new = old.checked_add(by);
     let new = new.ok_or_else(|| Reply::err("ERR increment or decrement would overflow"))?;
+    let rules = view.rules();
     view.edit_or_new(&key, Kind::Hash, |value| {
-        (hash::set(value, &field, new.to_string().as_bytes()), true)
+        (hash::set(value, &field, new.to_string().as_bytes(), rules), true)
     })?;
     Ok(Reply::Int(new))
 }
@@ -141,8 +145,9 @@ pub(crate) fn hincrbyfloat(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if sum.is_empty() {
         return Err(not_finite());
     }
+    let rules = view.rules();
     view.edit_or_new(&key, Kind::Hash, |value| {
-        (hash::set(value, &field, sum.as_bytes()), true)
+        (hash::set(value, &field, sum.as_bytes(), rules), true)
     })?;
     Ok(Reply::bulk(sum))
 }

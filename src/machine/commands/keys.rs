@@ -160,7 +160,7 @@ pub(crate) fn expire(view: &mut Overlay<'_>, expire: &ExpireCommand) -> Reply {
     let Some((value, old)) = view.get(&expire.key) else {
         return Reply::Int(0);
     };
-    let value = value.clone();
+    let value = value.to_value();
     let at = expire.when.absolute(view.now());
     // For `GT` and `LT`, a key without expiry counts as one that expires after all others, as in Redis.
     let refused = (expire.nx && old.is_some())
@@ -192,7 +192,7 @@ pub(crate) fn ttl(view: &Overlay<'_>, key: &Bytes, kind: TtlKind) -> Reply {
 pub(crate) fn persist(view: &mut Overlay<'_>, key: &Bytes) -> Reply {
     match view.get(key) {
         Some((value, Some(_))) => {
-            let value = value.clone();
+            let value = value.to_value();
             view.put(key, value, None);
             Reply::Int(1)
         }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::Done;
 use super::args::{Args, parse_i64};
 use crate::overlay::Overlay;
+use crate::values::ValueRef;
 pub(crate) use crate::values::list::End;
 use crate::values::{Item, Kind, Value, list};
 use quorate_base::Reply;
@@ -12,7 +13,7 @@ use quorate_base::database::name_of;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
-fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<&'a Value>, Reply> {
+fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<ValueRef<'a>>, Reply> {
     view.collection(key, Kind::List)
 }
 
@@ -87,7 +88,7 @@ pub(crate) fn rpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 pub(crate) fn llen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    Ok(Reply::count(read(view, &a.key()?)?.map_or(0, Value::len)))
+    Ok(Reply::count(read(view, &a.key()?)?.map_or(0, ValueRef::len)))
 }
 
 pub(crate) fn lindex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -122,7 +123,7 @@ pub(crate) fn ltrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 pub(crate) fn lset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, at, element) = (a.key()?, a.next()?, a.key()?);
-    let Some(len) = read(view, &key)?.map(Value::len) else {
+    let Some(len) = read(view, &key)?.map(ValueRef::len) else {
         return Err(Reply::err("ERR no such key"));
     };
     let at = parse_i64(at).ok_or_else(Reply::not_an_integer)?;
@@ -141,7 +142,7 @@ pub(crate) fn linsert(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     };
     let (pivot, element) = (a.key()?, a.key()?);
     let len = view.edit(&key, Kind::List, |value| {
-        let place = list::iter(value, End::Left).position(|item| *item == *pivot);
+        let place = list::iter(value.view(), End::Left).position(|item| *item == *pivot);
         match place {
             None => (Reply::Int(-1), false),
             Some(at) => {

@@ -63,7 +63,7 @@ pub use table::{
 };
 
 use super::arrangement::Arrangement;
-use super::keyspace::{Blob, Value};
+use super::keyspace::Value;
 use super::notices::ChannelMessage;
 use super::overlay::Overlay;
 use quorate_base::{Millis, Reply, codec};

@@ -3,10 +3,11 @@
 use super::args::{Args, parse_i64, subcommand};
 use super::table::Subcommands;
 use super::{Done, View};
-use crate::keyspace::Value;
-use crate::keyspace::object::cost_of;
+use crate::Rules;
+use crate::keyspace::object::{cost, earlier_cost};
 use crate::rdb;
 use crate::values::Kind;
+use crate::values::ValueRef;
 use quorate_base::Reply;
 use quorate_base::database::split;
 
@@ -47,13 +48,13 @@ fn help() -> Reply {
 
 /// Redis's name of the encoding that it would use for a new value like this. (In Redis, a collection that has grown
 /// keeps its encoding when it shrinks.)
-fn encoding(value: &Value) -> &'static str {
+fn encoding(value: ValueRef<'_>) -> &'static str {
     let packed = rdb::is_packed(value);
     match value.kind() {
         None => match value.as_str() {
-            Some(blob) if parse_i64(blob).is_some() => "int",
-            Some(blob) if blob.len() <= EMBEDDED_BYTES_MAX => "embstr",
-            _ => "raw",
+            Some(text) if text.len() > EMBEDDED_BYTES_MAX => "raw",
+            Some(text) if parse_i64(&text.whole()).is_some() => "int",
+            _ => "embstr",
         },
         Some(Kind::List) => "quicklist",
         Some(Kind::Set) if packed => "intset",
@@ -103,6 +104,11 @@ pub(crate) fn memory_usage(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let Some((value, expires)) = view.get(&key) else {
         return Ok(Reply::Nil);
     };
-    let bytes = cost_of(split(&key).1, value, expires);
+    let cost = if view.rules() < Rules::COMPACT_VALUES {
+        earlier_cost
+    } else {
+        cost
+    };
+    let bytes = cost(split(&key).1, value, expires);
     Ok(Reply::Int(i64::try_from(bytes).unwrap_or(i64::MAX)))
 }

@@ -8,12 +8,13 @@ use super::lists::positive;
 use super::random::{Draw, Numbers};
 use super::scan::members::{Scanned, scan};
 use crate::overlay::Overlay;
+use crate::values::ValueRef;
 use crate::values::{Item, Kind, Value, set};
 use quorate_base::Reply;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
-fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<&'a Value>, Reply> {
+fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<ValueRef<'a>>, Reply> {
     view.collection(key, Kind::Set)
 }
 
@@ -75,7 +76,7 @@ pub(crate) fn smismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 pub(crate) fn scard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    Ok(Reply::count(read(view, &a.key()?)?.map_or(0, Value::len)))
+    Ok(Reply::count(read(view, &a.key()?)?.map_or(0, ValueRef::len)))
 }
 
 pub(crate) fn smembers(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -87,14 +88,14 @@ pub(crate) fn smembers(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 fn take(value: &mut Value, count: usize, numbers: &mut Numbers) -> Vec<Bytes> {
     let mut taken = Vec::new();
     while taken.len() < count {
-        let drawn = match set::large(value) {
+        let drawn = match set::large(value.view()) {
             Some(members) => members
                 .random(&mut || numbers.next())
                 .map(|(name, ())| name.to_bytes()),
             None => {
                 let len = value.len();
                 let drawn = (len > 0)
-                    .then(|| set::iter(value).nth(numbers.below(len)))
+                    .then(|| set::iter(value.view()).nth(numbers.below(len)))
                     .flatten();
                 drawn.map(Item::to_bytes)
             }
@@ -162,24 +163,25 @@ fn combined<'a>(
     algebra: Algebra,
     most: usize,
 ) -> Result<Vec<Item<'a>>, Reply> {
-    let sets: Vec<Option<&Value>> = keys.iter().map(|key| read(view, key)).collect::<Result<_, _>>()?;
-    let is_in = |set: Option<&Value>, item: &Item<'_>| set.is_some_and(|set| set::contains(set, item));
+    let sets: Vec<Option<ValueRef<'_>>> = keys.iter().map(|key| read(view, key)).collect::<Result<_, _>>()?;
+    let is_in = |set: Option<ValueRef<'_>>, item: &Item<'_>| set.is_some_and(|set| set::contains(set, item));
     match algebra {
         Algebra::Inter => {
-            let Some(mut sets) = sets.into_iter().collect::<Option<Vec<&Value>>>() else {
+            let Some(mut sets) = sets.into_iter().collect::<Option<Vec<ValueRef<'_>>>>() else {
                 return Ok(Vec::new());
             };
             sets.sort_by_key(|set| set.len());
             let Some((smallest, others)) = sets.split_first() else {
                 return Ok(Vec::new());
             };
-            let common = set::iter(smallest).filter(|item| others.iter().all(|set| set::contains(set, item)));
+            let common =
+                set::iter(*smallest).filter(|item| others.iter().all(|&set| set::contains(set, item)));
             Ok(common.take(most).collect())
         }
         Algebra::Union => {
             let mut all = Vec::new();
             for (at, set) in sets.iter().enumerate() {
-                let items = set.iter().flat_map(|set| set::iter(set));
+                let items = set.iter().copied().flat_map(set::iter);
                 all.extend(items.filter(|item| !sets[..at].iter().any(|before| is_in(*before, item))));
             }
             Ok(all)
@@ -188,7 +190,7 @@ fn combined<'a>(
             let Some((first, others)) = sets.split_first() else {
                 return Ok(Vec::new());
             };
-            let items = first.iter().flat_map(|set| set::iter(set));
+            let items = first.iter().copied().flat_map(set::iter);
             Ok(items
                 .filter(|item| !others.iter().any(|set| is_in(*set, item)))
                 .collect())

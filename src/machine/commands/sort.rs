@@ -10,9 +10,8 @@ use super::args::Args;
 use super::float::double;
 use super::script::Eval;
 use super::{Command, Done, View};
-use crate::keyspace::Blob;
 use crate::overlay::Overlay;
-use crate::values::{Item, Kind, hash, list, set, zset};
+use crate::values::{Item, Kind, Text, hash, list, set, zset};
 use quorate_base::Reply;
 
 /// The argument of `BY` or `GET`: `prefix*suffix` refers to a key for each element, `prefix*suffix->field` to a field of a hash.
@@ -60,7 +59,7 @@ impl Pattern {
         }
         let (value, _) = view.get(&self.key(element)?)?;
         match (self, value) {
-            (Pattern::Key { field: None, .. }, value) => value.as_str().map(Blob::to_bytes),
+            (Pattern::Key { field: None, .. }, value) => value.as_str().map(Text::to_bytes),
             (
                 Pattern::Key {
                     field: Some(field), ..

@@ -24,6 +24,7 @@ use super::expiry::{ExpireWhen, Expiry, ExpiryOption};
 use super::float::{add, not_a_float, not_finite};
 use super::{Command, Done};
 use crate::overlay::Overlay;
+use crate::values::{Draft, Text};
 use quorate_base::limits::BULK_BYTES_MAX;
 use quorate_base::{Millis, Reply, codec};
 
@@ -213,7 +214,7 @@ pub(crate) fn mget(view: &Overlay<'_>, keys: &[Bytes]) -> Reply {
 
 pub(crate) fn str_len(view: &Overlay<'_>, key: &Bytes) -> Done {
     let value = view.get_str(key)?;
-    Ok(Reply::count(value.map_or(0, |value| value.len())))
+    Ok(Reply::count(value.map_or(0, Text::len)))
 }
 
 pub(crate) fn set(view: &mut Overlay<'_>, set: &SetCommand) -> Done {
@@ -260,7 +261,7 @@ pub(crate) fn get_ex(view: &mut Overlay<'_>, key: &Bytes, expiry: Expiry, refuse
     if let Some(text) = refuse {
         return Err(Reply::err(text));
     }
-    let value = value.clone();
+    let value = value.to_value();
     let new = absolute(expiry, expires, view.now());
     // `PERSIST` changes nothing if there is no expiry. Setting an expiry is a change for `WATCH`, even to the same time.
     if expiry != Expiry::Keep && !(expiry == Expiry::Never && expires.is_none()) {
@@ -284,27 +285,39 @@ pub(crate) fn mset_nx(view: &mut Overlay<'_>, pairs: &[(Bytes, Bytes)]) -> Reply
     Reply::Int(1)
 }
 
-/// The string (empty if the key is absent) and its expiry, for commands that change a part of it.
-pub(super) fn current(view: &Overlay<'_>, key: &Bytes) -> Result<(Vec<u8>, Option<Millis>), Reply> {
-    let expires = view.get(key).and_then(|(_, expires)| expires);
-    let value = view.get_str(key)?;
-    Ok((value.map(|v| v.to_vec()).unwrap_or_default(), expires))
+/// The string and its expiry, for commands that change a part of it.
+pub(super) fn current<'a>(
+    view: &'a Overlay<'_>,
+    key: &Bytes,
+) -> Result<(Option<Text<'a>>, Option<Millis>), Reply> {
+    match view.get(key) {
+        None => Ok((None, None)),
+        Some((value, expires)) => Ok((Some(value.as_str().ok_or_else(Reply::wrong_type)?), expires)),
+    }
+}
+
+/// Overwrites a part of a string, or of an empty one if the key is absent. Without an offset, it appends. Replies the new length.
+pub(super) fn overwrite(view: &mut Overlay<'_>, key: &Bytes, offset: Option<usize>, bytes: &[u8]) -> Done {
+    let (text, expires) = current(view, key)?;
+    let text = text.unwrap_or_default();
+    let at = offset.unwrap_or(text.len());
+    let Some(end) = at.checked_add(bytes.len()).filter(|end| *end <= BULK_BYTES_MAX) else {
+        return Err(too_long());
+    };
+    let mut draft = Draft::of(text, end, view.rules());
+    draft.write(at, bytes);
+    let len = draft.text().len();
+    view.put_draft(key, draft, expires);
+    Ok(Reply::count(len))
 }
 
 pub(crate) fn append(view: &mut Overlay<'_>, key: &Bytes, value: &Bytes) -> Done {
-    let (mut bytes, expires) = current(view, key)?;
-    if bytes.len() + value.len() > BULK_BYTES_MAX {
-        return Ok(too_long());
-    }
-    bytes.extend_from_slice(value);
-    view.put_str(key, &bytes, expires);
-    Ok(Reply::count(bytes.len()))
+    overwrite(view, key, None, value)
 }
 
 pub(crate) fn incr_by(view: &mut Overlay<'_>, key: &Bytes, by: i64) -> Done {
-    let (bytes, expires) = current(view, key)?;
-    let there = view.contains(key);
-    let Some(old) = (if there { parse_i64(&bytes) } else { Some(0) }) else {
+    let (text, expires) = current(view, key)?;
+    let Some(old) = text.map_or(Some(0), |text| parse_i64(&text.whole())) else {
         return Ok(Reply::not_an_integer());
     };
     let Some(new) = old.checked_add(by) else {
@@ -315,9 +328,8 @@ pub(crate) fn incr_by(view: &mut Overlay<'_>, key: &Bytes, by: i64) -> Done {
 }
 
 pub(crate) fn incr_by_float(view: &mut Overlay<'_>, key: &Bytes, by: &Bytes) -> Done {
-    let (bytes, expires) = current(view, key)?;
-    let old = if view.contains(key) { &bytes[..] } else { b"0" };
-    let Some(sum) = add(old, by) else {
+    let (text, expires) = current(view, key)?;
+    let Some(sum) = add(&text.unwrap_or(Text::Slice(b"0")).whole(), by) else {
         return Ok(not_a_float());
     };
     if sum.is_empty() {
@@ -347,24 +359,17 @@ pub(crate) fn get_range(view: &Overlay<'_>, key: &Bytes, start: i64, end: i64) -
         return Ok(Reply::bulk(Bytes::new()));
     }
     let range = usize::try_from(start).unwrap_or(0)..usize::try_from(end + 1).unwrap_or(0);
-    Ok(Reply::Bulk(value.to_bytes().slice(range)))
+    Ok(Reply::Bulk(value.part(range).into_owned().into()))
 }
 
 pub(crate) fn set_range(view: &mut Overlay<'_>, key: &Bytes, offset: u64, value: &Bytes) -> Done {
-    let (mut bytes, expires) = current(view, key)?;
     if value.is_empty() {
-        return Ok(Reply::count(bytes.len()));
+        return str_len(view, key);
     }
-    let Some(offset) = usize::try_from(offset)
-        .ok()
-        .filter(|&o| o <= BULK_BYTES_MAX - value.len().min(BULK_BYTES_MAX))
-    else {
-        return Ok(too_long());
-    };
-    if bytes.len() < offset + value.len() {
-        bytes.resize(offset + value.len(), 0);
-    }
-    bytes[offset..offset + value.len()].copy_from_slice(value);
-    view.put_str(key, &bytes, expires);
-    Ok(Reply::count(bytes.len()))
+    overwrite(
+        view,
+        key,
+        Some(usize::try_from(offset).unwrap_or(usize::MAX)),
+        value,
+    )
 }

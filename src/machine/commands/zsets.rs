@@ -15,6 +15,7 @@ use super::lists::{counted, counted_keys, positive};
 use super::random::{Draw, Numbers};
 use super::scan::members::{Scanned, scan};
 use crate::overlay::Overlay;
+use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
 use crate::values::{Item, Kind, Value};
 use quorate_base::Reply;
@@ -22,7 +23,7 @@ use quorate_base::database::name_of;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
-pub(crate) fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<&'a Value>, Reply> {
+pub(crate) fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<ValueRef<'a>>, Reply> {
     view.collection(key, Kind::Zset)
 }
 
@@ -116,7 +117,7 @@ enum Put {
 }
 
 fn put(value: &mut Value, options: Options, member: &[u8], given: Score) -> Result<Put, Reply> {
-    let old = zset::score(value, member);
+    let old = zset::score(value.view(), member);
     let Some(new) = options.new_score(old, given)? else {
         return Ok(Put::Skipped);
     };
@@ -201,10 +202,10 @@ pub(crate) fn zrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 pub(crate) fn zcard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    Ok(Reply::count(read(view, &a.key()?)?.map_or(0, Value::len)))
+    Ok(Reply::count(read(view, &a.key()?)?.map_or(0, ValueRef::len)))
 }
 
-fn score_of(value: Option<&Value>, member: &Bytes) -> Reply {
+fn score_of(value: Option<ValueRef<'_>>, member: &Bytes) -> Reply {
     let score = value.and_then(|value| zset::score(value, member));
     score.map_or(Reply::Nil, double)
 }
@@ -262,7 +263,7 @@ pub(crate) fn take(
     count: usize,
 ) -> Result<Option<Vec<(Reply, Reply)>>, Reply> {
     view.edit(key, Kind::Zset, |value| {
-        let all = zset::iter(value);
+        let all = zset::iter(value.view());
         let wanted: Vec<(Bytes, Score)> = if from_top {
             all.rev()
                 .take(count)

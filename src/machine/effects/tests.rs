@@ -1,6 +1,5 @@
 use super::*;
 use crate::commands::{COMMANDS, Flag, parsed};
-use crate::keyspace::Object;
 
 /// The time at the gateway. The shard's is later.
 const NOW: Millis = 1_000_000;
@@ -23,8 +22,14 @@ fn run(keyspace: &mut Keyspace, lines: &[&str]) -> Vec<Command> {
 }
 
 fn shown(keyspace: &Keyspace) -> Vec<String> {
-    let shown =
-        |(key, object): (&_, &Object)| format!("{key:?} {:?} {:?}", object.value().hash(), object.expires());
+    let shown = |object: crate::keyspace::Stored<'_>| {
+        format!(
+            "{:?} {:?} {:?}",
+            object.name(),
+            object.value().hash(),
+            object.expires()
+        )
+    };
     let all = keyspace
         .databases()
         .flat_map(|(_, database)| database.iter().map(shown));

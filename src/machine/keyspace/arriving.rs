@@ -2,7 +2,7 @@
 //! sees. Snapshots, digests and the count of memory have them, with numbers from [`ARRIVING`] on.
 
 use super::database::Database;
-use super::{Keyspace, Object, Value};
+use super::{Keyspace, Object, Stored, Value};
 use crate::slots::SlotSet;
 use quorate_base::database::split;
 
@@ -40,11 +40,11 @@ impl Keyspace {
     }
 
     /// Stores an arriving key.
-    pub fn arrive(&mut self, key: &[u8], object: Object) {
+    pub fn arrive(&mut self, key: &[u8], object: &Object) {
         let (number, name) = split(key);
         let access = &self.access;
         let database = self.arriving.entry(number).or_default();
-        let old = database.put_with(name, |_| Some(object), |object| access.write(object));
+        let old = database.put(name, object.as_record(), |key| access.write(key));
         self.garbage.add(old);
     }
 
@@ -52,7 +52,7 @@ impl Keyspace {
     pub(crate) fn arrive_more(&mut self, key: &[u8], piece: Value) {
         let (number, name) = split(key);
         if let Some(database) = self.arriving.get_mut(&number) {
-            let version = database.get(name).map_or(0, Object::version);
+            let version = database.get(name).map_or(0, Stored::version);
             database.edit(name, version, |value| (value.absorb(piece).is_ok(), true), |_| {});
         }
     }
@@ -62,14 +62,14 @@ impl Keyspace {
         let (number, name) = split(key);
         let database = self.arriving.get_mut(&number);
         let removed = database.and_then(|database| database.remove(name));
-        self.garbage.add(removed);
+        self.garbage.add(removed.flatten());
     }
 
     /// The digest of all arriving keys, see [`digest_in`].
     #[must_use]
     pub(crate) fn arriving_digest(&self) -> u64 {
         let databases = self.arriving.iter();
-        let digests = databases.map(|(&number, database)| digest_in(number, database.digest));
+        let digests = databases.map(|(&number, database)| digest_in(number, database.sums.digest));
         digests.fold(0, u64::wrapping_add)
     }
 

@@ -1,18 +1,17 @@
 //! The keys of one database in a shard, by slot. Here keys are called by their names alone, without the number of their database.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-use super::object::{Object, cost};
+use super::object::{Object, Record};
+use super::page::{Expiries, Stored};
 use super::slot_counts::SlotCounts;
-use super::slots::{Slot, SlotPage};
+use super::slots::{Hashed, Scanned, Slot};
 use super::{Edited, Key, Value};
 use crate::digest::{share, share_by_bytes};
 use quorate_base::Millis;
 use quorate_base::slot::{SLOTS, slot_of_name};
-
-/// Keys by the time at which something of them expires.
-pub(super) type Expiries = BTreeSet<(Millis, Key)>;
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -20,15 +19,9 @@ pub struct Database {
     /// By slot number. `None`: the slot has never had a key, or its keys have left for another shard.
     pub(super) slots: Vec<Option<Arc<Slot>>>,
     pub(super) counts: SlotCounts,
-    pub(super) len: usize,
-    /// Sum of the keys' hashes, see `digest.rs`.
-    pub(super) digest: u64,
-    /// Sum of the keys' costs, see [`cost`].
-    pub(super) bytes: u64,
-    /// Keys that expire.
+    pub(super) sums: Sums,
+    /// The key of each page that expires first.
     pub(super) expiries: Expiries,
-    /// Sum of the expiry times of all keys that have one.
-    pub(super) expiry_sum: u128,
     /// Hashes with fields that expire, by the earliest such field.
     pub(super) field_expiries: Expiries,
     /// Log index of the `SWAPDB` that has brought the keys here. They count as written by it.
@@ -40,29 +33,67 @@ impl Default for Database {
         Database {
             slots: vec![None; usize::from(SLOTS)],
             counts: SlotCounts::default(),
-            len: 0,
-            digest: 0,
-            bytes: 0,
+            sums: Sums::default(),
             expiries: BTreeSet::new(),
-            expiry_sum: 0,
             field_expiries: BTreeSet::new(),
             placed: 0,
         }
     }
 }
 
-/// When a key and the earliest of its fields expire.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Expiry {
-    key: Option<Millis>,
-    field: Option<Millis>,
+/// What a database knows of its keys without a walk over them.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Sums {
+    len: usize,
+    /// Of the keys' hashes, see `digest.rs`.
+    pub digest: u64,
+    /// Of the keys' costs.
+    pub bytes: u64,
+    /// The number of keys with an expiry, and the sum of their times.
+    expiring: usize,
+    expiry_times: u128,
 }
 
-impl Expiry {
-    fn of(object: &Object) -> Expiry {
-        Expiry {
-            key: object.expires(),
-            field: object.value().next_expiry(),
+impl Sums {
+    fn of(key: Stored<'_>) -> Sums {
+        Sums {
+            len: 1,
+            digest: share(key),
+            bytes: key.cost(),
+            expiring: key.expires().is_some().into(),
+            expiry_times: key.expires().unwrap_or(0).into(),
+        }
+    }
+
+    fn add(&mut self, other: Sums) {
+        self.len += other.len;
+        self.digest = self.digest.wrapping_add(other.digest);
+        self.bytes += other.bytes;
+        self.expiring += other.expiring;
+        self.expiry_times += other.expiry_times;
+    }
+
+    fn subtract(&mut self, other: Sums) {
+        self.len -= other.len;
+        self.digest = self.digest.wrapping_sub(other.digest);
+        self.bytes -= other.bytes;
+        self.expiring -= other.expiring;
+        self.expiry_times -= other.expiry_times;
+    }
+}
+
+/// What a key contributes to the sums and to the index of fields. The default is that of an absent key.
+#[derive(Clone, Copy, Default)]
+struct Part {
+    sums: Sums,
+    field_expiry: Option<Millis>,
+}
+
+impl Part {
+    fn of(key: Stored<'_>) -> Part {
+        Part {
+            sums: Sums::of(key),
+            field_expiry: key.value().next_expiry(),
         }
     }
 }
@@ -84,87 +115,68 @@ impl Database {
     /// The number of keys, with expired ones that were not removed yet.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.len
+        self.sums.len
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.len() == 0
     }
 
     #[must_use]
-    pub fn get(&self, name: &[u8]) -> Option<&Object> {
-        self.get_in(slot_of_name(name), name)
+    pub fn get(&self, name: &[u8]) -> Option<Stored<'_>> {
+        self.slots[usize::from(slot_of_name(name))].as_ref()?.get(name)
     }
 
-    /// As [`Database::get`], for callers that know the key's slot.
-    #[must_use]
-    pub(crate) fn get_in(&self, slot: u16, name: &[u8]) -> Option<&Object> {
-        self.slots[usize::from(slot)].as_ref()?.get(name)
-    }
-
-    /// Stores the object that `make` returns. `make` gets the current object, and returns `None` if it has changed that one in place.
-    /// `note` gets the object that is stored then. Returns the one that was replaced.
-    pub(super) fn put_with(
+    /// Stores a key, and shows it to `note`. Returns the old value if that was stored apart.
+    pub(super) fn put(
         &mut self,
         name: &[u8],
-        make: impl FnOnce(Option<&mut Object>) -> Option<Object>,
-        note: impl FnOnce(&Object),
-    ) -> Option<Object> {
+        record: Record<'_>,
+        note: impl FnOnce(Stored<'_>),
+    ) -> Option<Value> {
         let number = slot_of_name(name);
         let slot = Arc::make_mut(self.slots[usize::from(number)].get_or_insert_default());
-        let Some(object) = slot.get_mut(name) else {
-            let object = make(None)?;
-            self.digest = self.digest.wrapping_add(share(name, &object));
-            self.bytes += cost(name, &object);
-            self.len += 1;
-            let expiry = Expiry::of(&object);
-            note(&object);
-            slot.insert(Key::from(name), object);
-            self.counts.set(number, slot.len());
-            self.expires(name, Expiry::default(), expiry);
-            return None;
+        let (mut before, mut now) = (Part::default(), Part::default());
+        let stored = |key: Stored<'_>| {
+            now = Part::of(key);
+            note(key);
         };
-        let (share_before, cost_before) = (share(name, object), cost(name, object));
-        let expiry_before = Expiry::of(object);
-        let old = make(Some(object)).map(|new| {
-            new.note_uses(object.uses());
-            std::mem::replace(object, new)
-        });
-        note(object);
-        self.digest = self
-            .digest
-            .wrapping_sub(share_before)
-            .wrapping_add(share(name, object));
-        self.bytes = self.bytes + cost(name, object) - cost_before;
-        let expiry = Expiry::of(object);
-        self.expires(name, expiry_before, expiry);
+        let old = slot.put(
+            Hashed::of(name),
+            record,
+            &mut self.expiries,
+            |key| before = Part::of(key),
+            stored,
+        );
+        if before.sums.len == 0 {
+            self.counts.set(number, slot.len());
+        }
+        self.account(name, before, now);
         old
     }
 
-    /// Removes a key, and returns what it held.
-    pub(super) fn remove(&mut self, name: &[u8]) -> Option<Object> {
+    /// Removes a key. `None` if it is absent; otherwise its value, if that was stored apart.
+    #[expect(clippy::option_option, reason = "both are documented, and callers need both")]
+    pub(super) fn remove(&mut self, name: &[u8]) -> Option<Option<Value>> {
         let number = slot_of_name(name);
-        let slot = self.slots[usize::from(number)].as_mut();
-        let slot = Arc::make_mut(slot.filter(|slot| slot.get(name).is_some())?);
-        let object = slot.remove(name)?;
-        self.len -= 1;
+        let slot = self.slots[usize::from(number)].as_mut()?;
+        let before = Part::of(slot.get(name)?);
+        let old = Arc::make_mut(slot).remove(Hashed::of(name), &mut self.expiries);
         self.counts.set(number, slot.len());
-        self.digest = self.digest.wrapping_sub(share(name, &object));
-        self.bytes -= cost(name, &object);
-        self.expires(name, Expiry::of(&object), Expiry::default());
-        Some(object)
+        self.account(name, before, Part::default());
+        Some(old)
     }
 
-    /// Updates the indexes after an expiry has changed.
-    fn expires(&mut self, name: &[u8], before: Expiry, now: Expiry) {
-        if before == now {
-            return;
-        }
-        self.expiry_sum += u128::from(now.key.unwrap_or(0));
-        self.expiry_sum -= u128::from(before.key.unwrap_or(0));
-        move_entry(&mut self.expiries, name, before.key, now.key);
-        move_entry(&mut self.field_expiries, name, before.field, now.field);
+    fn account(&mut self, name: &[u8], before: Part, now: Part) {
+        self.sums.add(now.sums);
+        self.sums.subtract(before.sums);
+        move_entry(
+            &mut self.field_expiries,
+            name,
+            before.field_expiry,
+            now.field_expiry,
+        );
     }
 
     /// Changes the value of an existing key as part of the log entry `version`. `edit` also returns whether it has changed the value. An
@@ -174,23 +186,22 @@ impl Database {
         name: &[u8],
         version: u64,
         edit: impl FnOnce(&mut Value) -> (R, bool),
-        note: impl FnOnce(&Object),
+        note: impl FnOnce(Stored<'_>),
     ) -> Option<(R, Edited)> {
-        let slot = self.slots[usize::from(slot_of_name(name))].as_mut()?;
-        let object = Arc::make_mut(slot).get_mut(name)?;
-        let (before, cost_before) = (share(name, object), cost(name, object));
-        let expiry_before = Expiry::of(object);
-        let (result, changed) = edit(object.value_mut());
+        let (slot, key) = (
+            self.slots[usize::from(slot_of_name(name))].as_mut()?,
+            Hashed::of(name),
+        );
+        let (_, page) = Arc::make_mut(slot).page_mut(key);
+        let at = page.find(name, key.tag).ok()?;
+        let before = Part::of(page.at(at));
+        let (result, changed) = page.edit(at, name, version, edit);
         if !changed {
             return Some((result, Edited::Nothing));
         }
-        object.set_version(version);
-        note(object);
-        let after = share(name, object);
-        self.digest = self.digest.wrapping_sub(before).wrapping_add(after);
-        self.bytes = self.bytes + cost(name, object) - cost_before;
-        let (expiry, is_empty) = (Expiry::of(object), object.value().is_empty());
-        self.expires(name, expiry_before, expiry);
+        note(page.at(at));
+        let (now, is_empty) = (Part::of(page.at(at)), page.at(at).value().is_empty());
+        self.account(name, before, now);
         Some((
             result,
             if is_empty {
@@ -201,26 +212,20 @@ impl Database {
         ))
     }
 
-    /// The keys of one slot after this one, or all for `None`. The order is stable as long as the slot doesn't change.
-    pub(crate) fn slot_behind<'a>(
-        &'a self,
-        slot: u16,
-        after: Option<&[u8]>,
-    ) -> impl Iterator<Item = (&'a Key, &'a Object)> + use<'a> {
-        let keys = self.slots[usize::from(slot)].as_ref();
-        keys.map(|keys| keys.behind(after)).into_iter().flatten()
+    /// The keys of a slot, if it has ever had any.
+    pub(crate) fn slot_at(&self, slot: u16) -> Option<&Slot> {
+        self.slots[usize::from(slot)].as_deref()
     }
 
     /// The keys of one slot, in no particular order.
-    pub fn slot(&self, slot: u16) -> impl Iterator<Item = (&Key, &Object)> {
-        self.slots[usize::from(slot)].iter().flat_map(|slot| slot.iter())
+    pub fn slot(&self, slot: u16) -> impl Iterator<Item = Stored<'_>> {
+        self.slot_at(slot).into_iter().flat_map(Slot::iter)
     }
 
-    /// See [`Slot::page`].
+    /// See [`Slot::scan`].
     #[must_use]
-    pub(crate) fn slot_page(&self, slot: u16, from: u64, count: usize) -> Option<SlotPage<'_>> {
-        let slot = self.slots[usize::from(slot)].as_ref()?;
-        Some(slot.page(from, count))
+    pub(crate) fn scan(&self, slot: u16, from: u64, count: usize) -> Option<Scanned<'_>> {
+        Some(self.slot_at(slot)?.scan(from, count))
     }
 
     /// How many keys come before this one in the order of [`Database::nth`]. The key itself needn't exist.
@@ -233,7 +238,7 @@ impl Database {
 
     /// The nth key, counted from 0. The order is the same on all replicas.
     #[must_use]
-    pub fn nth(&self, nth: usize) -> Option<(&Key, &Object)> {
+    pub fn nth(&self, nth: usize) -> Option<Stored<'_>> {
         let (slot, nth) = self.counts.find(nth)?;
         self.slots[usize::from(slot)].as_ref()?.nth(nth)
     }
@@ -246,21 +251,32 @@ impl Database {
             .map_or(0, |slot| slot.len())
     }
 
-    /// See [`Slot::any`].
-    #[must_use]
-    pub(crate) fn any_of_slot(&self, slot: u16) -> Option<&Object> {
-        self.slots[usize::from(slot)].as_ref()?.any()
-    }
-
     /// All keys, by slot.
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &Object)> {
+    pub fn iter(&self) -> impl Iterator<Item = Stored<'_>> {
         self.slots.iter().flatten().flat_map(|slot| slot.iter())
     }
 
     /// The number of keys with an expiry, and the sum of their expiry times.
     #[must_use]
     pub fn expiries(&self) -> (usize, u128) {
-        (self.expiries.len(), self.expiry_sum)
+        (self.sums.expiring, self.sums.expiry_times)
+    }
+
+    /// The keys with an expiry, sorted by time and then by name.
+    pub(super) fn expiring(&self) -> impl Iterator<Item = (Millis, &[u8])> {
+        let mut firsts = self.expiries.iter().map(|(at, name)| (*at, &name[..])).peekable();
+        // The next key of each page that has had its turn.
+        let mut later = BinaryHeap::new();
+        std::iter::from_fn(move || {
+            let first = firsts.next_if(|first| later.peek().is_none_or(|Reverse(other)| first < other));
+            let (at, name) = first.or_else(|| later.pop().map(|Reverse(next)| next))?;
+            later.extend(
+                self.get(name)
+                    .and_then(|key| key.next_to_expire()?.expiry())
+                    .map(Reverse),
+            );
+            Some((at, name))
+        })
     }
 
     /// The next time at which a key or a field expires.
@@ -283,34 +299,24 @@ impl Database {
 
     /// The sum of the keys' hashes, computed by a walk over all.
     pub(super) fn digest_by_walk(&self) -> u64 {
-        let shares = self.iter().map(|(name, object)| share_by_bytes(name, object));
+        let shares = self.iter().map(share_by_bytes);
         shares.fold(0, u64::wrapping_add)
     }
 
-    /// Adds keys of one slot from a snapshot. They must be sorted.
-    pub(super) fn load(&mut self, keys: Vec<(Key, Object)>) -> Result<(), String> {
+    /// Adds keys of one slot from a snapshot, with their uses as far as these are given.
+    pub(super) fn load(&mut self, keys: &[(Key, Object)], uses: &[u32]) -> Result<(), String> {
         let Some(number) = keys.first().map(|(name, _)| slot_of_name(name)) else {
             return Ok(());
         };
-        for (name, object) in &keys {
-            if slot_of_name(name) != number {
-                return Err(format!("slot {number} of the snapshot holds keys of other slots"));
-            }
-            self.digest = self.digest.wrapping_add(share(name, object));
-            self.bytes += cost(name, object);
-            self.expires(name, Expiry::default(), Expiry::of(object));
+        let len = self.slot_len(number) + keys.len();
+        for (at, (name, object)) in keys.iter().enumerate() {
+            let uses = uses.get(at).copied().unwrap_or(0);
+            self.put(name, object.as_record(), |key| key.note_uses(uses));
         }
-        let slot = Arc::make_mut(self.slots[usize::from(number)].get_or_insert_default());
-        let len = slot.len() + keys.len();
-        self.len += keys.len();
-        if slot.is_empty() {
-            *slot = keys.into_iter().collect();
-        } else {
-            slot.extend(keys);
-        }
-        self.counts.set(number, slot.len());
-        if slot.len() != len {
-            return Err(format!("a key of slot {number} is twice in the snapshot"));
+        if self.slot_len(number) != len {
+            return Err(format!(
+                "slot {number} of the snapshot holds a key twice, or keys of other slots"
+            ));
         }
         Ok(())
     }
@@ -318,12 +324,12 @@ impl Database {
     /// Takes all keys of a slot out. That takes one walk over them, for the sums and the indexes.
     pub(super) fn take_slot(&mut self, number: u16) -> Option<Arc<Slot>> {
         let slot = self.slots[usize::from(number)].take()?;
-        for (name, object) in slot.iter() {
-            self.digest = self.digest.wrapping_sub(share(name, object));
-            self.bytes -= cost(name, object);
-            self.expires(name, Expiry::of(object), Expiry::default());
+        for (_, page) in slot.pages_from(0) {
+            page.leave(&mut self.expiries);
+            for key in page.iter() {
+                self.account(key.name(), Part::of(key), Part::default());
+            }
         }
-        self.len -= slot.len();
         self.counts.set(number, 0);
         Some(slot)
     }
@@ -355,11 +361,8 @@ impl Database {
                 self.slots[usize::from(number)] = Some(Arc::clone(slot));
             }
         }
-        self.len += other.len;
-        self.digest = self.digest.wrapping_add(other.digest);
-        self.bytes += other.bytes;
         // The indexes of expiries stay empty: they are only for the removal of expired keys, which the shards do.
-        self.expiry_sum += other.expiry_sum;
+        self.sums.add(other.sums);
         self.placed = self.placed.max(other.placed);
     }
 }
@@ -380,6 +383,6 @@ mod tests {
         keyspace.arrange(&Arrangement::all_empty(), 2);
         let garbage = keyspace.take_garbage();
         assert!(!garbage.is_empty() && keyspace.is_empty());
-        assert_eq!((garbage.1.len(), garbage.2[0].len()), (1, 3));
+        assert_eq!((garbage.1.len(), garbage.2[0].len()), (1, 1));
     }
 }

@@ -1,77 +1,93 @@
 //! Stores the keys of one slot.
 //!
 //! ```text
-//!  Slot ─┬─ Small   one tree, sorted by key
-//!        └─ Large   several such trees, each for a range of places
+//!  Slot ─┬─ Small   one page
+//!        └─ Large   several pages, each for a range of places
 //! ```
 //!
 //! Each key has a *place*: a number from its hash. `SCAN` visits keys in the order of their places. So its cursor can stop anywhere in a
 //! slot, and no key that exists all the time is missed, whatever is added or removed meanwhile.
 //!
-//! A tree has about a thousand keys at the most. That bounds the cost of a page of `SCAN`, and of the first write after a snapshot, which
-//! copies a tree, even if millions of keys share a hash tag.
+//! The size of pages bounds the cost of each write and of a step of `SCAN`, even if millions of keys share a hash tag.
 //!
-//! How keys are distributed over trees depends on a slot's history, and differs between replicas. So replies and stored data must not
+//! How keys are distributed over pages depends on a slot's history, and differs between replicas. So replies and stored data must not
 //! depend on it.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
-use std::ops::Bound;
+use std::collections::BinaryHeap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::object::Object;
-use super::tree::Tree;
-use crate::values::Key;
+use super::object::Record;
+use super::page::{Expiries, Page, Stored, tag_of};
+use crate::values::Value;
 use quorate_base::limits::SCAN_PAGE_BYTES_MAX;
 
 /// Upper limit of places. A cursor of `SCAN` consists of a slot and a place, which together take 53 bits.
 pub const PLACES: u64 = 1 << 39;
 /// The first place. Smaller numbers are cursors of the first release, which consist of a shard and a slot in 24 bits.
 pub(crate) const PLACE_FIRST: u64 = 1 << 24;
-/// A tree with more keys is split.
-const TREE_KEYS_MAX: usize = 1024;
-/// A tree with fewer keys is merged with a neighbour.
-const TREE_KEYS_MIN: usize = TREE_KEYS_MAX / 8;
+/// A page with more keys is split.
+const PAGE_KEYS_MAX: usize = 128;
+/// A page with fewer keys is merged with a neighbour.
+const PAGE_KEYS_MIN: usize = PAGE_KEYS_MAX / 4;
 /// What a key takes in a reply besides its own bytes.
 const KEY_REPLY_BYTES: usize = 32;
 
 /// A key's place in its slot: at least [`PLACE_FIRST`], and below `PLACES - 1`, so that a cursor can point behind the last key.
 #[must_use]
 pub fn place_of(key: &[u8]) -> u64 {
-    let places = u128::from(PLACES - 1 - PLACE_FIRST);
-    let scaled = (u128::from(xxh3_64(key)) * places) >> u64::BITS;
-    PLACE_FIRST + u64::try_from(scaled).unwrap_or(0)
+    Hashed::of(key).place
+}
+
+/// A name with what its hash says: its place, and its tag within a page.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Hashed<'a> {
+    pub name: &'a [u8],
+    place: u64,
+    pub tag: u16,
+}
+
+impl<'a> Hashed<'a> {
+    pub(crate) fn of(name: &'a [u8]) -> Hashed<'a> {
+        let (hash, places) = (xxh3_64(name), u128::from(PLACES - 1 - PLACE_FIRST));
+        let scaled = (u128::from(hash) * places) >> u64::BITS;
+        Hashed {
+            name,
+            place: PLACE_FIRST + u64::try_from(scaled).unwrap_or(0),
+            tag: tag_of(hash),
+        }
+    }
 }
 
 /// The keys of a slot; see the module.
 #[derive(Debug, Clone)]
 pub enum Slot {
-    Small(Tree),
-    Large(Trees),
+    Small(Page),
+    Large(Pages),
 }
 
-/// Trees by the lowest place of their range, which is 0 for the first one. No tree is empty.
+/// Pages by the lowest place of their range, which is 0 for the first one. No page is empty.
 #[derive(Debug, Clone)]
-pub struct Trees {
-    /// Number of keys in all trees.
+pub struct Pages {
+    /// Number of keys in all pages.
     len: usize,
-    by_place: OrdMap<u64, Arc<Tree>>,
+    by_place: OrdMap<u64, Arc<Page>>,
 }
 
-/// Some keys of a slot, sorted by place and then by key.
+/// Some keys of a slot, sorted by place and then by name.
 #[derive(Debug)]
-pub struct SlotPage<'a> {
-    pub keys: Vec<(&'a Key, &'a Object)>,
-    /// The place where the next page begins. `None`: the slot has no more keys.
+pub struct Scanned<'a> {
+    pub keys: Vec<Stored<'a>>,
+    /// The place where the next keys begin. `None`: the slot has no more.
     pub next: Option<u64>,
 }
 
 impl Default for Slot {
     fn default() -> Slot {
-        Slot::Small(Tree::default())
+        Slot::Small(Page::default())
     }
 }
 
@@ -79,8 +95,8 @@ impl Slot {
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
-            Slot::Small(tree) => tree.len(),
-            Slot::Large(trees) => trees.len,
+            Slot::Small(page) => page.len(),
+            Slot::Large(pages) => pages.len,
         }
     }
 
@@ -89,60 +105,67 @@ impl Slot {
         self.len() == 0
     }
 
-    /// The object of any key, found without branches that depend on the slot's contents. `None` for a large slot.
-    #[must_use]
-    pub fn any(&self) -> Option<&Object> {
+    /// The page that has a key if it exists.
+    pub(crate) fn page_of(&self, key: Hashed<'_>) -> Option<&Page> {
         match self {
-            Slot::Small(tree) => tree.first_key_value().map(|(_, object)| object),
-            // The caller wants to load the tree of a certain key into the cache. Here only a search would find that tree.
-            Slot::Large(_) => None,
+            Slot::Small(page) => Some(page),
+            Slot::Large(pages) => Some(pages.by_place.get_prev(&key.place)?.1),
         }
     }
 
-    #[must_use]
-    pub fn get(&self, key: &[u8]) -> Option<&Object> {
+    /// The same, to be changed, with the first place of its range.
+    pub(super) fn page_mut(&mut self, key: Hashed<'_>) -> (u64, &mut Page) {
         match self {
-            Slot::Small(tree) => tree.get(key),
-            Slot::Large(trees) => trees.by_place.get_prev(&place_of(key))?.1.get(key),
-        }
-    }
-
-    pub fn get_mut(&mut self, key: &[u8]) -> Option<&mut Object> {
-        match self {
-            Slot::Small(tree) => tree.get_mut(key),
-            Slot::Large(trees) => {
-                let (_, tree) = trees.by_place.get_prev_mut(&place_of(key))?;
-                Arc::make_mut(tree).get_mut(key)
+            Slot::Small(page) => (0, page),
+            Slot::Large(pages) => {
+                let found = pages.by_place.get_prev_mut(&key.place);
+                let (start, page) = found.expect("the first page begins at place 0");
+                (*start, Arc::make_mut(page))
             }
         }
     }
 
-    /// Sets a key's object, and returns the old one.
-    pub fn insert(&mut self, key: Key, object: Object) -> Option<Object> {
-        let (start, tree) = match self {
-            Slot::Small(tree) => (0, tree),
-            Slot::Large(trees) => {
-                let (start, tree) = trees.by_place.get_prev_mut(&place_of(&key))?;
-                (*start, Arc::make_mut(tree))
+    #[must_use]
+    pub fn get(&self, name: &[u8]) -> Option<Stored<'_>> {
+        let key = Hashed::of(name);
+        let page = self.page_of(key)?;
+        Some(page.at(page.find(name, key.tag).ok()?))
+    }
+
+    /// Stores a key. `before` sees what it replaces, and `after` what is stored then. Returns the old value if that was stored apart.
+    pub(super) fn put(
+        &mut self,
+        key: Hashed<'_>,
+        record: Record<'_>,
+        index: &mut Expiries,
+        before: impl FnOnce(Stored<'_>),
+        after: impl FnOnce(Stored<'_>),
+    ) -> Option<Value> {
+        let (start, page) = self.page_mut(key);
+        let at = match page.find(key.name, key.tag) {
+            Ok(at) => {
+                before(page.at(at));
+                let old = page.replace(at, key.name, record, index);
+                after(page.at(at));
+                return old;
             }
+            Err(at) => at,
         };
-        let old = tree.insert(key, object);
-        let keys = tree.len();
-        if old.is_some() {
-            return old;
-        }
+        page.insert(at, (key.name, key.tag), record, index);
+        after(page.at(at));
+        let keys = page.len();
         // Keys that all have the same place can't be split. The next attempt is when there are twice as many.
-        let split = keys > TREE_KEYS_MAX && (keys - 1).is_power_of_two();
-        let behind = split.then(|| split_off(tree)).flatten();
+        let split = keys > PAGE_KEYS_MAX && (keys - 1).is_power_of_two();
+        let behind = split.then(|| split_off(page, index)).flatten();
         match self {
-            Slot::Large(trees) => {
-                trees.len += 1;
-                trees.by_place.extend(behind);
+            Slot::Large(pages) => {
+                pages.len += 1;
+                pages.by_place.extend(behind);
             }
-            Slot::Small(tree) => {
+            Slot::Small(page) => {
                 if let Some(behind) = behind {
-                    let before = (start, Arc::new(std::mem::take(tree)));
-                    *self = Slot::Large(Trees {
+                    let before = (start, Arc::new(std::mem::take(page)));
+                    *self = Slot::Large(Pages {
                         len: keys,
                         by_place: [before, behind].into_iter().collect(),
                     });
@@ -152,329 +175,181 @@ impl Slot {
         None
     }
 
-    pub fn remove(&mut self, key: &[u8]) -> Option<Object> {
-        let trees = match self {
-            Slot::Small(tree) => return tree.remove(key),
-            Slot::Large(trees) => trees,
-        };
-        let (&start, tree) = trees.by_place.get_prev_mut(&place_of(key))?;
-        let tree = Arc::make_mut(tree);
-        let old = tree.remove(key)?;
-        trees.len -= 1;
-        if tree.len() < TREE_KEYS_MIN {
-            trees.join(start);
+    /// Removes a key. Returns its value if that was stored apart.
+    pub(super) fn remove(&mut self, key: Hashed<'_>, index: &mut Expiries) -> Option<Value> {
+        let (start, page) = self.page_mut(key);
+        let old = page.remove(page.find(key.name, key.tag).ok()?, index);
+        let is_small = page.len() < PAGE_KEYS_MIN;
+        if let Slot::Large(pages) = self {
+            pages.len -= 1;
+            if is_small {
+                pages.join(start, index);
+            }
+            if pages.by_place.len() == 1
+                && let Some(last) = pages.by_place.remove(&0)
+            {
+                *self = Slot::Small(Arc::unwrap_or_clone(last));
+            }
         }
-        if trees.by_place.len() == 1
-            && let Some(last) = trees.by_place.remove(&0)
-        {
-            *self = Slot::Small(Arc::unwrap_or_clone(last));
-        }
-        Some(old)
+        old
     }
 
-    /// The tree whose range contains this place, and all later ones.
-    fn trees_from(&self, place: u64) -> impl Iterator<Item = &Tree> {
+    /// The page whose range contains this place, and all later ones, each with the first place of its range.
+    pub(super) fn pages_from(&self, place: u64) -> impl Iterator<Item = (u64, &Page)> {
         let (small, large) = match self {
-            Slot::Small(tree) => (Some(tree), None),
-            Slot::Large(trees) => {
-                let start = trees.by_place.get_prev(&place).map_or(0, |(start, _)| *start);
-                (None, Some(trees.by_place.range(start..)))
+            Slot::Small(page) => (Some((0, page)), None),
+            Slot::Large(pages) => {
+                let start = pages.by_place.get_prev(&place).map_or(0, |(start, _)| *start);
+                (None, Some(Box::new(pages.by_place.range(start..))))
             }
         };
-        let large = large.into_iter().flatten().map(|(_, tree)| &**tree);
+        let large = large.into_iter().flatten().map(|(start, page)| (*start, &**page));
         small.into_iter().chain(large)
     }
 
     /// All keys, in no particular order.
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &Object)> {
-        self.trees_from(0).flat_map(|tree| tree.iter())
+    pub fn iter(&self) -> impl Iterator<Item = Stored<'_>> {
+        self.pages_from(0).flat_map(|(_, page)| page.iter())
     }
 
-    /// All keys, sorted.
-    pub fn in_order(&self) -> impl Iterator<Item = (&Key, &Object)> {
-        let mut trees: Vec<_> = self.trees_from(0).map(|tree| tree.iter().peekable()).collect();
-        let first = |(at, tree): (usize, &mut std::iter::Peekable<_>)| {
-            let (key, _): &(&Key, &Object) = tree.peek()?;
-            Some(Reverse((*key, at)))
+    /// All keys, sorted by name.
+    pub fn in_order(&self) -> impl Iterator<Item = Stored<'_>> {
+        let sorted = |(_, page)| {
+            let page: &Page = page;
+            let mut names: Vec<(&[u8], u32)> = page.iter().map(Stored::name).zip(0..).collect();
+            names.sort_unstable();
+            let positions: Vec<u32> = names.iter().map(|(_, at)| *at).collect();
+            positions
+                .into_iter()
+                .map(move |at| page.at(at as usize))
+                .peekable()
         };
-        let mut heads: BinaryHeap<_> = trees.iter_mut().enumerate().filter_map(first).collect();
+        let mut pages: Vec<_> = self.pages_from(0).map(sorted).collect();
+        let firsts = pages.iter_mut().enumerate();
+        let firsts = firsts.filter_map(|(at, page)| Some(Reverse((page.peek()?.name(), at))));
+        let mut heads: BinaryHeap<_> = firsts.collect();
         std::iter::from_fn(move || {
             let Reverse((_, at)) = heads.pop()?;
-            let next = trees[at].next();
-            heads.extend(trees[at].peek().map(|(key, _)| Reverse((*key, at))));
+            let next = pages[at].next();
+            heads.extend(pages[at].peek().map(|key| Reverse((key.name(), at))));
             next
         })
     }
 
-    /// The keys after this one, or all for `None`. The order is stable as long as the slot doesn't change.
-    pub fn behind<'a>(
-        &'a self,
-        after: Option<&[u8]>,
-    ) -> impl Iterator<Item = (&'a Key, &'a Object)> + use<'a> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut trees = self.trees_from(after.map_or(0, place_of));
-        let first = trees.next();
-        let first = first.map(|tree| tree.range::<[u8], _>((from, Bound::Unbounded)));
-        first
-            .into_iter()
-            .flatten()
-            .chain(trees.flat_map(|tree| tree.iter()))
-    }
-
     /// Keys from this place on: at least `count`, unless the slot has fewer or they exceed [`SCAN_PAGE_BYTES_MAX`]. Keys with the same
-    /// place are always on the same page.
+    /// place always come together.
     #[must_use]
-    pub fn page(&self, from: u64, count: usize) -> SlotPage<'_> {
-        let mut trees = self.trees_from(from);
+    pub fn scan(&self, from: u64, count: usize) -> Scanned<'_> {
+        let mut pages = self.pages_from(from);
         let (mut found, mut bytes) = (Vec::new(), 0);
-        for tree in trees.by_ref() {
-            let placed = tree.iter().map(|(key, object)| (place_of(key), key, object));
+        for (_, page) in pages.by_ref() {
+            let placed = page.iter().map(|key| (place_of(key.name()), key));
             let before = found.len();
-            found.extend(placed.filter(|(place, ..)| *place >= from));
+            found.extend(placed.filter(|(place, _)| *place >= from));
             bytes += found[before..]
                 .iter()
-                .map(|(_, key, _)| reply_bytes(key))
+                .map(|(_, key)| reply_bytes(*key))
                 .sum::<usize>();
             if found.len() > count || bytes > SCAN_PAGE_BYTES_MAX {
                 break;
             }
         }
-        found.sort_unstable_by_key(|&(place, key, _)| (place, key));
+        found.sort_unstable_by(by_place);
         let (mut last, mut bytes) = (0, 0);
-        let end = found.iter().enumerate().position(|(at, &(place, key, _))| {
+        let end = found.iter().enumerate().position(|(at, &(place, key))| {
             let full = at >= count || bytes >= SCAN_PAGE_BYTES_MAX;
             let ends = full && place != last;
             last = if ends { last } else { place };
             bytes += reply_bytes(key);
             ends
         });
-        let more = end.is_some() || trees.next().is_some();
+        let more = end.is_some() || pages.next().is_some();
         found.truncate(end.unwrap_or(found.len()));
-        SlotPage {
-            keys: found.into_iter().map(|(_, key, object)| (key, object)).collect(),
+        Scanned {
+            keys: found.into_iter().map(|(_, key)| key).collect(),
             next: more.then_some(last + 1),
         }
     }
 
     /// How many keys come before this one in the order of [`Slot::nth`]. The key itself needn't exist.
     #[must_use]
-    pub fn rank(&self, key: &[u8]) -> usize {
-        let place = place_of(key);
-        let in_front: usize = match self {
-            Slot::Small(_) => 0,
-            Slot::Large(trees) => {
-                let start = trees.by_place.get_prev(&place).map_or(0, |(start, _)| *start);
-                trees.by_place.range(..start).map(|(_, tree)| tree.len()).sum()
-            }
+    pub fn rank(&self, name: &[u8]) -> usize {
+        let place = place_of(name);
+        let Some((start, own)) = self.pages_from(place).next() else {
+            return 0;
         };
-        let own = self
-            .trees_from(place)
-            .next()
-            .into_iter()
-            .flat_map(|tree| tree.iter());
-        let before = |(other, _): &(&Key, &Object)| (place_of(other), &other[..]) < (place, key);
-        in_front + own.filter(before).count()
+        let in_front = self.pages_from(0).take_while(|(other, _)| *other < start);
+        let before = |other: &Stored<'_>| (place_of(other.name()), other.name()) < (place, name);
+        in_front.map(|(_, page)| page.len()).sum::<usize>() + own.iter().filter(before).count()
     }
 
-    /// The nth key, counted from 0, sorted by place and then by key.
+    /// The nth key, counted from 0, sorted by place and then by name.
     #[must_use]
-    pub fn nth(&self, nth: usize) -> Option<(&Key, &Object)> {
+    pub fn nth(&self, nth: usize) -> Option<Stored<'_>> {
         let mut left = nth;
-        let tree = self.trees_from(0).find(|tree| {
-            let here = left < tree.len();
+        let (_, page) = self.pages_from(0).find(|(_, page)| {
+            let here = left < page.len();
             if !here {
-                left -= tree.len();
+                left -= page.len();
             }
             here
         })?;
-        let mut keys: Vec<_> = tree
+        let mut keys: Vec<_> = page.iter().map(|key| (place_of(key.name()), key)).collect();
+        Some(keys.select_nth_unstable_by(left, by_place).1.1)
+    }
+}
+
+fn by_place(one: &(u64, Stored<'_>), other: &(u64, Stored<'_>)) -> std::cmp::Ordering {
+    one.0.cmp(&other.0).then_with(|| one.1.name().cmp(other.1.name()))
+}
+
+fn reply_bytes(key: Stored<'_>) -> usize {
+    key.name().len() + KEY_REPLY_BYTES
+}
+
+/// Removes the second half of a page's keys, by place, and returns it with its first place. `None` if all keys have the same place.
+fn split_off(page: &mut Page, index: &mut Expiries) -> Option<(u64, Arc<Page>)> {
+    let places: Vec<u64> = page.iter().map(|key| place_of(key.name())).collect();
+    let mut sorted = places.clone();
+    sorted.sort_unstable();
+    let middle = *sorted[sorted.len() / 2..]
+        .iter()
+        .find(|place| **place > sorted[0])?;
+    page.leave(index);
+    let [before, behind] = [true, false].map(|is_before| {
+        let keys = page
             .iter()
-            .map(|(key, object)| (place_of(key), key, object))
-            .collect();
-        let (_, &mut (_, key, object), _) =
-            keys.select_nth_unstable_by_key(left, |&(place, key, _)| (place, key));
-        Some((key, object))
-    }
+            .zip(&places)
+            .filter(|(_, place)| (**place < middle) == is_before);
+        Page::of(keys.map(|(key, _)| key).collect(), index)
+    });
+    *page = before;
+    Some((middle, Arc::new(behind)))
 }
 
-fn reply_bytes(key: &Key) -> usize {
-    key.len() + KEY_REPLY_BYTES
-}
-
-/// Removes the second half of a tree's keys, by place, and returns it with its first place. `None` if all keys have the same place.
-fn split_off(tree: &mut Tree) -> Option<(u64, Arc<Tree>)> {
-    let mut places: Vec<u64> = tree.keys().map(|key| place_of(key)).collect();
-    places.sort_unstable();
-    let first = *places.first()?;
-    let middle = places.split_off(places.len() / 2);
-    let middle = middle.into_iter().find(|place| *place > first)?;
-    let (before, behind) = std::mem::take(&mut tree.0)
-        .into_iter()
-        .partition(|(key, _)| place_of(key) < middle);
-    tree.0 = before;
-    Some((middle, Arc::new(Tree(behind))))
-}
-
-impl Trees {
-    /// Merges the tree that begins at `start` with a neighbour, if they are small together or one is empty.
-    fn join(&mut self, start: u64) {
-        let next = self.by_place.get_next(&(start + 1));
-        let before = || {
-            self.by_place
-                .get_prev(&start.checked_sub(1)?)
-                .map(|(before, _)| *before)
+impl Pages {
+    /// Merges the page that begins at `start` with a neighbour, if they are small together or one is empty.
+    fn join(&mut self, start: u64, index: &mut Expiries) {
+        let neighbours = match self.by_place.get_next(&(start + 1)) {
+            Some(next) => self.by_place.get_key_value(&start).zip(Some(next)),
+            None => self
+                .by_place
+                .get_prev(&start.saturating_sub(1))
+                .zip(self.by_place.get_key_value(&start)),
         };
-        let Some((first, second)) = next
-            .map(|(next, _)| (start, *next))
-            .or_else(|| Some((before()?, start)))
-        else {
+        let Some(((&first, some), (&second, more))) = neighbours else {
             return;
         };
-        let keys = |start: &u64| self.by_place.get(start).map_or(0, |tree| tree.len());
-        let (some, more) = (keys(&first), keys(&second));
-        if some > 0 && more > 0 && some + more > TREE_KEYS_MAX / 2 {
+        if some.len().min(more.len()) > 0 && some.len() + more.len() > PAGE_KEYS_MAX * 3 / 4 {
             return;
         }
-        if let Some(more) = self.by_place.remove(&second)
-            && let Some(tree) = self.by_place.get_mut(&first)
-        {
-            Arc::make_mut(tree).append(&mut Arc::unwrap_or_clone(more).0);
-        }
-    }
-}
-
-impl Extend<(Key, Object)> for Slot {
-    fn extend<T: IntoIterator<Item = (Key, Object)>>(&mut self, keys: T) {
-        for (key, object) in keys {
-            self.insert(key, object);
-        }
-    }
-}
-
-impl FromIterator<(Key, Object)> for Slot {
-    fn from_iter<T: IntoIterator<Item = (Key, Object)>>(keys: T) -> Slot {
-        // Collected at once, so that the tree's nodes are full.
-        let tree: BTreeMap<Key, Object> = keys.into_iter().collect();
-        if tree.len() <= TREE_KEYS_MAX {
-            return Slot::Small(Tree(tree));
-        }
-        let mut slot = Slot::default();
-        slot.extend(tree);
-        slot
+        some.leave(index);
+        more.leave(index);
+        let joined = Page::of(some.iter().chain(more.iter()).collect(), index);
+        self.by_place.remove(&second);
+        self.by_place.insert(first, Arc::new(joined));
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::values::{Blob, Value};
-
-    fn key(n: u64) -> Key {
-        Key::from(format!("{{tag}}:{n}").as_bytes())
-    }
-
-    fn object(version: u64) -> Object {
-        Object::new(Value::Str(Blob::from(&b"v"[..])), None, version)
-    }
-
-    /// All pages of `count` keys: the place where each begins, and its keys.
-    fn pages(slot: &Slot, count: usize) -> Vec<(u64, Vec<Key>)> {
-        let (mut from, mut pages) = (Some(0), Vec::new());
-        while let Some(at) = from {
-            let page = slot.page(at, count);
-            from = page.next;
-            pages.push((at, page.keys.into_iter().map(|(key, _)| key.clone()).collect()));
-        }
-        pages
-    }
-
-    /// Checks that a slot has the same keys as the model, and answers like a new slot with the same keys.
-    fn compare(slot: &Slot, model: &Tree) {
-        assert_eq!(slot.len(), model.len());
-        assert!(slot.in_order().eq(model.iter()));
-        let new: Slot = model
-            .iter()
-            .map(|(key, object)| (key.clone(), object.clone()))
-            .collect();
-        for count in [1, 100, 5000] {
-            let pages = pages(slot, count);
-            assert_eq!(pages, self::pages(&new, count));
-            assert!(
-                pages.iter().all(|(_, keys)| keys.len() <= count),
-                "no two of these keys have the same place"
-            );
-            let mut all: Vec<Key> = pages.into_iter().flat_map(|(_, keys)| keys).collect();
-            all.sort();
-            assert!(all.iter().eq(model.keys()));
-        }
-        for nth in (0..=model.len()).step_by(97) {
-            assert_eq!(slot.nth(nth), new.nth(nth));
-            assert_eq!(slot.nth(nth).is_some(), nth < model.len());
-            assert!(slot.nth(nth).is_none_or(|(key, _)| slot.rank(key) == nth));
-        }
-        let (mut after, mut walked) = (None, Vec::new());
-        while let Some((key, _)) = slot.behind(after).next() {
-            walked.push(key);
-            after = Some(&key[..]);
-        }
-        walked.sort();
-        assert!(walked.into_iter().eq(model.keys()));
-    }
-
-    #[test]
-    fn a_slot_that_grows_and_shrinks_behaves_like_a_single_tree() {
-        const KEYS: u64 = 6000;
-        let (mut slot, mut model) = (Slot::default(), Tree::default());
-        compare(&slot, &model);
-        let mut copy = slot.clone();
-        for n in 0..KEYS {
-            assert_eq!(slot.insert(key(n), object(n)), model.insert(key(n), object(n)));
-            if n == KEYS / 2 {
-                copy = slot.clone();
-            }
-        }
-        assert!(matches!(&slot, Slot::Large(trees) if trees.by_place.len() > 5));
-        compare(&slot, &model);
-        assert_eq!(slot.insert(key(7), object(8)), Some(object(7)));
-        assert_eq!(model.insert(key(7), object(8)), Some(object(7)));
-        // Every 600th key stays, so that the trees become nearly empty one after another.
-        for n in (0..KEYS).filter(|n| n % 600 != 0) {
-            if n % 1500 == 1 {
-                compare(&slot, &model);
-            }
-            assert_eq!(slot.remove(&key(n)), model.remove(&key(n)));
-            assert_eq!(slot.remove(&key(n)), None);
-        }
-        compare(&slot, &model);
-        assert!(matches!(slot, Slot::Small(_)), "its trees were merged");
-        assert_eq!(copy.len(), 3001, "later changes don't affect a copy");
-        assert!((0..=3000).all(|n| copy.get(&key(n)) == Some(&object(n))));
-    }
-
-    #[test]
-    fn keys_with_the_same_place_are_on_the_same_page() {
-        let alike = [key(140_355), key(398_325)];
-        assert_eq!(place_of(&alike[0]), place_of(&alike[1]));
-        let mut slot: Slot = (0..3000).map(|n| (key(n), object(n))).collect();
-        slot.extend(alike.iter().map(|key| (key.clone(), object(1))));
-        let pages = pages(&slot, 1);
-        assert_eq!(pages.len(), 3001);
-        let (_, of_two) = pages.iter().find(|(_, keys)| keys.len() == 2).expect("both");
-        assert!(alike.iter().all(|key| of_two.contains(key)));
-    }
-
-    #[test]
-    fn the_size_of_a_page_is_limited_in_bytes() {
-        let long = |n: u64| {
-            Key::from(
-                [vec![b'x'; 1 << 20], n.to_le_bytes().to_vec()]
-                    .concat()
-                    .as_slice(),
-            )
-        };
-        let slot: Slot = (0..40).map(|n| (long(n), object(n))).collect();
-        let pages = pages(&slot, usize::MAX);
-        let keys: Vec<usize> = pages.iter().map(|(_, keys)| keys.len()).collect();
-        assert_eq!(keys, [16, 16, 8]);
-    }
-}
+mod tests;

@@ -13,7 +13,7 @@
 use super::trailer::checksum;
 use super::writer::Writer;
 use super::{Refused, save};
-use crate::values::Value;
+use crate::values::ValueRef;
 use quorate_base::{Millis, REDIS_VERSION};
 
 const HEADER: &[u8] = b"REDIS0010";
@@ -103,7 +103,7 @@ impl FileWriter {
     ///
     /// # Errors
     /// The value can't be encoded. Nothing was added.
-    pub fn key(&mut self, name: &[u8], value: &Value, expires: Option<Millis>) -> Result<(), Refused> {
+    pub fn key(&mut self, name: &[u8], value: ValueRef<'_>, expires: Option<Millis>) -> Result<(), Refused> {
         self.value.clear();
         save(&mut self.value, value)?;
         let (form, value) = self.value.untaken().split_first().ok_or(Refused::Format)?;
@@ -145,6 +145,7 @@ impl FileWriter {
 mod tests {
     use super::*;
     use crate::rdb::reader::Reader;
+    use crate::values::Value;
     use crate::values::list::End;
     use crate::values::{Blob, Kind, list, set};
 
@@ -170,7 +171,7 @@ mod tests {
                 form => {
                     let name = text(&r.string()?);
                     let mut expected = Writer::without_limit();
-                    save(&mut expected, values.next().ok_or(Refused::Format)?)?;
+                    save(&mut expected, values.next().ok_or(Refused::Format)?.view())?;
                     let body = expected.take();
                     assert_eq!((form, r.bytes(body.len() - 1)?), (body[0], &body[1..]), "{name}");
                     format!("key {name}")
@@ -197,12 +198,13 @@ mod tests {
         let mut all = file.take();
         file.database(0);
         file.size(70_000, 1);
-        file.key(b"a", &string, Some(1_800_000_000_000)).expect("a value");
-        file.key(b"12", &numbers, None).expect("a value");
+        file.key(b"a", string.view(), Some(1_800_000_000_000))
+            .expect("a value");
+        file.key(b"12", numbers.view(), None).expect("a value");
         all.extend(file.take());
         assert_eq!(file.take(), b"");
         file.database(300);
-        file.key(b"", &long, None).expect("a value");
+        file.key(b"", long.view(), None).expect("a value");
         all.extend(file.end());
 
         let version = format!("redis-ver: {REDIS_VERSION}");

@@ -14,6 +14,7 @@ use super::packing::{Items, Packing};
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{PACKED_ITEM_BYTES_MAX, Refused, form, ziplist};
+use crate::values::ValueRef;
 use crate::values::{Item, Kind, PACKED_BYTES_MAX, Value, hash};
 use quorate_base::Millis;
 
@@ -22,8 +23,8 @@ const PACKED_FIELDS_MAX: usize = 512;
 /// The latest time at which a field can expire in Redis.
 const EXPIRY_MAX: Millis = (1 << 48) - 1;
 
-fn insert(value: &mut Value, field: &[u8], field_value: &[u8]) -> Result<(), Refused> {
-    let new = hash::insert(value, field, field_value);
+fn insert(r: &Reader<'_>, value: &mut Value, field: &[u8], field_value: &[u8]) -> Result<(), Refused> {
+    let new = hash::insert(value, field, field_value, r.rules);
     new.then_some(()).ok_or(Refused::Format)
 }
 
@@ -40,10 +41,10 @@ fn pairs<P: Packing>(r: &mut Reader<'_>, mut items: Items<'_, P>, value: &mut Va
         Some(packed) => *value = packed,
         None => first
             .chunks_exact(2)
-            .try_for_each(|pair| insert(value, &pair[0], &pair[1]))?,
+            .try_for_each(|pair| insert(r, value, &pair[0], &pair[1]))?,
     }
     while let Some([field, field_value]) = pair(r, &mut items)? {
-        insert(value, &field, &field_value)?;
+        insert(r, value, &field, &field_value)?;
     }
     Ok(())
 }
@@ -66,7 +67,8 @@ pub(crate) fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
     let mut value = Value::empty(Kind::Hash);
     if form == form::HASH {
         for _ in 0..r.number()? {
-            insert(&mut value, &r.element()?, &r.element()?)?;
+            let (field, field_value) = (r.element()?, r.element()?);
+            insert(r, &mut value, &field, &field_value)?;
         }
         return Ok(value);
     }
@@ -93,8 +95,8 @@ pub(crate) fn load_expiring(r: &mut Reader<'_>) -> Result<Value, Refused> {
             0 => 0,
             after => earliest.checked_add(after - 1).ok_or(Refused::Format)?,
         };
-        let field = r.element()?;
-        insert(&mut value, &field, &r.element()?)?;
+        let (field, field_value) = (r.element()?, r.element()?);
+        insert(r, &mut value, &field, &field_value)?;
         expire(&mut value, &field, at)?;
     }
     Ok(value)
@@ -111,21 +113,21 @@ pub(crate) fn load_packed_expiring(r: &mut Reader<'_>) -> Result<Value, Refused>
         let at = u64::try_from(items.want_int()?).map_err(|_| Refused::Format)?;
         r.budget.take(field.len())?;
         r.budget.take(field_value.len())?;
-        insert(&mut value, &field, &field_value)?;
+        insert(r, &mut value, &field, &field_value)?;
         expire(&mut value, &field, at)?;
     }
     Ok(value)
 }
 
 /// Whether Redis would store the hash in one packed blob.
-pub(crate) fn is_packed(value: &Value) -> bool {
+pub(crate) fn is_packed(value: ValueRef<'_>) -> bool {
     let short = |item: &[u8]| item.len() <= PACKED_ITEM_BYTES_MAX;
     value.len() <= PACKED_FIELDS_MAX
         && hash::iter(value).all(|(field, field_value)| short(&field) && short(&field_value))
 }
 
 /// Encodes a hash with fields that expire, the first of them at `earliest`.
-fn save_expiring(w: &mut Writer, value: &Value, earliest: Millis) -> Result<(), Refused> {
+fn save_expiring(w: &mut Writer, value: ValueRef<'_>, earliest: Millis) -> Result<(), Refused> {
     let time = |field: &Item<'_>| hash::expiry(value, field);
     if is_packed(value) {
         w.form(form::HASH_LISTPACK_EX);
@@ -151,7 +153,7 @@ fn save_expiring(w: &mut Writer, value: &Value, earliest: Millis) -> Result<(), 
     Ok(())
 }
 
-pub(crate) fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, value: ValueRef<'_>) -> Result<(), Refused> {
     if let Some(earliest) = value.next_expiry() {
         return save_expiring(w, value, earliest);
     }
@@ -182,17 +184,24 @@ mod tests {
     fn hash_of(fields: &[(&str, &str, Millis)]) -> Value {
         let mut value = Value::empty(Kind::Hash);
         for (field, text, at) in fields {
-            assert_eq!(insert(&mut value, field.as_bytes(), text.as_bytes()), Ok(()));
+            assert_eq!(
+                insert(&Reader::new(&[]), &mut value, field.as_bytes(), text.as_bytes()),
+                Ok(())
+            );
             assert_eq!(expire(&mut value, field.as_bytes(), *at), Ok(()));
         }
         value
     }
 
     fn body(value: &Value) -> Vec<u8> {
-        let payload = dump(value).expect("it fits");
+        let payload = dump(value.view()).expect("it fits");
         assert_eq!(
             trailer::version(&payload),
-            if value.next_expiry().is_some() { 12 } else { 10 }
+            if value.view().next_expiry().is_some() {
+                12
+            } else {
+                10
+            }
         );
         trailer::open(&payload).expect("a trailer").to_vec()
     }
@@ -265,10 +274,11 @@ mod tests {
                 assert!(hash::insert(
                     &mut inserted,
                     format!("f{field}").as_bytes(),
-                    &vec![b'x'; bytes]
+                    &vec![b'x'; bytes],
+                    crate::Rules::NEWEST
                 ));
             }
-            let payload = crate::rdb::dump(&inserted).expect("it is small");
+            let payload = crate::rdb::dump(inserted.view()).expect("it is small");
             assert_eq!(payload[0], form::HASH_LISTPACK);
             assert_eq!(
                 crate::rdb::load(&payload),

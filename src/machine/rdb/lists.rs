@@ -4,6 +4,7 @@ use super::listpack::{self, Builder};
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{Refused, form, ziplist};
+use crate::values::ValueRef;
 use crate::values::list::{self, End};
 use crate::values::{Kind, Value};
 
@@ -46,7 +47,7 @@ pub(crate) fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
     Ok(value)
 }
 
-pub(crate) fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, value: ValueRef<'_>) -> Result<(), Refused> {
     w.form(form::LIST_QUICKLIST_2);
     let mut nodes = Vec::new();
     let mut node = Builder::new();

@@ -32,7 +32,9 @@ mod zsets;
 
 use std::borrow::Cow;
 
+use super::Rules;
 use super::values::{Blob, Kind, Value, stream as streams};
+use crate::values::ValueRef;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
 use reader::Reader;
 use writer::Writer;
@@ -103,7 +105,7 @@ impl Budget {
 
 /// Whether Redis would store the collection in one packed blob (listpack or intset), which depends on its size and items.
 #[must_use]
-pub(crate) fn is_packed(value: &Value) -> bool {
+pub(crate) fn is_packed(value: ValueRef<'_>) -> bool {
     match value.kind() {
         Some(Kind::Set) => sets::is_packed(value),
         Some(Kind::Hash) => hashes::is_packed(value),
@@ -116,18 +118,18 @@ pub(crate) fn is_packed(value: &Value) -> bool {
 ///
 /// # Errors
 /// The value is too large for one payload.
-pub fn dump(value: &Value) -> Result<Vec<u8>, Refused> {
+pub fn dump(value: ValueRef<'_>) -> Result<Vec<u8>, Refused> {
     let mut w = Writer::new();
     save(&mut w, value)?;
     w.finish()
 }
 
 /// Writes the type code and the value.
-fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
+fn save(w: &mut Writer, value: ValueRef<'_>) -> Result<(), Refused> {
     match (value.as_str(), value.kind()) {
         (Some(string), _) => {
             w.form(form::STRING);
-            w.string(string)
+            w.string(&string.whole())
         }
         (_, Some(Kind::List)) => lists::save(w, value),
         (_, Some(Kind::Set)) => sets::save(w, value),
@@ -170,22 +172,28 @@ pub fn load(payload: &[u8]) -> Result<Value, Refused> {
 /// # Errors
 /// The payload is malformed, or its value is larger than `limit`.
 pub fn load_within(payload: &[u8], limit: usize) -> Result<Value, Refused> {
-    load_from(payload, &mut Budget::of(limit))
+    load_from(payload, &mut Budget::of(limit), Rules::NEWEST)
 }
 
-/// As [`load`], for several payloads.
+/// As [`load`], for several payloads of a log entry under these rules.
 ///
 /// # Errors
 /// A payload is malformed, or the values together are larger than `limit`.
-pub fn load_all<'a>(payloads: impl Iterator<Item = &'a [u8]>, limit: usize) -> Result<Vec<Value>, Refused> {
+pub fn load_all<'a>(
+    payloads: impl Iterator<Item = &'a [u8]>,
+    limit: usize,
+    rules: Rules,
+) -> Result<Vec<Value>, Refused> {
     let mut budget = Budget::of(limit);
-    payloads.map(|payload| load_from(payload, &mut budget)).collect()
+    payloads
+        .map(|payload| load_from(payload, &mut budget, rules))
+        .collect()
 }
 
-fn load_from(payload: &[u8], budget: &mut Budget) -> Result<Value, Refused> {
+fn load_from(payload: &[u8], budget: &mut Budget, rules: Rules) -> Result<Value, Refused> {
     let body = trailer::open(payload).ok_or(Refused::Trailer)?;
     let mut r = Reader::new(body);
-    r.budget = *budget;
+    (r.budget, r.rules) = (*budget, rules);
     let value = match r.byte()? {
         form::STRING => {
             let string = r.string()?;

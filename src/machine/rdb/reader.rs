@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use super::packing::{Items, Packing};
 use super::{Budget, Refused};
+use crate::Rules;
 use quorate_base::limits::BULK_BYTES_MAX;
 
 /// The highest ratio of decompressed to compressed bytes in LZF: a back reference of three bytes copies at most 264.
@@ -13,6 +14,8 @@ const LZF_EXPANSION_MAX: usize = 264 / 3;
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     pub budget: Budget,
+    /// They decide how values are stored.
+    pub rules: Rules,
 }
 
 /// What precedes a string: its length, or the code of a special encoding.
@@ -26,6 +29,7 @@ impl<'a> Reader<'a> {
         Reader {
             rest: body,
             budget: Budget::new(),
+            rules: Rules::NEWEST,
         }
     }
 

@@ -5,6 +5,7 @@ use super::reader::Reader;
 use super::writer::Writer;
 use super::{Refused, form, intset};
 use crate::commands::parse_i64;
+use crate::values::ValueRef;
 use crate::values::{Kind, Value, set};
 
 /// The most members of an intset in Redis.
@@ -39,7 +40,7 @@ pub(crate) fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
 }
 
 /// The members in ascending order, if all are integers and there are at most [`NUMBERS_MAX`].
-fn numbers(value: &Value) -> Option<Vec<i64>> {
+fn numbers(value: ValueRef<'_>) -> Option<Vec<i64>> {
     if value.len() > NUMBERS_MAX {
         return None;
     }
@@ -51,11 +52,11 @@ fn numbers(value: &Value) -> Option<Vec<i64>> {
 }
 
 /// Whether Redis would store the set as an intset.
-pub(crate) fn is_packed(value: &Value) -> bool {
+pub(crate) fn is_packed(value: ValueRef<'_>) -> bool {
     numbers(value).is_some()
 }
 
-pub(crate) fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, value: ValueRef<'_>) -> Result<(), Refused> {
     if let Some(numbers) = numbers(value) {
         w.form(form::SET_INTSET);
         return w.string(&intset::write(&numbers));

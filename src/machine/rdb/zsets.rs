@@ -5,6 +5,7 @@ use super::packing::{Element, Items, Packing};
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{PACKED_ITEM_BYTES_MAX, Refused, form, ziplist};
+use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
 use crate::values::{Kind, Value};
 use quorate_base::float;
@@ -86,12 +87,12 @@ pub(crate) fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
 }
 
 /// Whether Redis would store the sorted set in one packed blob.
-pub(crate) fn is_packed(value: &Value) -> bool {
+pub(crate) fn is_packed(value: ValueRef<'_>) -> bool {
     value.len() <= PACKED_MEMBERS_MAX
         && zset::iter(value).all(|(member, _)| member.len() <= PACKED_ITEM_BYTES_MAX)
 }
 
-pub(crate) fn save(w: &mut Writer, value: &Value) -> Result<(), Refused> {
+pub(crate) fn save(w: &mut Writer, value: ValueRef<'_>) -> Result<(), Refused> {
     if is_packed(value) {
         w.form(form::ZSET_LISTPACK);
         let mut all = Builder::new();

@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::Libraries;
-use crate::keyspace::object::warm_strings;
 use crate::keyspace::slots::place_of;
-use crate::keyspace::{FrozenDatabase, Object, Slot};
+use crate::keyspace::{FrozenDatabase, Slot, Stored};
 use crate::locks::Scope;
 use crate::rdb::Refused;
 use crate::rdb::file::FileWriter;
@@ -186,17 +185,16 @@ impl ShardCopy {
     fn write_slot(&self, slot: &Slot, begin: u64, file: &mut FileWriter) -> Result<Option<u64>, Refused> {
         let mut next = Some(begin);
         while let Some(begin) = next {
-            let page = slot.page(begin, PAGE_KEYS);
-            warm_strings(page.keys.iter().map(|(_, object)| *object));
+            let page = slot.scan(begin, PAGE_KEYS);
             let mut last = None;
-            for (name, object) in page.keys {
-                let place = place_of(name);
+            for key in page.keys {
+                let place = place_of(key.name());
                 // Keys with the same place can't be told apart by it, so they share a part.
                 if file.untaken() >= COPY_PART_BYTES && last != Some(place) {
                     return Ok(Some(place));
                 }
                 last = Some(place);
-                self.write_key(name, object, file)?;
+                self.write_key(key, file)?;
             }
             next = page.next;
         }
@@ -204,15 +202,15 @@ impl ShardCopy {
     }
 
     /// Adds a key, unless it has expired. One that expires later has its expiry in the file, so nobody takes it for alive then.
-    fn write_key(&self, name: &[u8], object: &Object, file: &mut FileWriter) -> Result<(), Refused> {
+    fn write_key(&self, object: Stored<'_>, file: &mut FileWriter) -> Result<(), Refused> {
         if object.is_gone(self.time) {
             return Ok(());
         }
-        let value = object.value();
+        let (name, value) = (object.name(), object.value());
         if value.next_expiry().is_some_and(|at| at <= self.time) {
-            let mut value = value.clone();
+            let mut value = value.to_value();
             value.drop_expired(self.time);
-            return file.key(name, &value, object.expires());
+            return file.key(name, value.view(), object.expires());
         }
         file.key(name, value, object.expires())
     }

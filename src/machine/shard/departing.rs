@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{Answered, Shard};
 use crate::digest::share_at;
 use crate::keyspace::arriving::digest_in;
-use crate::keyspace::{Database, Key, Object, Slot, cost};
+use crate::keyspace::{Database, Object, Slot, Stored};
 use crate::slots::{Arrival, SlotSet};
 use quorate_base::database::key_in;
 use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
@@ -108,7 +108,7 @@ impl SlotsCopy {
     pub fn bytes_by_slot(&self) -> BTreeMap<u16, u64> {
         let mut bytes = BTreeMap::new();
         for (&number, slot) in self.databases.values().flat_map(|copied| &copied.slots) {
-            let costs = slot.iter().map(|(name, object)| cost(name, object));
+            let costs = slot.iter().map(Stored::cost);
             *bytes.entry(number).or_default() += costs.sum::<u64>();
         }
         bytes
@@ -175,15 +175,13 @@ impl SlotsCopy {
 
 impl<'a> Content<'a> {
     /// The keys by name, with their objects and versions.
-    fn keys(self) -> impl Iterator<Item = (&'a Key, &'a Object, u64)> {
+    fn keys(self) -> impl Iterator<Item = (&'a [u8], Stored<'a>, u64)> {
         let objects = self.slot.into_iter().flat_map(|slot| slot.iter());
-        objects.map(move |(name, object)| (name, object, object.version().max(self.placed)))
+        objects.map(move |object| (object.name(), object, object.version().max(self.placed)))
     }
 
     fn digest(self) -> u64 {
-        let shares = self
-            .keys()
-            .map(|(name, object, version)| share_at(name, object, version));
+        let shares = self.keys().map(|(_, object, version)| share_at(object, version));
         shares.fold(0, u64::wrapping_add)
     }
 
@@ -220,12 +218,12 @@ fn changes<'a>(number: u16, now: Content<'a>, then: Content<'a>) -> impl Iterato
     })
 }
 
-fn key_of(number: u16, name: &Key) -> Bytes {
+fn key_of(number: u16, name: &[u8]) -> Bytes {
     key_in(number, &Bytes::copy_from_slice(name))
 }
 
 /// A key as it is imported, with this version.
-fn arrivals(key: Bytes, object: &Object, version: u64) -> impl Iterator<Item = Arrival> {
+fn arrivals(key: Bytes, object: Stored<'_>, version: u64) -> impl Iterator<Item = Arrival> {
     let pieces = object.value().pieces(SNAPSHOT_SECTION_BYTES).enumerate();
     pieces.map(move |(at, piece)| {
         let key = key.clone();

@@ -156,7 +156,7 @@ fn run_one(command: &Command, view: &mut Overlay<'_>, full: bool) -> Reply {
     if full && command.grows() {
         return out_of_memory();
     }
-    view.uses(command.is_access());
+    view.look_up_for(command);
     command.run(view)
 }
 

@@ -8,10 +8,11 @@ use bytes::Bytes;
 
 use super::Shard;
 use crate::commands::{Command, Need, Touches};
-use crate::keyspace::{Object, Value};
+use crate::keyspace::Stored;
 use crate::overlay::Overlay;
 use crate::request::{Body, Mode, Request};
 use crate::rules::Rules;
+use crate::values::ValueRef;
 use quorate_base::Millis;
 
 impl Shard {
@@ -37,10 +38,10 @@ impl Shard {
         })
     }
 
-    fn live(&self, key: &[u8], now: Millis) -> Option<&Value> {
+    fn live(&self, key: &[u8], now: Millis) -> Option<ValueRef<'_>> {
         let found = self.keyspace.get(key);
         let found = found.filter(|object| !object.expired(now.max(self.head.time)));
-        found.map(Object::value)
+        found.map(Stored::value)
     }
 }
 

@@ -249,7 +249,7 @@ impl Shard {
             Arrival::Set { key, object } => {
                 // Keys of other slots would replace those that are served here.
                 if arriving.slots.contains(slot_of(&key)) {
-                    self.keyspace.arrive(&key, object);
+                    self.keyspace.arrive(&key, &object);
                 }
             }
             Arrival::More { key, piece } => self.keyspace.arrive_more(&key, piece),

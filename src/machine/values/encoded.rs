@@ -80,7 +80,7 @@ mod tests {
     /// A stream with a group `g`, for whose consumer `c` the only entry is pending.
     fn stream() -> Stream {
         let mut stream = Stream::default();
-        stream.add(id(5), Packed::of(&["f", "v"]));
+        stream.add(id(5), &Packed::of(&["f", "v"]));
         stream.add_group(b"g", Group::new(id(5), Some(1)));
         stream.edit_group(b"g", |_, group| {
             group.see(b"c", 7);
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn what_newer_streams_have_is_encoded_behind_them() {
         let mut released = stream();
-        released.add(id(6), Packed::of(&["f", "v"]));
+        released.add(id(6), &Packed::of(&["f", "v"]));
         released.edit_group(b"g", |_, group| {
             group.release(id(6), 3);
             group.release(id(5), 1);
@@ -135,7 +135,7 @@ mod tests {
             let decoded: Value = codec::decode_whole(&bytes).expect("it is decoded");
             assert_eq!((decoded.hash(), decoded.weight()), (all.hash(), all.weight()));
             assert_eq!(decoded, all);
-            let mut pieces = all.pieces(1);
+            let mut pieces = all.view().pieces(1);
             let mut together = pieces.next().expect("a piece");
             for piece in pieces {
                 together.absorb(piece).expect("it belongs to it");

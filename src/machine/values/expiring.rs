@@ -67,7 +67,7 @@ impl Expiring {
         self.next
     }
 
-    /// See [`Value::next_expiry_after`].
+    /// See [`ValueRef::next_expiry_after`](super::ValueRef::next_expiry_after).
     pub(super) fn next_expiry_after(&self, time: Millis) -> Option<Millis> {
         let first = (time.checked_add(1)?, Key::from(&[][..]));
         self.in_order.range(first..).next().map(|(at, _)| *at)
@@ -79,7 +79,7 @@ impl Expiring {
 
     /// Sets when a field expires; returns whether the field exists.
     pub(super) fn expire(&mut self, field: &[u8], at: Millis) -> bool {
-        let Some(name) = hash::name(&self.fields, field) else {
+        let Some(name) = hash::name(self.fields.view(), field) else {
             return false;
         };
         if let Some(Until(before)) = self.times.insert(name, Until(at)) {
@@ -99,7 +99,7 @@ impl Expiring {
         let (mut before, mut now) = (Vec::new(), Vec::new());
         for (_, place) in by_hash {
             let field = &fields[place][..];
-            let Some(name) = hash::name(&self.fields, field) else {
+            let Some(name) = hash::name(self.fields.view(), field) else {
                 continue;
             };
             there[place] = true;
@@ -178,9 +178,9 @@ impl Expiring {
         joined(self.fields.hash_by_bytes(), times.digest_by_walk())
     }
 
-    /// See [`Value::pieces`]. A piece whose fields don't expire is an ordinary hash.
+    /// See [`ValueRef::pieces`](super::ValueRef::pieces). A piece whose fields don't expire is an ordinary hash.
     pub(super) fn pieces(&self, bytes: usize) -> Box<dyn Iterator<Item = Large> + '_> {
-        let Some(members) = hash::large(&self.fields) else {
+        let Some(members) = hash::large(self.fields.view()) else {
             return Box::new(std::iter::once(Large::ExpiringHash(self.clone())));
         };
         Box::new(members.pieces(bytes).map(move |piece| self.piece(piece)))
@@ -239,7 +239,7 @@ enum Fields<P, M> {
 
 impl Serialize for Expiring {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let fields = match (&self.fields, hash::large(&self.fields)) {
+        let fields = match (&self.fields, hash::large(self.fields.view())) {
             (_, Some(members)) => Fields::Large(members),
             (Value::Packed(_, packed), None) => Fields::Packed(packed),
             _ => return Err(S::Error::custom("the fields are no hash")),
@@ -271,6 +271,7 @@ impl<'de> Deserialize<'de> for Expiring {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Rules;
     use quorate_base::codec;
 
     fn decoded(bytes: &[u8]) -> Value {
@@ -287,7 +288,7 @@ mod tests {
     fn hash_of(fields: &[(usize, Millis)]) -> Value {
         let mut value = Value::empty(Kind::Hash);
         for (name, _) in fields {
-            hash::insert(&mut value, name.to_string().as_bytes(), b"a value");
+            hash::insert(&mut value, name.to_string().as_bytes(), b"a value", Rules::STAMPS);
         }
         for (name, at) in fields.iter().filter(|(_, at)| *at > 0) {
             assert!(hash::expire(&mut value, name.to_string().as_bytes(), *at));
@@ -299,35 +300,35 @@ mod tests {
     fn change(timed: &mut Value, plain: &mut Value, fields: u64, random: &mut impl FnMut(u64) -> u64) {
         let name = random(fields).to_string();
         let name = name.as_bytes();
-        let there = hash::get(plain, name).is_some();
+        let there = hash::get(plain.view(), name).is_some();
         match random(10) {
             0..4 => {
                 let value = random(1 << 40).to_string();
-                assert_eq!(hash::insert(timed, name, value.as_bytes()), !there);
-                hash::insert(plain, name, value.as_bytes());
-                assert_eq!(hash::expiry(timed, name), None);
+                assert_eq!(hash::insert(timed, name, value.as_bytes(), Rules::NEWEST), !there);
+                hash::insert(plain, name, value.as_bytes(), Rules::NEWEST);
+                assert_eq!(hash::expiry(timed.view(), name), None);
             }
             4 => {
-                let before = hash::expiry(timed, name);
-                hash::set(timed, name, b"set");
-                hash::set(plain, name, b"set");
-                assert_eq!(hash::expiry(timed, name), before);
+                let before = hash::expiry(timed.view(), name);
+                hash::set(timed, name, b"set", Rules::NEWEST);
+                hash::set(plain, name, b"set", Rules::NEWEST);
+                assert_eq!(hash::expiry(timed.view(), name), before);
             }
             5 => assert_eq!(hash::remove(timed, name), hash::remove(plain, name)),
             6 => {
-                let had = hash::expiry(timed, name).is_some();
+                let had = hash::expiry(timed.view(), name).is_some();
                 assert_eq!(hash::persist(timed, name), had);
             }
             7 => {
                 let now = random(300);
-                let is_due = |field: &[u8]| hash::expiry(timed, field).is_some_and(|at| at <= now);
-                let due = hash::iter(timed).filter(|(field, _)| is_due(field));
+                let is_due = |field: &[u8]| hash::expiry(timed.view(), field).is_some_and(|at| at <= now);
+                let due = hash::iter(timed.view()).filter(|(field, _)| is_due(field));
                 let due: Vec<Vec<u8>> = due.map(|(field, _)| field.to_vec()).collect();
                 assert_eq!(timed.drop_expired(now), due.len());
                 for field in due {
                     hash::remove(plain, &field);
                 }
-                assert!(timed.next_expiry().is_none_or(|at| at > now));
+                assert!(timed.view().next_expiry().is_none_or(|at| at > now));
             }
             _ => assert_eq!(hash::expire(timed, name, 1 + random(1000)), there),
         }
@@ -350,9 +351,10 @@ mod tests {
                     // Its key is removed.
                     (timed, plain) = (Value::empty(Kind::Hash), Value::empty(Kind::Hash));
                 }
-                let times = (0..fields).filter_map(|name| hash::expiry(&timed, name.to_string().as_bytes()));
-                assert_eq!(timed.next_expiry(), times.min());
-                if timed.next_expiry().is_none() {
+                let times =
+                    (0..fields).filter_map(|name| hash::expiry(timed.view(), name.to_string().as_bytes()));
+                assert_eq!(timed.view().next_expiry(), times.min());
+                if timed.view().next_expiry().is_none() {
                     assert_eq!((&timed, timed.hash()), (&plain, plain.hash()));
                 }
             }
@@ -418,7 +420,7 @@ mod tests {
             };
             let fields: Vec<(usize, Millis)> = (0..3000).map(|n| (n, time(n))).collect();
             let whole = hash_of(&fields);
-            let pieces: Vec<Value> = whole.pieces(4000).collect();
+            let pieces: Vec<Value> = whole.view().pieces(4000).collect();
             assert!(pieces.len() > 10);
             let mut pieces = pieces.into_iter();
             let mut joined = pieces.next().expect("a first piece");
@@ -433,11 +435,11 @@ mod tests {
     #[test]
     fn hashes_are_encoded_as_before_and_damage_is_an_error() {
         let mut value = Value::empty(Kind::Hash);
-        hash::insert(&mut value, b"f", b"v");
+        hash::insert(&mut value, b"f", b"v", Rules::NEWEST);
         let packed = [1, 3, 4, 1, b'f', 1, b'v'];
         assert_eq!((encoded(&value), decoded(&packed)), (packed.to_vec(), value));
         let mut value = Value::Large(Arc::new(Large::Hash(Members::default())));
-        hash::insert(&mut value, b"f", b"v");
+        hash::insert(&mut value, b"f", b"v", Rules::NEWEST);
         let large = [2, 3, 1, 1, b'f', 1, b'v'];
         assert_eq!(
             (encoded(&value), decoded(&large)),

@@ -1,40 +1,48 @@
-//! Hashes: fields with values. A packed hash keeps the order in which its fields were added.
+//! Hashes: fields with values. A packed hash keeps the order in which its fields were added, and stays packed at least as long as in
+//! Redis, since applications rely on that order.
 //!
 //! A field may have a time at which it expires (`expiring.rs`). No function here compares it with the current time.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::expiring::Expiring;
-use super::{Blob, Item, Kind, Large, Members, Packed, Value};
+use super::packed::push;
+use super::{Blob, Item, Kind, Large, Members, Packed, Value, ValueRef};
+use crate::rules::Rules;
 use quorate_base::Millis;
 
-fn members(hash: &Value) -> Option<&Members<Blob>> {
-    match hash {
-        Value::Large(large) => match &**large {
-            Large::Hash(members) => Some(members),
-            Large::ExpiringHash(expiring) => members(expiring.fields()),
-            _ => None,
-        },
+/// The defaults of Redis's `hash-max-listpack-entries` and `hash-max-listpack-value`.
+const ORDERED_FIELDS_MAX: usize = 512;
+const ORDERED_ITEM_BYTES_MAX: usize = 64;
+
+/// The fields without their times.
+fn fields(hash: ValueRef<'_>) -> ValueRef<'_> {
+    expiring(hash).map_or(hash, |expiring| expiring.fields().view())
+}
+
+/// The fields of a large hash; `None` for a packed one.
+#[must_use]
+pub fn large(hash: ValueRef<'_>) -> Option<&Members<Blob>> {
+    match fields(hash).large()? {
+        Large::Hash(members) => Some(members),
         _ => None,
     }
 }
 
 /// The hash as one with times; `None` if none of its fields expires.
-fn expiring(hash: &Value) -> Option<&Expiring> {
-    match hash {
-        Value::Large(large) => match &**large {
-            Large::ExpiringHash(expiring) => Some(expiring),
-            _ => None,
-        },
+fn expiring(hash: ValueRef<'_>) -> Option<&Expiring> {
+    match hash.large()? {
+        Large::ExpiringHash(expiring) => Some(expiring),
         _ => None,
     }
 }
 
 /// Changes a hash of which some fields expire. Does nothing and returns `None` if there are no such fields.
 fn change_expiring<R>(hash: &mut Value, change: impl FnOnce(&mut Expiring) -> R) -> Option<R> {
-    expiring(hash)?;
+    expiring(hash.view())?;
     let Value::Large(large) = hash else { return None };
     let Large::ExpiringHash(expiring) = Arc::make_mut(large) else {
         return None;
@@ -53,18 +61,31 @@ fn members_mut(large: &mut Arc<Large>) -> &mut Members<Blob> {
     }
 }
 
-fn packed_pairs(packed: &Packed) -> Vec<(&[u8], &[u8])> {
-    let mut items = packed.items();
-    let mut pairs = Vec::new();
-    while let (Some(field), Some(value)) = (items.next(), items.next()) {
-        pairs.push((field, value));
+/// Where a field and its value are among packed bytes, or else the number of fields.
+fn find(packed: &Packed, field: &[u8]) -> Result<Range<usize>, usize> {
+    let (mut items, mut count) = (packed.items(), 0);
+    loop {
+        let start = packed.bytes() - items.rest().len();
+        let (Some(name), Some(_)) = (items.next(), items.next()) else {
+            return Err(count);
+        };
+        if name == field {
+            return Ok(start..packed.bytes() - items.rest().len());
+        }
+        count += 1;
     }
-    pairs
 }
 
-fn pack(pairs: &[(&[u8], &[u8])]) -> Packed {
-    let items: Vec<&[u8]> = pairs.iter().flat_map(|(field, value)| [*field, *value]).collect();
-    Packed::of(&items)
+/// Replaces a range of packed bytes by these items.
+fn splice(packed: &Packed, range: Range<usize>, items: &[&[u8]]) -> Packed {
+    let old = packed.as_bytes();
+    let mut bytes = Vec::with_capacity(old.len() + items.iter().map(|item| item.len() + 5).sum::<usize>());
+    bytes.extend_from_slice(&old[..range.start]);
+    for item in items {
+        push(&mut bytes, item);
+    }
+    bytes.extend_from_slice(&old[range.end..]);
+    Packed::from_bytes(&bytes)
 }
 
 /// The hash that [`insert`] would make of these fields, in one step. `None` if it might not be packed, or a field comes twice.
@@ -77,17 +98,17 @@ pub fn packed<T: AsRef<[u8]>>(fields_and_values: &[T]) -> Option<Value> {
 }
 
 #[must_use]
-pub fn get<'a>(hash: &'a Value, field: &[u8]) -> Option<Item<'a>> {
-    if let Some(members) = members(hash) {
+pub fn get<'a>(hash: ValueRef<'a>, field: &[u8]) -> Option<Item<'a>> {
+    if let Some(members) = large(hash) {
         return members.get(field).map(Item::Blob);
     }
-    let mut pairs = iter(hash);
-    pairs.find(|(name, _)| **name == *field).map(|(_, value)| value)
+    let found = fields(hash).items().pairs().find(|(name, _)| *name == field);
+    found.map(|(_, value)| Item::Slice(value))
 }
 
 /// The stored copy of a field's name, or a new one if the hash is packed; `None` if there is no such field.
-pub(super) fn name(hash: &Value, field: &[u8]) -> Option<Blob> {
-    match members(hash) {
+pub(super) fn name(hash: ValueRef<'_>, field: &[u8]) -> Option<Blob> {
+    match large(hash) {
         Some(members) => members.name(field).cloned(),
         None => get(hash, field).map(|_| Blob::from(field)),
     }
@@ -95,53 +116,43 @@ pub(super) fn name(hash: &Value, field: &[u8]) -> Option<Blob> {
 
 /// All fields with their values.
 #[must_use]
-pub fn iter(hash: &Value) -> Box<dyn Iterator<Item = (Item<'_>, Item<'_>)> + '_> {
-    let hash = expiring(hash).map_or(hash, Expiring::fields);
-    match (hash, members(hash)) {
-        (_, Some(members)) => {
+pub fn iter(hash: ValueRef<'_>) -> Box<dyn Iterator<Item = (Item<'_>, Item<'_>)> + '_> {
+    match large(hash) {
+        Some(members) => {
             let all = members.iter();
             Box::new(all.map(|(field, value)| (Item::Blob(field), Item::Blob(value))))
         }
-        (Value::Packed(_, packed), None) => {
-            let pairs = packed_pairs(packed).into_iter();
+        None => {
+            let pairs = fields(hash).items().pairs();
             Box::new(pairs.map(|(field, value)| (Item::Slice(field), Item::Slice(value))))
         }
-        _ => Box::new(std::iter::empty()),
     }
-}
-
-/// The fields of a large hash; `None` for a packed one.
-#[must_use]
-pub fn large(hash: &Value) -> Option<&Members<Blob>> {
-    members(hash)
 }
 
 /// Sets a field, which won't expire; returns whether it is new.
-pub fn insert(hash: &mut Value, field: &[u8], value: &[u8]) -> bool {
+pub fn insert(hash: &mut Value, field: &[u8], value: &[u8], rules: Rules) -> bool {
     change_expiring(hash, |expiring| expiring.persist(field));
-    set(hash, field, value)
+    set(hash, field, value, rules)
 }
 
 /// Sets the value of a field, and keeps the time at which it expires; returns whether it is new.
-pub fn set(hash: &mut Value, field: &[u8], value: &[u8]) -> bool {
-    if let Some(new) = change_expiring(hash, |expiring| set(expiring.fields_mut(), field, value)) {
+pub fn set(hash: &mut Value, field: &[u8], value: &[u8], rules: Rules) -> bool {
+    if let Some(new) = change_expiring(hash, |expiring| set(expiring.fields_mut(), field, value, rules)) {
         return new;
     }
-    if let Value::Packed(kind, old) = hash {
-        let old = old.clone();
-        let mut pairs = packed_pairs(&old);
-        let at = pairs.iter().position(|(name, _)| *name == field);
-        if old.fits(field.len() + value.len() + 5) {
-            match at {
-                Some(at) => pairs[at].1 = value,
-                None => pairs.push((field, value)),
-            }
-            *hash = Value::Packed(*kind, pack(&pairs));
-            return at.is_none();
+    if let Value::Packed(_, packed) = hash {
+        let found = find(packed, field);
+        let is_new = found.is_err();
+        let stays_ordered = rules >= Rules::COMPACT_VALUES
+            && field.len().max(value.len()) <= ORDERED_ITEM_BYTES_MAX
+            && !matches!(found, Err(ORDERED_FIELDS_MAX..));
+        if stays_ordered || packed.fits(field.len() + value.len() + 5) {
+            let range = found.unwrap_or(packed.bytes()..packed.bytes());
+            *packed = splice(packed, range, &[field, value]);
+            return is_new;
         }
-        let all = pairs
-            .into_iter()
-            .map(|(field, value)| (Blob::from(field), Blob::from(value)));
+        let all = packed.items().pairs();
+        let all = all.map(|(field, value)| (Blob::from(field), Blob::from(value)));
         *hash = Value::Large(Arc::new(Large::Hash(all.collect())));
     }
     match hash {
@@ -162,24 +173,21 @@ pub fn remove(hash: &mut Value, field: &[u8]) -> bool {
         return there;
     }
     match hash {
-        Value::Packed(kind, old) => {
-            let old = old.clone();
-            let mut pairs = packed_pairs(&old);
-            let Some(at) = pairs.iter().position(|(name, _)| *name == field) else {
+        Value::Packed(_, packed) => {
+            let Ok(range) = find(packed, field) else {
                 return false;
             };
-            pairs.remove(at);
-            *hash = Value::Packed(*kind, pack(&pairs));
+            *packed = splice(packed, range, &[]);
             true
         }
         Value::Large(large) => members_mut(large).remove(field).is_some(),
-        Value::Str(_) | Value::Flagged(_) | Value::Locked(_) => false,
+        _ => false,
     }
 }
 
 /// When a field expires; `None` if it doesn't, or doesn't exist.
 #[must_use]
-pub fn expiry(hash: &Value, field: &[u8]) -> Option<Millis> {
+pub fn expiry(hash: ValueRef<'_>, field: &[u8]) -> Option<Millis> {
     expiring(hash)?.expiry(field)
 }
 
@@ -214,24 +222,24 @@ pub fn persist(hash: &mut Value, field: &[u8]) -> bool {
     change_expiring(hash, |expiring| expiring.persist(field)).unwrap_or(false)
 }
 
-/// See [`Value::next_expiry`].
-pub(super) fn next_expiry(hash: &Value) -> Option<Millis> {
+/// See [`ValueRef::next_expiry`].
+pub(super) fn next_expiry(hash: ValueRef<'_>) -> Option<Millis> {
     expiring(hash)?.next_expiry()
 }
 
-/// See [`Value::next_expiry_after`].
-pub(super) fn next_expiry_after(hash: &Value, time: Millis) -> Option<Millis> {
+/// See [`ValueRef::next_expiry_after`].
+pub(super) fn next_expiry_after(hash: ValueRef<'_>, time: Millis) -> Option<Millis> {
     expiring(hash)?.next_expiry_after(time)
 }
 
-/// See [`Value::has_expired`].
-pub(super) fn has_expired(hash: &Value, now: Millis) -> bool {
+/// See [`ValueRef::has_expired`].
+pub(super) fn has_expired(hash: ValueRef<'_>, now: Millis) -> bool {
     expiring(hash).is_some_and(|expiring| expiring.has_expired(now))
 }
 
 /// See [`Value::drop_expired`].
 pub(super) fn drop_expired(hash: &mut Value, now: Millis) -> usize {
-    if next_expiry(hash).is_none_or(|at| at > now) {
+    if next_expiry(hash.view()).is_none_or(|at| at > now) {
         return 0;
     }
     change_expiring(hash, |expiring| expiring.drop_expired(now)).unwrap_or(0)

@@ -8,7 +8,7 @@ use imbl::Vector;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{Blob, Item, Large, Packed, Value};
+use super::{Blob, Item, Large, Packed, Value, ValueRef};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum End {
@@ -192,56 +192,47 @@ fn change<R>(
     }
 }
 
+fn sequence(list: ValueRef<'_>) -> Option<&Sequence> {
+    match list.large()? {
+        Large::List(sequence) => Some(sequence),
+        _ => None,
+    }
+}
+
 /// The elements at `range`, which must lie within the list.
 #[must_use]
-pub fn range(list: &Value, range: Range<usize>) -> Vec<Item<'_>> {
-    match list {
-        Value::Packed(_, packed) => {
-            let wanted = packed.items().skip(range.start).take(range.len());
+pub fn range(list: ValueRef<'_>, range: Range<usize>) -> Vec<Item<'_>> {
+    match sequence(list) {
+        Some(it) => it
+            .elements
+            .focus()
+            .narrow(range)
+            .into_iter()
+            .map(Item::Blob)
+            .collect(),
+        None => {
+            let wanted = list.items().skip(range.start).take(range.len());
             wanted.map(Item::Slice).collect()
         }
-        Value::Large(large) => match &**large {
-            Large::List(it) => it
-                .elements
-                .focus()
-                .narrow(range)
-                .into_iter()
-                .map(Item::Blob)
-                .collect(),
-            _ => Vec::new(),
-        },
-        Value::Str(_) | Value::Flagged(_) | Value::Locked(_) => Vec::new(),
     }
 }
 
 #[must_use]
-pub fn get(list: &Value, index: usize) -> Option<Item<'_>> {
-    match list {
-        Value::Packed(_, packed) => packed.items().nth(index).map(Item::Slice),
-        Value::Large(large) => match &**large {
-            Large::List(it) => it.elements.get(index).map(Item::Blob),
-            _ => None,
-        },
-        Value::Str(_) | Value::Flagged(_) | Value::Locked(_) => None,
+pub fn get(list: ValueRef<'_>, index: usize) -> Option<Item<'_>> {
+    match sequence(list) {
+        Some(it) => it.elements.get(index).map(Item::Blob),
+        None => list.items().nth(index).map(Item::Slice),
     }
 }
 
 /// All elements, beginning at one end.
 #[must_use]
-pub fn iter(list: &Value, from: End) -> Box<dyn Iterator<Item = Item<'_>> + '_> {
-    match list {
-        Value::Large(large) => match (&**large, from) {
-            (Large::List(it), End::Left) => Box::new(it.elements.iter().map(Item::Blob)),
-            (Large::List(it), End::Right) => Box::new(it.elements.iter().rev().map(Item::Blob)),
-            _ => Box::new(std::iter::empty()),
-        },
-        small => {
-            let mut all = range(small, 0..small.len());
-            if from == End::Right {
-                all.reverse();
-            }
-            Box::new(all.into_iter())
-        }
+pub fn iter(list: ValueRef<'_>, from: End) -> Box<dyn Iterator<Item = Item<'_>> + '_> {
+    match (sequence(list), from) {
+        (Some(it), End::Left) => Box::new(it.elements.iter().map(Item::Blob)),
+        (Some(it), End::Right) => Box::new(it.elements.iter().rev().map(Item::Blob)),
+        (None, End::Left) => Box::new(list.items().map(Item::Slice)),
+        (None, End::Right) => Box::new(range(list, 0..list.len()).into_iter().rev()),
     }
 }
 
@@ -312,7 +303,7 @@ pub fn trim(list: &mut Value, kept: Range<usize>) {
 /// Removes up to `most` elements equal to `element`, beginning at an end; returns how many.
 pub fn remove(list: &mut Value, end: End, most: usize, element: &[u8]) -> usize {
     let len = list.len();
-    let found: Vec<usize> = iter(list, end)
+    let found: Vec<usize> = iter(list.view(), end)
         .enumerate()
         .filter(|(_, item)| **item == *element)
         .take(most)

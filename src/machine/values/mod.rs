@@ -5,15 +5,18 @@
 //!         ├─ Packed(Kind, Packed)   a small collection, in one allocation that each change rewrites
 //!         ├─ Large(Arc<Large>)      persistent trees: a copy shares everything, a change costs O(log n)
 //!         ├─ Flagged(Box<Flagged>)  a string with the metadata of memcached clients
-//!         └─ Locked(Box<Locked>)    a string that is a lock with a fencing token
+//!         ├─ Locked(Box<Locked>)    a string that is a lock with a fencing token
+//!         └─ Chunked(Arc<Chunks>)   a long string of which parts were changed
 //! ```
 //!
 //! As in Redis, a collection that has become large stays large until its key is removed. A collection is never stored
 //! empty: the command that removes the last element removes the key. Streams are different: they are never packed, and
 //! an empty one stays. A hash, packed or large, is inside of a `Large::ExpiringHash` while some of its fields expire.
 //!
-//! The commands on values are in `machine/commands`; `machine/keyspace.rs` maps keys to values.
+//! Commands read values through a [`ValueRef`]. The commands on values are in `machine/commands`; `machine/keyspace.rs` maps keys to values.
 
+mod borrowed;
+mod chunks;
 mod encoded;
 mod expiring;
 mod flagged;
@@ -26,6 +29,7 @@ mod ranked;
 pub mod set;
 mod stored;
 pub mod stream;
+mod text;
 pub mod zset;
 
 use std::sync::Arc;
@@ -35,12 +39,16 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use quorate_base::Millis;
 
+pub use borrowed::ValueRef;
+pub use chunks::Chunks;
 pub use expiring::Expiring;
 pub use flagged::Flagged;
 pub use locked::Locked;
 pub use members::{Cursor, Members, Page};
 pub use packed::{Item, PACKED_BYTES_MAX, Packed};
 pub use stored::{Blob, Key};
+pub(crate) use text::Draft;
+pub use text::Text;
 
 use list::Sequence;
 use stream::Stream;
@@ -68,6 +76,8 @@ pub enum Value {
     Flagged(Box<Flagged>),
     /// A string that `LOCK` has written. Other commands see a plain string.
     Locked(Box<Locked>),
+    /// A long string of which parts were changed.
+    Chunked(Arc<Chunks>),
 }
 
 const _: () = assert!(size_of::<Value>() == 16);
@@ -99,7 +109,7 @@ impl Value {
     #[must_use]
     pub fn kind(&self) -> Option<Kind> {
         match self {
-            Value::Str(_) | Value::Flagged(_) | Value::Locked(_) => None,
+            Value::Str(_) | Value::Flagged(_) | Value::Locked(_) | Value::Chunked(_) => None,
             Value::Packed(kind, _) => Some(*kind),
             Value::Large(large) => Some(large.kind()),
         }
@@ -107,34 +117,17 @@ impl Value {
 
     /// The string, whoever has written it; `None` for collections.
     #[must_use]
-    pub fn as_str(&self) -> Option<&Blob> {
+    pub fn as_str(&self) -> Option<Text<'_>> {
         match self {
-            Value::Str(blob) => Some(blob),
-            Value::Flagged(flagged) => Some(&flagged.data),
-            Value::Locked(locked) => Some(&locked.owner),
+            Value::Str(blob) => Some(Text::Blob(blob)),
+            Value::Flagged(flagged) => Some(Text::Blob(&flagged.data)),
+            Value::Locked(locked) => Some(Text::Blob(&locked.owner)),
+            Value::Chunked(chunks) => Some(Text::Chunks(chunks)),
             Value::Packed(..) | Value::Large(_) => None,
         }
     }
 
-    /// The fencing token of a lock; `None` for everything else.
-    #[must_use]
-    pub fn token(&self) -> Option<u64> {
-        match self {
-            Value::Locked(locked) => Some(locked.token),
-            _ => None,
-        }
-    }
-
-    /// A copy for another key. A lock becomes a plain string, because tokens rise only among those of the same key.
-    #[must_use]
-    pub(crate) fn for_other_key(&self) -> Value {
-        match self {
-            Value::Locked(locked) => Value::Str(locked.owner.clone()),
-            other => other.clone(),
-        }
-    }
-
-    /// Approximate size in bytes.
+    /// Approximate size in bytes, for limits. What log entries do depends on it, so it stays the same whatever the layout in memory.
     #[must_use]
     pub fn weight(&self) -> usize {
         match self {
@@ -143,58 +136,36 @@ impl Value {
             Value::Large(large) => large.weight(),
             Value::Flagged(flagged) => flagged.weight(),
             Value::Locked(locked) => locked.weight(),
+            Value::Chunked(chunks) => chunks.len(),
         }
     }
 
-    /// The type's name as `TYPE` replies it.
-    #[must_use]
-    pub fn type_name(&self) -> &'static str {
-        match self.kind() {
-            None => "string",
-            Some(Kind::List) => "list",
-            Some(Kind::Set) => "set",
-            Some(Kind::Zset) => "zset",
-            Some(Kind::Hash) => "hash",
-            Some(Kind::Stream) => "stream",
+    /// The memory that the value has allocated, in bytes. An estimate that is the same on every replica.
+    pub(crate) fn memory(&self) -> usize {
+        match self {
+            Value::Large(large) => match &**large {
+                Large::Stream(stream) => size_of::<Large>() + stream.memory(),
+                _ => size_of::<Large>() + large.weight(),
+            },
+            Value::Chunked(chunks) => chunks.len(),
+            _ => allocated(Blob::HEADER_BYTES + self.weight()),
         }
     }
 
     /// Number of elements; 1 for strings.
     #[must_use]
     pub fn len(&self) -> usize {
-        match self {
-            Value::Str(_) | Value::Flagged(_) | Value::Locked(_) => 1,
-            Value::Packed(kind, packed) => packed.items().count() / kind.stride(),
-            Value::Large(large) => large.len(),
-        }
+        self.view().len()
     }
 
     /// True for a collection without elements, whose key must be removed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         match self {
-            Value::Str(_) | Value::Flagged(_) | Value::Locked(_) => false,
+            Value::Str(_) | Value::Flagged(_) | Value::Locked(_) | Value::Chunked(_) => false,
             Value::Packed(_, packed) => packed.bytes() == 0,
             Value::Large(large) => large.len() == 0 && large.kind() != Kind::Stream,
         }
-    }
-
-    /// When the first field of a hash expires; `None` if none does, and for other types. Cheap: the time is kept up to date.
-    #[must_use]
-    pub fn next_expiry(&self) -> Option<Millis> {
-        hash::next_expiry(self)
-    }
-
-    /// As [`Value::next_expiry`], for the fields that expire later than at `time`.
-    #[must_use]
-    pub(crate) fn next_expiry_after(&self, time: Millis) -> Option<Millis> {
-        hash::next_expiry_after(self, time)
-    }
-
-    /// Whether this is a hash of which all fields expire at `now` or before. Its key counts as absent then.
-    #[must_use]
-    pub fn has_expired(&self, now: Millis) -> bool {
-        hash::has_expired(self, now)
     }
 
     /// Removes the fields of a hash that expire at `now` or before; returns how many. The hash may be empty afterwards.
@@ -211,6 +182,7 @@ impl Value {
             Value::Large(large) => large.kind().seed().wrapping_add(large.digest()),
             Value::Flagged(flagged) => flagged.mix(flagged.data.hash()),
             Value::Locked(locked) => locked.mix(locked.owner.hash()),
+            Value::Chunked(chunks) => chunks.digest(),
         }
     }
 
@@ -223,20 +195,11 @@ impl Value {
             Value::Large(large) => large.kind().seed().wrapping_add(large.digest_by_walk()),
             Value::Flagged(flagged) => flagged.mix(xxh3_64(&flagged.data)),
             Value::Locked(locked) => locked.mix(xxh3_64(&locked.owner)),
+            Value::Chunked(chunks) => chunks.digest_by_walk(),
         }
     }
 
-    /// Splits the value into pieces of about `bytes` bytes, in order. [`Value::absorb`] joins them again.
-    pub fn pieces(&self, bytes: usize) -> Box<dyn Iterator<Item = Value> + '_> {
-        match self {
-            Value::Large(large) if large.weight() > bytes => {
-                Box::new(large.pieces(bytes).map(|piece| Value::Large(Arc::new(piece))))
-            }
-            whole => Box::new(std::iter::once(whole.clone())),
-        }
-    }
-
-    /// Adds the next piece that [`Value::pieces`] has returned.
+    /// Adds the next piece that [`ValueRef::pieces`] has returned.
     ///
     /// # Errors
     /// The piece belongs to another type, or has elements that are already here.
@@ -248,6 +211,11 @@ impl Value {
             _ => Err("only large values consist of several pieces"),
         }
     }
+}
+
+/// What allocations of this size take on average: the allocator has four size classes for each power of two.
+pub(crate) fn allocated(bytes: usize) -> usize {
+    bytes + bytes / 8
 }
 
 impl Kind {

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::stored::Blob;
 
-/// Larger collections are stored as trees.
+/// Larger collections are stored as trees, except for hashes with short fields (`hash.rs`).
 pub const PACKED_BYTES_MAX: usize = 1 << 10;
 
 /// An item's length takes one byte; from 255 on it takes this marker and four bytes.
@@ -32,22 +32,23 @@ impl Packed {
     pub fn of<T: AsRef<[u8]>>(items: &[T]) -> Packed {
         let mut bytes = Vec::with_capacity(items.iter().map(|item| item.as_ref().len() + 1).sum());
         for item in items {
-            let item = item.as_ref();
-            match u8::try_from(item.len()) {
-                Ok(len) if len != LONG => bytes.push(len),
-                _ => {
-                    bytes.push(LONG);
-                    bytes.extend_from_slice(&u32::try_from(item.len()).unwrap_or(u32::MAX).to_le_bytes());
-                }
-            }
-            bytes.extend_from_slice(item);
+            push(&mut bytes, item.as_ref());
         }
-        Packed(Blob::from(&bytes[..]))
+        Packed::from_bytes(&bytes)
+    }
+
+    /// The inverse of [`Packed::as_bytes`].
+    pub(super) fn from_bytes(bytes: &[u8]) -> Packed {
+        Packed(Blob::from(bytes))
+    }
+
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        &self.0
     }
 
     #[must_use]
     pub fn items(&self) -> Items<'_> {
-        Items { rest: &self.0 }
+        Items::of(&self.0)
     }
 
     #[must_use]
@@ -72,6 +73,18 @@ impl Packed {
     }
 }
 
+/// Appends an item after its length.
+pub(super) fn push(bytes: &mut Vec<u8>, item: &[u8]) {
+    match u8::try_from(item.len()) {
+        Ok(len) if len != LONG => bytes.push(len),
+        _ => {
+            bytes.push(LONG);
+            bytes.extend_from_slice(&u32::try_from(item.len()).unwrap_or(u32::MAX).to_le_bytes());
+        }
+    }
+    bytes.extend_from_slice(item);
+}
+
 impl fmt::Debug for Packed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let items = self.items().map(|item| item.escape_ascii().to_string());
@@ -83,6 +96,22 @@ impl fmt::Debug for Packed {
 #[derive(Debug, Clone)]
 pub struct Items<'a> {
     rest: &'a [u8],
+}
+
+impl<'a> Items<'a> {
+    pub(super) fn of(bytes: &'a [u8]) -> Items<'a> {
+        Items { rest: bytes }
+    }
+
+    /// The bytes of the items that are left.
+    pub(super) fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
+    /// The items two by two.
+    pub(super) fn pairs(mut self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        std::iter::from_fn(move || Some((self.next()?, self.next()?)))
+    }
 }
 
 impl<'a> Iterator for Items<'a> {

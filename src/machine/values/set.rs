@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 
-use super::{Blob, Item, Kind, Large, Members, Packed, Value};
+use super::{Blob, Item, Kind, Large, Members, Packed, Value, ValueRef};
 
 /// The members of a large set; `None` for a packed one.
 #[must_use]
-pub fn large(set: &Value) -> Option<&Members<()>> {
-    match set {
-        Value::Large(large) => match &**large {
-            Large::Set(members) => Some(members),
-            _ => None,
-        },
+pub fn large(set: ValueRef<'_>) -> Option<&Members<()>> {
+    match set.large()? {
+        Large::Set(members) => Some(members),
         _ => None,
     }
 }
@@ -24,20 +21,18 @@ fn members_mut(large: &mut Arc<Large>) -> &mut Members<()> {
 }
 
 #[must_use]
-pub fn contains(set: &Value, member: &[u8]) -> bool {
-    match (set, large(set)) {
-        (_, Some(members)) => members.contains(member),
-        (Value::Packed(_, packed), None) => packed.items().any(|item| item == member),
-        _ => false,
+pub fn contains(set: ValueRef<'_>, member: &[u8]) -> bool {
+    match large(set) {
+        Some(members) => members.contains(member),
+        None => set.items().any(|item| item == member),
     }
 }
 
 #[must_use]
-pub fn iter(set: &Value) -> Box<dyn Iterator<Item = Item<'_>> + '_> {
-    match (set, large(set)) {
-        (_, Some(members)) => Box::new(members.iter().map(|(name, ())| Item::Blob(name))),
-        (Value::Packed(_, packed), None) => Box::new(packed.items().map(Item::Slice)),
-        _ => Box::new(std::iter::empty()),
+pub fn iter(set: ValueRef<'_>) -> Box<dyn Iterator<Item = Item<'_>> + '_> {
+    match large(set) {
+        Some(members) => Box::new(members.iter().map(|(name, ())| Item::Blob(name))),
+        None => Box::new(set.items().map(Item::Slice)),
     }
 }
 
@@ -78,7 +73,7 @@ pub fn remove(set: &mut Value, member: &[u8]) -> bool {
             there
         }
         Value::Large(large) => members_mut(large).remove(member).is_some(),
-        Value::Str(_) | Value::Flagged(_) | Value::Locked(_) => false,
+        _ => false,
     }
 }
 

@@ -30,24 +30,13 @@ const _: () = assert!(size_of::<Key>() == 24);
 pub struct Blob(ThinArc<u64, u8>);
 
 impl Blob {
+    /// The reference count, the hash and the length.
+    pub(super) const HEADER_BYTES: usize = 24;
+
     /// XXH3 of the bytes, computed when they were stored.
     #[must_use]
     pub fn hash(&self) -> u64 {
         self.0.header.header
-    }
-
-    /// Replaces the bytes in place. Does nothing and returns `false` if the length differs or other copies share the allocation.
-    #[must_use]
-    pub fn overwrite(&mut self, bytes: &[u8]) -> bool {
-        self.0
-            .with_arc_mut(|shared| match triomphe::Arc::get_mut(shared) {
-                Some(own) if own.slice().len() == bytes.len() => {
-                    own.slice_mut().copy_from_slice(bytes);
-                    *own.header_mut() = xxh3_64(bytes);
-                    true
-                }
-                _ => false,
-            })
     }
 
     /// The bytes for a reply; see [`COPIED_BYTES_MAX`].
@@ -183,19 +172,6 @@ mod tests {
             assert_eq!(codec::decode::<Key>(&encoded).expect("it decodes"), key);
             assert_eq!(codec::decode::<Blob>(&encoded).expect("it decodes"), blob);
         }
-    }
-
-    #[test]
-    fn a_string_is_overwritten_only_if_unshared_and_of_equal_length() {
-        let mut blob = Blob::from(&b"before"[..]);
-        assert!(!blob.overwrite(b"longer than before"));
-        let shared = blob.clone();
-        assert!(!blob.overwrite(b"behind"));
-        assert_eq!((&shared[..], &blob[..]), (&b"before"[..], &b"before"[..]));
-        drop(shared);
-        assert!(blob.overwrite(b"behind"));
-        assert_eq!(blob, Blob::from(&b"behind"[..]));
-        assert_eq!(blob.hash(), xxh3_64(b"behind"));
     }
 
     #[test]

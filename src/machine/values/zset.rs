@@ -8,8 +8,9 @@ use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::members::MemberValue;
+use super::packed::Items;
 use super::ranked::Ranked;
-use super::{Blob, Item, Kind, Large, Members, Packed, Value};
+use super::{Blob, Item, Kind, Large, Members, Packed, Value, ValueRef};
 
 /// A score: any number except NaN, infinity included.
 pub type Score = NotNan<f64>;
@@ -141,14 +142,10 @@ impl<'de> Deserialize<'de> for Scored {
 }
 
 /// The scores and members of a packed sorted set.
-fn packed_entries(packed: &Packed) -> Vec<(Score, &[u8])> {
-    let mut items = packed.items();
-    let mut entries = Vec::new();
-    while let (Some(score), Some(name)) = (items.next(), items.next()) {
-        let score = score.try_into().map_or(0.0, f64::from_le_bytes);
-        entries.push((Score::new(score).unwrap_or_default(), name));
-    }
-    entries
+fn packed_entries(items: Items<'_>) -> Vec<(Score, &[u8])> {
+    let score =
+        |bytes: &[u8]| Score::new(bytes.try_into().map_or(0.0, f64::from_le_bytes)).unwrap_or_default();
+    items.pairs().map(|(bytes, name)| (score(bytes), name)).collect()
 }
 
 fn pack(entries: &[(Score, &[u8])]) -> Value {
@@ -163,14 +160,10 @@ enum View<'a> {
     Large(&'a Scored),
 }
 
-fn view(zset: &Value) -> View<'_> {
-    match zset {
-        Value::Packed(_, packed) => View::Packed(packed_entries(packed)),
-        Value::Large(large) => match &**large {
-            Large::Zset(scored) => View::Large(scored),
-            _ => View::Packed(Vec::new()),
-        },
-        Value::Str(_) | Value::Flagged(_) | Value::Locked(_) => View::Packed(Vec::new()),
+fn view(zset: ValueRef<'_>) -> View<'_> {
+    match zset.large() {
+        Some(Large::Zset(scored)) => View::Large(scored),
+        _ => View::Packed(packed_entries(zset.items())),
     }
 }
 
@@ -182,7 +175,7 @@ fn scored(large: &mut Arc<Large>) -> &mut Scored {
 }
 
 #[must_use]
-pub fn score(zset: &Value, name: &[u8]) -> Option<Score> {
+pub fn score(zset: ValueRef<'_>, name: &[u8]) -> Option<Score> {
     match view(zset) {
         View::Packed(entries) => entries
             .iter()
@@ -197,7 +190,7 @@ pub fn insert(zset: &mut Value, name: &[u8], score: Score) -> Option<Score> {
     let score = Score::new(score.into_inner() + 0.0).unwrap_or(score);
     if let Value::Packed(_, old) = zset {
         let old = old.clone();
-        let mut entries = packed_entries(&old);
+        let mut entries = packed_entries(old.items());
         if old.fits(name.len() + 9) {
             let before = entries.iter().position(|(_, other)| *other == name);
             let before = before.map(|at| entries.remove(at).0);
@@ -220,19 +213,19 @@ pub fn remove(zset: &mut Value, name: &[u8]) -> Option<Score> {
     match zset {
         Value::Packed(_, old) => {
             let old = old.clone();
-            let mut entries = packed_entries(&old);
+            let mut entries = packed_entries(old.items());
             let at = entries.iter().position(|(_, other)| *other == name)?;
             let (before, _) = entries.remove(at);
             *zset = pack(&entries);
             Some(before)
         }
         Value::Large(large) => scored(large).remove(name),
-        Value::Str(_) | Value::Flagged(_) | Value::Locked(_) => None,
+        _ => None,
     }
 }
 
 /// Number of members before the first one for which `before` is false. It must be false for all later ones, too.
-pub fn partition_point(zset: &Value, before: impl Fn(Score, &[u8]) -> bool) -> usize {
+pub fn partition_point(zset: ValueRef<'_>, before: impl Fn(Score, &[u8]) -> bool) -> usize {
     match view(zset) {
         View::Packed(entries) => entries.partition_point(|(score, name)| before(*score, name)),
         View::Large(scored) => scored
@@ -243,7 +236,7 @@ pub fn partition_point(zset: &Value, before: impl Fn(Score, &[u8]) -> bool) -> u
 
 /// A member's rank, counted from the lowest score, and its score.
 #[must_use]
-pub fn rank(zset: &Value, name: &[u8]) -> Option<(usize, Score)> {
+pub fn rank(zset: ValueRef<'_>, name: &[u8]) -> Option<(usize, Score)> {
     let score = score(zset, name)?;
     let rank = partition_point(zset, |other, there| (other, there) < (score, name));
     Some((rank, score))
@@ -252,7 +245,7 @@ pub fn rank(zset: &Value, name: &[u8]) -> Option<(usize, Score)> {
 /// The members at these ranks, which must lie within the set.
 #[must_use]
 pub fn range(
-    zset: &Value,
+    zset: ValueRef<'_>,
     ranks: Range<usize>,
 ) -> Box<dyn DoubleEndedIterator<Item = (Item<'_>, Score)> + '_> {
     match view(zset) {
@@ -270,7 +263,7 @@ pub fn range(
 
 /// All members, beginning with the lowest score.
 #[must_use]
-pub fn iter(zset: &Value) -> Box<dyn DoubleEndedIterator<Item = (Item<'_>, Score)> + '_> {
+pub fn iter(zset: ValueRef<'_>) -> Box<dyn DoubleEndedIterator<Item = (Item<'_>, Score)> + '_> {
     range(zset, 0..zset.len())
 }
 
@@ -286,7 +279,7 @@ pub fn of<'a>(all: impl IntoIterator<Item = (&'a [u8], Score)>) -> Value {
 
 /// The members of a large sorted set by name; `None` for a packed one.
 #[must_use]
-pub fn large(zset: &Value) -> Option<&Members<Score>> {
+pub fn large(zset: ValueRef<'_>) -> Option<&Members<Score>> {
     match view(zset) {
         View::Large(scored) => Some(&scored.scores),
         View::Packed(_) => None,

@@ -198,7 +198,7 @@ impl World {
         let value = |n| {
             let group = self.group(GroupId::Shard(shard_of(&key(n))));
             let object = group.machine.as_shard()?.keyspace().get(&key(n))?;
-            Some(text_in(object.value()).to_vec())
+            Some(text_in(&object.value().to_value()).to_vec())
         };
         (0..self.profile.keys as usize)
             .map(|n| value(n).unwrap_or_default())

@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use super::args::{Args, parse_f64};
 use super::{Done, View, zsets};
-use crate::values::{Value, zset};
+use crate::values::ValueRef;
+use crate::values::zset;
 use point::Point;
 use quorate_base::Reply;
 
@@ -54,7 +55,7 @@ fn distance(metres: f64, unit: f64) -> Reply {
     Reply::bulk(format!("{:.4}", metres / unit))
 }
 
-fn place(value: Option<&Value>, member: &[u8]) -> Option<Point> {
+fn place(value: Option<ValueRef<'_>>, member: &[u8]) -> Option<Point> {
     let score = zset::score(value?, member)?;
     Some(Point::of_score(score.into_inner()))
 }

@@ -8,7 +8,7 @@ use super::{coordinates, distance, float, place, point, unit};
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::{Done, View, zsets};
 use crate::overlay::Overlay;
-use crate::values::Value;
+use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
 use quorate_base::Reply;
 
@@ -176,7 +176,7 @@ impl Search {
         Ok(())
     }
 
-    fn found(&self, value: &Value, center: Point) -> Vec<Found> {
+    fn found(&self, value: ValueRef<'_>, center: Point) -> Vec<Found> {
         let (Some(by), enough) = (self.by, self.count.filter(|_| self.any)) else {
             return Vec::new();
         };

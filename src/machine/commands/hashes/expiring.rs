@@ -110,9 +110,9 @@ pub(crate) fn hexpire(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         "Parameter `numFields` should be greater than 0",
     )?;
     let set = |value: &mut Value, field: &Bytes| {
-        if hash::get(value, field).is_none() {
+        if hash::get(value.view(), field).is_none() {
             NO_FIELD
-        } else if allows(condition.as_deref(), hash::expiry(value, field), at) {
+        } else if allows(condition.as_deref(), hash::expiry(value.view(), field), at) {
             expire_or_remove(value, field, at, now)
         } else {
             REFUSED
@@ -139,7 +139,7 @@ pub(crate) fn httl(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let since = if a.name().ends_with("ttl") { view.now() } else { 0 };
     let in_millis = a.name().starts_with("hp");
     let one = |field: &Bytes| {
-        let Some(value) = value.filter(|value| hash::get(value, field).is_some()) else {
+        let Some(value) = value.filter(|&value| hash::get(value, field).is_some()) else {
             return NO_FIELD;
         };
         let Some(at) = hash::expiry(value, field) else {
@@ -159,7 +159,7 @@ pub(crate) fn hpersist(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let one = |value: &mut Value, field: &Bytes| {
         if hash::persist(value, field) {
             DONE
-        } else if hash::get(value, field).is_some() {
+        } else if hash::get(value.view(), field).is_some() {
             NO_TIME
         } else {
             NO_FIELD
@@ -183,7 +183,7 @@ fn get_and(
     let values = view.edit(key, Kind::Hash, |value| {
         let mut changed = false;
         let one = |field: &Bytes| {
-            let reply = bulk(hash::get(value, field));
+            let reply = bulk(hash::get(value.view(), field));
             changed |= reply != Reply::Nil && change(value, field);
             reply
         };
@@ -286,15 +286,16 @@ pub(crate) fn hsetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         return Err(wrong_arity(a.name()));
     }
     let pairs = a.all();
+    let rules = view.rules();
     let set = view.edit_or_new(&key, Kind::Hash, |value| {
         let mut fields = pairs.chunks_exact(2).map(|pair| &pair[0]);
-        if exist.is_some_and(|exist| !fields.all(|field| hash::get(value, field).is_some() == exist)) {
+        if exist.is_some_and(|exist| !fields.all(|field| hash::get(value.view(), field).is_some() == exist)) {
             return (false, false);
         }
         for pair in pairs.chunks_exact(2) {
             match times {
-                None => hash::insert(value, &pair[0], &pair[1]),
-                Some(_) => hash::set(value, &pair[0], &pair[1]),
+                None => hash::insert(value, &pair[0], &pair[1], rules),
+                Some(_) => hash::set(value, &pair[0], &pair[1], rules),
             };
             if let Some(Change::At(at)) = times {
                 expire_or_remove(value, &pair[0], at, now);

@@ -31,6 +31,7 @@ use super::{Done, View};
 use crate::keyspace::{Blob, Value};
 use crate::overlay::Overlay;
 use crate::values::Flagged;
+use crate::values::ValueRef;
 use quorate_base::limits::BULK_BYTES_MAX;
 use quorate_base::{Millis, Reply};
 
@@ -255,12 +256,12 @@ impl Item {
         let Some(data) = value.as_str() else {
             return Err(wrong_type(value));
         };
-        let (flags, stale, won, told) = match value {
-            Value::Flagged(flagged) => (flagged.flags, flagged.stale, flagged.won, flagged.told),
+        let (flags, stale, won, told) = match value.whole() {
+            Some(Value::Flagged(flagged)) => (flagged.flags, flagged.stale, flagged.won, flagged.told),
             _ => (0, false, false, 0),
         };
         Ok(Some(Item {
-            data: data.clone(),
+            data: data.to_blob(),
             flags,
             stale,
             won,
@@ -318,7 +319,7 @@ pub const WON_BEFORE: u8 = 2;
 /// This client is asked to renew the item.
 pub const WINS: u8 = 4;
 
-fn wrong_type(value: &Value) -> Reply {
+fn wrong_type(value: ValueRef<'_>) -> Reply {
     Reply::err(format!(
         "WRONGTYPE the key holds a {}, which memcached clients cannot use",
         value.type_name()

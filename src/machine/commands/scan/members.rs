@@ -5,7 +5,8 @@ use bytes::Bytes;
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64};
 use crate::glob;
-use crate::values::{Cursor, Value};
+use crate::values::Cursor;
+use crate::values::ValueRef;
 use quorate_base::Reply;
 
 /// The members on a page, each with its value or score if it has one, and the cursor of the next page.
@@ -41,8 +42,8 @@ impl Scanned {
 /// Redis, the options are not checked if there is no value.
 pub(crate) fn scan<'a>(
     args: &mut Args<'_>,
-    value: Result<Option<&'a Value>, Reply>,
-    page: impl FnOnce(&'a Value, Cursor, usize) -> Scanned,
+    value: Result<Option<ValueRef<'a>>, Reply>,
+    page: impl FnOnce(ValueRef<'a>, Cursor, usize) -> Scanned,
 ) -> Done {
     let cursor = args.next()?;
     let number = std::str::from_utf8(cursor)

@@ -152,7 +152,7 @@ pub(crate) fn xadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let id = new.after(last, now)?;
     view.edit_or_new(&key, Kind::Stream, |value| {
         let stream = stream::of_mut(value);
-        stream.add(id, Packed::of(&fields));
+        stream.add(id, &Packed::of(&fields));
         if let Some(message) = &message {
             message.remember(stream, id, now);
         }
@@ -227,12 +227,11 @@ fn range(view: View<'_, '_>, a: &mut Args<'_>, reverse: bool) -> Done {
         return Ok(Reply::Array(Vec::new()));
     }
     let most = count.unwrap_or(usize::MAX);
-    let within = stream.range(from..=to);
     let show = |(id, fields)| entry(id, fields);
     Ok(Reply::Array(if reverse {
-        within.rev().take(most).map(show).collect()
+        stream.range_back(from..=to).take(most).map(show).collect()
     } else {
-        within.take(most).map(show).collect()
+        stream.range(from..=to).take(most).map(show).collect()
     }))
 }
 

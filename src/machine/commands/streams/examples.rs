@@ -342,7 +342,7 @@ fn a_blocked_claim_waits_for_new_released_and_idle_entries() {
     let served = |talk: &Talk, now| {
         let written = talk.writes.keys.get(&b"s"[..]);
         let value = written.and_then(Option::as_ref).map(|(value, _)| value);
-        need.served_by(value, now)
+        need.served_by(value.map(crate::values::Value::view), now)
     };
     let mut talk = Talk::at(1000);
     talk.say("XADD s 1-0 f v");
@@ -449,7 +449,7 @@ fn streams_with_producers_and_released_entries_survive_dump_and_restore() {
     let (value, _) = view.get(b"s").expect("the stream");
     let dumped = crate::rdb::dump(value).expect("it can be dumped");
     assert_eq!(dumped[0], 27);
-    assert_eq!(crate::rdb::load(&dumped).as_ref(), Ok(value));
+    assert_eq!(crate::rdb::load(&dumped), Ok(value.to_value()));
 }
 
 #[test]

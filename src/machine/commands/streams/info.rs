@@ -154,7 +154,7 @@ fn about(stream: &Stream, given: &[u8], a: &mut Args<'_>, now: Millis) -> Done {
         ]);
     }
     let Some(count) = full else {
-        let edge = |found: Option<(Id, &_)>| found.map_or(Reply::Nil, |(id, fields)| entry(id, fields));
+        let edge = |found: Option<(Id, _)>| found.map_or(Reply::Nil, |(id, fields)| entry(id, fields));
         fields.extend([
             field("groups", Reply::count(stream.groups().len())),
             field("first-entry", edge(first)),

@@ -17,8 +17,8 @@ use bytes::Bytes;
 
 use crate::commands::args::shown;
 use crate::overlay::Overlay;
-use crate::values::stream::{self, Group, Id, Stream};
-use crate::values::{Kind, Packed};
+use crate::values::Kind;
+use crate::values::stream::{self, Fields, Group, Id, Stream};
 use quorate_base::Reply;
 use quorate_base::database::split;
 
@@ -73,7 +73,7 @@ fn id_reply(id: Id) -> Reply {
 }
 
 /// An entry as all commands reply it: its id, and an array of its fields and values.
-fn entry(id: Id, fields: &Packed) -> Reply {
+fn entry(id: Id, fields: Fields<'_>) -> Reply {
     let fields = fields
         .items()
         .map(|item| Reply::Bulk(Bytes::copy_from_slice(item)))

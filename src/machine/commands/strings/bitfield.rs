@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 
-use super::bits::{bit, extend, offset, set_bit};
-use super::current;
+use super::bits::{bit, byte_of, offset, set_bit, window};
+use super::{current, too_long};
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::{Done, View};
+use crate::values::{Draft, Text};
 use quorate_base::Reply;
+use quorate_base::limits::BULK_BYTES_MAX;
 
 #[derive(Debug, Clone, Copy)]
 struct Field {
@@ -84,15 +86,23 @@ impl Field {
         }
     }
 
-    fn read(self, bytes: &[u8]) -> i128 {
-        let bits = (self.at..self.end()).map(|at| i128::from(bit(bytes, at)));
+    fn read(self, text: Text<'_>) -> i128 {
+        let (bytes, before) = window(text, self.at, self.end());
+        let bits = (self.at..self.end()).map(|at| i128::from(bit(&bytes, at - before)));
         self.wrapped(bits.fold(0, |number, bit| number << 1 | bit))
     }
 
-    fn write(self, bytes: &mut [u8], number: i128) {
+    fn write(self, draft: &mut Draft, number: i128) {
+        let (bytes, before) = window(draft.text(), self.at, self.end());
+        let mut bytes = bytes.into_owned();
         for n in 0..self.width {
-            set_bit(bytes, self.at + n, number >> (self.width - 1 - n) & 1 == 1);
+            set_bit(
+                &mut bytes,
+                self.at - before + n,
+                number >> (self.width - 1 - n) & 1 == 1,
+            );
         }
+        draft.write(byte_of(self.at), &bytes);
     }
 }
 
@@ -130,21 +140,25 @@ fn steps(a: &mut Args<'_>, read_only: bool) -> Result<Vec<(Step, Overflow)>, Rep
 fn run(view: View<'_, '_>, a: &mut Args<'_>, read_only: bool) -> Done {
     let key = a.key()?;
     let steps = steps(a, read_only)?;
-    let (mut bytes, expires) = current(view, &key)?;
+    let (text, expires) = current(view, &key)?;
+    let text = text.unwrap_or_default();
     let written = steps.iter().filter_map(|(step, _)| match step {
         Step::Get(_) => None,
         Step::Set(field, _) | Step::Add(field, ..) => Some(field.end()),
     });
-    let end = written.max();
-    if let Some(end) = end {
-        extend(&mut bytes, end)?;
+    let len = written.max().map(|end| byte_of(end + 7));
+    if len.is_some_and(|len| len > BULK_BYTES_MAX) {
+        return Err(too_long());
     }
+    let mut draft = len.map(|len| Draft::of(text, len, view.rules()));
     // Like in Redis, the string is extended even if none of the numbers fits.
-    let mut changed = view.get_str(&key)?.map_or(0, |blob| blob.len()) != bytes.len();
+    let mut changed = len.is_some_and(|len| len > text.len());
     let mut replies = Vec::new();
     for (step, overflow) in steps {
         let (field, old) = match step {
-            Step::Get(field) | Step::Set(field, _) | Step::Add(field, ..) => (field, field.read(&bytes)),
+            Step::Get(field) | Step::Set(field, _) | Step::Add(field, ..) => {
+                (field, field.read(draft.as_ref().map_or(text, Draft::text)))
+            }
         };
         let (new, shown) = match step {
             Step::Get(_) => (None, Some(old)),
@@ -163,15 +177,15 @@ fn run(view: View<'_, '_>, a: &mut Args<'_>, read_only: bool) -> Done {
                 (new, new)
             }
         };
-        if let Some(new) = new {
-            field.write(&mut bytes, new);
+        if let (Some(new), Some(draft)) = (new, &mut draft) {
+            field.write(draft, new);
             changed = true;
         }
         let shown = shown.and_then(|number| i64::try_from(number).ok());
         replies.push(shown.map_or(Reply::Nil, Reply::Int));
     }
-    if changed {
-        view.put_str(&key, &bytes, expires);
+    if let Some(draft) = draft.filter(|_| changed) {
+        view.put_draft(&key, draft, expires);
     }
     Ok(Reply::Array(replies))
 }

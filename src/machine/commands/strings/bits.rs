@@ -1,17 +1,17 @@
-//! `SETBIT`, `BITCOUNT`, `BITOP` and so on. Bit 0 of a string is the highest bit of its first byte. Each change copies
-//! the whole string.
+//! `SETBIT`, `BITCOUNT`, `BITOP` and so on. Bit 0 of a string is the highest bit of its first byte.
 
-use bytes::Bytes;
+use std::borrow::Cow;
 
-use super::current;
-use super::too_long;
+use super::overwrite;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::{Done, View};
+use crate::values::Text;
 use quorate_base::Reply;
-use quorate_base::limits::BULK_BYTES_MAX;
 
 /// Bit offsets must be smaller than this, as in Redis.
 const OFFSET_MAX: u64 = 1 << 32;
+/// `BITPOS` reads this many bits at a time.
+const SEARCHED_BITS: u64 = 1 << 16;
 
 /// Parses an offset in bits. If `width` is given, `#n` stands for the n-th field of this width.
 pub(in crate::commands) fn offset(text: &[u8], width: Option<u64>) -> Result<u64, Reply> {
@@ -25,14 +25,14 @@ pub(in crate::commands) fn offset(text: &[u8], width: Option<u64>) -> Result<u64
     at.filter(|at| *at < OFFSET_MAX).ok_or_else(invalid)
 }
 
-/// Appends zeros until the string contains all bits before `end`.
-pub(in crate::commands) fn extend(bytes: &mut Vec<u8>, end: u64) -> Result<(), Reply> {
-    let wanted = usize::try_from(end.div_ceil(8)).unwrap_or(usize::MAX);
-    if wanted > BULK_BYTES_MAX {
-        return Err(too_long());
-    }
-    bytes.resize(bytes.len().max(wanted), 0);
-    Ok(())
+/// The position of the byte that has a bit.
+pub(super) fn byte_of(at: u64) -> usize {
+    usize::try_from(at / 8).unwrap_or(usize::MAX)
+}
+
+/// The bytes that have a range of bits, as far as the string reaches, and the number of bits before them.
+pub(super) fn window(text: Text<'_>, first: u64, beyond: u64) -> (Cow<'_, [u8]>, u64) {
+    (text.part(byte_of(first)..byte_of(beyond + 7)), first / 8 * 8)
 }
 
 pub(in crate::commands) fn bit(bytes: &[u8], at: u64) -> bool {
@@ -49,10 +49,6 @@ pub(in crate::commands) fn set_bit(bytes: &mut [u8], at: u64, on: bool) {
     }
 }
 
-fn string(view: View<'_, '_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
-    Ok(view.get_str(key)?.map(crate::commands::Blob::to_bytes))
-}
-
 pub(crate) fn setbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, at) = (a.key()?, offset(a.next()?, None)?);
     let on = match a.next()?.as_ref() {
@@ -60,20 +56,21 @@ pub(crate) fn setbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         b"1" => true,
         _ => return Err(Reply::err("ERR bit is not an integer or out of range")),
     };
-    let (mut bytes, expires) = current(view, &key)?;
-    let (old, len) = (bit(&bytes, at), bytes.len());
-    extend(&mut bytes, at + 1)?;
-    if bytes.len() == len && old == on {
-        return Ok(Reply::Int(i64::from(old)));
+    let (byte, _) = window(view.get_str(&key)?.unwrap_or_default(), at, at + 1);
+    let old = bit(&byte, at % 8);
+    if byte.is_empty() || old != on {
+        let mut new = [byte.first().copied().unwrap_or(0)];
+        set_bit(&mut new, at % 8, on);
+        overwrite(view, &key, Some(byte_of(at)), &new)?;
     }
-    set_bit(&mut bytes, at, on);
-    view.put_str(&key, &bytes, expires);
     Ok(Reply::Int(i64::from(old)))
 }
 
 pub(crate) fn getbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, at) = (a.key()?, offset(a.next()?, None)?);
-    let on = view.get_str(&key)?.is_some_and(|blob| bit(blob, at));
+    let on = view
+        .get_str(&key)?
+        .is_some_and(|text| bit(&window(text, at, at + 1).0, at % 8));
     Ok(Reply::Int(i64::from(on)))
 }
 
@@ -113,11 +110,11 @@ fn count(bytes: &[u8], first: u64, beyond: u64) -> u64 {
 
 pub(crate) fn bitcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
-    let Some(bytes) = string(view, &key)? else {
+    let Some(text) = view.get_str(&key)? else {
         return Ok(Reply::Int(0));
     };
     let span = if a.remaining() == 0 {
-        Some((0, bytes.len() as u64 * 8))
+        Some((0, text.len() as u64 * 8))
     } else if a.remaining() == 1 || a.remaining() > 3 {
         return Err(Reply::syntax());
     } else {
@@ -128,10 +125,13 @@ pub(crate) fn bitcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         if backwards {
             None
         } else {
-            span(bytes.len(), start, end, in_bits)
+            span(text.len(), start, end, in_bits)
         }
     };
-    let ones = span.map_or(0, |(first, beyond)| count(&bytes, first, beyond));
+    let ones = span.map_or(0, |(first, beyond)| {
+        let (bytes, before) = window(text, first, beyond);
+        count(&bytes, first - before, beyond - before)
+    });
     Ok(Reply::Int(i64::try_from(ones).unwrap_or(i64::MAX)))
 }
 
@@ -142,7 +142,7 @@ pub(crate) fn bitpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         1 => true,
         _ => return Err(Reply::err("ERR The bit argument must be 1 or 0.")),
     };
-    let Some(bytes) = string(view, &key)? else {
+    let Some(text) = view.get_str(&key)? else {
         return Ok(Reply::Int(if wanted { -1 } else { 0 }));
     };
     if a.remaining() > 3 {
@@ -155,10 +155,15 @@ pub(crate) fn bitpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let end = end
         .map_or(Some(-1), |end| parse_i64(end))
         .ok_or_else(Reply::not_an_integer)?;
-    let found = span(bytes.len(), start, end, in_bits).and_then(|(first, beyond)| {
-        let found = position(&bytes, wanted, first, beyond);
+    let found = span(text.len(), start, end, in_bits).and_then(|(first, beyond)| {
+        // Part by part, since the bit is often near the start.
+        let found = (first..beyond).step_by(SEARCHED_BITS as usize).find_map(|first| {
+            let beyond = beyond.min(first + SEARCHED_BITS);
+            let (bytes, before) = window(text, first, beyond);
+            Some(before + position(&bytes, wanted, first - before, beyond - before)?)
+        });
         // Zeros follow the string, as it were, but only if the command gives no end.
-        found.or_else(|| (!wanted && !has_end).then_some(bytes.len() as u64 * 8))
+        found.or_else(|| (!wanted && !has_end).then_some(text.len() as u64 * 8))
     });
     Ok(Reply::Int(
         found.and_then(|at| i64::try_from(at).ok()).unwrap_or(-1),
@@ -198,11 +203,12 @@ pub(crate) fn bitop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     };
     let mut strings = Vec::new();
     for key in &from {
-        strings.push(string(view, key)?.unwrap_or_default());
+        strings.push(view.get_str(key)?.unwrap_or_default());
     }
-    let len = strings.iter().map(Bytes::len).max().unwrap_or(0);
+    let len = strings.iter().copied().map(Text::len).max().unwrap_or(0);
     let mut result = vec![0; len];
     for (n, source) in strings.iter().enumerate() {
+        let source = source.whole();
         let padded = source.iter().chain(std::iter::repeat(&0));
         for (byte, other) in result.iter_mut().zip(padded) {
             *byte = if n == 0 && op != "NOT" {

@@ -1,23 +1,25 @@
 //! Writes that depend on the current string: the conditions of `SET`, `DELEX` and `DELIFEQ`. `DIGEST` returns what some of them compare.
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::SetCondition;
 use super::told::write;
 use crate::commands::Done;
 use crate::commands::args::{Args, wrong_arity};
 use crate::overlay::Overlay;
-use crate::values::{Blob, Value};
+use crate::values::Text;
+use crate::values::ValueRef;
 use quorate_base::Reply;
 
 /// A digest is XXH3 with 64 bits, as hexadecimal digits.
 const DIGEST_DIGITS: usize = 16;
 
-fn digest(value: &Blob) -> String {
-    format!("{:016x}", value.hash())
+fn digest(value: Text<'_>) -> String {
+    format!("{:016x}", xxh3_64(&value.whole()))
 }
 
-fn has_digest(value: &Blob, wanted: &Bytes) -> Result<bool, Reply> {
+fn has_digest(value: Text<'_>, wanted: &Bytes) -> Result<bool, Reply> {
     if wanted.len() != DIGEST_DIGITS {
         return Err(Reply::err(format!(
             "ERR must be exactly {DIGEST_DIGITS} hexadecimal characters"
@@ -41,7 +43,7 @@ impl SetCondition {
     }
 
     /// Whether the condition holds for what the key has now. An absent key differs from every value.
-    pub(super) fn holds(&self, old: Option<&Value>) -> Result<bool, Reply> {
+    pub(super) fn holds(&self, old: Option<ValueRef<'_>>) -> Result<bool, Reply> {
         use SetCondition as C;
         let Some(value) = old else {
             return Ok(matches!(
@@ -53,8 +55,8 @@ impl SetCondition {
         match self {
             C::Always | C::IfPresent => Ok(true),
             C::IfAbsent => Ok(false),
-            C::IfEqual(wanted) => Ok(string()?[..] == wanted[..]),
-            C::IfDifferent(wanted) => Ok(string()?[..] != wanted[..]),
+            C::IfEqual(wanted) => Ok(string()?.is(wanted)),
+            C::IfDifferent(wanted) => Ok(!string()?.is(wanted)),
             C::IfDigestEqual(wanted) => has_digest(string()?, wanted),
             C::IfDigestDifferent(wanted) => Ok(!has_digest(string()?, wanted)?),
         }

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use murmur2::murmur64a;
 
+use super::current;
 use crate::commands::args::Args;
 use crate::commands::{Done, View};
 use crate::overlay::Overlay;
@@ -52,13 +53,23 @@ fn decode(bytes: &[u8]) -> Result<(Registers, bool), Reply> {
     if body.len() != DENSE_BYTES {
         return Err(invalid());
     }
-    let register = |n: usize| {
-        let (byte, shift) = (n * 6 / 8, n * 6 % 8);
-        let low = u16::from(body[byte]);
-        let high = body.get(byte + 1).map_or(0, |byte| u16::from(*byte));
-        ((low | high << 8) >> shift & 63).to_le_bytes()[0]
-    };
-    Ok(((0..REGISTERS).map(register).collect(), true))
+    Ok(((0..REGISTERS).map(|n| register(body, n)).collect(), true))
+}
+
+/// A register of the dense encoding, which has six bits for each.
+fn register(body: &[u8], n: usize) -> u8 {
+    let (byte, shift) = (n * 6 / 8, n * 6 % 8);
+    let both = u16::from_le_bytes([body[byte], body.get(byte + 1).copied().unwrap_or(0)]);
+    (both >> shift & 63).to_le_bytes()[0]
+}
+
+fn set_register(body: &mut [u8], n: usize, value: u8) {
+    let (byte, shift) = (n * 6 / 8, n * 6 % 8);
+    let [low, high] = (u16::from(value ^ register(body, n)) << shift).to_le_bytes();
+    body[byte] ^= low;
+    if let Some(next) = body.get_mut(byte + 1) {
+        *next ^= high;
+    }
 }
 
 /// The registers of a string, if it is a HyperLogLog. Strings with equal ones can differ in their encoding and their cached estimate.
@@ -132,12 +143,7 @@ fn encode(registers: &[u8], dense: bool) -> Vec<u8> {
         bytes[KIND_AT] = DENSE;
         let body = &mut bytes[HEADER.len()..];
         for (n, register) in registers.iter().enumerate() {
-            let (byte, shift) = (n * 6 / 8, n * 6 % 8);
-            let [low, high] = (u16::from(*register) << shift).to_le_bytes();
-            body[byte] |= low;
-            if let Some(next) = body.get_mut(byte + 1) {
-                *next |= high;
-            }
+            set_register(body, n, *register);
         }
         bytes
     })
@@ -207,13 +213,35 @@ fn read(view: &Overlay<'_>, key: &Bytes) -> Result<Option<Found>, Reply> {
     let Some(blob) = view.get_str(key)? else {
         return Ok(None);
     };
-    let (registers, dense) = decode(blob)?;
+    let (registers, dense) = decode(&blob.whole())?;
     let expires = view.get(key).and_then(|(_, expires)| expires);
     Ok(Some((registers, dense, expires)))
 }
 
+/// Adds elements to the dense encoding without decoding its other registers. Returns the new string, if a register has changed.
+fn add_to_dense(bytes: &[u8], elements: &[Bytes]) -> Option<Vec<u8>> {
+    let mut changed: Option<Vec<u8>> = None;
+    for (n, run) in elements.iter().map(|element| place(element)) {
+        if run > register(&changed.as_deref().unwrap_or(bytes)[HEADER.len()..], n) {
+            let changed = changed.get_or_insert_with(|| [&HEADER, &bytes[HEADER.len()..]].concat());
+            set_register(&mut changed[HEADER.len()..], n, run);
+        }
+    }
+    changed
+}
+
 pub(crate) fn pfadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
+    if let (Some(text), expires) = current(view, &key)?
+        && text.len() == HEADER.len() + DENSE_BYTES
+        && text.part(0..KIND_AT + 1)[..] == HEADER[..=KIND_AT]
+    {
+        let changed = add_to_dense(&text.whole(), &a.all());
+        if let Some(bytes) = &changed {
+            view.put_str(&key, bytes, expires);
+        }
+        return Ok(Reply::Int(changed.is_some().into()));
+    }
     let found = read(view, &key)?;
     let mut changed = found.is_none();
     let (mut registers, dense, expires) = found.unwrap_or_else(|| (vec![0; REGISTERS], false, None));
@@ -292,6 +320,24 @@ mod tests {
             decode(&[&sparse[..], &[0]].concat()).is_err(),
             "too many registers"
         );
+    }
+
+    #[test]
+    fn adding_to_the_dense_encoding_gives_the_same_bytes_as_encoding_anew() {
+        let mut registers = vec![0; REGISTERS];
+        let mut bytes = encode(&registers, true);
+        for batch in 0..40_u32 {
+            let elements: Vec<Bytes> = (0..1000)
+                .map(|n| format!("{}", batch / 2 * 1000 + n).into())
+                .collect();
+            for (at, run) in elements.iter().map(|element| place(element)) {
+                registers[at] = registers[at].max(run);
+            }
+            let changed = add_to_dense(&bytes, &elements);
+            assert_eq!(changed.is_some(), batch % 2 == 0);
+            bytes = changed.unwrap_or(bytes);
+            assert!(decode(&bytes) == Ok((registers.clone(), true)) && bytes[..HEADER.len()] == HEADER);
+        }
     }
 
     #[test]

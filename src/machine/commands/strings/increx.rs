@@ -9,6 +9,7 @@ use crate::commands::args::{Args, parse_i64};
 use crate::commands::expiry::{Expiry, ExpiryOption};
 use crate::commands::float::{add, double, not_a_float, not_finite};
 use crate::overlay::Overlay;
+use crate::values::Text;
 use quorate_base::events::Events;
 use quorate_base::{Millis, Reply};
 
@@ -201,8 +202,8 @@ pub(crate) fn increx(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
         .expiry
         .map_or(Ok(Expiry::Keep), |option| option.expiry(a.name()))?;
     let (text, old) = current(view, &key)?;
-    let there = view.contains(&key);
-    let text = if there { &text[..] } else { b"0" };
+    let there = text.is_some();
+    let text = &text.unwrap_or(Text::Slice(b"0")).to_bytes()[..];
     let may = wanted.exists.is_none_or(|exists| exists == there);
     let is_float = wanted.by.is_some_and(|(_, is_float)| is_float);
     let (sum, event) = if is_float {

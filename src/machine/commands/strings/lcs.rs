@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use crate::commands::args::{Args, parse_i64};
-use crate::commands::{Blob, Done, View};
+use crate::commands::{Done, View};
+use crate::values::Text;
 use quorate_base::Reply;
 
 /// The largest table that a command may allocate, in bytes.
@@ -102,7 +103,7 @@ pub(crate) fn lcs(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     for key in &keys {
         let found = view.get_str(key);
         let found = found.map_err(|_| Reply::err("ERR The specified keys must contain string values"))?;
-        strings.push(found.map_or_else(Bytes::new, Blob::to_bytes));
+        strings.push(found.map_or_else(Bytes::new, Text::to_bytes));
     }
     let mut options = Options::default();
     while let Some(word) = a.word() {

@@ -11,7 +11,7 @@ use crate::commands::expiry::ExpireWhen;
 use crate::commands::{Command, Done, find, parse_plain};
 use crate::overlay::Overlay;
 use crate::request::Condition;
-use crate::values::{Blob, Locked, Value};
+use crate::values::{Blob, Locked, Text, Value};
 use quorate_base::database::name_of;
 use quorate_base::limits::LISTED_KEY_BYTES_MAX;
 use quorate_base::{Events, Millis, Mutant, Reply, mutant};
@@ -66,7 +66,7 @@ fn hold(view: &Overlay<'_>, key: &Bytes, owner: &[u8]) -> Result<Hold, Reply> {
         return Ok(Hold::Nobody);
     };
     let holder = value.as_str().ok_or_else(Reply::wrong_type)?;
-    Ok(if holder[..] == *owner {
+    Ok(if holder.is(owner) {
         Hold::Own(value.token(), expires)
     } else {
         Hold::Other
@@ -127,7 +127,7 @@ pub(crate) fn renew(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 fn renewing(view: &Overlay<'_>, key: &Bytes, owner: Bytes) -> Bytes {
     if mutant::is(Mutant::LostLocksRenewed) {
         let holder = view.get_str(key).ok().flatten();
-        return holder.map_or(owner, Blob::to_bytes);
+        return holder.map_or(owner, Text::to_bytes);
     }
     owner
 }

@@ -10,8 +10,9 @@ use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::sets::{limit, replace};
 use crate::overlay::Overlay;
+use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
-use crate::values::{Item, Kind, Value, set};
+use crate::values::{Item, Kind, set};
 use quorate_base::Reply;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
@@ -125,7 +126,7 @@ impl Wanted {
 }
 
 /// The sorted set or set at a key; an error if it holds another type.
-fn source<'a>(view: &'a Overlay<'_>, key: &[u8]) -> Result<Option<&'a Value>, Reply> {
+fn source<'a>(view: &'a Overlay<'_>, key: &[u8]) -> Result<Option<ValueRef<'a>>, Reply> {
     match view.get(key) {
         None => Ok(None),
         Some((value, _)) if matches!(value.kind(), Some(Kind::Zset | Kind::Set)) => Ok(Some(value)),
@@ -133,14 +134,14 @@ fn source<'a>(view: &'a Overlay<'_>, key: &[u8]) -> Result<Option<&'a Value>, Re
     }
 }
 
-fn score(value: &Value, member: &[u8]) -> Option<f64> {
+fn score(value: ValueRef<'_>, member: &[u8]) -> Option<f64> {
     match value.kind() {
         Some(Kind::Set) => set::contains(value, member).then_some(1.0),
         _ => zset::score(value, member).map(Score::into_inner),
     }
 }
 
-fn iter(value: &Value) -> Box<dyn Iterator<Item = (Item<'_>, f64)> + '_> {
+fn iter(value: ValueRef<'_>) -> Box<dyn Iterator<Item = (Item<'_>, f64)> + '_> {
     match value.kind() {
         Some(Kind::Set) => Box::new(set::iter(value).map(|item| (item, 1.0))),
         _ => Box::new(zset::iter(value).map(|(item, score)| (item, score.into_inner()))),
@@ -154,11 +155,11 @@ fn no_nan(share: f64) -> f64 {
 /// The members and scores of the result, in no particular order.
 fn combined(view: &Overlay<'_>, wanted: &Wanted, algebra: Algebra) -> Result<Vec<(Bytes, f64)>, Reply> {
     let sources = wanted.keys.iter().map(|key| source(view, key));
-    let sources = sources.collect::<Result<Vec<Option<&Value>>, Reply>>()?;
+    let sources = sources.collect::<Result<Vec<Option<ValueRef<'_>>>, Reply>>()?;
     // The smallest source comes first, as in Redis, because a sum of fractions depends on the order.
-    let mut weighted: Vec<(Option<&Value>, f64)> =
+    let mut weighted: Vec<(Option<ValueRef<'_>>, f64)> =
         sources.iter().copied().zip(wanted.weights.clone()).collect();
-    weighted.sort_by_key(|(value, _)| value.map_or(0, Value::len));
+    weighted.sort_by_key(|(value, _)| value.map_or(0, ValueRef::len));
     match algebra {
         Algebra::Union => {
             // The map is only for look-ups; `all` keeps the order in which members were found.
@@ -180,16 +181,16 @@ fn combined(view: &Overlay<'_>, wanted: &Wanted, algebra: Algebra) -> Result<Vec
         }
         Algebra::Inter => {
             let values = weighted.into_iter().map(|(value, weight)| Some((value?, weight)));
-            let Some(values) = values.collect::<Option<Vec<(&Value, f64)>>>() else {
+            let Some(values) = values.collect::<Option<Vec<(ValueRef<'_>, f64)>>>() else {
                 return Ok(Vec::new());
             };
             let Some((smallest, _)) = values.first() else {
                 return Ok(Vec::new());
             };
-            let common = iter(smallest).filter_map(|(item, _)| {
+            let common = iter(*smallest).filter_map(|(item, _)| {
                 let scores = values.iter();
-                let mut scores =
-                    scores.map(|(value, weight)| Some(wanted.aggregate.share(score(value, &item)?, *weight)));
+                let mut scores = scores
+                    .map(|(value, weight)| Some(wanted.aggregate.share(score(*value, &item)?, *weight)));
                 // If the first score is NaN, it becomes zero. If a later one is, the whole sum becomes zero.
                 let first = scores.next()??;
                 let total =
@@ -202,8 +203,8 @@ fn combined(view: &Overlay<'_>, wanted: &Wanted, algebra: Algebra) -> Result<Vec
             let Some((Some(first), others)) = sources.split_first() else {
                 return Ok(Vec::new());
             };
-            let left = iter(first)
-                .filter(|(item, _)| !others.iter().flatten().any(|value| score(value, item).is_some()));
+            let left = iter(*first)
+                .filter(|(item, _)| !others.iter().flatten().any(|&value| score(value, item).is_some()));
             Ok(left.map(|(item, score)| (item.to_bytes(), score)).collect())
         }
     }

@@ -10,6 +10,7 @@ use crate::commands::Done;
 use crate::commands::args::{Args, parse_f64, parse_i64};
 use crate::commands::sets::replace;
 use crate::overlay::Overlay;
+use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
 use crate::values::{Kind, Value, list};
 use quorate_base::Reply;
@@ -81,7 +82,7 @@ impl Span {
     }
 
     /// The ranks of the members in this range.
-    fn ranks(&self, value: &Value, reverse: bool) -> Range<usize> {
+    fn ranks(&self, value: ValueRef<'_>, reverse: bool) -> Range<usize> {
         let (start, end) = match self {
             Span::Ranks(start, stop) => {
                 let len = value.len();
@@ -181,7 +182,7 @@ impl Wanted {
     }
 
     /// The ranks of the members to reply, from the lowest on.
-    fn ranks(&self, value: &Value) -> Range<usize> {
+    fn ranks(&self, value: ValueRef<'_>) -> Range<usize> {
         let ranks = self.span.ranks(value, self.reverse);
         let Some((skip, take)) = self.limit else {
             return ranks;
@@ -199,7 +200,7 @@ impl Wanted {
         }
     }
 
-    fn reply(&self, value: Option<&Value>) -> Reply {
+    fn reply(&self, value: Option<ValueRef<'_>>) -> Reply {
         let mut found = Vec::new();
         if let Some(value) = value {
             let range = zset::range(value, self.ranks(value));
@@ -280,8 +281,8 @@ fn remove(view: View<'_, '_>, a: &mut Args<'_>, by: By) -> Done {
     let key = a.key()?;
     let span = Span::parse(by, a.next()?, a.next()?)?;
     let removed = view.edit(&key, Kind::Zset, |value| {
-        let ranks = span.ranks(value, false);
-        let gone: Vec<Bytes> = zset::range(value, ranks)
+        let ranks = span.ranks(value.view(), false);
+        let gone: Vec<Bytes> = zset::range(value.view(), ranks)
             .map(|(item, _)| item.to_bytes())
             .collect();
         for member in &gone {

@@ -60,7 +60,7 @@ pub(crate) fn load(r: &mut Reader<'_>, stream: &mut Stream) -> Result<(), Refuse
         if id <= stream.last {
             return Err(Refused::Format);
         }
-        stream.add(id, packed);
+        stream.add(id, &packed);
     }
     if (seen_live, seen_deleted) == (live, deleted) {
         Ok(())

@@ -1,6 +1,8 @@
 //! Streams: entries in the order of their ids, and consumer groups. Always a persistent tree, never packed: even an
 //! empty stream has a last id and groups, so it stays until its key is removed.
 
+mod block;
+mod entries;
 mod group;
 mod more;
 mod producers;
@@ -15,8 +17,10 @@ use imbl::OrdMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{Key, Large, Packed, Value};
+use super::{Key, Large, Packed, Value, ValueRef};
+use entries::Entries;
 
+pub use block::Fields;
 pub use group::{Consumer, Group, Pending, ReleasedEntry};
 pub use more::More;
 pub use producers::{Memory, Messages, Producers};
@@ -63,12 +67,12 @@ impl fmt::Display for Id {
     }
 }
 
-/// Estimated memory for an entry, a group or a consumer, besides its own bytes.
+/// The weight of an entry, a group or a consumer, besides its own bytes.
 const OVERHEAD_BYTES: usize = 40;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Stream {
-    entries: OrdMap<Id, Packed>,
+    entries: Entries,
     /// The last id that was assigned, whether its entry still exists or not.
     pub last: Id,
     /// The largest id that was deleted explicitly; trimming doesn't count.
@@ -78,7 +82,9 @@ pub struct Stream {
     groups: OrdMap<Key, Arc<Group>>,
     /// `None` if there never were idempotent producers.
     producers: Option<Box<Producers>>,
+    /// The weight of the entries, and that of the groups.
     bytes: usize,
+    group_bytes: usize,
     /// Sum of the shares of entries and groups.
     digest: u64,
 }
@@ -99,11 +105,15 @@ impl Stream {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.len() == 0
     }
 
     pub(super) fn weight(&self) -> usize {
-        self.bytes + self.producers().map_or(0, Producers::weight)
+        self.bytes + self.group_bytes + self.producers().map_or(0, Producers::weight)
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.weight() - self.bytes + self.entries.memory()
     }
 
     #[must_use]
@@ -132,9 +142,8 @@ impl Stream {
 
     pub(super) fn digest_by_walk(&self) -> u64 {
         let entries = self
-            .entries
-            .iter()
-            .map(|(id, fields)| share(*id, fields.hash_by_bytes()));
+            .range(..)
+            .map(|(id, fields)| share(id, fields.to_packed().hash()));
         let groups = self
             .groups
             .iter()
@@ -145,46 +154,51 @@ impl Stream {
     }
 
     #[must_use]
-    pub fn get(&self, id: Id) -> Option<&Packed> {
-        self.entries.get(&id)
+    pub fn get(&self, id: Id) -> Option<Fields<'_>> {
+        self.entries.get(id)
     }
 
     #[must_use]
-    pub fn first(&self) -> Option<(Id, &Packed)> {
-        self.entries.get_min().map(|(id, fields)| (*id, fields))
+    pub fn first(&self) -> Option<(Id, Fields<'_>)> {
+        self.range(..).next()
     }
 
     #[must_use]
-    pub fn newest(&self) -> Option<(Id, &Packed)> {
-        self.entries.get_max().map(|(id, fields)| (*id, fields))
+    pub fn newest(&self) -> Option<(Id, Fields<'_>)> {
+        self.range_back(..).next()
     }
 
     /// The entries within a range of ids.
-    pub fn range(&self, range: impl RangeBounds<Id>) -> impl DoubleEndedIterator<Item = (Id, &Packed)> {
-        self.entries.range(range).map(|(id, fields)| (*id, fields))
+    pub fn range(&self, range: impl RangeBounds<Id>) -> impl Iterator<Item = (Id, Fields<'_>)> {
+        self.entries.range(range)
+    }
+
+    /// The same, beginning with the newest.
+    pub fn range_back(&self, range: impl RangeBounds<Id>) -> impl Iterator<Item = (Id, Fields<'_>)> {
+        self.entries.range_back(range)
     }
 
     /// The entries after `id`.
-    pub fn after(&self, id: Id) -> impl Iterator<Item = (Id, &Packed)> {
+    pub fn after(&self, id: Id) -> impl Iterator<Item = (Id, Fields<'_>)> {
         use std::ops::Bound::{Excluded, Unbounded};
         self.range((Excluded(id), Unbounded))
     }
 
     /// Adds an entry. Its id must be greater than the last one.
-    pub fn add(&mut self, id: Id, fields: Packed) {
+    pub fn add(&mut self, id: Id, fields: &Packed) {
         self.last = id;
         self.added += 1;
         self.take_in(id, fields);
     }
 
-    fn take_in(&mut self, id: Id, fields: Packed) -> bool {
+    fn take_in(&mut self, id: Id, fields: &Packed) -> bool {
         self.bytes += fields.bytes() + OVERHEAD_BYTES;
         self.digest = self.digest.wrapping_add(share(id, fields.hash()));
-        self.entries.insert(id, fields).is_none()
+        self.entries.push(id, fields)
     }
 
     fn remove(&mut self, id: Id) -> bool {
-        let Some(fields) = self.entries.remove(&id) else {
+        let Some(fields) = self.entries.remove(id) else {
             return false;
         };
         self.bytes -= fields.bytes() + OVERHEAD_BYTES;
@@ -229,7 +243,7 @@ impl Stream {
         if self.groups.contains_key(name) {
             return false;
         }
-        self.bytes += group.weight();
+        self.group_bytes += group.weight();
         self.digest = self.digest.wrapping_add(group_share(name, group.digest()));
         self.groups.insert(Key::from(name), Arc::new(group));
         true
@@ -239,7 +253,7 @@ impl Stream {
         let Some(group) = self.groups.remove(name) else {
             return false;
         };
-        self.bytes -= group.weight();
+        self.group_bytes -= group.weight();
         self.digest = self.digest.wrapping_sub(group_share(name, group.digest()));
         true
     }
@@ -253,11 +267,11 @@ impl Stream {
         let mut shared = self.groups.get(name)?.clone();
         // Removed from the tree meanwhile, or `make_mut` would copy the group because the tree shares it.
         let (key, _) = self.groups.remove_with_key(name)?;
-        self.bytes -= shared.weight();
+        self.group_bytes -= shared.weight();
         self.digest = self.digest.wrapping_sub(group_share(name, shared.digest()));
         let group = Arc::make_mut(&mut shared);
         let result = edit(self, group);
-        self.bytes += group.weight();
+        self.group_bytes += group.weight();
         self.digest = self.digest.wrapping_add(group_share(name, group.digest()));
         self.groups.insert(key, shared);
         Some(result)
@@ -274,14 +288,14 @@ impl Stream {
     }
 
     pub(super) fn pieces(&self, bytes: usize) -> Box<dyn Iterator<Item = Stream> + '_> {
-        let mut rest = self.entries.iter().peekable();
+        let mut rest = self.range(..).peekable();
         let entries = std::iter::from_fn(move || {
             rest.peek()?;
             let mut piece = self.bare();
             while piece.bytes < bytes
                 && let Some((id, fields)) = rest.next()
             {
-                piece.take_in(*id, fields.clone());
+                piece.take_in(id, &fields.to_packed());
             }
             Some(piece)
         });
@@ -305,9 +319,9 @@ impl Stream {
         {
             return Err("a stream has its producers twice");
         }
-        for (id, fields) in piece.entries {
-            if !self.take_in(id, fields) {
-                return Err("an entry occurs twice in its stream");
+        for (id, fields) in piece.entries.range(..) {
+            if !self.take_in(id, &fields.to_packed()) {
+                return Err("the entries of a stream are not in order");
             }
         }
         for (name, group) in piece.groups {
@@ -353,7 +367,7 @@ impl<'de> Deserialize<'de> for Stream {
             ..Stream::default()
         };
         for (id, fields) in entries {
-            stream.take_in(id, fields);
+            stream.take_in(id, &fields);
         }
         for (name, group) in groups {
             stream.add_group(&name, group);
@@ -364,12 +378,9 @@ impl<'de> Deserialize<'de> for Stream {
 
 /// The stream in a value; `None` for other types.
 #[must_use]
-pub fn of(value: &Value) -> Option<&Stream> {
-    match value {
-        Value::Large(large) => match &**large {
-            Large::Stream(stream) => Some(stream),
-            _ => None,
-        },
+pub fn of(value: ValueRef<'_>) -> Option<&Stream> {
+    match value.large()? {
+        Large::Stream(stream) => Some(stream),
         _ => None,
     }
 }
@@ -399,7 +410,7 @@ mod tests {
         for ms in 1..=entries {
             stream.add(
                 id(ms),
-                Packed::of(&[b"field".to_vec(), ms.to_string().into_bytes()]),
+                &Packed::of(&[b"field".to_vec(), ms.to_string().into_bytes()]),
             );
         }
         for name in [b"g1", b"g2"] {
@@ -460,7 +471,7 @@ mod tests {
         stream.remove_group(b"g2");
         let value = Value::Large(Arc::new(Large::Stream(stream)));
         assert!(!value.is_empty(), "its key stays");
-        let pieces: Vec<Value> = value.pieces(0).collect();
+        let pieces: Vec<Value> = value.view().pieces(0).collect();
         assert_eq!(pieces, [value]);
     }
 }

@@ -91,7 +91,7 @@ mod tests {
     fn stream() -> Stream {
         let mut stream = Stream::default();
         for ms in 1..=6 {
-            stream.add(id(ms), Packed::of(&["f", "v"]));
+            stream.add(id(ms), &Packed::of(&["f", "v"]));
         }
         for (name, read, acknowledged) in [(b"a", 4, 2..=2), (b"b", 6, 2..=6)] {
             stream.add_group(name, Group::new(id(read), None));

@@ -15,7 +15,6 @@ use crate::{
 };
 use quorate_base::{GroupId, NodeId};
 use quorate_host::{Tcp, system_clock};
-use quorate_machine::{Body, Machine, Request};
 use quorate_storage::{Directory, Journal, Snapshots, open_store};
 
 const GROUP: GroupId = GroupId::Shard(0);
@@ -32,8 +31,12 @@ fn id((term, node): Leader, index: u64) -> LogId {
 struct NoLimit;
 
 impl Admission for NoLimit {
-    fn before(&self, _: GroupId, _: &Machine, _: &[Request]) -> Vec<Body> {
-        Vec::new()
+    fn has_plenty(&self, _: GroupId) -> bool {
+        true
+    }
+
+    fn admit(&self, _: GroupId, growths: &[u64]) -> crate::Verdict {
+        crate::Verdict::Admit(growths.len())
     }
 }
 

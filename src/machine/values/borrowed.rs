@@ -1,0 +1,255 @@
+//! A borrowed value. The keyspace stores small values as plain bytes, so there is no [`Value`] that a lookup could refer to.
+
+use std::sync::Arc;
+
+use serde::{Serialize, Serializer};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::packed::Items;
+use super::{Blob, Kind, Large, Packed, Text, Value, hash};
+use quorate_base::Millis;
+
+/// What a key holds, to be read.
+#[derive(Debug, Clone, Copy)]
+pub struct ValueRef<'a>(Form<'a>);
+
+#[derive(Debug, Clone, Copy)]
+enum Form<'a> {
+    /// A string, or the items of a packed collection.
+    Flat(Option<Kind>, &'a [u8]),
+    Whole(&'a Value),
+}
+
+impl Value {
+    #[must_use]
+    pub fn view(&self) -> ValueRef<'_> {
+        ValueRef(Form::Whole(self))
+    }
+}
+
+impl<'a> ValueRef<'a> {
+    /// A string if `kind` is `None`, else a packed collection.
+    pub(crate) fn of_flat(kind: Option<Kind>, bytes: &'a [u8]) -> ValueRef<'a> {
+        ValueRef(Form::Flat(kind, bytes))
+    }
+
+    /// The inverse of [`ValueRef::of_flat`]. `None` for values that consist of more than their bytes.
+    pub(crate) fn flat(self) -> Option<(Option<Kind>, &'a [u8])> {
+        match self.0 {
+            Form::Flat(kind, bytes) => Some((kind, bytes)),
+            Form::Whole(Value::Str(blob)) => Some((None, blob)),
+            Form::Whole(Value::Packed(kind, packed)) => Some((Some(*kind), packed.as_bytes())),
+            Form::Whole(_) => None,
+        }
+    }
+
+    /// The value, unless it is stored as plain bytes.
+    pub(crate) fn whole(self) -> Option<&'a Value> {
+        match self.0 {
+            Form::Flat(..) => None,
+            Form::Whole(value) => Some(value),
+        }
+    }
+
+    /// Copies a small value, and shares a large one.
+    #[must_use]
+    pub fn to_value(self) -> Value {
+        match self.0 {
+            Form::Flat(None, bytes) => Value::Str(Blob::from(bytes)),
+            Form::Flat(Some(kind), bytes) => Value::Packed(kind, Packed::from_bytes(bytes)),
+            Form::Whole(value) => value.clone(),
+        }
+    }
+
+    /// The items of a packed collection. Other values have none.
+    pub(crate) fn items(self) -> Items<'a> {
+        match self.flat() {
+            Some((Some(_), bytes)) => Items::of(bytes),
+            _ => Items::of(&[]),
+        }
+    }
+
+    pub(crate) fn large(self) -> Option<&'a Large> {
+        match self.whole()? {
+            Value::Large(large) => Some(large),
+            _ => None,
+        }
+    }
+
+    /// The type of a collection; `None` for strings.
+    #[must_use]
+    pub fn kind(self) -> Option<Kind> {
+        match self.0 {
+            Form::Flat(kind, _) => kind,
+            Form::Whole(value) => value.kind(),
+        }
+    }
+
+    /// The string, whoever has written it; `None` for collections.
+    #[must_use]
+    pub fn as_str(self) -> Option<Text<'a>> {
+        match self.0 {
+            Form::Flat(kind, bytes) => kind.is_none().then_some(Text::Slice(bytes)),
+            Form::Whole(value) => value.as_str(),
+        }
+    }
+
+    /// The fencing token of a lock; `None` for everything else.
+    #[must_use]
+    pub fn token(self) -> Option<u64> {
+        match self.whole()? {
+            Value::Locked(locked) => Some(locked.token),
+            _ => None,
+        }
+    }
+
+    /// A copy for another key. A lock becomes a plain string, because tokens rise only among those of the same key.
+    #[must_use]
+    pub(crate) fn for_other_key(self) -> Value {
+        match self.whole() {
+            Some(Value::Locked(locked)) => Value::Str(locked.owner.clone()),
+            _ => self.to_value(),
+        }
+    }
+
+    /// See [`Value::weight`].
+    #[must_use]
+    pub fn weight(self) -> usize {
+        match self.0 {
+            Form::Flat(_, bytes) => bytes.len(),
+            Form::Whole(value) => value.weight(),
+        }
+    }
+
+    /// See [`Value::memory`].
+    pub(crate) fn memory(self) -> usize {
+        match self.0 {
+            Form::Flat(_, bytes) => super::allocated(Blob::HEADER_BYTES + bytes.len()),
+            Form::Whole(value) => value.memory(),
+        }
+    }
+
+    /// The type's name as `TYPE` replies it.
+    #[must_use]
+    pub fn type_name(self) -> &'static str {
+        match self.kind() {
+            None => "string",
+            Some(Kind::List) => "list",
+            Some(Kind::Set) => "set",
+            Some(Kind::Zset) => "zset",
+            Some(Kind::Hash) => "hash",
+            Some(Kind::Stream) => "stream",
+        }
+    }
+
+    /// Number of elements; 1 for strings.
+    #[must_use]
+    pub fn len(self) -> usize {
+        match (self.large(), self.kind()) {
+            (Some(large), _) => large.len(),
+            (None, Some(kind)) => self.items().count() / kind.stride(),
+            (None, None) => 1,
+        }
+    }
+
+    /// See [`Value::is_empty`].
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        match self.0 {
+            Form::Flat(kind, bytes) => kind.is_some() && bytes.is_empty(),
+            Form::Whole(value) => value.is_empty(),
+        }
+    }
+
+    /// When the first field of a hash expires; `None` if none does, and for other types. Cheap: the time is kept up to date.
+    #[must_use]
+    pub fn next_expiry(self) -> Option<Millis> {
+        hash::next_expiry(self)
+    }
+
+    /// As [`ValueRef::next_expiry`], for the fields that expire later than at `time`.
+    #[must_use]
+    pub(crate) fn next_expiry_after(self, time: Millis) -> Option<Millis> {
+        hash::next_expiry_after(self, time)
+    }
+
+    /// Whether this is a hash of which all fields expire at `now` or before. Its key counts as absent then.
+    #[must_use]
+    pub fn has_expired(self, now: Millis) -> bool {
+        hash::has_expired(self, now)
+    }
+
+    /// See [`Value::hash`].
+    #[must_use]
+    pub fn hash(self) -> u64 {
+        match self.0 {
+            Form::Flat(kind, bytes) => kind.map_or(0, Kind::seed) ^ xxh3_64(bytes),
+            Form::Whole(value) => value.hash(),
+        }
+    }
+
+    /// See [`Value::hash_by_bytes`].
+    #[must_use]
+    pub fn hash_by_bytes(self) -> u64 {
+        self.whole().map_or_else(|| self.hash(), Value::hash_by_bytes)
+    }
+
+    /// Splits the value into pieces of about `bytes` bytes, in order. [`Value::absorb`] joins them again.
+    pub fn pieces(self, bytes: usize) -> Box<dyn Iterator<Item = Value> + 'a> {
+        match self.large() {
+            Some(large) if large.weight() > bytes => {
+                Box::new(large.pieces(bytes).map(|piece| Value::Large(Arc::new(piece))))
+            }
+            _ => Box::new(std::iter::once(self.to_value())),
+        }
+    }
+}
+
+impl PartialEq for ValueRef<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        match (self.flat(), other.flat()) {
+            (None, None) => self.whole() == other.whole(),
+            (one, other) => one == other,
+        }
+    }
+}
+
+/// Encodes what [`Value`] encodes.
+impl Serialize for ValueRef<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        /// The first variants of [`Value`].
+        #[derive(Serialize)]
+        enum Encoded<'a> {
+            Str(Text<'a>),
+            Packed(Kind, Text<'a>),
+        }
+        match self.0 {
+            Form::Flat(None, bytes) => Encoded::Str(Text::Slice(bytes)).serialize(serializer),
+            Form::Flat(Some(kind), bytes) => Encoded::Packed(kind, Text::Slice(bytes)).serialize(serializer),
+            Form::Whole(value) => value.serialize(serializer),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_base::codec;
+
+    #[test]
+    fn plain_bytes_are_hashed_and_encoded_like_the_value_that_they_stand_for() {
+        let packed = |kind| Value::Packed(kind, Packed::of(&["a", "bc"]));
+        let kinds = [Kind::List, Kind::Set, Kind::Zset, Kind::Hash];
+        for value in kinds
+            .map(packed)
+            .into_iter()
+            .chain([Value::Str(Blob::from(&b"abc"[..]))])
+        {
+            let (kind, bytes) = value.view().flat().expect("it is small");
+            let flat = ValueRef::of_flat(kind, bytes);
+            assert_eq!((flat.hash(), flat.weight()), (value.hash(), value.weight()));
+            assert_eq!(codec::encode(&flat).ok(), codec::encode(&value).ok());
+            assert_eq!(flat.to_value(), value);
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! The entries of a stream, in blocks. How they are divided depends on the stream's history, and differs between replicas. So replies,
+//! sizes and stored data must not depend on it.
+
+use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use serde::ser::SerializeSeq;
+use serde::{Serialize, Serializer};
+
+use super::Id;
+use super::block::{Block, Fields};
+use crate::values::{Packed, allocated};
+
+/// Memory of an entry besides its names and values: its id, and a share of its block.
+const ENTRY_BYTES: usize = 4;
+/// Longer names count for each entry, since few entries may share a block with them.
+const SHARED_NAMES_BYTES_MAX: usize = 256;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Entries {
+    /// By the id of the first entry that they had.
+    blocks: OrdMap<Id, Arc<Block>>,
+    len: usize,
+    /// Sum of [`size`] for all entries.
+    bytes: usize,
+}
+
+/// The memory of an entry that follows one with these names.
+fn size(before: &[u8], fields: Fields<'_>) -> usize {
+    let is_shared = fields.names == before && before.len() <= SHARED_NAMES_BYTES_MAX;
+    ENTRY_BYTES
+        + if is_shared {
+            fields.values.len()
+        } else {
+            fields.bytes()
+        }
+}
+
+impl Entries {
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        allocated(self.bytes)
+    }
+
+    pub(super) fn get(&self, id: Id) -> Option<Fields<'_>> {
+        let (_, block) = self.blocks.get_prev(&id)?;
+        let (found, fields) = block.iter().find(|(other, _)| *other >= id)?;
+        (found == id).then_some(fields)
+    }
+
+    /// The blocks that may have entries in a range.
+    fn blocks(&self, (from, to): (Bound<Id>, Bound<Id>)) -> impl DoubleEndedIterator<Item = &Block> {
+        let first = match from {
+            Bound::Included(id) | Bound::Excluded(id) => self.blocks.get_prev(&id).map(|(first, _)| *first),
+            Bound::Unbounded => None,
+        };
+        let last = match to {
+            Bound::Included(id) | Bound::Excluded(id) => id,
+            Bound::Unbounded => Id::MAX,
+        };
+        let blocks = self.blocks.range(first.unwrap_or(Id::ZERO).min(last)..=last);
+        blocks.map(|(_, block)| &**block)
+    }
+
+    pub(super) fn range(&self, range: impl RangeBounds<Id>) -> impl Iterator<Item = (Id, Fields<'_>)> {
+        let range = (range.start_bound().cloned(), range.end_bound().cloned());
+        let entries = self.blocks(range).flat_map(Block::iter);
+        entries.filter(move |(id, _)| range.contains(id))
+    }
+
+    /// As [`Entries::range`], beginning with the newest entry.
+    pub(super) fn range_back(&self, range: impl RangeBounds<Id>) -> impl Iterator<Item = (Id, Fields<'_>)> {
+        let range = (range.start_bound().cloned(), range.end_bound().cloned());
+        let blocks = self.blocks(range).rev();
+        let entries = blocks.flat_map(|block| block.iter().collect::<Vec<_>>().into_iter().rev());
+        entries.filter(move |(id, _)| range.contains(id))
+    }
+
+    /// Appends an entry. Returns `false`, and does nothing, unless its id is above all others.
+    pub(super) fn push(&mut self, id: Id, fields: &Packed) -> bool {
+        let mut buffer = Vec::new();
+        let fields = Fields::split(fields, &mut buffer);
+        let last = self.blocks.get_max();
+        let (last_id, names) = last.map(|(_, block)| block.last()).unzip();
+        if last_id >= Some(id) {
+            return false;
+        }
+        self.len += 1;
+        self.bytes += size(names.unwrap_or_default(), fields);
+        let open = last
+            .filter(|(_, block)| block.has_room(fields))
+            .map(|(first, _)| *first);
+        match open.and_then(|first| self.blocks.get_mut(&first)) {
+            Some(block) => Arc::make_mut(block).push(id, fields),
+            None => drop(self.blocks.insert(id, Arc::new(Block::of(id, fields)))),
+        }
+        true
+    }
+
+    /// Removes an entry, and returns it.
+    pub(super) fn remove(&mut self, id: Id) -> Option<Packed> {
+        let (&first, block) = self.blocks.get_prev(&id)?;
+        let earlier = first.prev().and_then(|before| self.blocks.get_prev(&before));
+        let before = block.iter().take_while(|(other, _)| *other < id).last();
+        let before = before.map(|(_, fields)| fields.names);
+        let before = before
+            .or(earlier.map(|(_, block)| block.last().1))
+            .unwrap_or_default();
+        let (removed, freed, added) = {
+            let mut following = self.range(id..);
+            let (_, fields) = following.next().filter(|(found, _)| *found == id)?;
+            let next = following.next().map(|(_, next)| next);
+            let next_after = |names| next.map_or(0, |next| size(names, next));
+            let freed = size(before, fields) + next_after(fields.names);
+            (fields.to_packed(), freed, next_after(before))
+        };
+        (self.len, self.bytes) = (self.len - 1, self.bytes + added - freed);
+        if block.len() == 1 {
+            self.blocks.remove(&first);
+        } else if let Some(block) = self.blocks.get_mut(&first) {
+            Arc::make_mut(block).remove(id);
+        }
+        Some(removed)
+    }
+}
+
+impl PartialEq for Entries {
+    fn eq(&self, other: &Entries) -> bool {
+        self.len == other.len && self.range(..).eq(other.range(..))
+    }
+}
+
+impl Eq for Entries {}
+
+impl Serialize for Entries {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut all = serializer.serialize_seq(Some(self.len))?;
+        for (id, fields) in self.range(..) {
+            all.serialize_element(&(id, fields.to_packed()))?;
+        }
+        all.end()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn packed(names: u8, bytes: usize) -> Packed {
+        let value = vec![names; bytes];
+        match names {
+            0 => Packed::of(&[b"other", &value[..]]),
+            1 => Packed::of(&[&[b'n'; 300][..], &value]),
+            _ => Packed::of(&[b"a", &value[..], b"b", b""]),
+        }
+    }
+
+    fn owned<'a>(entries: impl Iterator<Item = (Id, Fields<'a>)>) -> Vec<(Id, Packed)> {
+        entries.map(|(id, fields)| (id, fields.to_packed())).collect()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+        #[test]
+        fn entries_behave_like_a_sorted_map(
+            steps in prop::collection::vec((0..10_u8, 0..8_u8, prop_oneof![9 => 0..9_usize, 1 => 0..3000_usize], any::<prop::sample::Index>()), 1..500),
+        ) {
+            let (mut entries, mut model, mut last) = (Entries::default(), BTreeMap::new(), Id::ZERO);
+            let mut ids = vec![last];
+            for (step, names, bytes, index) in steps {
+                let some = *index.get(&ids);
+                let gone = match step {
+                    0 => some,
+                    1 => last,
+                    2 => model.keys().next().copied().unwrap_or(some),
+                    _ => {
+                        last = if step < 7 { Id { seq: last.seq + 1, ..last } } else { Id { ms: last.ms + 1 + bytes as u64, seq: names.into() } };
+                        prop_assert!(entries.push(last, &packed(names, bytes)));
+                        prop_assert!(!entries.push(some, &packed(0, 0)));
+                        model.insert(last, packed(names, bytes));
+                        ids.push(last);
+                        continue;
+                    }
+                };
+                prop_assert_eq!(entries.remove(gone), model.remove(&gone));
+                prop_assert_eq!(entries.get(some).map(Fields::to_packed), model.get(&some).cloned());
+            }
+            let (from, to) = (ids[ids.len() / 3], ids[ids.len() * 2 / 3]);
+            let mut wanted: Vec<_> = model.range(from..=to).map(|(id, fields)| (*id, fields.clone())).collect();
+            prop_assert_eq!(&owned(entries.range(from..=to)), &wanted);
+            wanted.reverse();
+            prop_assert_eq!(owned(entries.range_back(from..=to)), wanted);
+            let mut fresh = Entries::default();
+            prop_assert!(model.iter().all(|(id, fields)| fresh.push(*id, fields)));
+            prop_assert_eq!(entries.memory(), fresh.memory(), "the size doesn't depend on the history");
+            prop_assert_eq!(entries, fresh);
+        }
+    }
+}
