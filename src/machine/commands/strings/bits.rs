@@ -1,6 +1,7 @@
 //! `SETBIT`, `BITCOUNT`, `BITOP` and so on. Bit 0 of a string is the highest bit of its first byte.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use super::overwrite;
 use crate::commands::args::{Args, parse_i64};
@@ -10,8 +11,8 @@ use quorate_base::Reply;
 
 /// Bit offsets must be smaller than this, as in Redis.
 const OFFSET_MAX: u64 = 1 << 32;
-/// `BITPOS` reads this many bits at a time.
-const SEARCHED_BITS: u64 = 1 << 16;
+/// `BITCOUNT` and `BITPOS` read this many bits at a time.
+const READ_BITS: u64 = 1 << 16;
 
 /// Parses an offset in bits. If `width` is given, `#n` stands for the n-th field of this width.
 pub(in crate::commands) fn offset(text: &[u8], width: Option<u64>) -> Result<u64, Reply> {
@@ -33,6 +34,18 @@ pub(super) fn byte_of(at: u64) -> usize {
 /// The bytes that have a range of bits, as far as the string reaches, and the number of bits before them.
 pub(super) fn window(text: Text<'_>, first: u64, beyond: u64) -> (Cow<'_, [u8]>, u64) {
     (text.part(byte_of(first)..byte_of(beyond + 7)), first / 8 * 8)
+}
+
+/// As what [`window`] returns, with the range of bits within the bytes.
+type Window<'a> = (Cow<'a, [u8]>, u64, Range<u64>);
+
+/// A range of bits part by part, so that a string in chunks isn't copied as a whole.
+fn windows(text: Text<'_>, first: u64, beyond: u64) -> impl Iterator<Item = Window<'_>> {
+    (first..beyond).step_by(READ_BITS as usize).map(move |first| {
+        let beyond = beyond.min(first + READ_BITS);
+        let (bytes, before) = window(text, first, beyond);
+        (bytes, before, first - before..beyond - before)
+    })
 }
 
 pub(in crate::commands) fn bit(bytes: &[u8], at: u64) -> bool {
@@ -101,11 +114,12 @@ fn count(bytes: &[u8], first: u64, beyond: u64) -> u64 {
     let place = |byte: u64| usize::try_from(byte).unwrap_or(usize::MAX);
     let within = bytes.get(place(whole)..place(last)).unwrap_or_default();
     let edges = (first..whole * 8).chain(last * 8..beyond);
-    within
-        .iter()
-        .map(|byte| u64::from(byte.count_ones()))
-        .sum::<u64>()
-        + edges.map(|at| u64::from(bit(bytes, at))).sum::<u64>()
+    let (words, rest) = within.as_chunks();
+    let words = words.iter().map(|word| u64::from_ne_bytes(*word));
+    let ones = words
+        .chain(rest.iter().copied().map(u64::from))
+        .map(u64::count_ones);
+    ones.map(u64::from).sum::<u64>() + edges.map(|at| u64::from(bit(bytes, at))).sum::<u64>()
 }
 
 pub(crate) fn bitcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -129,8 +143,8 @@ pub(crate) fn bitcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         }
     };
     let ones = span.map_or(0, |(first, beyond)| {
-        let (bytes, before) = window(text, first, beyond);
-        count(&bytes, first - before, beyond - before)
+        let counted = |(bytes, _, bits): Window<'_>| count(&bytes, bits.start, bits.end);
+        windows(text, first, beyond).map(counted).sum()
     });
     Ok(Reply::Int(i64::try_from(ones).unwrap_or(i64::MAX)))
 }
@@ -156,12 +170,8 @@ pub(crate) fn bitpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         .map_or(Some(-1), |end| parse_i64(end))
         .ok_or_else(Reply::not_an_integer)?;
     let found = span(text.len(), start, end, in_bits).and_then(|(first, beyond)| {
-        // Part by part, since the bit is often near the start.
-        let found = (first..beyond).step_by(SEARCHED_BITS as usize).find_map(|first| {
-            let beyond = beyond.min(first + SEARCHED_BITS);
-            let (bytes, before) = window(text, first, beyond);
-            Some(before + position(&bytes, wanted, first - before, beyond - before)?)
-        });
+        let found = windows(text, first, beyond)
+            .find_map(|(bytes, before, bits)| Some(before + position(&bytes, wanted, bits.start, bits.end)?));
         // Zeros follow the string, as it were, but only if the command gives no end.
         found.or_else(|| (!wanted && !has_end).then_some(text.len() as u64 * 8))
     });
@@ -172,7 +182,8 @@ pub(crate) fn bitpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 fn position(bytes: &[u8], wanted: bool, first: u64, beyond: u64) -> Option<u64> {
     let none = if wanted { 0 } else { u8::MAX };
-    let mut at = first;
+    let (words, _) = bytes.as_chunks();
+    let mut at = first.max(64 * words.iter().take_while(|word| **word == [none; 8]).count() as u64);
     while at < beyond {
         let byte = usize::try_from(at / 8).ok().and_then(|byte| bytes.get(byte));
         if at.is_multiple_of(8) && byte == Some(&none) {
