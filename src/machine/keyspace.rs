@@ -1,5 +1,5 @@
 //! Stores the keys of one shard, by database and slot. Slots are copied on write: a snapshot copies at most 16384 pointers a database, and
-//! the first write to a slot after that copies one page of about a hundred keys.
+//! the first write to a slot after that copies one page of some dozens of keys.
 //!
 //! Submodules: `object` has a key's value, expiry and cost; `database` the keys of one database; `slots`, `page` and `slot_counts` the keys
 //! of one slot and their number; `arriving` keys that move between shards; `grants` the tokens of locks. The others differ between
@@ -158,17 +158,26 @@ impl Keyspace {
         digests.fold(0, u64::wrapping_add)
     }
 
-    /// The memory that all keys take, in bytes.
+    /// The memory that all keys count for, in bytes. See [`cost`].
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.stored().map(|(_, database)| database.sums.bytes).sum()
+        let is_compact = self.rules >= Rules::COMPACT_VALUES;
+        let sums = self.stored().map(|(_, database)| database.sums);
+        sums.map(|sums| {
+            if is_compact {
+                sums.bytes
+            } else {
+                sums.earlier_bytes
+            }
+        })
+        .sum()
     }
 
     /// The same, computed by a walk over all keys.
     #[must_use]
     pub fn bytes_by_walk(&self) -> u64 {
         let all = self.stored().flat_map(|(_, database)| database.iter());
-        all.map(Stored::cost).sum()
+        all.map(|key| key.cost(self.rules)).sum()
     }
 
     /// The same as [`Keyspace::digest`], computed by a walk over all keys.

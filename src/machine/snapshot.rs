@@ -64,7 +64,7 @@ enum Section<S, H, C, M, L> {
 }
 
 /// An immutable copy of the state.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum Frozen {
     Shard {
         rules: Rules,
@@ -199,14 +199,12 @@ impl Frozen {
         }
     }
 
-    /// Encodes the sections one after another, and passes each to `put`.
+    /// Encodes the sections one after another, and passes each to `put`. Each slot is dropped when it is written, so that later writes
+    /// needn't copy it.
     ///
     /// # Errors
     /// The state cannot be encoded, or `put` has failed.
-    pub fn sections<E: From<CodecError>>(
-        &self,
-        mut put: impl FnMut(&[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
+    pub fn sections<E: From<CodecError>>(self, mut put: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         let mut framed = Vec::new();
         let mut write = |section: &Out<'_>| -> Result<(), E> {
             framed.clear();
@@ -222,7 +220,7 @@ impl Frozen {
         }
         match self {
             Frozen::Coordinator(coordinator) => {
-                write(&Section::Coordinator(coordinator))?;
+                write(&Section::Coordinator(&coordinator))?;
                 if let Some(map) = coordinator.map() {
                     write(&Section::Map(map.clone()))?;
                 }
@@ -245,20 +243,20 @@ impl Frozen {
                 has_uses,
                 ..
             } => {
-                write(&Section::Shard(head))?;
+                write(&Section::Shard(&head))?;
                 if libraries.version() > 0 {
-                    write(&Section::Libraries(libraries))?;
+                    write(&Section::Libraries(&libraries))?;
                 }
                 if !slots.is_new() {
-                    write(&Section::Slots((**slots).clone()))?;
+                    write(&Section::Slots(*slots))?;
                 }
                 for database in databases {
                     if !database.is_plain() {
                         let (number, placed) = (database.number, database.placed);
                         write(&Section::Database { number, placed })?;
                     }
-                    for slot in &database.slots {
-                        write_slot(slot, *has_uses, &mut write)?;
+                    for slot in database.slots {
+                        write_slot(&slot, has_uses, &mut write)?;
                     }
                 }
                 Ok(())

@@ -30,6 +30,21 @@ def check(nodes):
     return subprocess.run(command, check=False).returncode == 0
 
 
+def has_new_policies_after_the_upgrade(nodes):
+    """Until an upgrade is final, a node may go back to a release that doesn't know them."""
+    client = redis.Redis(port=nodes.ports[0])
+    try:
+        client.config_set("maxmemory-policy", "allkeys-s3fifo")
+    except redis.ResponseError as error:
+        assert "quorate upgrade --finalize" in str(error), error
+    else:
+        print("a new policy was accepted before the upgrade was final")
+        return False
+    assert client.config_set("maxmemory-policy", "allkeys-lru")
+    client.execute_command("QUORATE", "UPGRADE", "FINALIZE")
+    return client.config_set("maxmemory-policy", "allkeys-s3fifo")
+
+
 def opens(archive, folder):
     with tarfile.open(archive) as data:
         data.extractall(folder, filter="data")
@@ -43,7 +58,7 @@ def opens(archive, folder):
         for node in (1, 2, 3):
             nodes.start(node)
         nodes.wait_ready()
-        return first and check(nodes)
+        return first and check(nodes) and has_new_policies_after_the_upgrade(nodes)
     finally:
         nodes.stop()
 

@@ -3,7 +3,7 @@
 
 use proptest::prelude::*;
 use quorate::base::Reply;
-use quorate::machine::values::Value;
+use quorate::machine::values::{Kind, Packed, Value};
 use quorate::machine::{Response, Rules, Thaw};
 
 use crate::talk::*;
@@ -114,6 +114,44 @@ fn a_hash_keeps_the_order_of_its_fields_as_long_as_in_redis() {
 fn memory_usage_is_that_of_compact_keys_but_stays_as_released_under_older_rules() {
     let usage = "SET 0123456789abcdef 0123456789abcdef; memory|usage 0123456789abcdef";
     let replies = |bytes| Response::Replies(vec![Reply::ok(), Reply::Int(bytes)]);
-    assert_eq!(Talk::shard().run(usage), replies(54));
-    assert_eq!(released().run(usage), replies(128));
+    for (mut talk, bytes) in [(Talk::shard(), 54), (released(), 128)] {
+        assert_eq!(talk.run(usage), replies(bytes));
+        assert_eq!(
+            talk.state().bytes(),
+            bytes.unsigned_abs(),
+            "what maxmemory counts"
+        );
+    }
+}
+
+#[test]
+fn a_small_set_of_integers_takes_few_bytes_and_replies_like_any_set() {
+    let (mut talk, mut old) = (Talk::shard(), released());
+    let add = "SADD s 1000009 1000001 1000002 1000003 1000004 1000005 1000006 1000007 1000008 0";
+    assert_eq!(talk.run(add), old.run(add));
+    assert_eq!(talk.state().bytes(), 50);
+    let members = Value::Packed(Kind::Set, Packed::of(&add.split(' ').skip(2).collect::<Vec<_>>()));
+    assert_eq!(value(&talk, "s"), members);
+    let ints = |all: &[i64]| Response::Replies(all.iter().copied().map(Reply::Int).collect());
+    let asked = "SISMEMBER s 0; SISMEMBER s 00; SISMEMBER s 1000009; SISMEMBER s 9; SCARD s; SINTERCARD 2 s s; ZUNIONSTORE z 1 s";
+    assert_eq!(talk.run(asked), ints(&[1, 0, 1, 0, 10, 10, 10]));
+    let changes = "DEL z; SADD s x; SADD s 0; SREM s x; SREM s 0; SADD s 0; SUNIONSTORE t s; DEL t";
+    assert_eq!(talk.run(changes), ints(&[1, 1, 0, 1, 1, 1, 10, 1]));
+    assert_eq!((value(&talk, "s"), talk.state().bytes()), (members, 50));
+}
+
+#[test]
+fn a_snapshot_lets_go_of_the_keys_that_it_has_written() {
+    let mut talk = Talk::shard();
+    let keys: Vec<String> = (0..100).map(|n| format!("SET k{n} v")).collect();
+    talk.run(&keys.join("; "));
+    let slots = talk.state().keyspace().freeze().remove(0).slots;
+    let holders = || slots.iter().map(std::sync::Arc::strong_count).sum::<usize>();
+    let (before, mut during) = (holders(), Vec::new());
+    let written = talk.machine.freeze().sections(|_| {
+        during.push(holders() - before);
+        Ok::<(), quorate::base::codec::CodecError>(())
+    });
+    written.expect("a snapshot is written");
+    assert_eq!((during.first(), during.last()), (Some(&slots.len()), Some(&1)));
 }

@@ -12,7 +12,7 @@ pub fn bytes_of(frozen: &Frozen) -> Vec<u8> {
         bytes.extend_from_slice(section);
         Ok::<(), quorate::base::codec::CodecError>(())
     };
-    frozen.sections(put).expect("a state is encoded");
+    frozen.clone().sections(put).expect("a state is encoded");
     bytes
 }
 

@@ -160,7 +160,7 @@ impl Admission for Memory {
                 Verdict::Admit(growths.len())
             };
         }
-        if mine.is_some_and(|mine| mine.is_low(total)) {
+        if mine.into_iter().chain(other).any(|it| it.is_low(total)) {
             inner.wake.notify_one();
         }
         let situation = Situation {

@@ -126,10 +126,24 @@ impl Evictor {
         }
     }
 
-    /// The bytes to free now.
-    fn need(&self) -> Option<u64> {
-        let mine = self.memory.inner.fullnesses.mine()?;
-        let wanted = mine.needed_for(self.memory.inner.waits.lock().wanted());
+    /// The bytes to free now, and on which node. A node of release 0.1.0 evicts only from the shards that it leads, so the others evict for it.
+    fn need(&self) -> Option<(NodeId, u64)> {
+        let (inner, map) = (&self.memory.inner, self.memory.inner.map.get());
+        let wanted = inner.waits.lock().wanted();
+        let older = map.nodes.keys().filter(|node| !is_current(&self.router, **node));
+        let older =
+            older.filter_map(|node| Some((*node, inner.fullnesses.tightest_other([node].into_iter())?)));
+        let mut all = inner
+            .fullnesses
+            .mine()
+            .map(|mine| (inner.me, mine))
+            .into_iter()
+            .chain(older);
+        all.find_map(|(node, fullness)| Some((node, self.need_of(fullness, wanted)?)))
+    }
+
+    fn need_of(&self, mine: Fullness, wanted: u64) -> Option<u64> {
+        let wanted = mine.needed_for(wanted);
         let is_due =
             mine.used + wanted > mine.limit || Instant::now() < self.ahead_until && mine.is_low(wanted);
         // Far above the limit, each node frees a part at a time, or together they would free too much.
@@ -142,7 +156,7 @@ impl Evictor {
     }
 
     /// Evicts up to about `need` bytes. Returns whether any key was evicted.
-    async fn round(&mut self, need: u64) -> bool {
+    async fn round(&mut self, (node, need): (NodeId, u64)) -> bool {
         let (inner, now) = (std::sync::Arc::clone(&self.memory.inner), Instant::now());
         let Some(_acting) = inner.fullnesses.act() else {
             return false;
@@ -157,7 +171,8 @@ impl Evictor {
         self.silent.retain(|_, until| *until > now);
         self.walks
             .retain(|id, _| groups.iter().any(|group| group.id() == *id));
-        groups.retain(|group| !self.stuck.contains_key(&group.id()));
+        let is_there = |id| node == inner.me || inner.map.replicas(id).contains(&node);
+        groups.retain(|group| !self.stuck.contains_key(&group.id()) && is_there(group.id()));
         let (policy, seed) = (inner.settings.maxmemory_policy(), random_u64());
         let (mut sample, most) = self.sample(&groups, need, policy, seed).await;
         let count = self.select(&mut sample, (need, most), policy, seed).await;
@@ -265,8 +280,7 @@ impl Evictor {
             nodes.retain(|node| *node != inner.me && !silent.contains_key(node));
             let keys: Vec<Bytes> = all.iter().map(|one| one.candidate.key.clone()).collect();
             let requests = nodes.iter().map(|&node| {
-                let is_new = router.understands(node, &PeerRequest::Memory(MemoryRequest::Uses(Vec::new())));
-                let request = if is_new {
+                let request = if is_current(router, node) {
                     MemoryRequest::Uses
                 } else {
                     MemoryRequest::Accesses
@@ -286,6 +300,11 @@ impl Evictor {
         self.silent
             .extend(silent.map(|node| (node, Instant::now() + LEFT_OUT_FOR)));
     }
+}
+
+/// Whether another node is linked, and evicts as this one does.
+fn is_current(router: &Router, node: NodeId) -> bool {
+    router.understands(node, &PeerRequest::Memory(MemoryRequest::Uses(Vec::new())))
 }
 
 /// Has a shard's leader log an eviction, and waits until the replica here has applied it. Returns whether that has happened in time.

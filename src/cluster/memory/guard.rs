@@ -215,8 +215,15 @@ impl Guard {
     pub(crate) async fn run(self) {
         loop {
             tokio::time::sleep(self.look()).await;
+            return_free_memory();
         }
     }
+}
+
+/// mimalloc returns memory to the system a second after it was freed, but only when it frees a page. An idle node would keep that memory, so
+/// this frees a block that has a page of its own. The block is never touched.
+fn return_free_memory() {
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::Node;
 use super::state::NodeState;
 use crate::rpc::errors::{not_read, unexpected};
-use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::messages::{PeerReply, PeerRequest, is_new_policy};
 use crate::rpc::router::Router;
 use crate::settings::Setting;
 use crate::upkeep::rules::HOME;
@@ -103,6 +103,13 @@ impl Node {
         }
         if self.stores_settings() {
             return self.store_values(&changes).await;
+        }
+        if changes
+            .iter()
+            .any(|&(setting, value)| is_new_policy(setting, value))
+        {
+            let why = "this maxmemory-policy is available only after the upgrade is finalized: run `quorate upgrade --finalize`";
+            return Err(Error::Invalid(why.into()));
         }
         self.change_until_restart(changes).await;
         Ok(())

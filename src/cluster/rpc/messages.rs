@@ -165,8 +165,12 @@ pub enum PeerRequest {
 
 /// Whether a setting or its value came with wire version 18.
 fn is_since_18(setting: Setting, value: u64) -> bool {
-    setting >= Setting::ScriptTimeLimit
-        || setting == Setting::MaxMemoryPolicy && value > quorate_base::Policy::VolatileTtl as u64
+    setting >= Setting::ScriptTimeLimit || is_new_policy(setting, value)
+}
+
+/// Whether this is a policy that release 0.1.0 doesn't have.
+pub(crate) fn is_new_policy(setting: Setting, value: u64) -> bool {
+    setting == Setting::MaxMemoryPolicy && value > quorate_base::Policy::VolatileTtl as u64
 }
 
 impl PeerRequest {

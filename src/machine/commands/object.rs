@@ -3,8 +3,7 @@
 use super::args::{Args, parse_i64, subcommand};
 use super::table::Subcommands;
 use super::{Done, View};
-use crate::Rules;
-use crate::keyspace::object::{cost, earlier_cost};
+use crate::keyspace::object::cost;
 use crate::rdb;
 use crate::values::Kind;
 use crate::values::ValueRef;
@@ -104,11 +103,6 @@ pub(crate) fn memory_usage(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let Some((value, expires)) = view.get(&key) else {
         return Ok(Reply::Nil);
     };
-    let cost = if view.rules() < Rules::COMPACT_VALUES {
-        earlier_cost
-    } else {
-        cost
-    };
-    let bytes = cost(split(&key).1, value, expires);
+    let bytes = cost(split(&key).1, value, expires, view.rules());
     Ok(Reply::Int(i64::try_from(bytes).unwrap_or(i64::MAX)))
 }

@@ -10,6 +10,7 @@ use super::slot_counts::SlotCounts;
 use super::slots::{Hashed, Scanned, Slot};
 use super::{Edited, Key, Value};
 use crate::digest::{share, share_by_bytes};
+use crate::rules::Rules;
 use quorate_base::Millis;
 use quorate_base::slot::{SLOTS, slot_of_name};
 
@@ -49,6 +50,8 @@ pub(super) struct Sums {
     pub digest: u64,
     /// Of the keys' costs.
     pub bytes: u64,
+    /// Of what they count for under earlier rules.
+    pub earlier_bytes: u64,
     /// The number of keys with an expiry, and the sum of their times.
     expiring: usize,
     expiry_times: u128,
@@ -59,7 +62,8 @@ impl Sums {
         Sums {
             len: 1,
             digest: share(key),
-            bytes: key.cost(),
+            bytes: key.cost(Rules::COMPACT_VALUES),
+            earlier_bytes: key.cost(Rules::FIRST),
             expiring: key.expires().is_some().into(),
             expiry_times: key.expires().unwrap_or(0).into(),
         }
@@ -69,6 +73,7 @@ impl Sums {
         self.len += other.len;
         self.digest = self.digest.wrapping_add(other.digest);
         self.bytes += other.bytes;
+        self.earlier_bytes += other.earlier_bytes;
         self.expiring += other.expiring;
         self.expiry_times += other.expiry_times;
     }
@@ -77,6 +82,7 @@ impl Sums {
         self.len -= other.len;
         self.digest = self.digest.wrapping_sub(other.digest);
         self.bytes -= other.bytes;
+        self.earlier_bytes -= other.earlier_bytes;
         self.expiring -= other.expiring;
         self.expiry_times -= other.expiry_times;
     }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::page;
+use crate::rules::Rules;
 use crate::values::{Value, ValueRef};
 use quorate_base::Millis;
 
@@ -62,14 +63,13 @@ pub struct Record<'a> {
 /// About the most memory that a key takes besides its name and value.
 pub(crate) const KEY_COST: u64 = 32;
 
-/// The memory that a key takes, in bytes. An estimate that is the same on every replica.
+/// The memory that a key counts for, in bytes. An estimate that is the same on every replica. Earlier rules count as their release does, so
+/// that all nodes reach `maxmemory` together during an upgrade.
 #[must_use]
-pub fn cost(name: &[u8], value: ValueRef<'_>, expires: Option<Millis>) -> u64 {
-    page::memory_of(name, value, expires.is_some()) as u64
-}
-
-/// What `MEMORY USAGE` replies under rules before [`Rules::COMPACT_VALUES`](crate::Rules::COMPACT_VALUES).
-pub(crate) fn earlier_cost(name: &[u8], value: ValueRef<'_>, expires: Option<Millis>) -> u64 {
+pub fn cost(name: &[u8], value: ValueRef<'_>, expires: Option<Millis>, rules: Rules) -> u64 {
+    if rules >= Rules::COMPACT_VALUES {
+        return page::memory_of(name, value, expires.is_some()) as u64;
+    }
     let key = 96 + name.len() as u64;
     key + expires.map_or(0, |_| key) + value.weight() as u64
 }

@@ -1,4 +1,4 @@
-//! Up to about a hundred keys of one slot, stored compactly. A page is what the first write after a snapshot or backup copies.
+//! Some dozens of keys of one slot, stored compactly. A page is what the first write after a snapshot or backup copies.
 //!
 //! ```text
 //!  heads      16 bytes for each key, sorted by a few bits of the name's hash: version, uses, and where the rest is
@@ -14,27 +14,21 @@
 
 mod stored;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::hint::black_box;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 pub use self::stored::Stored;
 use super::object::Record;
-use crate::values::{Key, Kind, Value, ValueRef, allocated};
+use crate::values::{Key, Value, ValueRef, allocated};
 use quorate_base::Millis;
 
 /// Keys by the time at which something of them expires.
 pub(super) type Expiries = BTreeSet<(Millis, Key)>;
 
-/// The forms of records, by their number in a head. The next number means that the key is stored apart.
-const FORMS: [Option<Kind>; 5] = [
-    None,
-    Some(Kind::List),
-    Some(Kind::Set),
-    Some(Kind::Zset),
-    Some(Kind::Hash),
-];
-const APART: u32 = 5;
+/// The number after the forms of [`ValueRef::to_record`]: the key is stored apart.
+const APART: u32 = 6;
 const AT_BITS: u32 = 21;
 /// A page is split long before it has that many bytes of records, unless its keys' hashes collide.
 const AT_MAX: usize = (1 << AT_BITS) - 1;
@@ -99,12 +93,8 @@ pub struct Page {
 }
 
 /// The form and the bytes of a value that can be a record with this name.
-fn as_record<'a>(name: &[u8], value: ValueRef<'a>) -> Option<(u32, &'a [u8])> {
-    let (kind, bytes) = value.flat()?;
-    let form = (0..).zip(FORMS).find(|(_, form)| *form == kind)?.0;
-    u8::try_from(name.len().max(bytes.len()))
-        .is_ok()
-        .then_some((form, bytes))
+fn as_record<'a>(name: &[u8], value: ValueRef<'a>) -> Option<(u32, Cow<'a, [u8]>)> {
+    value.to_record().filter(|_| u8::try_from(name.len()).is_ok())
 }
 
 /// See [`cost`](super::cost).
@@ -218,7 +208,7 @@ impl Page {
         let old = match as_record(name, record.value) {
             Some((form, bytes)) if head.form() != APART && bytes.len() == usize::from(head.value_len) => {
                 head.place(form, head.at());
-                self.records[head.at() + name.len()..][..bytes.len()].copy_from_slice(bytes);
+                self.records[head.at() + name.len()..][..bytes.len()].copy_from_slice(&bytes);
                 None
             }
             None if head.form() == APART => Some(std::mem::replace(
@@ -290,7 +280,7 @@ impl Page {
                 (head.name_len, head.value_len) = (name.len() as u8, bytes.len() as u8);
                 resize(&mut self.records, head.record_len(), |records| {
                     records.extend_from_slice(name);
-                    records.extend_from_slice(bytes);
+                    records.extend_from_slice(&bytes);
                 });
             }
             None => {

@@ -87,7 +87,7 @@ impl Keyspace {
             is_free(&key).then(|| Candidate {
                 key,
                 version: stored.version(),
-                cost: stored.cost(),
+                cost: stored.cost(self.rules),
                 used: self.access.of(stored, now),
                 expires: stored.expires(),
                 recency: 0,

@@ -30,7 +30,7 @@ pub const PLACES: u64 = 1 << 39;
 /// The first place. Smaller numbers are cursors of the first release, which consist of a shard and a slot in 24 bits.
 pub(crate) const PLACE_FIRST: u64 = 1 << 24;
 /// A page with more keys is split.
-const PAGE_KEYS_MAX: usize = 128;
+const PAGE_KEYS_MAX: usize = 64;
 /// A page with fewer keys is merged with a neighbour.
 const PAGE_KEYS_MIN: usize = PAGE_KEYS_MAX / 4;
 /// What a key takes in a reply besides its own bytes.
@@ -156,7 +156,7 @@ impl Slot {
         let keys = page.len();
         // Keys that all have the same place can't be split. The next attempt is when there are twice as many.
         let split = keys > PAGE_KEYS_MAX && (keys - 1).is_power_of_two();
-        let behind = split.then(|| split_off(page, index)).flatten();
+        let behind = split.then(|| split_off(page, key.tag, index)).flatten();
         match self {
             Slot::Large(pages) => {
                 pages.len += 1;
@@ -307,12 +307,16 @@ fn reply_bytes(key: Stored<'_>) -> usize {
     key.name().len() + KEY_REPLY_BYTES
 }
 
-/// Removes the second half of a page's keys, by place, and returns it with its first place. `None` if all keys have the same place.
-fn split_off(page: &mut Page, index: &mut Expiries) -> Option<(u64, Arc<Page>)> {
+/// Removes the later keys of a page, by place, and returns them with their first place. `None` if all keys have the same place.
+///
+/// Between a fifth and four fifths of them go, depending on `lot`. With equal halves, all pages of a node would grow through the allocator's
+/// size classes at the same pace, and leave each class nearly empty but resident: that takes 40 % more memory.
+fn split_off(page: &mut Page, lot: u16, index: &mut Expiries) -> Option<(u64, Arc<Page>)> {
     let places: Vec<u64> = page.iter().map(|key| place_of(key.name())).collect();
     let mut sorted = places.clone();
     sorted.sort_unstable();
-    let middle = *sorted[sorted.len() / 2..]
+    let percent = 20 + usize::from(lot) % 61;
+    let middle = *sorted[sorted.len() * percent / 100..]
         .iter()
         .find(|place| **place > sorted[0])?;
     page.leave(index);

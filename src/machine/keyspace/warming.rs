@@ -52,7 +52,7 @@ impl Keyspace {
             black_box((key.name().first().copied(), key.expires()));
         }
         for key in found {
-            black_box(key.value().flat().and_then(|(_, bytes)| bytes.last().copied()));
+            black_box(key.tail().last().copied());
         }
     }
 }

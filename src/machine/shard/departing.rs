@@ -10,6 +10,7 @@ use super::{Answered, Shard};
 use crate::digest::share_at;
 use crate::keyspace::arriving::digest_in;
 use crate::keyspace::{Database, Object, Slot, Stored};
+use crate::rules::Rules;
 use crate::slots::{Arrival, SlotSet};
 use quorate_base::database::key_in;
 use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
@@ -108,7 +109,7 @@ impl SlotsCopy {
     pub fn bytes_by_slot(&self) -> BTreeMap<u16, u64> {
         let mut bytes = BTreeMap::new();
         for (&number, slot) in self.databases.values().flat_map(|copied| &copied.slots) {
-            let costs = slot.iter().map(Stored::cost);
+            let costs = slot.iter().map(|key| key.cost(Rules::COMPACT_VALUES));
             *bytes.entry(number).or_default() += costs.sum::<u64>();
         }
         bytes

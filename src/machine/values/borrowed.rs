@@ -1,10 +1,12 @@
 //! A borrowed value. The keyspace stores small values as plain bytes, so there is no [`Value`] that a lookup could refer to.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use serde::{Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::integers::Integers;
 use super::packed::Items;
 use super::{Blob, Kind, Large, Packed, Text, Value, hash};
 use quorate_base::Millis;
@@ -17,8 +19,19 @@ pub struct ValueRef<'a>(Form<'a>);
 enum Form<'a> {
     /// A string, or the items of a packed collection.
     Flat(Option<Kind>, &'a [u8]),
+    Integers(Integers<'a>),
     Whole(&'a Value),
 }
+
+/// The kinds of flat values, by the number of their form. The next number is that of [`Integers`].
+const FLAT: [Option<Kind>; 5] = [
+    None,
+    Some(Kind::List),
+    Some(Kind::Set),
+    Some(Kind::Zset),
+    Some(Kind::Hash),
+];
+const INTEGERS: u32 = 5;
 
 impl Value {
     #[must_use]
@@ -33,20 +46,49 @@ impl<'a> ValueRef<'a> {
         ValueRef(Form::Flat(kind, bytes))
     }
 
+    /// The number of a form, below 6, and the bytes with which a page stores the value. `None` if it is long, or more than bytes.
+    pub(crate) fn to_record(self) -> Option<(u32, Cow<'a, [u8]>)> {
+        if let Some(integers) = self.integers() {
+            return Some((INTEGERS, integers.0.into()));
+        }
+        let (kind, bytes) = self
+            .flat()
+            .filter(|(_, bytes)| u8::try_from(bytes.len()).is_ok())?;
+        if kind == Some(Kind::Set)
+            && let Some(integers) = Integers::encode(self.items())
+        {
+            return Some((INTEGERS, integers.into()));
+        }
+        Some(((0..).zip(FLAT).find(|(_, flat)| *flat == kind)?.0, bytes.into()))
+    }
+
+    /// The inverse of [`ValueRef::to_record`].
+    pub(crate) fn of_record(form: u32, bytes: &'a [u8]) -> ValueRef<'a> {
+        let flat = FLAT.get(form as usize);
+        ValueRef(flat.map_or(Form::Integers(Integers(bytes)), |&kind| Form::Flat(kind, bytes)))
+    }
+
+    pub(super) fn integers(self) -> Option<Integers<'a>> {
+        match self.0 {
+            Form::Integers(integers) => Some(integers),
+            _ => None,
+        }
+    }
+
     /// The inverse of [`ValueRef::of_flat`]. `None` for values that consist of more than their bytes.
-    pub(crate) fn flat(self) -> Option<(Option<Kind>, &'a [u8])> {
+    fn flat(self) -> Option<(Option<Kind>, &'a [u8])> {
         match self.0 {
             Form::Flat(kind, bytes) => Some((kind, bytes)),
             Form::Whole(Value::Str(blob)) => Some((None, blob)),
             Form::Whole(Value::Packed(kind, packed)) => Some((Some(*kind), packed.as_bytes())),
-            Form::Whole(_) => None,
+            Form::Integers(_) | Form::Whole(_) => None,
         }
     }
 
     /// The value, unless it is stored as plain bytes.
     pub(crate) fn whole(self) -> Option<&'a Value> {
         match self.0 {
-            Form::Flat(..) => None,
+            Form::Flat(..) | Form::Integers(_) => None,
             Form::Whole(value) => Some(value),
         }
     }
@@ -57,12 +99,13 @@ impl<'a> ValueRef<'a> {
         match self.0 {
             Form::Flat(None, bytes) => Value::Str(Blob::from(bytes)),
             Form::Flat(Some(kind), bytes) => Value::Packed(kind, Packed::from_bytes(bytes)),
+            Form::Integers(integers) => Value::Packed(Kind::Set, Packed::from_bytes(&integers.packed())),
             Form::Whole(value) => value.clone(),
         }
     }
 
-    /// The items of a packed collection. Other values have none.
-    pub(crate) fn items(self) -> Items<'a> {
+    /// The items of a packed collection. Other values have none, nor has a set that is stored as integers.
+    pub(super) fn items(self) -> Items<'a> {
         match self.flat() {
             Some((Some(_), bytes)) => Items::of(bytes),
             _ => Items::of(&[]),
@@ -81,6 +124,7 @@ impl<'a> ValueRef<'a> {
     pub fn kind(self) -> Option<Kind> {
         match self.0 {
             Form::Flat(kind, _) => kind,
+            Form::Integers(_) => Some(Kind::Set),
             Form::Whole(value) => value.kind(),
         }
     }
@@ -90,6 +134,7 @@ impl<'a> ValueRef<'a> {
     pub fn as_str(self) -> Option<Text<'a>> {
         match self.0 {
             Form::Flat(kind, bytes) => kind.is_none().then_some(Text::Slice(bytes)),
+            Form::Integers(_) => None,
             Form::Whole(value) => value.as_str(),
         }
     }
@@ -117,6 +162,7 @@ impl<'a> ValueRef<'a> {
     pub fn weight(self) -> usize {
         match self.0 {
             Form::Flat(_, bytes) => bytes.len(),
+            Form::Integers(integers) => integers.weight(),
             Form::Whole(value) => value.weight(),
         }
     }
@@ -124,8 +170,8 @@ impl<'a> ValueRef<'a> {
     /// See [`Value::memory`].
     pub(crate) fn memory(self) -> usize {
         match self.0 {
-            Form::Flat(_, bytes) => super::allocated(Blob::HEADER_BYTES + bytes.len()),
             Form::Whole(value) => value.memory(),
+            _ => super::allocated(Blob::HEADER_BYTES + self.weight()),
         }
     }
 
@@ -147,7 +193,9 @@ impl<'a> ValueRef<'a> {
     pub fn len(self) -> usize {
         match (self.large(), self.kind()) {
             (Some(large), _) => large.len(),
-            (None, Some(kind)) => self.items().count() / kind.stride(),
+            (None, Some(kind)) => self
+                .integers()
+                .map_or_else(|| self.items().count() / kind.stride(), Integers::len),
             (None, None) => 1,
         }
     }
@@ -157,6 +205,7 @@ impl<'a> ValueRef<'a> {
     pub fn is_empty(self) -> bool {
         match self.0 {
             Form::Flat(kind, bytes) => kind.is_some() && bytes.is_empty(),
+            Form::Integers(_) => false,
             Form::Whole(value) => value.is_empty(),
         }
     }
@@ -184,6 +233,7 @@ impl<'a> ValueRef<'a> {
     pub fn hash(self) -> u64 {
         match self.0 {
             Form::Flat(kind, bytes) => kind.map_or(0, Kind::seed) ^ xxh3_64(bytes),
+            Form::Integers(integers) => Kind::Set.seed() ^ xxh3_64(&integers.packed()),
             Form::Whole(value) => value.hash(),
         }
     }
@@ -208,6 +258,7 @@ impl<'a> ValueRef<'a> {
 impl PartialEq for ValueRef<'_> {
     fn eq(&self, other: &Self) -> bool {
         match (self.flat(), other.flat()) {
+            _ if self.integers().or(other.integers()).is_some() => self.to_value() == other.to_value(),
             (None, None) => self.whole() == other.whole(),
             (one, other) => one == other,
         }
@@ -226,6 +277,9 @@ impl Serialize for ValueRef<'_> {
         match self.0 {
             Form::Flat(None, bytes) => Encoded::Str(Text::Slice(bytes)).serialize(serializer),
             Form::Flat(Some(kind), bytes) => Encoded::Packed(kind, Text::Slice(bytes)).serialize(serializer),
+            Form::Integers(integers) => {
+                Encoded::Packed(Kind::Set, Text::Slice(&integers.packed())).serialize(serializer)
+            }
             Form::Whole(value) => value.serialize(serializer),
         }
     }
@@ -240,13 +294,16 @@ mod tests {
     fn plain_bytes_are_hashed_and_encoded_like_the_value_that_they_stand_for() {
         let packed = |kind| Value::Packed(kind, Packed::of(&["a", "bc"]));
         let kinds = [Kind::List, Kind::Set, Kind::Zset, Kind::Hash];
-        for value in kinds
-            .map(packed)
-            .into_iter()
-            .chain([Value::Str(Blob::from(&b"abc"[..]))])
-        {
-            let (kind, bytes) = value.view().flat().expect("it is small");
-            let flat = ValueRef::of_flat(kind, bytes);
+        let integers = ["0", "127", "128", "18446744073709551615", "7"];
+        let others = ["9", "", "00", "07", "-1", "+1", "1a", "18446744073709551616"];
+        let sets = others
+            .map(|other| crate::values::set::of(integers.into_iter().chain([other]).map(str::as_bytes)));
+        let strings = [Value::Str(Blob::from(&b"abc"[..]))];
+        for value in kinds.map(packed).into_iter().chain(strings).chain(sets.clone()) {
+            let (form, bytes) = value.view().to_record().expect("it is small");
+            assert_eq!(form == INTEGERS, value == sets[0]);
+            let flat = ValueRef::of_record(form, &bytes);
+            assert!(flat == value.view() && flat.len() == value.len());
             assert_eq!((flat.hash(), flat.weight()), (value.hash(), value.weight()));
             assert_eq!(codec::encode(&flat).ok(), codec::encode(&value).ok());
             assert_eq!(flat.to_value(), value);

@@ -21,6 +21,7 @@ mod encoded;
 mod expiring;
 mod flagged;
 pub mod hash;
+mod integers;
 pub mod list;
 mod locked;
 pub mod members;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::integers::DIGITS_MAX;
 use super::stored::Blob;
 
 /// Larger collections are stored as trees, except for hashes with short fields (`hash.rs`).
@@ -137,6 +138,8 @@ impl<'a> Iterator for Items<'a> {
 pub enum Item<'a> {
     Slice(&'a [u8]),
     Blob(&'a Blob),
+    /// An integer, and the position of its first digit.
+    Digits([u8; DIGITS_MAX], u8),
 }
 
 impl Item<'_> {
@@ -144,8 +147,8 @@ impl Item<'_> {
     #[must_use]
     pub fn to_bytes(self) -> Bytes {
         match self {
-            Item::Slice(slice) => Bytes::copy_from_slice(slice),
             Item::Blob(blob) => blob.to_bytes(),
+            short => Bytes::copy_from_slice(&short),
         }
     }
 }
@@ -157,6 +160,7 @@ impl Deref for Item<'_> {
         match self {
             Item::Slice(slice) => slice,
             Item::Blob(blob) => blob,
+            Item::Digits(digits, start) => &digits[usize::from(*start)..],
         }
     }
 }

@@ -22,17 +22,19 @@ fn members_mut(large: &mut Arc<Large>) -> &mut Members<()> {
 
 #[must_use]
 pub fn contains(set: ValueRef<'_>, member: &[u8]) -> bool {
-    match large(set) {
-        Some(members) => members.contains(member),
-        None => set.items().any(|item| item == member),
+    match (large(set), set.integers()) {
+        (Some(members), _) => members.contains(member),
+        (_, Some(integers)) => integers.contains(member),
+        _ => set.items().any(|item| item == member),
     }
 }
 
 #[must_use]
 pub fn iter(set: ValueRef<'_>) -> Box<dyn Iterator<Item = Item<'_>> + '_> {
-    match large(set) {
-        Some(members) => Box::new(members.iter().map(|(name, ())| Item::Blob(name))),
-        None => Box::new(set.items().map(Item::Slice)),
+    match (large(set), set.integers()) {
+        (Some(members), _) => Box::new(members.iter().map(|(name, ())| Item::Blob(name))),
+        (_, Some(integers)) => Box::new(integers.iter()),
+        _ => Box::new(set.items().map(Item::Slice)),
     }
 }
 

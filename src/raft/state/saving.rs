@@ -106,7 +106,7 @@ impl Group {
             return;
         };
         let archive = archive.clone();
-        let write = move || archive.keep_state(number, index, time, |put| encode(&frozen, put));
+        let write = move || archive.keep_state(number, index, time, |put| encode(frozen, put));
         // The archive tells operators of the first failure.
         if let Err(e) = background("quorate-archive-state", Urgency::Lowest, write).await {
             tracing::debug!(%group, "its state is not archived yet: {e}");

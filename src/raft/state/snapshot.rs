@@ -44,14 +44,14 @@ pub(crate) fn snapshot_name(group: u32, index: u64) -> String {
 }
 
 /// Writes a state as a new snapshot, and returns the snapshot's size in bytes.
-pub(crate) fn write(snapshots: &Snapshots, name: &str, frozen: &Frozen) -> io::Result<u64> {
+pub(crate) fn write(snapshots: &Snapshots, name: &str, frozen: Frozen) -> io::Result<u64> {
     let mut writer = snapshots.create(name)?;
     encode(frozen, |bytes| writer.write(bytes))?;
     writer.finish()
 }
 
 /// Passes the bytes of a snapshot to `put`, section by section.
-pub(crate) fn encode(frozen: &Frozen, mut put: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+pub(crate) fn encode(frozen: Frozen, mut put: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
     let written = frozen.sections(|bytes| put(bytes).map_err(WriteError::Io));
     written.map_err(|e| match e {
         WriteError::Io(e) => e,

@@ -199,7 +199,7 @@ impl StateMachine {
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let name = snapshot_name(self.number(), index);
         let (snapshots, to) = (self.snapshots.clone(), name.clone());
-        let write = move || snapshot::write(&snapshots, &to, &frozen);
+        let write = move || snapshot::write(&snapshots, &to, frozen);
         let bytes = background("quorate-snapshot", Urgency::Lower, write).await?;
         self.publish(&name, &meta).await?;
         let took = begin.elapsed();

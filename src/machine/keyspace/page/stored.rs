@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{APART, FORMS, Head, Page};
+use super::{APART, Head, Page};
 use crate::keyspace::{Object, Record, cost};
+use crate::rules::Rules;
 use crate::values::ValueRef;
 use quorate_base::Millis;
 
@@ -31,13 +32,18 @@ impl<'a> Stored<'a> {
     #[must_use]
     pub fn value(self) -> ValueRef<'a> {
         let head = self.head();
-        match FORMS.get(head.form() as usize) {
-            Some(&kind) => {
-                let record = &self.page.records[head.at()..][..head.record_len()];
-                ValueRef::of_flat(kind, &record[usize::from(head.name_len)..])
-            }
-            None => self.page.apart[head.at()].1.view(),
+        match head.form() {
+            APART => self.page.apart[head.at()].1.view(),
+            form => ValueRef::of_record(form, self.tail()),
         }
+    }
+
+    /// The bytes of a record's value. A key that is stored apart has none.
+    pub(crate) fn tail(self) -> &'a [u8] {
+        let head = self.head();
+        let start = head.at() + usize::from(head.name_len);
+        let bytes = self.page.records.get(start..start + usize::from(head.value_len));
+        bytes.unwrap_or_default()
     }
 
     /// Log index of the entry that last changed the key, modulo [`VERSIONS`](crate::keyspace::object::VERSIONS). At 1000 entries a second it wraps
@@ -81,8 +87,8 @@ impl<'a> Stored<'a> {
 
     /// See [`cost`].
     #[must_use]
-    pub fn cost(self) -> u64 {
-        cost(self.name(), self.value(), self.expires())
+    pub fn cost(self, rules: Rules) -> u64 {
+        cost(self.name(), self.value(), self.expires(), rules)
     }
 
     /// In the format of `access.rs`. 0: unknown.

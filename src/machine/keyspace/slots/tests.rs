@@ -101,6 +101,19 @@ fn a_slot_that_grows_and_shrinks_behaves_like_a_sorted_map() {
 }
 
 #[test]
+fn pages_of_slots_that_grow_alike_differ_in_size() {
+    let slot = |number: u64| slot_of((0..300).map(|n| (name(number * 300 + n), object(n))));
+    let mut sizes = [0; 8];
+    for slot in (0..100).map(slot) {
+        for (_, page) in slot.pages_from(0) {
+            sizes[(page.len() - 1) * 8 / PAGE_KEYS_MAX] += 1;
+        }
+    }
+    let all: usize = sizes.iter().sum();
+    assert!(sizes.iter().all(|pages| pages * 10 < all * 3), "{sizes:?}");
+}
+
+#[test]
 fn keys_with_the_same_place_are_scanned_together() {
     let alike = [name(140_355), name(398_325)];
     assert_eq!(place_of(&alike[0]), place_of(&alike[1]));

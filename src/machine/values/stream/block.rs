@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use super::Id;
 use crate::values::Packed;
+use crate::values::integers::{put_number, take_number};
 use crate::values::packed::{Items, push};
 
 const HAS_ID: u64 = 1;
@@ -80,27 +81,6 @@ struct Decoded {
     at: Range<usize>,
     names: Range<usize>,
     values: Range<usize>,
-}
-
-fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        bytes.push(number.to_le_bytes()[0] | 0x80);
-        number >>= 7;
-    }
-    bytes.push(number.to_le_bytes()[0]);
-}
-
-fn take_number(bytes: &[u8], at: &mut usize) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *bytes.get(*at)?;
-        *at += 1;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            break;
-        }
-    }
-    Some(number)
 }
 
 /// Appends an entry that follows one with this id and these names.
