@@ -8,7 +8,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::Blob;
+use super::{Blob, diff};
 
 /// With the header of its [`Blob`], a chunk takes 4 KiB. Snapshots and digests depend on this number.
 const CHUNK_BYTES: usize = 4072;
@@ -75,6 +75,18 @@ impl Chunks {
             bytes.extend_from_slice(&self.all[position][part]);
         }
         bytes
+    }
+
+    /// The ranges of this string outside of which it equals `before`, padded with zeros. `before` must not be longer.
+    pub(crate) fn changed_since(&self, before: &Chunks) -> Vec<Range<usize>> {
+        let (mut positions, common) = (Vec::new(), before.all.len());
+        diff::of_vectors((&before.all, 0), (&self.all, 0), 0..common, |position, _, _| {
+            positions.push(position);
+            true
+        });
+        positions.extend((common..self.all.len()).filter(|&at| !diff::is_same(&self.all[at], &ZEROS)));
+        let range = |position| position * CHUNK_BYTES..self.len.min((position + 1) * CHUNK_BYTES);
+        positions.into_iter().map(range).collect()
     }
 
     /// Overwrites bytes, and extends the string if it ends before them.

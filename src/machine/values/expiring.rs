@@ -77,6 +77,13 @@ impl Expiring {
         self.times.get(field).map(|until| until.0)
     }
 
+    /// See [`hash::retimed`].
+    pub(super) fn retimed(before: Option<&Expiring>, after: Option<&Expiring>) -> Vec<Blob> {
+        let none = Members::default();
+        let [before, after] = [before, after].map(|hash| hash.map_or(&none, |hash| &hash.times));
+        before.differences(after).map(|(name, ..)| name.clone()).collect()
+    }
+
     /// Sets when a field expires; returns whether the field exists.
     pub(super) fn expire(&mut self, field: &[u8], at: Millis) -> bool {
         let Some(name) = hash::name(self.fields.view(), field) else {

@@ -191,6 +191,11 @@ pub fn expiry(hash: ValueRef<'_>, field: &[u8]) -> Option<Millis> {
     expiring(hash)?.expiry(field)
 }
 
+/// The fields whose expiry differs between two hashes, including those that only one of them has.
+pub(crate) fn retimed(before: ValueRef<'_>, after: ValueRef<'_>) -> Vec<Blob> {
+    Expiring::retimed(expiring(before), expiring(after))
+}
+
 /// Sets when a field expires; returns whether the field exists.
 pub fn expire(hash: &mut Value, field: &[u8], at: Millis) -> bool {
     if let Some(there) = change_expiring(hash, |expiring| expiring.expire(field, at)) {

@@ -8,7 +8,7 @@ use imbl::Vector;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{Blob, Item, Large, Packed, Value, ValueRef};
+use super::{Blob, Item, Large, Packed, Value, ValueRef, diff};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum End {
@@ -72,6 +72,16 @@ impl Sequence {
             .zip(&self.elements)
             .map(|(at, element)| mixed(at, xxh3_64(element)));
         shares.fold(0, u64::wrapping_add)
+    }
+
+    /// The share of these elements in the digest. Costs as much as there are others.
+    fn digest_of(&self, range: Range<usize>) -> u64 {
+        let left = self.elements.iter().zip(0..range.start);
+        let right = self.elements.iter().rev().zip((range.end..self.len()).rev());
+        let shares = left
+            .chain(right)
+            .map(|(element, index)| mixed(self.at(index), element.hash()));
+        shares.fold(self.digest, u64::wrapping_sub)
     }
 
     fn count(&mut self, at: i64, element: &Blob) {
@@ -148,6 +158,63 @@ impl Sequence {
         }
         Ok(())
     }
+}
+
+/// The elements that have the same numbers in two large lists.
+#[derive(Debug)]
+pub(crate) struct Overlap {
+    /// The index of the first of them in each list.
+    pub(crate) before: usize,
+    pub(crate) after: usize,
+    pub(crate) len: usize,
+    /// The offsets in the overlap at which the lists differ, ascending.
+    pub(crate) unequal: Vec<usize>,
+}
+
+/// Compares two large lists by the numbers of their elements. `None` if one is packed, they have no number in common, or more than
+/// `most` elements differ.
+///
+/// imbl doesn't tell which subtrees two vectors share. So a long overlap is compared only until the differences that were found account
+/// for the difference of the digests. After pushes and pops that is the case at once.
+pub(crate) fn overlap(before: ValueRef<'_>, after: ValueRef<'_>, most: usize) -> Option<Overlap> {
+    /// So many elements at the right end are compared first, and whatever the digests say.
+    const TAIL: usize = 1024;
+    let (old, new) = (sequence(before)?, sequence(after)?);
+    let shift = new.first.wrapping_sub(old.first);
+    let distance = usize::try_from(shift.unsigned_abs()).ok()?;
+    let (before, after) = if shift < 0 { (0, distance) } else { (distance, 0) };
+    let len = old.len().checked_sub(before)?.min(new.len().checked_sub(after)?);
+    if len == 0 {
+        return None;
+    }
+    let mut unexplained = new
+        .digest_of(after..after + len)
+        .wrapping_sub(old.digest_of(before..before + len));
+    let (mut unequal, tail) = (Vec::new(), len.saturating_sub(TAIL));
+    for (offsets, is_tail) in [(tail..len, true), (0..tail, false)] {
+        if is_tail || unexplained != 0 {
+            diff::of_vectors(
+                (&old.elements, before),
+                (&new.elements, after),
+                offsets,
+                |offset, was, is| {
+                    let at = new.at(after + offset);
+                    unexplained = unexplained
+                        .wrapping_add(mixed(at, was.hash()))
+                        .wrapping_sub(mixed(at, is.hash()));
+                    unequal.push(offset);
+                    unequal.len() <= most && (is_tail || unexplained != 0)
+                },
+            );
+        }
+    }
+    unequal.sort_unstable();
+    (unequal.len() <= most).then_some(Overlap {
+        before,
+        after,
+        len,
+        unequal,
+    })
 }
 
 impl Serialize for Sequence {

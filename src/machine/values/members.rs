@@ -11,6 +11,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::diff::{self, Difference};
 use super::stored::Blob;
 use quorate_base::limits::SCAN_PAGE_BYTES_MAX;
 
@@ -216,6 +217,14 @@ impl<V: MemberValue> Members<V> {
     /// All members in the order of hashes.
     pub fn iter(&self) -> impl Iterator<Item = (&Blob, &V)> {
         self.tree.iter().map(|(member, value)| (&member.name, value))
+    }
+
+    /// The members that differ in `after`, in the order of hashes. Skips what the two share.
+    pub(crate) fn differences<'a>(
+        &'a self,
+        after: &'a Self,
+    ) -> impl Iterator<Item = Difference<'a, Blob, V>> {
+        diff::of_maps(&self.tree, &after.tree).map(|(member, old, new)| (&member.name, old, new))
     }
 
     /// Members from `cursor` on: at least `count`, unless the collection ends or the page reaches

@@ -17,6 +17,7 @@
 
 mod borrowed;
 mod chunks;
+pub(crate) mod diff;
 mod encoded;
 mod expiring;
 mod flagged;

@@ -65,7 +65,7 @@ impl<'a> Fields<'a> {
 }
 
 /// At least one entry.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Block {
     bytes: Vec<u8>,
     count: usize,

@@ -20,7 +20,7 @@ const SHARED_NAMES_BYTES_MAX: usize = 256;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Entries {
     /// By the id of the first entry that they had.
-    blocks: OrdMap<Id, Arc<Block>>,
+    pub(super) blocks: OrdMap<Id, Arc<Block>>,
     len: usize,
     /// Sum of [`size`] for all entries.
     bytes: usize,

@@ -48,11 +48,11 @@ pub struct Group {
     pub delivered: Id,
     /// How many of the entries ever added to the stream the group has read; `None` if unknown.
     pub read: Option<u64>,
-    pending: OrdMap<Id, Pending>,
+    pub(super) pending: OrdMap<Id, Pending>,
     /// Those of the pending entries that belong to no consumer.
-    released: Released,
+    pub(super) released: Released,
     by_time: ByTime,
-    consumers: OrdMap<Key, Consumer>,
+    pub(super) consumers: OrdMap<Key, Consumer>,
     bytes: usize,
     /// Sum of the shares of pending entries and consumers.
     digest: u64,

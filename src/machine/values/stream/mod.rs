@@ -2,6 +2,7 @@
 //! empty stream has a last id and groups, so it stays until its key is removed.
 
 mod block;
+mod diff;
 mod entries;
 mod group;
 mod more;

@@ -8,8 +8,8 @@ use quorate_base::Millis;
 /// The entries that `XNACK` has released, in the order in which it did. They are the first that consumers claim.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Released {
-    places: OrdMap<Id, u64>,
-    in_order: OrdSet<(u64, Id)>,
+    pub(super) places: OrdMap<Id, u64>,
+    pub(super) in_order: OrdSet<(u64, Id)>,
 }
 
 impl Released {
