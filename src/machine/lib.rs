@@ -15,6 +15,7 @@
 
 mod arrangement;
 mod browsing;
+pub mod changes;
 pub mod commands;
 mod coordinator;
 mod digest;

@@ -1,0 +1,71 @@
+//! Changes of strings: `SET`, or `SETRANGE` for parts of a long one.
+
+use std::ops::Range;
+
+use super::{Output, text};
+use crate::values::Text;
+use quorate_base::Millis;
+
+/// Changed ranges with at most so many bytes between them become one command.
+const GAP_BYTES_MAX: usize = 64;
+
+pub(super) fn set(value: Text<'_>, expiry: Option<Millis>, out: &mut Output<'_>) {
+    let expiry = expiry.into_iter().flat_map(|at| ["PXAT".into(), text(&at)]);
+    out.command("SET", std::iter::once(value.to_bytes()).chain(expiry));
+}
+
+pub(super) fn change(
+    (old, old_expiry): (Text<'_>, Option<Millis>),
+    (new, expiry): (Text<'_>, Option<Millis>),
+    out: &mut Output<'_>,
+) {
+    if matches!(new, Text::Chunks(_)) && old.len() <= new.len() {
+        for range in changed(old, new) {
+            out.command(
+                "SETRANGE",
+                [text(&range.start), new.part(range).into_owned().into()],
+            );
+        }
+    } else if !is_same(old, new) {
+        return set(new, expiry, out);
+    }
+    out.expiry(old_expiry, expiry);
+}
+
+fn is_same(old: Text<'_>, new: Text<'_>) -> bool {
+    matches!((old, new), (Text::Blob(old), Text::Blob(new)) if old.as_ptr() == new.as_ptr()) || old == new
+}
+
+/// The ranges to write. Appended zeros are left out, since `SETRANGE` pads with them.
+fn changed(old: Text<'_>, new: Text<'_>) -> Vec<Range<usize>> {
+    const BLOCK_BYTES: usize = 4096;
+    static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    let blocks = match (old, new) {
+        (Text::Chunks(old), Text::Chunks(new)) => new.changed_since(old),
+        _ => (0..new.len())
+            .step_by(BLOCK_BYTES)
+            .map(|at| at..at + BLOCK_BYTES)
+            .collect(),
+    };
+    let mut ranges: Vec<Range<usize>> = Vec::new();
+    let mut include = |at: usize| match ranges.last_mut() {
+        Some(last) if at <= last.end + GAP_BYTES_MAX => last.end = at + 1,
+        _ => ranges.push(at..at + 1),
+    };
+    for block in blocks {
+        let (was, is) = (old.part(block.clone()), new.part(block.clone()));
+        if was == is || (was.is_empty() && ZEROS.starts_with(&is)) {
+            continue;
+        }
+        let padded = was.iter().chain(std::iter::repeat(&0));
+        for (at, (was, is)) in block.zip(padded.zip(is.iter())) {
+            if was != is {
+                include(at);
+            }
+        }
+    }
+    if new.len() > old.len() {
+        include(new.len() - 1);
+    }
+    ranges
+}
