@@ -168,6 +168,8 @@ fn page() -> String {
          - `XADD … ~` and `XTRIM … ~` trim exactly, but remove at most LIMIT entries (10,000 by default). Redis removes whole nodes of \
          100 entries.\n\
          - A consumer that is blocked in `XREADGROUP` gets `NOGROUP` when the stream or the group is deleted, as in Redis 7.2.\n\
+         - Consumer groups behave as in Redis 8.8: `lag` and `entries-read` stay right after `XTRIM` and `XDEL`; `XREADGROUP`, `XCLAIM` and \
+         `XAUTOCLAIM` create their consumer and reset its `idle` even if it gets nothing; `XINFO` has `inactive` and `active-time`.\n\
          - `WATCH` also notices changes to a stream's groups (`XREADGROUP`, `XACK`, `XCLAIM`, `XAUTOCLAIM`, `XGROUP`, `XSETID`). In Redis \
          it does not.\n\
          - `GEOSEARCH` and similar commands find members beyond the 180th meridian. Redis misses them if the center's own square is at \

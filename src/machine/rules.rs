@@ -69,6 +69,9 @@ impl Rules {
     pub const COMPACT_VALUES: Rules = Rules::WHOLE_REPLIES;
     /// [`Body::Used`], and snapshots may have the uses of keys. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const SHARED_USES: Rules = Rules::WHOLE_REPLIES;
+    /// Consumer groups count entries and record consumers as in Redis 8, and streams have what queues need: acknowledgements as conditions,
+    /// delayed entries and dead letters. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const QUEUES: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

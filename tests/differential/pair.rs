@@ -5,7 +5,7 @@ use std::env;
 use crate::generate::{Command, Generator, Order};
 use crate::machine::Machine;
 use crate::redis::Connection;
-use crate::resp::{Reply, render};
+use crate::resp::{Reply, render, without};
 
 /// How many seconds the replies may differ if they depend on running clocks.
 const SECONDS_APART: u64 = 20;
@@ -106,6 +106,10 @@ impl<S: Speaker> Pairs<S> {
             (theirs, ours) if in_script => (in_lua(theirs), in_lua(ours)),
             replies => replies,
         };
+        let (theirs, ours) = (
+            as_in_all_versions(command, theirs),
+            as_in_all_versions(command, ours),
+        );
         let order = match command.order {
             Order::Timed | Order::Seconds | Order::Millis if !S::WAITS => Order::Exact,
             Order::Timed => Order::Size,
@@ -183,6 +187,21 @@ fn is_near(order: Order, theirs: &Reply, ours: &Reply) -> bool {
         _ => return false,
     };
     matches!((theirs, ours), (&Reply::Integer(a), &Reply::Integer(b)) if a > 0 && b > 0 && a.abs_diff(b) < apart)
+}
+
+/// Leaves out what Quorate's consumer groups have as in Redis 8, not 7.0: counts of entries, consumers that got nothing, and their times.
+fn as_in_all_versions(command: &Command, reply: Reply) -> Reply {
+    let has = |word: &str| command.args.iter().any(|arg| arg == word.as_bytes());
+    match reply {
+        Reply::Integer(_) if has("CREATECONSUMER") => Reply::Integer(0),
+        Reply::List(mark, mut consumers) if has("XINFO") && has("CONSUMERS") => {
+            let has_none = |text: String| text.replace(':', ",").contains("\"pending\", (integer) 0");
+            consumers.retain(|consumer| !has_none(render(consumer)));
+            without(Reply::List(mark, consumers), &["idle", "inactive"])
+        }
+        reply if has("XINFO") => without(reply, &["consumers", "entries-read", "lag"]),
+        reply => reply,
+    }
 }
 
 /// The text by which a reply is compared.

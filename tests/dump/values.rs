@@ -168,6 +168,10 @@ pub fn whole(kind: &str, key: &str, call: &mut dyn FnMut(&[Vec<u8>]) -> Reply) -
     };
     let hidden = ["radix-tree-keys".to_owned(), "radix-tree-nodes".to_owned()];
     let mut reply = masked(call(&words(read)), &hidden);
+    if read[0] == "XINFO" {
+        // Quorate has these as Redis 8 does.
+        reply = crate::resp::without(reply, &["active-time", "lag"]);
+    }
     match &mut reply {
         Reply::List("~", items) => items.sort_by_key(render),
         Reply::Map(pairs) if kind == "hash" => pairs.sort_by_key(|(key, _)| render(key)),

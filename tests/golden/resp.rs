@@ -168,3 +168,31 @@ pub fn masked(mut reply: Reply, keys: &[String]) -> Reply {
     }
     reply
 }
+
+/// Leaves out the fields with these names, at any depth.
+#[allow(
+    dead_code,
+    reason = "only tests that compare with Redis 7.0 as it runs need it"
+)]
+pub fn without(reply: Reply, names: &[&str]) -> Reply {
+    let is_named =
+        |key: &Reply| matches!(key, Reply::Bulk(key) if names.iter().any(|name| name.as_bytes() == key));
+    match reply {
+        Reply::Map(pairs) => {
+            let kept = pairs.into_iter().filter(|(key, _)| !is_named(key));
+            Reply::Map(kept.map(|(key, value)| (key, without(value, names))).collect())
+        }
+        Reply::List(mark, items) => {
+            let (mut items, mut kept) = (items.into_iter(), Vec::new());
+            while let Some(item) = items.next() {
+                if is_named(&item) {
+                    items.next();
+                } else {
+                    kept.push(without(item, names));
+                }
+            }
+            Reply::List(mark, kept)
+        }
+        other => other,
+    }
+}

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::list::Sequence;
-use super::stream::{More, Stream};
+use super::stream::{More, Queueing, Stream};
 use super::zset::Scored;
 use super::{Blob, Expiring, Large, Members};
 
@@ -17,6 +17,7 @@ enum Encoded<'a> {
     /// A stream with what the first release's streams lack.
     StreamAndMore(&'a Stream, More),
     ExpiringHash(&'a Expiring),
+    Queue(&'a Stream, More, Queueing),
 }
 
 /// The same, to be decoded.
@@ -29,6 +30,7 @@ pub(super) enum Decoded {
     Stream(Stream),
     StreamAndMore(Stream, More),
     ExpiringHash(Expiring),
+    Queue(Stream, More, Queueing),
 }
 
 impl Serialize for Large {
@@ -38,9 +40,10 @@ impl Serialize for Large {
             Large::Set(it) => Encoded::Set(it),
             Large::Zset(it) => Encoded::Zset(it),
             Large::Hash(it) => Encoded::Hash(it),
-            Large::Stream(it) => match it.more() {
-                None => Encoded::Stream(it),
-                Some(more) => Encoded::StreamAndMore(it, more),
+            Large::Stream(it) => match (it.more(), it.queueing()) {
+                (None, None) => Encoded::Stream(it),
+                (Some(more), None) => Encoded::StreamAndMore(it, more),
+                (more, Some(queueing)) => Encoded::Queue(it, more.unwrap_or_default(), queueing),
             },
             Large::ExpiringHash(it) => Encoded::ExpiringHash(it),
         };
@@ -60,6 +63,7 @@ impl TryFrom<Decoded> for Large {
             Decoded::Stream(it) => Large::Stream(it),
             Decoded::StreamAndMore(it, more) => Large::Stream(it.with_more(more)?),
             Decoded::ExpiringHash(it) => Large::ExpiringHash(it),
+            Decoded::Queue(it, more, queueing) => Large::Stream(it.with_more(more)?.with_queueing(queueing)?),
         })
     }
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{View, edit_group, entry, id_reply, ids, no_group, read};
+use crate::Rules;
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64, shown};
 use crate::values::Key;
@@ -21,9 +22,17 @@ struct Claim {
     times: Option<u64>,
     ids_only: bool,
     now: Millis,
+    rules: Rules,
 }
 
 impl Claim {
+    /// Records that the consumer has asked for entries. Under older rules, only one that gets some is created.
+    fn begin(&self, group: &mut Group) {
+        if self.rules >= Rules::QUEUES {
+            group.note_attempt(&self.consumer, self.now);
+        }
+    }
+
     /// Whether a pending entry was released, or has been idle for long enough to be claimed.
     fn is_due(&self, group: &Group, id: Id, pending: &Pending) -> bool {
         self.now.saturating_sub(pending.at) >= self.min_idle || group.is_released(id)
@@ -117,6 +126,7 @@ pub(crate) fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         times: None,
         ids_only: false,
         now,
+        rules: view.rules(),
     };
     let mut claimed = Vec::new();
     let first = loop {
@@ -130,6 +140,7 @@ pub(crate) fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     };
     let options = options(first, a, &mut claim)?;
     let taken = edit_group(view, &key, &group, |stream, group| {
+        claim.begin(group);
         group.delivered = group.delivered.max(options.last);
         let mut taken = Vec::new();
         for id in claimed {
@@ -166,6 +177,7 @@ pub(crate) fn xautoclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         times: None,
         ids_only: false,
         now,
+        rules: view.rules(),
     };
     let start = ids::start(a.next()?)?;
     let mut count = 100;
@@ -182,6 +194,7 @@ pub(crate) fn xautoclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     }
     check_group(&view, &key, &group)?;
     let reply = edit_group(view, &key, &group, |stream, group| {
+        claim.begin(group);
         let (mut taken, mut deleted, mut left) = (Vec::new(), Vec::new(), count);
         let looked_at: Vec<(Id, Pending)> = group
             .pending(start)

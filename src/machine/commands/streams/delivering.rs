@@ -1,6 +1,7 @@
 //! Delivers entries of a stream to a consumer of a group, for `XREADGROUP`, and limits the replies of it and of `XREAD`.
 
-use super::{added_up_to, entry, has_gaps, id_reply, times};
+use super::{entry, id_reply, progress, times};
+use crate::Rules;
 use crate::values::Key;
 use crate::values::stream::{Group, Id, Pending, Stream};
 use quorate_base::{Millis, Reply};
@@ -54,6 +55,7 @@ fn sent_bytes(reply: &Reply) -> usize {
 pub(crate) struct Consumer<'a> {
     pub name: &'a [u8],
     pub now: Millis,
+    pub rules: Rules,
     /// The most entries of a stream.
     pub count: usize,
     /// What it delivers counts as acknowledged.
@@ -63,6 +65,15 @@ pub(crate) struct Consumer<'a> {
 }
 
 impl Consumer<'_> {
+    /// Records that the consumer has asked for entries.
+    pub(crate) fn asks(&self, group: &mut Group) {
+        if self.rules >= Rules::QUEUES {
+            group.note_attempt(self.name, self.now);
+        } else {
+            group.see(self.name, self.now);
+        }
+    }
+
     /// Whether there is something new for the consumer, or something that it may claim.
     pub(crate) fn is_served(&self, stream: &Stream, group: &Group) -> bool {
         let claims = |min_idle| group.idle(min_idle, self.now).any(|id| stream.get(id).is_some());
@@ -114,12 +125,10 @@ impl Consumer<'_> {
             if !room.is_open() {
                 break;
             }
-            group.read = match group.read {
-                Some(read) if !has_gaps(stream, id) => Some(read.wrapping_add(1)),
-                _ => added_up_to(stream, id),
-            };
+            group.read = progress::read_with(stream, group, id, self.rules);
             group.delivered = id;
             if !self.acknowledged {
+                group.see(self.name, self.now);
                 group.deliver(id, self.name, self.now);
             }
             let new = entry(id, fields);
@@ -157,6 +166,7 @@ impl Consumer<'_> {
                 at: self.now,
                 times: before.times + 1,
             };
+            group.see(self.name, self.now);
             group.set(id, pending);
         }
         entries

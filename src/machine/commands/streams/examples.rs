@@ -9,14 +9,14 @@ use crate::{Rules, Writes};
 use quorate_base::{Millis, Reply};
 
 /// A keyspace at a time that the test sets.
-struct Talk {
-    nothing: Keyspace,
-    writes: Writes,
-    now: Millis,
+pub(super) struct Talk {
+    pub nothing: Keyspace,
+    pub writes: Writes,
+    pub now: Millis,
 }
 
 impl Talk {
-    fn at(now: Millis) -> Talk {
+    pub(super) fn at(now: Millis) -> Talk {
         Talk {
             nothing: Keyspace::default(),
             writes: Writes::default(),
@@ -24,7 +24,7 @@ impl Talk {
         }
     }
 
-    fn say(&mut self, text: &str) -> String {
+    pub(super) fn say(&mut self, text: &str) -> String {
         let words: Vec<Bytes> = text.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
         let spec = find(&words[0]).expect("a command");
         let command = match parse_plain(spec, &words[1..]) {
@@ -39,14 +39,14 @@ impl Talk {
     }
 
     /// Runs commands, each of which must get the reply that follows it.
-    fn check(&mut self, steps: &[(&str, &str)]) {
+    pub(super) fn check(&mut self, steps: &[(&str, &str)]) {
         for (command, reply) in steps {
             assert_eq!(self.say(command), *reply, "{command}");
         }
     }
 }
 
-fn shown(reply: &Reply) -> String {
+pub(super) fn shown(reply: &Reply) -> String {
     let all = |items: &[Reply]| items.iter().map(shown).collect::<Vec<_>>().join(" ");
     match reply {
         Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),

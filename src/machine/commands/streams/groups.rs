@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{View, edit, edit_group, id_reply, ids, no_group, read, times};
+use super::{View, edit, edit_group, id_reply, ids, no_group, progress, read, times};
 use crate::Rules;
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64, shown, subcommand};
@@ -122,22 +122,23 @@ pub(crate) fn xgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
             "NOGROUP No such consumer group '{group}' for key name '{key}'"
         )));
     }
-    let now = view.now();
+    let (now, rules) = (view.now(), view.rules());
     let (consumer, position) = match position {
-        Some(position) => (
-            Bytes::new(),
-            Some((position.id_or_bound(view.rules())?, position.read)),
-        ),
+        Some(position) => (Bytes::new(), Some((position.id_or_bound(rules)?, position.read))),
         None => (a.key()?, None),
     };
     let changed = edit_group(view, &key, &group, |stream, group| match position {
         Some((id, read)) => {
             group.delivered = id.unwrap_or(stream.last);
-            group.read = read;
+            group.read = progress::given(stream, read, rules);
             Reply::ok()
         }
         None if word == "delconsumer" => Reply::count(group.remove_consumer(&consumer).unwrap_or(0)),
         None if group.consumer(&consumer).is_some() => Reply::Int(0),
+        None if rules >= Rules::QUEUES => {
+            group.note_attempt(&consumer, now);
+            Reply::Int(1)
+        }
         None => Reply::Int(i64::from(group.see(&consumer, now))),
     })?;
     changed.ok_or_else(needs_key)
@@ -152,10 +153,12 @@ fn create(view: View<'_, '_>, key: &Bytes, group: &Bytes, position: &Position) -
     if stream.is_some_and(|stream| stream.group(group).is_some()) {
         return Err(Reply::err("BUSYGROUP Consumer Group name already exists"));
     }
+    let rules = view.rules();
     view.edit_or_new(key, Kind::Stream, |value| {
         let stream = stream::of_mut(value);
         let from = id.unwrap_or(stream.last);
-        (stream.add_group(group, Group::new(from, position.read)), true)
+        let read = progress::given(stream, position.read, rules);
+        (stream.add_group(group, Group::new(from, read)), true)
     })?;
     Ok(Reply::ok())
 }

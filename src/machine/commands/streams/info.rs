@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::groups::wrong_arguments;
-use super::{View, added_up_to, entry, has_gaps, id_reply, read, times};
+use super::{View, entry, id_reply, progress, read, times};
+use crate::Rules;
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64, shown, subcommand};
 use crate::commands::table::Subcommands;
@@ -49,14 +50,13 @@ fn name(name: &[u8]) -> Reply {
     Reply::Bulk(Bytes::copy_from_slice(name))
 }
 
-/// Number of entries that the group has not read yet; nil if deleted entries make it unknown.
-fn lag(stream: &Stream, group: &Group) -> Reply {
-    let read = match group.read {
-        _ if stream.added == 0 => Some(0),
-        Some(read) if !has_gaps(stream, group.delivered) => Some(read),
-        _ => added_up_to(stream, group.delivered),
-    };
-    read.map_or(Reply::Nil, |read| number(stream.added.wrapping_sub(read)))
+fn lag(stream: &Stream, group: &Group, rules: Rules) -> Reply {
+    progress::lag(stream, group, rules).map_or(Reply::Nil, number)
+}
+
+/// A field about when a consumer last got an entry; -1 if it never did. Older rules have none.
+fn activity(name: &'static str, ms: Option<Millis>, rules: Rules) -> Option<(Reply, Reply)> {
+    (rules >= Rules::QUEUES).then(|| field(name, ms.map_or(Reply::Int(-1), number)))
 }
 
 pub(crate) fn xinfo(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -65,7 +65,7 @@ pub(crate) fn xinfo(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         return Ok(help());
     }
     let key = a.key()?;
-    let now = view.now();
+    let (now, rules) = (view.now(), view.rules());
     if word == LAST {
         let last = read(view, &key)?.map(|stream| id_reply(stream.last));
         return Ok(Reply::Array(last.into_iter().collect()));
@@ -80,7 +80,7 @@ pub(crate) fn xinfo(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
                     field("pending", Reply::count(group.pending_len())),
                     field("last-delivered-id", id_reply(group.delivered)),
                     field("entries-read", group.read.map_or(Reply::Nil, number)),
-                    field("lag", lag(stream, group)),
+                    field("lag", lag(stream, group, rules)),
                 ])
             });
             Ok(Reply::Array(groups.collect()))
@@ -94,20 +94,23 @@ pub(crate) fn xinfo(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
                 ))
             })?;
             let consumers = group.consumers().map(|(consumer_name, consumer)| {
-                Reply::Map(vec![
+                let mut fields = vec![
                     field("name", name(consumer_name)),
                     field("pending", Reply::count(consumer.len())),
                     field("idle", number(now.saturating_sub(consumer.seen))),
-                ])
+                ];
+                let inactive = consumer.active().map(|at| now.saturating_sub(at));
+                fields.extend(activity("inactive", inactive, rules));
+                Reply::Map(fields)
             });
             Ok(Reply::Array(consumers.collect()))
         }
-        _ => about(stream, &given, a, now),
+        _ => about(stream, &given, a, now, rules),
     }
 }
 
 /// `XINFO STREAM key [FULL [COUNT n]]`, from `FULL` on.
-fn about(stream: &Stream, given: &[u8], a: &mut Args<'_>, now: Millis) -> Done {
+fn about(stream: &Stream, given: &[u8], a: &mut Args<'_>, now: Millis, rules: Rules) -> Done {
     let mut full = None;
     if let Some(word) = a.word() {
         if word != "FULL" {
@@ -165,7 +168,7 @@ fn about(stream: &Stream, given: &[u8], a: &mut Args<'_>, now: Millis) -> Done {
     let entries = stream.range(..).take(count).map(|(id, fields)| entry(id, fields));
     let groups = stream
         .groups()
-        .map(|(group_name, group)| group_in_full(stream, group_name, group, count));
+        .map(|(group_name, group)| group_in_full(stream, group_name, group, count, rules));
     fields.extend([
         field("entries", Reply::Array(entries.collect())),
         field("groups", Reply::Array(groups.collect())),
@@ -173,7 +176,7 @@ fn about(stream: &Stream, given: &[u8], a: &mut Args<'_>, now: Millis) -> Done {
     Ok(Reply::Map(fields))
 }
 
-fn group_in_full(stream: &Stream, group_name: &[u8], group: &Group, count: usize) -> Reply {
+fn group_in_full(stream: &Stream, group_name: &[u8], group: &Group, count: usize, rules: Rules) -> Reply {
     let pending = group.pending(Id::ZERO).take(count).map(|(id, pending)| {
         Reply::Array(vec![
             id_reply(id),
@@ -184,12 +187,12 @@ fn group_in_full(stream: &Stream, group_name: &[u8], group: &Group, count: usize
     });
     let consumers = group
         .consumers()
-        .map(|(consumer_name, consumer)| consumer_in_full(group, consumer_name, consumer, count));
+        .map(|(consumer_name, consumer)| consumer_in_full(group, consumer_name, consumer, count, rules));
     let mut fields = vec![
         field("name", name(group_name)),
         field("last-delivered-id", id_reply(group.delivered)),
         field("entries-read", group.read.map_or(Reply::Nil, number)),
-        field("lag", lag(stream, group)),
+        field("lag", lag(stream, group, rules)),
         field("pel-count", Reply::count(group.pending_len())),
     ];
     if group.released_len() > 0 {
@@ -202,17 +205,27 @@ fn group_in_full(stream: &Stream, group_name: &[u8], group: &Group, count: usize
     Reply::Map(fields)
 }
 
-fn consumer_in_full(group: &Group, consumer_name: &[u8], consumer: &Consumer, count: usize) -> Reply {
+fn consumer_in_full(
+    group: &Group,
+    consumer_name: &[u8],
+    consumer: &Consumer,
+    count: usize,
+    rules: Rules,
+) -> Reply {
     let pending = consumer
         .pending(Id::ZERO)
         .filter_map(|id| Some((id, group.pending_of(id)?)));
     let pending = pending
         .take(count)
         .map(|(id, pending)| Reply::Array(vec![id_reply(id), number(pending.at), times(pending.times)]));
-    Reply::Map(vec![
+    let mut fields = vec![
         field("name", name(consumer_name)),
         field("seen-time", number(consumer.seen)),
+    ];
+    fields.extend(activity("active-time", consumer.active(), rules));
+    fields.extend([
         field("pel-count", Reply::count(consumer.len())),
         field("pending", Reply::Array(pending.collect())),
-    ])
+    ]);
+    Reply::Map(fields)
 }

@@ -10,6 +10,7 @@ mod groups;
 mod ids;
 mod info;
 mod producing;
+mod progress;
 mod reading;
 mod releasing;
 
@@ -29,6 +30,7 @@ pub(crate) use groups::{XGROUP, xack, xgroup, xpending};
 pub(crate) use info::{XINFO, xinfo};
 pub use producing::message_id;
 pub(crate) use producing::{xcfgset, xidmprecord};
+pub(crate) use progress::added_up_to;
 pub use reading::has_block_option;
 pub(crate) use reading::{keys, selects_by_time, share, waits, xread, xreadgroup};
 pub(crate) use releasing::xnack;
@@ -84,38 +86,4 @@ fn entry(id: Id, fields: Fields<'_>) -> Reply {
 fn no_group(key: &[u8], group: &[u8]) -> Reply {
     let (key, group) = (shown(split(key).1), shown(group));
     Reply::err(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
-}
-
-/// The number of entries ever added up to `id`; `None` if deleted entries make it unknown.
-///
-/// Equals Redis's `streamEstimateDistanceFromFirstEverEntry`.
-pub(crate) fn added_up_to(stream: &Stream, id: Id) -> Option<u64> {
-    if stream.added == 0 {
-        return Some(0);
-    }
-    let Some((first, _)) = stream.first() else {
-        return (id <= stream.last).then_some(stream.added);
-    };
-    match id.cmp(&stream.last) {
-        std::cmp::Ordering::Equal => return Some(stream.added),
-        std::cmp::Ordering::Greater => return None,
-        std::cmp::Ordering::Less => {}
-    }
-    if stream.max_deleted == Id::ZERO || stream.max_deleted < first {
-        let before = stream.added.saturating_sub(stream.len() as u64);
-        match id.cmp(&first) {
-            std::cmp::Ordering::Less => return Some(before),
-            std::cmp::Ordering::Equal => return Some(before + 1),
-            std::cmp::Ordering::Greater => {}
-        }
-    }
-    None
-}
-
-/// Whether an entry at or after `from` was deleted explicitly, not by trimming.
-fn has_gaps(stream: &Stream, from: Id) -> bool {
-    let Some((first, _)) = stream.first() else {
-        return false;
-    };
-    stream.max_deleted != Id::ZERO && first <= stream.max_deleted && from <= stream.max_deleted
 }

@@ -409,6 +409,7 @@ pub(crate) fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let consumer = Consumer {
         name: consumer,
         now: view.now(),
+        rules: view.rules(),
         count: reading.count,
         acknowledged: reading.acknowledged,
         min_idle: reading.min_idle,
@@ -423,18 +424,19 @@ pub(crate) fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
             let group = stream.group(group);
             group.is_some_and(|group| consumer.is_served(stream, group))
         };
-        // A consumer is created only if something is delivered to it.
-        if *from == Ok(From::New) && !read(view, key)?.is_some_and(is_served) {
+        // Under older rules, a consumer is created only if something is delivered to it.
+        let is_new = *from == Ok(From::New);
+        if is_new && consumer.rules < Rules::QUEUES && !read(view, key)?.is_some_and(is_served) {
             continue;
         }
         let entries = edit_group(view, key, group, |stream, group| {
-            group.see(consumer.name, consumer.now);
+            consumer.asks(group);
             match from {
                 Ok(From::After(id)) => consumer.redeliver(stream, group, *id, &mut room),
                 _ => consumer.deliver(stream, group, &mut room),
             }
         })?;
-        if let Some(entries) = entries {
+        if let Some(entries) = entries.filter(|entries| !is_new || !entries.is_empty()) {
             streams.push((Reply::Bulk(name_of(key)), Reply::Array(entries)));
         }
     }

@@ -7,6 +7,7 @@ use super::super::reader::Reader;
 use super::super::writer::Writer;
 use super::super::{Refused, form};
 use super::{COUNTED_MAX, Id, Stream, counted, load_id, load_raw_id, raw_bytes, save_id};
+use crate::Rules;
 use crate::commands::added_up_to;
 use crate::values::stream::{Group, Pending};
 use quorate_base::Millis;
@@ -16,6 +17,9 @@ type Open = BTreeMap<Id, (Millis, u64)>;
 
 /// Stands for an unknown number of entries read by the group.
 const UNKNOWN: u64 = u64::MAX;
+
+/// The time of activity of a consumer that never got an entry.
+const NEVER: i64 = -1;
 
 /// Reads a time; one before the epoch becomes the epoch.
 fn time(r: &mut Reader<'_>) -> Result<Millis, Refused> {
@@ -72,12 +76,14 @@ pub(crate) fn load<'a>(
 fn consumer(r: &mut Reader<'_>, form: u8, group: &mut Group, open: &mut Open) -> Result<(), Refused> {
     let name = r.element()?;
     let seen = time(r)?;
-    if form >= form::STREAM_LISTPACKS_3 {
-        // The time when the consumer last received an entry, which isn't kept.
-        time(r)?;
-    }
     if !group.see(&name, seen) {
         return Err(Refused::Format);
+    }
+    if form >= form::STREAM_LISTPACKS_3 {
+        let active = u64::try_from(i64::from_le_bytes(r.array()?)).ok();
+        if r.rules >= Rules::QUEUES {
+            group.set_active(&name, active);
+        }
     }
     for _ in 0..r.number()? {
         let id = load_raw_id(r)?;
@@ -104,7 +110,10 @@ pub(crate) fn save(w: &mut Writer, form: u8, name: &[u8], group: &Group) -> Resu
         w.element(name)?;
         save_time(w, consumer.seen)?;
         if form >= form::STREAM_LISTPACKS_3 {
-            save_time(w, consumer.seen)?;
+            match consumer.active() {
+                Some(at) => save_time(w, at)?,
+                None => w.bytes(&NEVER.to_le_bytes())?,
+            }
         }
         w.count(consumer.len());
         for id in consumer.pending(Id::ZERO) {

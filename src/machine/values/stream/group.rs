@@ -1,9 +1,12 @@
 //! A consumer group of a stream: how far it has read, its consumers, and the entries that were delivered but not acknowledged.
 
+mod activity;
+
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::activity::Active;
 use super::released::{ByTime, Released};
 use super::{Id, Key, OVERHEAD_BYTES, ascending};
 use quorate_base::Millis;
@@ -20,8 +23,9 @@ pub struct Pending {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Consumer {
-    /// When the consumer was last active.
+    /// When the consumer last asked for entries.
     pub seen: Millis,
+    active: Active,
     pending: OrdSet<Id>,
 }
 
@@ -74,10 +78,10 @@ fn place_share(id: Id, place: u64) -> u64 {
     xxh3_64_with_seed(&id.to_bytes(), place ^ PLACE)
 }
 
-fn consumer_share(name: &[u8], seen: Millis) -> u64 {
+fn consumer_share(name: &[u8], consumer: &Consumer) -> u64 {
     // Keeps a consumer's share apart from those of pending entries.
     const CONSUMER: u64 = 0x9e37_79b9_7f4a_7c15;
-    xxh3_64_with_seed(name, seen ^ CONSUMER)
+    xxh3_64_with_seed(name, consumer.seen ^ consumer.active.seed() ^ CONSUMER)
 }
 
 impl Group {
@@ -118,7 +122,7 @@ impl Group {
         let consumers = self
             .consumers
             .iter()
-            .map(|(name, consumer)| consumer_share(name, consumer.seen));
+            .map(|(name, consumer)| consumer_share(name, consumer));
         let places = self.released.iter().map(|(place, id)| place_share(id, place));
         let all = pending.chain(consumers).chain(places);
         all.fold(self.head(), u64::wrapping_add)
@@ -154,18 +158,20 @@ impl Group {
         self.consumers.iter()
     }
 
-    /// Records that a consumer is active, and creates it if necessary; returns whether it is new.
+    /// Records that a consumer gets entries, and creates it if necessary; returns whether it is new.
     pub fn see(&mut self, name: &[u8], now: Millis) -> bool {
-        let added = consumer_share(name, now);
+        let new = Consumer {
+            seen: now,
+            ..Consumer::default()
+        };
+        let added = consumer_share(name, &new);
         if let Some(consumer) = self.consumers.get_mut(name) {
-            let removed = consumer_share(name, consumer.seen);
-            consumer.seen = now;
+            let removed = consumer_share(name, consumer);
+            (consumer.seen, consumer.active) = (now, Active::WhenSeen);
             self.digest = self.digest.wrapping_sub(removed).wrapping_add(added);
             return false;
         }
-        let pending = OrdSet::new();
-        self.consumers
-            .insert(Key::from(name), Consumer { seen: now, pending });
+        self.consumers.insert(Key::from(name), new);
         self.bytes += name.len() + OVERHEAD_BYTES;
         self.digest = self.digest.wrapping_add(added);
         true
@@ -307,7 +313,7 @@ impl Group {
         }
         let consumer = self.consumers.remove(name)?;
         self.bytes -= name.len() + OVERHEAD_BYTES;
-        self.digest = self.digest.wrapping_sub(consumer_share(name, consumer.seen));
+        self.digest = self.digest.wrapping_sub(consumer_share(name, &consumer));
         Some(pending.len())
     }
 
@@ -316,6 +322,7 @@ impl Group {
         let mut bare = Group::new(self.delivered, self.read);
         for (name, consumer) in &self.consumers {
             bare.see(name, consumer.seen);
+            bare.set_active(name, consumer.active());
         }
         let mut rest = self.pending.iter().peekable();
         let mut begun = false;

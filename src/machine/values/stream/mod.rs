@@ -7,6 +7,7 @@ mod entries;
 mod group;
 mod more;
 mod producers;
+mod queueing;
 mod references;
 mod released;
 
@@ -25,6 +26,7 @@ pub use block::Fields;
 pub use group::{Consumer, Group, Pending, ReleasedEntry};
 pub use more::More;
 pub use producers::{Memory, Messages, Producers};
+pub use queueing::Queueing;
 pub use references::References;
 
 /// The id of an entry: a time in milliseconds, and a number within that millisecond.

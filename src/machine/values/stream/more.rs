@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Key, Producers, ReleasedEntry, Stream};
 
 /// Idempotent producers, and the pending entries without a consumer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct More {
     producers: Option<Box<Producers>>,
     /// For each group that has any.
