@@ -42,6 +42,8 @@ mod past;
 mod pipelines;
 #[path = "machine/prepare.rs"]
 mod prepare;
+#[path = "machine/queues.rs"]
+mod queues;
 #[path = "machine/reads.rs"]
 mod reads;
 #[path = "machine/recovery.rs"]

@@ -56,6 +56,8 @@ pub enum Hunt {
     Leases,
     /// `tests/machine/large_replies.rs`.
     Replies,
+    /// `tests/machine/queues.rs`.
+    Queues,
     /// `tests/machine/past.rs` and `tests/machine/recovery.rs`.
     Restores,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
@@ -152,6 +154,8 @@ mutants! {
     TokensRepeat "tokens-repeat" "P1" Logs;
     /// A lock is renewed for somebody who has lost it.
     LostLocksRenewed "lost-locks-renewed" "P1" Logs;
+    /// A transaction is executed although the entry that it acknowledges is no longer pending for its consumer.
+    AcknowledgementUnchecked "acknowledgement-unchecked" "P4" Queues;
 
     // ── The scheduler and its batches
     /// A batch is staged although one of its numbers is staged already.

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use futures_core::Stream;
 use tokio::time::sleep;
 
@@ -111,7 +112,7 @@ impl Consumer {
         }
     }
 
-    /// Tells the group that the work for an entry is done. As a part of a transaction, use [`Transaction::xack`](super::Transaction::xack).
+    /// Tells the group that the work for an entry is done. As a part of a transaction, use [`Consumer::check`].
     ///
     /// # Errors
     /// As all methods of [`Client`].
@@ -119,6 +120,22 @@ impl Consumer {
         let (client, (group, _)) = (self.client.clone(), &self.names);
         let request = Request::write("XACK").key(&self.key).arg((group, id));
         async move { client.call(request).await }
+    }
+
+    /// The command that acknowledges an entry within a transaction, for [`Transaction::command`](super::Transaction::command). If the entry
+    /// is no longer pending for this consumer, [`Client::transaction`] returns an [`Error::Invalid`](super::Error::Invalid) whose text
+    /// begins with `NOTPENDING`, and nothing was written. So the work for an entry takes effect once, however long a consumer was paused.
+    #[must_use]
+    pub fn check(&self, id: &str) -> [Bytes; 5] {
+        let (group, name) = &self.names;
+        [
+            &b"XACKCHECK"[..],
+            &self.key[..],
+            group.as_bytes(),
+            name.as_bytes(),
+            id.as_bytes(),
+        ]
+        .map(Bytes::copy_from_slice)
     }
 
     /// A stream of the results of [`Consumer::next`]. It never ends.

@@ -66,7 +66,7 @@ pub use request::{
     Age, Batch, Body, Condition, Decide, Decision, Finish, Mode, No, Origin, Prepare, Prepared, Refusal,
     Request, Response, Stage, Staged, Ticket, Vote,
 };
-pub use rules::Rules;
+pub use rules::{NOT_FINAL, Rules};
 pub use shard::departing::SlotsCopy;
 pub use shard::listing::{Listing, Row, State, Wait};
 pub use shard::recovery::{Holdings, SlotRepair};

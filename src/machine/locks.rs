@@ -172,7 +172,10 @@ pub fn scope_of(commands: &[Command], conditions: &[Condition]) -> Scope {
     }
     for condition in conditions {
         match condition {
-            Condition::Key { key, .. } | Condition::Absent { key, .. } | Condition::Held { key, .. } => {
+            Condition::Key { key, .. }
+            | Condition::Absent { key, .. }
+            | Condition::Held { key, .. }
+            | Condition::Pending { key, .. } => {
                 keys.push(key.clone());
             }
             Condition::Whole { .. } => return Scope::All,

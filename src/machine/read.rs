@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::copy::{Moment, Part, PartStart, ShardCopy};
+use super::commands::Delivery;
 use super::keyspace::{Stored, Value};
 use super::locks::{Scope, scope_of};
 use super::map::ClusterMap;
@@ -19,6 +20,7 @@ use super::settings::StoredSettings;
 use super::shard::replies;
 use super::shard::{Fate, Shard};
 use super::users::Users;
+use super::values::stream;
 use super::{Command, Decision, Libraries, Rules};
 use quorate_base::{AttemptId, Millis, Mutant, Reply, RequestId, mutant};
 
@@ -294,6 +296,7 @@ impl Shard {
             }
             Condition::Whole { version } => self.head.last_write == *version && !self.keeps_expired(),
             Condition::Held { key, token } => self.token(key) == Some(*token),
+            Condition::Pending { key, delivery } => self.is_pending(key, delivery.as_deref()),
             // These are not about keys, and are dealt with elsewhere.
             Condition::Given(_) | Condition::Time(_) | Condition::RepliesWithin(_) | Condition::AllowsOom => {
                 true
@@ -309,6 +312,21 @@ impl Shard {
         let object = self.keyspace.get(key)?;
         let held = !object.expired(self.head.time);
         object.value().token().filter(|_| held)
+    }
+
+    /// Whether the entry is pending as it was delivered, at replicated time.
+    fn is_pending(&self, key: &[u8], delivery: Option<&Delivery>) -> bool {
+        if mutant::is(Mutant::AcknowledgementUnchecked) {
+            return true;
+        }
+        let object = self
+            .keyspace
+            .get(key)
+            .filter(|object| !object.expired(self.head.time));
+        let stream = object.and_then(|object| stream::of(object.value()));
+        delivery
+            .zip(stream)
+            .is_some_and(|(delivery, stream)| delivery.is_pending_in(stream))
     }
 
     /// Whether keys or fields are still stored that have expired by replicated time. Older rules didn't look.

@@ -115,7 +115,7 @@ pub enum Mode {
     Together,
 }
 
-/// A condition for a request: that data has not changed since it was read, or that a lock is still held.
+/// A condition for a request: that data has not changed since it was read, or that a lock or an entry of a stream is still held.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
     /// The key has this version. 0: it is absent.
@@ -142,22 +142,35 @@ pub enum Condition {
     RepliesWithin(u64),
     /// Always holds, and lets the commands run although memory is full. They are those of scripts that Redis would run then.
     AllowsOom,
+    /// The key is a stream of which this entry is still pending. `None` never holds.
+    Pending {
+        key: Bytes,
+        delivery: Option<Box<crate::commands::Delivery>>,
+    },
 }
 
 impl Condition {
     /// Approximate size in bytes, for limits.
     #[must_use]
     pub fn weight(&self) -> usize {
-        32 + self.key().map_or(0, Bytes::len)
+        let more = match self {
+            Condition::Pending {
+                delivery: Some(delivery),
+                ..
+            } => delivery.weight(),
+            _ => 0,
+        };
+        32 + self.key().map_or(0, Bytes::len) + more
     }
 
     /// The key, unless the condition is about the shard.
     #[must_use]
     pub fn key(&self) -> Option<&Bytes> {
         match self {
-            Condition::Key { key, .. } | Condition::Absent { key, .. } | Condition::Held { key, .. } => {
-                Some(key)
-            }
+            Condition::Key { key, .. }
+            | Condition::Absent { key, .. }
+            | Condition::Held { key, .. }
+            | Condition::Pending { key, .. } => Some(key),
             Condition::Whole { .. }
             | Condition::Given(_)
             | Condition::Time(_)

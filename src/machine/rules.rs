@@ -18,6 +18,9 @@ use serde::{Deserialize, Serialize};
 use super::{Body, Command, Condition, Request, SlotStep};
 use quorate_base::version;
 
+/// Why a command is refused that needs newer rules.
+pub const NOT_FINAL: &str = "the command needs an upgrade that is not finalized yet: see `quorate upgrade`";
+
 /// A version of the rules. Each includes the corrections of all earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Rules(u32);
@@ -113,7 +116,7 @@ impl From<Rules> for u32 {
 }
 
 /// Data commands that came after wire version 16, in lower case, each with the rules since which logs may contain it.
-const LATER_COMMANDS: &[(&str, Rules)] = &[("mrestore", Rules::MRESTORE)];
+const LATER_COMMANDS: &[(&str, Rules)] = &[("mrestore", Rules::MRESTORE), ("xackcheck", Rules::QUEUES)];
 
 impl Request {
     /// The rules since which logs may contain this request. Under older ones leaders refuse it, because a replica may run a release that
@@ -139,6 +142,7 @@ impl Request {
             Condition::Time(_) => Rules::SCRIPT_TIME,
             Condition::RepliesWithin(_) => Rules::WHOLE_REPLIES,
             Condition::AllowsOom => Rules::REDO,
+            Condition::Pending { .. } => Rules::QUEUES,
             _ => Rules::FIRST,
         });
         let since = commands.iter().map(|command| since(command, LATER_COMMANDS));

@@ -68,7 +68,7 @@ pub use state::figures::Figures;
 pub use state::outbox::Outbox;
 pub use state::pace::Copying;
 pub use state::slow::{Applied, SlowStep, SlowSteps};
-pub use upkeep::{GroupStatus, NOT_FINAL};
+pub use upkeep::GroupStatus;
 
 #[cfg(test)]
 mod suite;

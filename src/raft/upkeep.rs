@@ -11,7 +11,7 @@ use super::occupation::Occupied;
 use super::state::pace::Copying;
 use quorate_base::NodeId;
 use quorate_base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
-use quorate_machine::{Digest, Machine, Request, Rules, Shard};
+use quorate_machine::{Digest, Machine, NOT_FINAL, Request, Rules, Shard};
 use quorate_storage::GroupLog;
 
 /// Disk space of a snapshot besides its contents.
@@ -34,9 +34,6 @@ pub struct GroupStatus {
     /// Size of the log entries on disk. The newest ones are also in memory.
     pub log_bytes: usize,
 }
-
-/// Why a group refuses what only newer rules allow.
-pub const NOT_FINAL: &str = "the command needs an upgrade that is not finalized yet: see `quorate upgrade`";
 
 impl Group {
     /// Lets an idle replica fall asleep, or wakes it. To be called about every 100 ms.

@@ -31,6 +31,9 @@ commands! {
     read xinfo<R>(what, key, args) -> R { "XINFO" .arg(what).key(key).arg(args) }
     /// Acknowledges entries, and returns how many the group had to.
     write xack(key, group, ids) -> i64 { "XACK" .key(key).arg(group).arg(ids) }
+    /// Acknowledges an entry, and fails its whole transaction unless the entry is pending for this consumer. `options`: `("DELIVERIES", 1)`,
+    /// or `()`.
+    write xackcheck(key, group, consumer, id, options) -> () { "XACKCHECK" .key(key).arg((group, consumer, id, options)) }
     /// Acknowledges entries and deletes them, as `options` of `xdelex` say. Returns a code for each.
     write xackdel(key, group, options, ids) -> Vec<i64> {
         "XACKDEL" .key(key).arg(group).arg(options).arg("IDS").counted_args(ids)

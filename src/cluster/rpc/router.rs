@@ -22,8 +22,8 @@ use quorate_base::codec::CodecError;
 use quorate_base::limits::LARGE_BYTES;
 use quorate_base::{GroupId, NodeId, codec};
 use quorate_host::{Stripes, elsewhere};
-use quorate_machine::Read;
-use quorate_raft::{Group, Groups, Links, Missing, NOT_FINAL, SlowSteps};
+use quorate_machine::{NOT_FINAL, Read};
+use quorate_raft::{Group, Groups, Links, Missing, SlowSteps};
 
 /// Pause after a try that found no leader. It doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(5);

@@ -9,7 +9,7 @@
 //! After `MULTI`, a command that fails replies its error, and the others take effect. After `MULTI STRICT`, nothing takes effect then, and
 //! the reply is a single error that names the command.
 //!
-//! A queued `LOCKCHECK` is a condition for the whole transaction, strict or not: unless the lock is held, nothing takes effect.
+//! A queued `LOCKCHECK` or `XACKCHECK` is a condition for the whole transaction, strict or not: unless it holds, nothing takes effect.
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -24,6 +24,7 @@ use crate::connections::tracking_options::{On, ToRemember};
 use crate::observe::stats::StatsSlot;
 use quorate_base::{Error, Mutant, Reply, RequestId, mutant};
 use quorate_cluster::{Execution, Outcome, run_for_client};
+use quorate_machine::commands::CHECKS;
 use quorate_machine::{ChannelMessage, Command, Condition, Touches};
 
 #[rustfmt::skip]
@@ -130,21 +131,31 @@ impl Session {
         }
     }
 
-    /// Replaces the reply to a transaction whose conditions didn't hold by the error of the lock that is lost, if there is one. Otherwise a
-    /// watched key has changed. The locks may be looked at after the transaction, since a token that is lost never comes back.
+    /// Replaces the reply to a transaction whose conditions didn't hold by the error of a check that fails, if there is one. Otherwise a
+    /// watched key has changed. The checks are looked at after the transaction: a lock's token that is lost never comes back, and if an
+    /// entry has come back to its consumer, another try is right.
     async fn explain_conflict(&self, answer: Reply, checks: Vec<Command>) -> Reply {
-        if answer != Reply::NilArray || checks.is_empty() {
+        if answer != Reply::NilArray {
             return answer;
         }
-        let look = Execution {
-            commands: checks,
-            ..Execution::default()
-        };
-        match self.node.execute(look).await {
-            Ok(Outcome::Replies(replies)) => replies.into_iter().find(Reply::is_error).unwrap_or(answer),
-            // Without an answer, the reply stays nil. A client that tries again then gets the error.
+        let mut suspects = &checks[..];
+        while suspects.len() > 1 {
+            let (first, rest) = suspects.split_at(suspects.len() / 2);
+            suspects = if self.any_fails(first).await { first } else { rest };
+        }
+        match suspects {
+            [check] if self.any_fails(suspects).await => check.unmet(),
             _ => answer,
         }
+    }
+
+    /// Reads only the conditions, since `XACKCHECK` itself would write. False without an answer: the client gets nil, and tries again.
+    async fn any_fails(&self, checks: &[Command]) -> bool {
+        let look = Execution {
+            conditions: checks.iter().filter_map(Command::requires).collect(),
+            ..Execution::default()
+        };
+        matches!(self.node.execute(look).await, Ok(Outcome::Conflict))
     }
 
     fn count_queued(&self, places: &[Option<StatsSlot>], replies: &[Reply], begun: Instant) {
@@ -309,11 +320,11 @@ fn remember(on: Option<&On>, queue: &Queue) -> ToRemember {
     remember
 }
 
-/// The queued `LOCKCHECK`s. The error is the reply to `EXEC`: one of them can't run, so the others may not either.
+/// The queued [`CHECKS`]. The error is the reply to `EXEC`: one of them can't run, so the others may not either.
 fn checks(queue: &Queue) -> Result<Vec<Command>, Reply> {
     let checks = queue.iter().filter_map(|(name, queued)| match queued {
         Queued::Data(command) if command.requires().is_some() => Some(Ok(command.clone())),
-        Queued::Failed(reply) if *name == "lockcheck" => Some(Err(reply.clone())),
+        Queued::Failed(reply) if CHECKS.contains(name) => Some(Err(reply.clone())),
         _ => None,
     });
     checks.collect()

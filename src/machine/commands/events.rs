@@ -152,7 +152,7 @@ fn read_keys<'a>(name: &str, args: &[Bytes], command: &'a Command) -> Vec<&'a By
                 keys.truncate(1);
                 true
             }
-            "pfmerge" | "xack" | "xackdel" | "xreadgroup" => true,
+            "pfmerge" | "xack" | "xackcheck" | "xackdel" | "xreadgroup" => true,
             _ if rule(STORING, name).is_some() => {
                 keys.remove(0);
                 true

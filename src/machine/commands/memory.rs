@@ -27,6 +27,7 @@ const SHRINK: &[&str] = &[
     "srem",
     "unlock",
     "xack",
+    "xackcheck",
     "xackdel",
     "xautoclaim",
     "xcfgset",

@@ -29,7 +29,8 @@ const SHORT: &[&str] = &[
     "bitfield", "getbit", "hdel", "hexists", "hincrby", "hincrbyfloat", "hlen", "hmset", "hset", "hsetnx",
     "linsert", "llen", "lock", "lockcheck", "lpush", "lpushx", "lrem", "lset", "ltrim", "mrestore",
     "pfadd", "rpush", "rpushx", "sadd", "scard", "setbit", "sismember", "smove", "srem",
-    "unlock", "xack", "xadd", "xdel", "xlen", "xtrim", "zadd", "zcard", "zcount", "zincrby", "zrank",
+    "unlock", "xack", "xackcheck", "xadd", "xdel", "xlen", "xtrim",
+    "zadd", "zcard", "zcount", "zincrby", "zrank",
     "zrem", "zremrangebylex", "zremrangebyrank", "zremrangebyscore", "zrevrank", "zscore",
 ];
 /// Commands of the table that reply with one element.

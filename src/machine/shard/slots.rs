@@ -57,9 +57,10 @@ impl SlotState {
         });
         commanded
             || conditions.iter().any(|condition| match condition {
-                Condition::Key { key, .. } | Condition::Absent { key, .. } | Condition::Held { key, .. } => {
-                    refuses(key)
-                }
+                Condition::Key { key, .. }
+                | Condition::Absent { key, .. }
+                | Condition::Held { key, .. }
+                | Condition::Pending { key, .. } => refuses(key),
                 Condition::Whole { .. } => refuses_whole,
                 Condition::Given(_) => is_outdated,
                 Condition::Time(_) | Condition::RepliesWithin(_) | Condition::AllowsOom => false,

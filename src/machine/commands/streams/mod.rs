@@ -1,5 +1,6 @@
 //! The stream commands: `XADD`, `XREADGROUP`, `XCLAIM` and so on.
 
+mod acknowledging;
 mod claims;
 mod deleting;
 mod delivering;
@@ -11,18 +12,24 @@ mod ids;
 mod info;
 mod producing;
 mod progress;
+#[cfg(test)]
+mod queue_tests;
 mod reading;
 mod releasing;
 
 use bytes::Bytes;
 
+use crate::Rules;
 use crate::commands::args::shown;
 use crate::overlay::Overlay;
+use crate::rules::NOT_FINAL;
 use crate::values::Kind;
 use crate::values::stream::{self, Fields, Group, Id, Stream};
 use quorate_base::Reply;
 use quorate_base::database::split;
 
+pub use acknowledging::Delivery;
+pub(crate) use acknowledging::{required_by_ack, xackcheck};
 pub(crate) use claims::{xautoclaim, xclaim};
 pub(crate) use deleting::{xackdel, xdelex};
 pub(crate) use entries::{xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
@@ -36,6 +43,14 @@ pub(crate) use reading::{keys, selects_by_time, share, waits, xread, xreadgroup}
 pub(crate) use releasing::xnack;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
+
+/// Refuses a command for queues under older rules. Leaders refuse to log it then, but scripts run their commands at a gateway.
+fn needs_queues(view: &Overlay<'_>) -> Result<(), Reply> {
+    if view.rules() < Rules::QUEUES {
+        return Err(Reply::err(format!("ERR {NOT_FINAL}")));
+    }
+    Ok(())
+}
 
 fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<&'a Stream>, Reply> {
     Ok(view.collection(key, Kind::Stream)?.and_then(stream::of))

@@ -174,6 +174,16 @@ pub(crate) fn check(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     )))
 }
 
+/// The condition of `LOCKCHECK`.
+pub(crate) fn required(key: &Bytes, token: &[u8]) -> Condition {
+    // No lock has the token 0. So the condition of an invalid number never holds.
+    let token = parse_i64(token).and_then(|token| u64::try_from(token).ok());
+    Condition::Held {
+        key: key.clone(),
+        token: token.unwrap_or(0),
+    }
+}
+
 /// How `LOCK` with these arguments waits; `None` without `WAIT`.
 pub(crate) fn waiting(args: &[Bytes]) -> Option<Waits> {
     let [key, owner, ..] = args else { return None };
@@ -191,21 +201,6 @@ impl Command {
     #[must_use]
     pub fn takes_lock(&self) -> bool {
         matches!(self, Command::Call(call) if call.parts().0 == "lock")
-    }
-
-    /// For `LOCKCHECK`: the condition for the whole transaction.
-    #[must_use]
-    pub fn requires(&self) -> Option<Condition> {
-        let Command::Call(call) = self else { return None };
-        let ("lockcheck", [key, token]) = call.parts() else {
-            return None;
-        };
-        // No lock has the token 0. So the condition of an invalid number never holds.
-        let token = parse_i64(token).and_then(|token| u64::try_from(token).ok());
-        Some(Condition::Held {
-            key: key.clone(),
-            token: token.unwrap_or(0),
-        })
     }
 
     /// For `LOCK … SESSION`: the `UNLOCK` to run when the connection ends. It shares no memory with this command.

@@ -294,6 +294,7 @@ commands! {
     "xtrim" -4 Write ONE, "Drops the oldest entries of a stream.", streams::xtrim;
     "xsetid" -3 Write ONE, "Sets the last id of a stream.", streams::xsetid;
     "xack" -4 Write ONE, "Acknowledges entries that were delivered to a group.", streams::xack;
+    "xackcheck" -5 Write ONE, "Acknowledges an entry, and fails its whole transaction unless the entry is pending for this consumer.", streams::xackcheck;
     "xclaim" -6 Write ONE, "Gives a consumer what is pending for another.", streams::xclaim;
     "xautoclaim" -6 Write ONE, "Gives a consumer what has been pending for others for too long.", streams::xautoclaim;
     "xackdel" -6 Write ONE, "Acknowledges entries and deletes them.", streams::xackdel;
