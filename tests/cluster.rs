@@ -92,6 +92,8 @@ mod power_loss;
 mod programs;
 #[path = "cluster/pubsub.rs"]
 mod pubsub;
+#[path = "cluster/queues.rs"]
+mod queues;
 #[path = "cluster/quorum_reads.rs"]
 mod quorum_reads;
 #[path = "cluster/reads.rs"]

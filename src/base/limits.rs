@@ -154,6 +154,10 @@ pub const CLOCK_OFF_MS: i64 = 10_000;
 pub const SCRIPT_TIME_AHEAD_MS: u64 = 2 * CLOCK_OFF_MS.unsigned_abs();
 /// Keys removed by one expiry entry in the log.
 pub const EXPIRE_KEYS_MAX: usize = 512;
+/// Delayed entries that one `XPROMOTE` adds, or dead letters that one transaction moves, and about their bytes. Logged commands depend on
+/// these.
+pub const CHORE_ENTRIES_MAX: usize = 512;
+pub const CHORE_BYTES: usize = 1 << 20;
 /// Keys that a node samples for one round of eviction.
 pub const EVICT_SAMPLE_KEYS_MAX: usize = 16 << 10;
 /// Reads that a replica reports to the others in one log entry, and the bytes of their keys. It leaves out further ones.

@@ -8,6 +8,7 @@
 
 pub mod access;
 pub mod arriving;
+mod chores;
 pub mod database;
 pub mod grants;
 pub mod interest;
@@ -99,7 +100,8 @@ impl Garbage {
 
     fn add_database(&mut self, database: Database) {
         self.add_slots(database.slots);
-        self.2.extend([database.expiries, database.field_expiries]);
+        self.2
+            .extend([database.expiries, database.field_expiries, database.chores]);
     }
 }
 

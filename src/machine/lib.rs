@@ -67,6 +67,7 @@ pub use request::{
     Request, Response, Stage, Staged, Ticket, Vote,
 };
 pub use rules::{NOT_FINAL, Rules};
+pub use shard::chores::Chore;
 pub use shard::departing::SlotsCopy;
 pub use shard::listing::{Listing, Row, State, Wait};
 pub use shard::recovery::{Holdings, SlotRepair};

@@ -116,7 +116,14 @@ impl From<Rules> for u32 {
 }
 
 /// Data commands that came after wire version 16, in lower case, each with the rules since which logs may contain it.
-const LATER_COMMANDS: &[(&str, Rules)] = &[("mrestore", Rules::MRESTORE), ("xackcheck", Rules::QUEUES)];
+const LATER_COMMANDS: &[(&str, Rules)] = &[
+    ("mrestore", Rules::MRESTORE),
+    ("xackcheck", Rules::QUEUES),
+    ("xdeadletter", Rules::QUEUES),
+    ("xdelay", Rules::QUEUES),
+    ("xpromote", Rules::QUEUES),
+    ("xqueueinfo", Rules::QUEUES),
+];
 
 impl Request {
     /// The rules since which logs may contain this request. Under older ones leaders refuse it, because a replica may run a release that

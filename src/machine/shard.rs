@@ -15,6 +15,7 @@
 //! `run`, `replies` and `strict` execute commands; `first_phase`, `second_phase` and `stamps` transactions. `eviction` also removes expired
 //! keys. `serving` is for blocking commands, `listing` for `TXN`. `slots`, `departing` and `recovery` move and repair slots.
 
+pub(crate) mod chores;
 pub(crate) mod departing;
 pub(crate) mod eviction;
 pub(crate) mod finished;

@@ -3,6 +3,19 @@
 commands! {
     /// Appends an entry, and returns its id. `id`: `"*"` for a new one, also after options such as `("MAXLEN", "~", 1000, "*")`.
     write xadd<R>(key, id, fields) -> R { "XADD" .key(key).arg(id).arg(fields) }
+    /// Adds an entry that gets its id and becomes visible later: `("AFTER", milliseconds)` or `("AT", unix_milliseconds)`. Returns when it
+    /// is due.
+    write xdelay(key, time, fields) -> u64 { "XDELAY" .key(key).arg(time).arg(fields) }
+    /// Appends delayed entries that are due, and returns how many. The cluster does that by itself.
+    write xpromote(key) -> i64 { "XPROMOTE" .key(key) }
+    /// Lets a group deliver an entry at most `deliveries` times. Instead of another delivery, it moves to the stream `destination`.
+    write xdeadletter(key, group, destination, deliveries) -> () {
+        "XDEADLETTER" .key(key).arg((group, "TO", destination, "MAXDELIVERIES", deliveries))
+    }
+    /// Lets a group deliver entries any number of times again.
+    write xdeadletter_off(key, group) -> () { "XDEADLETTER" .key(key).arg((group, "OFF")) }
+    /// The number of delayed entries, and the groups with dead letters.
+    read xqueueinfo<R>(key) -> R { "XQUEUEINFO" .key(key) }
     /// The number of entries.
     read xlen(key) -> i64 { "XLEN" .key(key) }
     /// The entries between two ids, `"-"` and `"+"` for all. `options`: `("COUNT", 10)`, or `()`.

@@ -3,6 +3,7 @@
 
 mod attempt;
 mod changes;
+mod chores;
 pub(super) mod copying;
 mod far_time;
 mod fetching;

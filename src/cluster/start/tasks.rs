@@ -168,6 +168,7 @@ pub(super) fn start_tasks(
     let memory = inner.node_state.memory.clone();
     quorate_host::spawn(memory.run(router.clone()));
     quorate_host::spawn(node.clone().start_batches());
+    quorate_host::spawn(node.clone().do_chores());
     let weak = Arc::downgrade(inner);
     let host = move |visit| {
         Some(Box::pin(

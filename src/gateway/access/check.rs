@@ -10,6 +10,7 @@ use super::selector::{Access, Selector};
 use super::user::User;
 use crate::catalogue::command::places;
 use quorate_machine::commands::{self, key_places};
+use quorate_machine::rdb;
 
 /// Why a user may not run a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +26,9 @@ pub(crate) enum Denied {
 
 /// Options by which a write tells what the key holds. Redis 7.0 has none of them.
 const COMPARE: &[&str] = &["ifeq", "ifne", "ifdeq", "ifdne"];
+
+/// The position of the destination in `XDEADLETTER key group TO destination …`.
+const DESTINATION: usize = 4;
 
 /// A refusal by one selector. Of several, the largest is reported, as in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,7 +95,23 @@ impl<'a> Called<'a> {
             let known = described.iter().find(|(other, _)| *other == at);
             (at, known.map_or(Access::BOTH, |(_, access)| *access))
         };
-        used.into_iter().map(of).collect()
+        // It only stores the name of the stream for dead letters, but whoever does that can have entries added there.
+        let names_later_key = spec.name == "xdeadletter" && self.request.len() > DESTINATION;
+        let later = names_later_key.then(|| (DESTINATION, access(&["insert"])));
+        used.into_iter().map(of).chain(later).collect()
+    }
+
+    /// The position of a key that is restored from a payload with dead letters, which may name any key.
+    fn restores_dead_letters(&self) -> Option<usize> {
+        if !matches!(self.entry.name, "restore" | "restore-asking" | "mrestore") {
+            return None;
+        }
+        let mut keys = self.keys().iter().map(|(at, _)| *at);
+        keys.find(|at| {
+            self.request
+                .get(at + 2)
+                .is_some_and(|payload| rdb::may_have_dead_letters(payload))
+        })
     }
 
     /// Whether the reply to this write depends on the value of its key: `SET key value IFEQ guess`, `DELEX key IFEQ guess`.
@@ -127,8 +147,11 @@ impl<'a> Called<'a> {
         if !selector.has_all_keys() {
             let mut keys = self.keys().iter();
             let refused = keys.find(|(at, access)| !selector.allows_key(&self.request[*at], *access));
-            if let Some((at, _)) = refused {
-                return Err(Refusal::Key(*at));
+            if let Some(at) = refused
+                .map(|(at, _)| *at)
+                .or_else(|| self.restores_dead_letters())
+            {
+                return Err(Refusal::Key(at));
             }
         }
         let (mut channels, are_patterns) = self.channels();

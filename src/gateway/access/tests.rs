@@ -373,3 +373,20 @@ fn subcommands_follow_their_command() {
         }
     }
 }
+
+#[test]
+fn dead_letters_go_only_where_their_user_may_write() {
+    let limited = user("on +@all ~q %W~dead %R~seen");
+    assert!(is_allowed(&limited, "XDEADLETTER q g TO dead MAXDELIVERIES 3"));
+    assert!(is_allowed(&limited, "XDEADLETTER q g OFF"));
+    assert!(!is_allowed(&limited, "XDEADLETTER q g TO seen MAXDELIVERIES 3"));
+    assert!(!is_allowed(&limited, "XDEADLETTER dead g TO q MAXDELIVERIES 3"));
+    // The first byte of these payloads is that of a stream.
+    assert!(is_allowed(&limited, "RESTORE q 0 \x13\0quorate:delayed"));
+    for request in [
+        "RESTORE q 0 \x13\0quorate:dead",
+        "MRESTORE q 0 x q 0 \x13\0quorate:dead",
+    ] {
+        assert!(!is_allowed(&limited, request) && is_allowed(&user("on +@all ~*"), request));
+    }
+}

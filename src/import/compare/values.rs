@@ -49,7 +49,21 @@ pub(crate) fn are_same(one: &Answer, other: &Answer, now: Millis) -> bool {
         |(payload, expires): &Answer| payload.is_empty() || (1..=now + ROUNDED_MS).contains(expires);
     let (held, other_held) = (Held::new(one, now), Held::new(other, now));
     held.is_same(&other_held)
+        || one.1 == other.1 && (becomes(&one.0, &other.0) || becomes(&other.0, &one.0))
         || (is_gone(one) || held.items.is_empty()) && (is_gone(other) || other_held.items.is_empty())
+}
+
+/// Whether one stream becomes the other when some of its delayed entries are added.
+fn becomes(earlier: &[u8], later: &[u8]) -> bool {
+    let (Ok(earlier), Ok(later)) = (rdb::load(earlier), rdb::load(later)) else {
+        return false;
+    };
+    let (Some(earlier), Some(later)) = (stream::of(earlier.view()), stream::of(later.view())) else {
+        return false;
+    };
+    let mut earlier = earlier.clone();
+    let mut added = later.after(earlier.last);
+    added.all(|(id, _)| earlier.promote(id).is_some()) && of_stream(&earlier) == of_stream(later)
 }
 
 pub(crate) fn is_hash(payload: &[u8]) -> bool {
@@ -111,7 +125,20 @@ fn of_stream(stream: &Stream) -> Vec<Vec<u8>> {
         let parts: Vec<&[u8]> = [id.as_bytes()].into_iter().chain(fields.items()).collect();
         all.push(joined(&parts));
     }
+    for (place, fields) in stream.delayed() {
+        let place = format!("delayed {place}");
+        let parts: Vec<&[u8]> = [place.as_bytes()].into_iter().chain(fields.items()).collect();
+        all.push(joined(&parts));
+    }
     for (name, group) in stream.groups() {
+        if let Some(dead) = &group.dead_letters {
+            all.push(joined(&[
+                b"dead letters",
+                name,
+                &dead.stream,
+                &dead.deliveries_max.to_le_bytes(),
+            ]));
+        }
         all.push(joined(&[name, group.delivered.to_string().as_bytes()]));
         for (id, pending) in group.pending(Id::ZERO) {
             all.push(joined(&[name, id.to_string().as_bytes(), &pending.consumer]));

@@ -28,8 +28,8 @@ impl Command {
                 (name, _) if name.ends_with("mpop") || name.starts_with('b') && name.contains("pop") => {
                     return popped(call, reply, all);
                 }
-                // All but `SORT` select entries by idle time. `SORT` may read keys on other shards that are not among its arguments.
-                ("xclaim" | "xautoclaim" | "sort", _) => return None,
+                // All but `SORT` depend on the time. `SORT` may read keys on other shards that are not among its arguments.
+                ("xclaim" | "xautoclaim" | "xdelay" | "xpromote" | "sort", _) => return None,
                 ("hexpire" | "hpexpire" | "hexpireat" | "hpexpireat", args) => {
                     return hexpire(call, args, reply, all);
                 }

@@ -70,6 +70,9 @@ const SIMPLE: &[(&str, Events, &str)] = &[
     ("bzpopmax", Events::ZSET, "zpopmax"),
     ("xtrim", Events::STREAM, "xtrim"),
     ("xdel", Events::STREAM, "xdel"),
+    ("xdelay", Events::STREAM, "xdelay"),
+    ("xpromote", Events::STREAM, "xadd"),
+    ("xdeadletter", Events::STREAM, "xdeadletter"),
     ("xsetid", Events::STREAM, "xsetid"),
 ];
 

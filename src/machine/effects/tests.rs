@@ -64,6 +64,7 @@ fn large_values(rules: Rules) -> Keyspace {
                 "HEXPIRE h{n} 50 FIELDS 1 n; ZADD z{n} 1 a 2 b 3 {long} 4 y 5 z; XADD x{n} 1-1 f v; XADD x{n} 2-1 f {long}"
             ),
             format!("XADD x{n} 3-1 f v; XGROUP CREATE x{n} g 0; XREADGROUP GROUP g c COUNT 1 STREAMS x{n} >"),
+            format!("XDELAY x{n} AT 1 f v; XDELAY x{n} AFTER 50 f v"),
         ];
         run(&mut keyspace, &lines.each_ref().map(String::as_str));
     }
@@ -88,6 +89,7 @@ const EDITS: &[&str] = &[
     "XSETID x 9-9", "XACK x g 1-1", "XCLAIM x g d 0 1-1", "XAUTOCLAIM x g d 0 0", "XACKDEL x g IDS 1 1-1", "XDELEX x IDS 1 1-1",
     "XNACK x g FAIL IDS 1 1-1", "XCFGSET x IDMP-MAXSIZE 5", "XIDMPRECORD x p m 1-1", "XGROUP CREATE x other $",
     "XREADGROUP GROUP g d STREAMS x x2 > >", "XREADGROUP GROUP g d CLAIM 0 STREAMS x >",
+    "XACKCHECK x g c 1-1", "XDELAY x AFTER 5 f v", "XPROMOTE x", "XDEADLETTER x g TO d MAXDELIVERIES 1",
 ];
 
 /// Their results are new values, which take as long to make as to commit; or their values are always small; or they only remove keys.

@@ -11,6 +11,7 @@ use super::slots::{Hashed, Scanned, Slot};
 use super::{Edited, Key, Value};
 use crate::digest::{share, share_by_bytes};
 use crate::rules::Rules;
+use crate::values::stream::{self, Stream};
 use quorate_base::Millis;
 use quorate_base::slot::{SLOTS, slot_of_name};
 
@@ -25,6 +26,8 @@ pub struct Database {
     pub(super) expiries: Expiries,
     /// Hashes with fields that expire, by the earliest such field.
     pub(super) field_expiries: Expiries,
+    /// Streams with delayed entries or dead letters, by the time of their next chore.
+    pub(super) chores: Expiries,
     /// Log index of the `SWAPDB` that has brought the keys here. They count as written by it.
     pub(super) placed: u64,
 }
@@ -37,6 +40,7 @@ impl Default for Database {
             sums: Sums::default(),
             expiries: BTreeSet::new(),
             field_expiries: BTreeSet::new(),
+            chores: BTreeSet::new(),
             placed: 0,
         }
     }
@@ -88,11 +92,12 @@ impl Sums {
     }
 }
 
-/// What a key contributes to the sums and to the index of fields. The default is that of an absent key.
+/// What a key contributes to the sums and to the indexes of fields and chores. The default is that of an absent key.
 #[derive(Clone, Copy, Default)]
 struct Part {
     sums: Sums,
     field_expiry: Option<Millis>,
+    chore: Option<Millis>,
 }
 
 impl Part {
@@ -100,6 +105,7 @@ impl Part {
         Part {
             sums: Sums::of(key),
             field_expiry: key.value().next_expiry(),
+            chore: stream::of(key.value()).and_then(Stream::next_chore),
         }
     }
 }
@@ -183,6 +189,7 @@ impl Database {
             before.field_expiry,
             now.field_expiry,
         );
+        move_entry(&mut self.chores, name, before.chore, now.chore);
     }
 
     /// Changes the value of an existing key as part of the log entry `version`. `edit` also returns whether it has changed the value. An
@@ -345,6 +352,7 @@ impl Database {
         self.add(&other);
         self.expiries.extend(other.expiries);
         self.field_expiries.extend(other.field_expiries);
+        self.chores.extend(other.chores);
     }
 
     /// Log index of the `SWAPDB` that has brought the keys here. 0: there was none.

@@ -37,6 +37,8 @@ use super::values::{Blob, Kind, Value, stream as streams};
 use crate::values::ValueRef;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
 use reader::Reader;
+pub(crate) use stream::is_reserved_group;
+pub use stream::may_have_dead_letters;
 use writer::Writer;
 
 /// Why a payload can't be decoded, or a value can't be encoded.

@@ -29,7 +29,7 @@ const SHORT: &[&str] = &[
     "bitfield", "getbit", "hdel", "hexists", "hincrby", "hincrbyfloat", "hlen", "hmset", "hset", "hsetnx",
     "linsert", "llen", "lock", "lockcheck", "lpush", "lpushx", "lrem", "lset", "ltrim", "mrestore",
     "pfadd", "rpush", "rpushx", "sadd", "scard", "setbit", "sismember", "smove", "srem",
-    "unlock", "xack", "xackcheck", "xadd", "xdel", "xlen", "xtrim",
+    "unlock", "xack", "xackcheck", "xadd", "xdeadletter", "xdel", "xdelay", "xlen", "xpromote", "xtrim",
     "zadd", "zcard", "zcount", "zincrby", "zrank",
     "zrem", "zremrangebylex", "zremrangebyrank", "zremrangebyscore", "zrevrank", "zscore",
 ];

@@ -35,18 +35,23 @@ impl Claim {
 
     /// Whether a pending entry was released, or has been idle for long enough to be claimed.
     fn is_due(&self, group: &Group, id: Id, pending: &Pending) -> bool {
-        self.now.saturating_sub(pending.at) >= self.min_idle || group.is_released(id)
+        let is_idle = self.now.saturating_sub(pending.at) >= self.min_idle;
+        is_idle && !group.is_dead(id) || group.is_released(id)
     }
 
-    /// Transfers an entry to the consumer. `None` if it was deleted from the stream.
+    /// Transfers an entry to the consumer. `None` if it was deleted from the stream, or becomes a dead letter.
     fn take(&self, stream: &Stream, group: &mut Group, id: Id, before: &Pending) -> Option<Reply> {
         let fields = stream.get(id)?;
-        let counted = before.times + u64::from(!self.ids_only);
+        let times = self.times.unwrap_or(before.times + u64::from(!self.ids_only));
+        // `JUSTID` delivers nothing. Consumers use it to keep an entry on which they are working.
+        if !self.ids_only && group.gives_up(id, times, self.now) {
+            return None;
+        }
         group.see(&self.consumer, self.now);
         let pending = Pending {
             consumer: Key::from(&self.consumer[..]),
             at: self.at,
-            times: self.times.unwrap_or(counted),
+            times,
         };
         group.set(id, pending);
         Some(if self.ids_only {

@@ -88,18 +88,12 @@ impl Consumer<'_> {
         id: Id,
         room: &mut Room,
     ) -> Vec<Reply> {
-        let Some(from) = id.next() else { return Vec::new() };
-        let known = group.consumer(self.name);
-        let ids: Vec<Id> = known
-            .into_iter()
-            .flat_map(|known| known.pending(from))
-            .take(self.count.min(room.entries))
-            .collect();
-        let mut entries = Vec::new();
-        for id in ids {
-            if !room.is_open() {
-                break;
-            }
+        let (mut entries, mut from) = (Vec::new(), id.next());
+        while entries.len() < self.count
+            && room.is_open()
+            && let Some(id) = from.and_then(|from| group.consumer(self.name)?.pending(from).next())
+        {
+            from = id.next();
             let Some(fields) = stream.get(id) else {
                 room.put(Reply::Array(vec![id_reply(id), Reply::NilArray]), &mut entries);
                 continue;
@@ -107,6 +101,9 @@ impl Consumer<'_> {
             if let Some(mut pending) = group.pending_of(id).cloned() {
                 pending.at = self.now;
                 pending.times += 1;
+                if group.gives_up(id, pending.times, self.now) {
+                    continue;
+                }
                 group.set(id, pending);
             }
             room.put(entry(id, fields), &mut entries);
@@ -143,11 +140,19 @@ impl Consumer<'_> {
 
     fn claim(&self, stream: &Stream, group: &mut Group, min_idle: Millis, room: &mut Room) -> Vec<Reply> {
         group.order_by_time();
-        let due: Vec<Id> = group
+        // Entries that become dead letters take no room in the reply.
+        let (mut due, mut left) = (Vec::new(), self.count.min(room.entries));
+        for id in group
             .idle(min_idle, self.now)
             .filter(|id| stream.get(*id).is_some())
-            .take(self.count.min(room.entries))
-            .collect();
+        {
+            if left == 0 {
+                break;
+            }
+            let next = group.pending_of(id).map_or(1, |pending| pending.times + 1);
+            left -= usize::from(!group.forbids(next));
+            due.push(id);
+        }
         let mut entries = Vec::new();
         for id in due {
             let (Some(fields), Some(before)) = (stream.get(id), group.pending_of(id).cloned()) else {
@@ -155,6 +160,9 @@ impl Consumer<'_> {
             };
             if !room.is_open() {
                 break;
+            }
+            if group.gives_up(id, before.times + 1, self.now) {
+                continue;
             }
             let idle = self.now.saturating_sub(before.at);
             room.put(

@@ -150,6 +150,9 @@ fn create(view: View<'_, '_>, key: &Bytes, group: &Bytes, position: &Position) -
         return Err(needs_key());
     }
     let id = position.id()?;
+    if view.rules() >= Rules::QUEUES && crate::rdb::is_reserved_group(group) {
+        return Err(Reply::err("ERR this name of a consumer group is reserved"));
+    }
     if stream.is_some_and(|stream| stream.group(group).is_some()) {
         return Err(Reply::err("BUSYGROUP Consumer Group name already exists"));
     }

@@ -14,6 +14,7 @@ mod producing;
 mod progress;
 #[cfg(test)]
 mod queue_tests;
+mod queues;
 mod reading;
 mod releasing;
 
@@ -38,6 +39,7 @@ pub(crate) use info::{XINFO, xinfo};
 pub use producing::message_id;
 pub(crate) use producing::{xcfgset, xidmprecord};
 pub(crate) use progress::added_up_to;
+pub(crate) use queues::{xdeadletter, xdelay, xpromote, xqueueinfo};
 pub use reading::has_block_option;
 pub(crate) use reading::{keys, selects_by_time, share, waits, xread, xreadgroup};
 pub(crate) use releasing::xnack;

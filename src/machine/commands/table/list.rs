@@ -302,6 +302,10 @@ commands! {
     "xnack" -7 Write ONE, "Lets any consumer claim what was delivered to others.", streams::xnack;
     "xcfgset" -2 Write ONE, "Sets how long the messages of idempotent producers are remembered.", streams::xcfgset;
     "xidmprecord" 5 Write ONE, "Records that an entry is the message of an idempotent producer.", streams::xidmprecord;
+    "xdelay" -6 Write ONE, "Adds an entry that readers get at a later time.", streams::xdelay;
+    "xpromote" 2 Write ONE, "Appends the delayed entries that are due. Leaders do that by themselves.", streams::xpromote;
+    "xdeadletter" -4 Write ONE, "Sets how often a group delivers an entry, and the stream to which it moves then.", streams::xdeadletter;
+    "xqueueinfo" 2 ReadOnly ONE, "Returns the number of delayed entries, and the groups with dead letters.", streams::xqueueinfo;
     "xpending" -3 ReadOnly ONE, "Returns what was delivered to a group and is not acknowledged.", streams::xpending;
     }
     Container "stream" {

@@ -3,12 +3,16 @@
 mod entries;
 mod groups;
 mod producers;
+mod queues;
 
 use std::sync::Arc;
 
+pub(crate) use self::queues::is_reserved_group;
+pub use self::queues::may_have_dead_letters;
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{Refused, form};
+use crate::Rules;
 use crate::values::stream::{Id, Stream};
 use crate::values::{Large, Value};
 
@@ -72,11 +76,17 @@ pub(crate) fn load(r: &mut Reader<'_>, form: u8) -> Result<Value, Refused> {
     if newest > stream.last {
         return Err(Refused::Format);
     }
+    let mut reserved = Vec::new();
     for _ in 0..r.number()? {
         let (name, group) = groups::load(r, form, &stream)?;
-        if !stream.add_group(&name, group) {
+        if r.rules >= Rules::QUEUES && is_reserved_group(&name) {
+            reserved.push((name, group));
+        } else if !stream.add_group(&name, group) {
             return Err(Refused::Format);
         }
+    }
+    for group in &reserved {
+        queues::load(r, group, &mut stream)?;
     }
     if form >= form::STREAM_LISTPACKS_4 {
         producers::load(r, &mut stream)?;
@@ -99,10 +109,11 @@ pub(crate) fn save(w: &mut Writer, stream: &Stream) -> Result<(), Refused> {
     save_id(w, stream.first().map_or(Id::ZERO, |(id, _)| id));
     save_id(w, stream.max_deleted);
     w.number(stream.added);
-    w.count(stream.groups().len());
+    w.count(stream.groups().len() + queues::count(stream));
     for (name, group) in stream.groups() {
         groups::save(w, form, name, group)?;
     }
+    queues::save(w, form, stream)?;
     if form >= form::STREAM_LISTPACKS_4 {
         producers::save(w, stream)?;
     }

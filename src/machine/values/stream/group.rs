@@ -1,12 +1,14 @@
 //! A consumer group of a stream: how far it has read, its consumers, and the entries that were delivered but not acknowledged.
 
 mod activity;
+mod dead_letters;
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::activity::Active;
+pub use self::dead_letters::{DEAD_LETTERS, DeadLetters};
 use super::released::{ByTime, Released};
 use super::{Id, Key, OVERHEAD_BYTES, ascending};
 use quorate_base::Millis;
@@ -52,6 +54,7 @@ pub struct Group {
     pub delivered: Id,
     /// How many of the entries ever added to the stream the group has read; `None` if unknown.
     pub read: Option<u64>,
+    pub dead_letters: Option<DeadLetters>,
     pub(super) pending: OrdMap<Id, Pending>,
     /// Those of the pending entries that belong to no consumer.
     pub(super) released: Released,
@@ -90,6 +93,7 @@ impl Group {
         Group {
             delivered,
             read,
+            dead_letters: None,
             pending: OrdMap::new(),
             released: Released::default(),
             by_time: ByTime::default(),
@@ -100,14 +104,14 @@ impl Group {
     }
 
     pub(super) fn weight(&self) -> usize {
-        self.bytes + OVERHEAD_BYTES
+        self.bytes + OVERHEAD_BYTES + self.dead_letters.as_ref().map_or(0, DeadLetters::weight)
     }
 
     fn head(&self) -> u64 {
         xxh3_64_with_seed(
             &self.delivered.to_bytes(),
             self.read.map_or(0, |read| read.wrapping_add(1)),
-        )
+        ) ^ self.dead_letters.as_ref().map_or(0, DeadLetters::digest)
     }
 
     pub(super) fn digest(&self) -> u64 {
@@ -281,9 +285,11 @@ impl Group {
         };
         if let Some(by_time) = &self.by_time.0 {
             let waiting = by_time.range(..=(latest, Id::MAX)).map(|(_, id)| *id);
-            return Box::new(released.chain(waiting));
+            return Box::new(released.chain(waiting.filter(|id| !self.is_dead(*id))));
         }
-        let waiting = self.owned().filter(|(_, pending)| pending.at <= latest);
+        let waiting = self
+            .owned()
+            .filter(|(id, pending)| pending.at <= latest && !self.is_dead(*id));
         let mut waiting: Vec<(Millis, Id)> = waiting.map(|(id, pending)| (pending.at, id)).collect();
         waiting.sort_unstable();
         Box::new(released.chain(waiting.into_iter().map(|(_, id)| id)))
@@ -320,6 +326,7 @@ impl Group {
     /// Splits the group into pieces of about `bytes` bytes, each with all consumers.
     pub(super) fn pieces(&self, bytes: usize) -> impl Iterator<Item = Group> {
         let mut bare = Group::new(self.delivered, self.read);
+        bare.dead_letters.clone_from(&self.dead_letters);
         for (name, consumer) in &self.consumers {
             bare.see(name, consumer.seen);
             bare.set_active(name, consumer.active());

@@ -2,9 +2,11 @@
 //! empty stream has a last id and groups, so it stays until its key is removed.
 
 mod block;
+mod delayed;
 mod diff;
 mod entries;
 mod group;
+mod groups;
 mod more;
 mod producers;
 mod queueing;
@@ -20,10 +22,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Key, Large, Packed, Value, ValueRef};
+use delayed::Delayed;
 use entries::Entries;
 
 pub use block::Fields;
-pub use group::{Consumer, Group, Pending, ReleasedEntry};
+pub use group::{Consumer, DEAD_LETTERS, DeadLetters, Group, Pending, ReleasedEntry};
 pub use more::More;
 pub use producers::{Memory, Messages, Producers};
 pub use queueing::Queueing;
@@ -83,6 +86,9 @@ pub struct Stream {
     /// Number of entries ever added.
     pub added: u64,
     groups: OrdMap<Key, Arc<Group>>,
+    /// How many of them have dead letters that wait to be moved.
+    groups_with_dead: usize,
+    delayed: Delayed,
     /// `None` if there never were idempotent producers.
     producers: Option<Box<Producers>>,
     /// The weight of the entries, and that of the groups.
@@ -112,7 +118,7 @@ impl Stream {
     }
 
     pub(super) fn weight(&self) -> usize {
-        self.bytes + self.group_bytes + self.producers().map_or(0, Producers::weight)
+        self.bytes + self.group_bytes + self.delayed.bytes + self.producers().map_or(0, Producers::weight)
     }
 
     pub(super) fn memory(&self) -> usize {
@@ -140,7 +146,8 @@ impl Stream {
 
     pub(super) fn digest(&self) -> u64 {
         let producers = self.producers().map_or(0, Producers::digest);
-        self.digest.wrapping_add(self.head()).wrapping_add(producers)
+        let own = self.digest.wrapping_add(self.delayed.digest);
+        own.wrapping_add(self.head()).wrapping_add(producers)
     }
 
     pub(super) fn digest_by_walk(&self) -> u64 {
@@ -152,7 +159,8 @@ impl Stream {
             .iter()
             .map(|(name, group)| group_share(name, group.digest_by_walk()));
         let producers = self.producers().map(Producers::digest_by_walk);
-        let all = entries.chain(groups).chain(producers);
+        let delayed = [self.delayed.digest_by_walk()];
+        let all = entries.chain(groups).chain(delayed).chain(producers);
         all.fold(self.head(), u64::wrapping_add)
     }
 
@@ -232,54 +240,6 @@ impl Stream {
         gone
     }
 
-    #[must_use]
-    pub fn group(&self, name: &[u8]) -> Option<&Group> {
-        self.groups.get(name).map(|group| &**group)
-    }
-
-    pub fn groups(&self) -> impl ExactSizeIterator<Item = (&Key, &Group)> {
-        self.groups.iter().map(|(name, group)| (name, &**group))
-    }
-
-    /// Adds a group; returns `false` if the name is taken.
-    pub fn add_group(&mut self, name: &[u8], group: Group) -> bool {
-        if self.groups.contains_key(name) {
-            return false;
-        }
-        self.group_bytes += group.weight();
-        self.digest = self.digest.wrapping_add(group_share(name, group.digest()));
-        self.groups.insert(Key::from(name), Arc::new(group));
-        true
-    }
-
-    pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
-        let Some(group) = self.groups.remove(name) else {
-            return false;
-        };
-        self.group_bytes -= group.weight();
-        self.digest = self.digest.wrapping_sub(group_share(name, group.digest()));
-        true
-    }
-
-    /// Changes a group, with access to the rest of the stream. `None` if there is no group of this name.
-    pub(crate) fn edit_group<R>(
-        &mut self,
-        name: &[u8],
-        edit: impl FnOnce(&Stream, &mut Group) -> R,
-    ) -> Option<R> {
-        let mut shared = self.groups.get(name)?.clone();
-        // Removed from the tree meanwhile, or `make_mut` would copy the group because the tree shares it.
-        let (key, _) = self.groups.remove_with_key(name)?;
-        self.group_bytes -= shared.weight();
-        self.digest = self.digest.wrapping_sub(group_share(name, shared.digest()));
-        let group = Arc::make_mut(&mut shared);
-        let result = edit(self, group);
-        self.group_bytes += group.weight();
-        self.digest = self.digest.wrapping_add(group_share(name, group.digest()));
-        self.groups.insert(key, shared);
-        Some(result)
-    }
-
     /// A stream with the same last id and counters, without entries and groups.
     fn bare(&self) -> Stream {
         Stream {
@@ -313,10 +273,16 @@ impl Stream {
             producers: Some(producers.clone()),
             ..self.bare()
         });
-        Box::new(entries.chain(groups).chain(producers))
+        Box::new(
+            entries
+                .chain(groups)
+                .chain(self.delayed_pieces(bytes))
+                .chain(producers),
+        )
     }
 
     pub(super) fn absorb(&mut self, piece: Stream) -> Result<(), &'static str> {
+        self.absorb_delayed(piece.delayed().map(|(place, fields)| (place, fields.clone())))?;
         if let Some(producers) = piece.producers
             && self.producers.replace(producers).is_some()
         {

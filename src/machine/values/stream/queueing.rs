@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Stream};
+use super::{DeadLetters, Id, Key, Packed, Stream};
 use quorate_base::Millis;
 
 /// See the module.
@@ -10,6 +10,9 @@ use quorate_base::Millis;
 pub struct Queueing {
     /// Group, consumer, and when it last got an entry, unless that was when it was last seen.
     unserved: Vec<(Key, Key, Option<Millis>)>,
+    /// For each group that has any.
+    dead_letters: Vec<(Key, DeadLetters)>,
+    delayed: Vec<(Id, Packed)>,
 }
 
 impl Stream {
@@ -20,7 +23,11 @@ impl Stream {
         for (name, group) in self.groups() {
             let named = |(consumer, active): (&Key, _)| (name.clone(), consumer.clone(), active);
             all.unserved.extend(group.unserved().map(named));
+            all.dead_letters
+                .extend(group.dead_letters.clone().map(|it| (name.clone(), it)));
         }
+        all.delayed
+            .extend(self.delayed().map(|(place, fields)| (place, fields.clone())));
         (all != Queueing::default()).then_some(all)
     }
 
@@ -34,6 +41,19 @@ impl Stream {
                 return Err("a consumer with a time of activity is missing");
             }
         }
+        for (name, dead_letters) in queueing.dead_letters {
+            let set = self.edit_group(&name, |_, group| group.dead_letters = Some(dead_letters));
+            set.ok_or("a group with dead letters is missing")?;
+        }
+        self.absorb_delayed(queueing.delayed)?;
         Ok(self)
+    }
+
+    /// From when on the leader has something to do for this stream: see `shard/chores.rs`.
+    pub(crate) fn next_chore(&self) -> Option<Millis> {
+        if self.groups_with_dead > 0 {
+            return Some(0);
+        }
+        self.next_due()
     }
 }
