@@ -195,6 +195,16 @@ pub const SCRIPT_COST: usize = 256;
 pub const FUNCTIONS_BYTES_MAX: usize = 16 << 20;
 /// All users together, with their rules.
 pub const USERS_BYTES_MAX: usize = 4 << 20;
+/// Change feeds in a cluster, the prefixes of each, and the length of a prefix or a feed's key.
+pub const FEEDS_MAX: usize = 32;
+pub const FEED_PREFIXES_MAX: usize = 64;
+pub const FEED_PREFIX_BYTES_MAX: usize = 1024;
+/// The changes that wait in one shard for one feed. Beyond that the feed ends.
+pub const CAPTURED_BYTES_MAX: usize = 128 << 20;
+/// The changes that are read from a shard at once.
+pub const FEED_PAGE_BYTES: usize = 1 << 20;
+/// A larger transaction is split into several entries of a feed.
+pub const FEED_ENTRY_BYTES: usize = 1 << 20;
 /// Longest time for a library's code to register its functions.
 pub const FUNCTION_LOAD_MS_MAX: u64 = 2_000;
 /// Longest time to load all libraries of one `FUNCTION RESTORE`.

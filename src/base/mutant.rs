@@ -29,6 +29,7 @@
 //! - P14: no command runs as if a refused one that sets state had not been sent.
 //! - P15: messages follow commits.
 //! - P16: a restore that succeeds has all the data that it claims to have.
+//! - P17: a feed has each committed transaction once, whole and in order.
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -60,6 +61,8 @@ pub enum Hunt {
     Queues,
     /// `tests/machine/past.rs` and `tests/machine/recovery.rs`.
     Restores,
+    /// `tests/machine/feeds.rs`.
+    Feeds,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.
@@ -426,6 +429,20 @@ mutants! {
     EndedArchiveTrusted "ended-archive-trusted" "P16" Restores;
     /// After `quorate recover`, slots go where the cluster map has them, and not where their keys are.
     RepairTrustsMap "repair-trusts-map" "P2" Restores;
+
+    // ── Change feeds
+    /// The removal of an expired key is not captured.
+    FeedLosesChange "feed-loses-change" "P17" Feeds;
+    /// A feed takes an append of a merger that another one has overtaken.
+    FeedRepeatsChange "feed-repeats-change" "P17" Feeds;
+    /// A transaction is merged while one of its shards has only prepared it.
+    FeedSplitsTransaction "feed-splits-transaction" "P17" Feeds;
+    /// A transaction over shards is merged as soon as it is the first on one of them.
+    FeedOutOfOrder "feed-out-of-order" "P17" Feeds;
+    /// Changes of slots that have arrived may overtake those at the shard that gave them.
+    FeedIgnoresMoves "feed-ignores-moves" "P17" Feeds;
+    /// The merger adds a mark after any survey.
+    FeedMarksAnyState "feed-marks-any-state" "P17" Feeds;
 }
 
 /// True if this fault is active.

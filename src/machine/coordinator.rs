@@ -118,6 +118,7 @@ impl Coordinator {
                 Body::Run { .. }
                 | Body::Evict(_)
                 | Body::Used(_)
+                | Body::Feeds(_)
                 | Body::Full
                 | Body::Prepare(_)
                 | Body::Finish(_)
@@ -398,9 +399,11 @@ impl Coordinator {
                 Seen::Users(is_news.then(|| Arc::clone(&self.users)))
             }
             Read::Settings => Seen::Settings(Arc::clone(&self.settings)),
-            Read::Run { .. } | Read::Pipeline { .. } | Read::Values { .. } | Read::Functions(_) => {
-                Seen::Nothing
-            }
+            Read::Run { .. }
+            | Read::Pipeline { .. }
+            | Read::Values { .. }
+            | Read::Functions(_)
+            | Read::Captured { .. } => Seen::Nothing,
         })
     }
 

@@ -17,6 +17,7 @@ use std::{fmt, io};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::feed::Queues;
 use super::keyspace::Stored;
 use super::members::Claims;
 use super::settings::StoredSettings;
@@ -94,6 +95,7 @@ impl Machine {
                     keys: keyspace.digest(),
                     rest: hash_of(head)?
                         ^ hash_of_libraries(shard.libraries())?
+                        ^ hash_of_queues(&keyspace.queues)?
                         ^ hash_of_slots(shard.slots())?,
                 }
             }
@@ -115,6 +117,14 @@ fn hash_of_libraries(libraries: &Libraries) -> Result<u64, CodecError> {
         return Ok(0);
     }
     hash_of(libraries)
+}
+
+/// 0 without feeds.
+fn hash_of_queues(queues: &Queues) -> Result<u64, CodecError> {
+    if queues.is_empty() {
+        return Ok(0);
+    }
+    hash_of(&queues.summary())
 }
 
 /// 0 if there are none.

@@ -59,6 +59,7 @@ fn changed_by(body: &Body) -> Keys {
         | Body::Withdraw
         | Body::Digest
         | Body::Used(_)
+        | Body::Feeds(_)
         | Body::Full => none,
         Body::Slots(_) if mutant::is(Mutant::LeaseKeptAfterSlotsLeft) => none,
         _ => None,
@@ -83,12 +84,16 @@ fn hashes<'a>(commands: impl IntoIterator<Item = &'a Command>, conditions: &[Con
 }
 
 impl Read {
-    /// Whether the read is one of clients' keys or functions. Only those are answered under a lease.
+    /// Whether the read is one of clients' keys, their changes, or functions. Only those are answered under a lease.
     #[must_use]
     pub fn is_of_data(&self) -> bool {
         matches!(
             self,
-            Read::Run { .. } | Read::Pipeline { .. } | Read::Values { .. } | Read::Functions(_)
+            Read::Run { .. }
+                | Read::Pipeline { .. }
+                | Read::Values { .. }
+                | Read::Functions(_)
+                | Read::Captured { .. }
         )
     }
 

@@ -37,6 +37,7 @@ pub use self::page::Stored;
 pub use self::slots::Slot;
 use self::tally::Tally;
 use super::arrangement::Arrangement;
+use super::feed::{Feed, Open, Queues};
 use super::request::Response;
 use super::rules::Rules;
 pub use super::values::{Blob, Key, Value, ValueRef};
@@ -69,6 +70,9 @@ pub struct Keyspace {
     pub grants: Grants,
     /// The rules that commands on these keys follow.
     pub rules: Rules,
+    /// The changes that are captured for feeds, and those of the current transaction (`feed/capture.rs`).
+    pub queues: Queues,
+    pub(crate) open: Open,
 }
 
 /// Large values that were removed, and whole databases: their slots and indexes. Freeing one takes milliseconds, so another thread does it.
@@ -227,6 +231,10 @@ impl Keyspace {
     }
 
     fn put(&mut self, key: &[u8], record: Record<'_>) {
+        if let Some(feed) = Feed::of(record.value) {
+            self.queues.start(&feed.filter);
+        }
+        self.capture(key);
         self.interest.note(key);
         let (number, name) = split(key);
         let database = match number {
@@ -239,6 +247,7 @@ impl Keyspace {
     }
 
     fn remove(&mut self, key: &[u8]) {
+        self.capture(key);
         let (number, name) = split(key);
         let removed = self
             .database_mut(number)
@@ -264,6 +273,7 @@ impl Keyspace {
         version: u64,
         edit: impl FnOnce(&mut Value) -> (R, bool),
     ) -> Option<(R, Edited)> {
+        self.capture(key);
         let (number, name) = split(key);
         let database = match number {
             0 => &mut self.first,
@@ -290,6 +300,7 @@ impl Keyspace {
         if arrangement.is_unchanged() {
             return;
         }
+        let feeds = self.capture_arrangement(arrangement);
         let mut before = std::mem::take(&mut self.others);
         before.insert(0, std::mem::take(&mut self.first));
         // Snapshots leave out databases without keys, so only some replicas have them.
@@ -314,6 +325,7 @@ impl Keyspace {
         for removed in before.into_values() {
             self.garbage.add_database(removed);
         }
+        self.put_back(feeds, arrangement);
     }
 
     /// Returns a number, from 1, that is unique within the log entry `version`. All replicas apply the entry from its beginning, so they

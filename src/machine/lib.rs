@@ -20,6 +20,7 @@ pub mod commands;
 mod coordinator;
 mod digest;
 mod effects;
+pub mod feed;
 mod footprint;
 mod functions;
 pub mod glob;

@@ -9,13 +9,14 @@ use std::cell::Cell;
 use bytes::Bytes;
 
 use super::arrangement::Arrangement;
+use super::feed::Feed;
 use super::keyspace::grants::Grants;
 use super::keyspace::{Blob, Edited, Keyspace, Object, Stored, Value, ValueRef};
 use super::notices::{Before, Publication, Touched};
 use super::read::Held;
 use super::rules::Rules;
 use super::shard::removals::bucket_of;
-use super::values::{Draft, Kind, Text};
+use super::values::{Draft, Kind, Text, stream};
 use super::writes::{Writes, version_after, write_key};
 use super::{Command, Touches};
 use quorate_base::database::split;
@@ -141,6 +142,7 @@ impl<'a> Overlay<'a> {
             Base::Kept(_) | Base::Scratch(_) => Done::default(),
             Base::Direct { keyspace, done, .. } => {
                 keyspace.grants = self.grants;
+                keyspace.end_transaction(None, None);
                 done
             }
         }
@@ -178,7 +180,20 @@ impl<'a> Overlay<'a> {
         self.base().database(source)?.get(name)
     }
 
-    pub(crate) fn write(&mut self, key: &Bytes, write: Option<(Value, Option<Millis>)>) {
+    /// Ends a transaction of direct writes, for feeds.
+    pub(crate) fn end_transaction(&mut self) {
+        if let Base::Direct { keyspace, .. } = &mut self.base {
+            keyspace.end_transaction(None, None);
+        }
+    }
+
+    pub(crate) fn write(&mut self, key: &Bytes, mut write: Option<(Value, Option<Millis>)>) {
+        // Under another key, a feed is an ordinary stream.
+        if let Some((value, _)) = &mut write
+            && Feed::of(value.view()).is_some_and(|feed| feed.filter.key != key)
+        {
+            stream::of_mut(value).set_feed(None);
+        }
         if self.records() {
             self.touch(key, self.before(key), write.is_some());
         }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::copy::{Moment, Part, PartStart, ShardCopy};
 use super::commands::Delivery;
+use super::feed::Page;
 use super::keyspace::{Stored, Value};
 use super::locks::{Scope, scope_of};
 use super::map::ClusterMap;
@@ -60,6 +61,8 @@ pub enum Read {
     },
     /// For the first coordinator: the stored settings. Only under [`Rules::STORED_SETTINGS`].
     Settings,
+    /// For a shard: the changes that it has captured for a feed, from this number on. Only under [`Rules::FEEDS`].
+    Captured { feed: u64, from: u64 },
 }
 
 /// The value and expiry of a key, or `None` if it is absent.
@@ -106,6 +109,7 @@ pub enum Seen {
         settled: u64,
     },
     Settings(Arc<StoredSettings>),
+    Captured(Box<Page>),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -156,6 +160,9 @@ impl Shard {
                 ReadOutcome::Ready(Seen::Nothing)
             }
             Read::Values { keys, most } => self.read_values(keys, *most, now, asked),
+            Read::Captured { feed, from } => {
+                ReadOutcome::Ready(Seen::Captured(Box::new(self.captured(*feed, *from))))
+            }
             Read::Functions(known) => {
                 let libraries = self.libraries();
                 let news = libraries.version() != *known;

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::feed::FeedStep;
 use super::keyspace::object::KEY_COST;
 use super::map::{MapChange, MapRefusal};
 use super::members::Member;
@@ -101,6 +102,8 @@ pub enum Body {
     StageBatch(Box<Stage>, Vec<Member>),
     /// Shard: a replica has answered reads of these keys (`keyspace/access.rs`). Changes nothing of the replicated state.
     Used(Vec<(Bytes, u32)>),
+    /// Shard: a step that concerns the changes which it captures for feeds.
+    Feeds(Box<FeedStep>),
 }
 
 /// How the commands of a [`Body::Run`] depend on each other.
@@ -423,6 +426,7 @@ impl Request {
         match &self.body {
             Body::Finish(_) | Body::Retire(_) | Body::Forget(_) | Body::Used(_) => true,
             Body::Decide(decide) => decide.acknowledged,
+            Body::Feeds(step) => matches!(**step, FeedStep::Trim { .. }),
             _ => false,
         }
     }
@@ -475,7 +479,7 @@ impl Request {
             Body::Evict(keys) => keys.iter().map(|(key, _)| key.len() + 16).sum(),
             Body::Used(keys) => keys.iter().map(|(key, _)| key.len() + 8).sum(),
             Body::Functions(change) => change.weight(),
-            Body::Map(_) | Body::Settings(_) => 4096,
+            Body::Map(_) | Body::Settings(_) | Body::Feeds(_) => 4096,
             Body::Recovered(state) => 4096 + state.users.weight(),
             Body::Users(change) => change.weight(),
             Body::Slots(step) => step.weight(),

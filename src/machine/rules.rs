@@ -57,6 +57,8 @@ impl Rules {
     pub const STORED_SETTINGS: Rules = Rules::WHOLE_REPLIES;
     /// [`Body::Recovered`] and [`SlotStep::Repair`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const RECOVERY: Rules = Rules::WHOLE_REPLIES;
+    /// [`Body::Feeds`] and [`Command::Feed`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const FEEDS: Rules = Rules::WHOLE_REPLIES;
     /// [`Command::Publish`], and coordinators publish the messages of their transactions. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const ORDERED_MESSAGES: Rules = Rules::WHOLE_REPLIES;
     /// [`Command::Redo`] and [`Condition::AllowsOom`], and [`Command::Put`] records the removal of an absent key.
@@ -140,6 +142,7 @@ impl Request {
             Body::Settings(_) => return Rules::STORED_SETTINGS,
             Body::Recovered(_) => return Rules::RECOVERY,
             Body::Used(_) => return Rules::SHARED_USES,
+            Body::Feeds(_) => return Rules::FEEDS,
             Body::StageBatch(..) => return Rules::NUMBERED_BATCHES,
             Body::Map(_) | Body::Users(_) if self.id.is_some() => return Rules::NUMBERED_CHANGES,
             _ => return Rules::FIRST,
@@ -160,6 +163,7 @@ impl Request {
 fn since(command: &Command, later: &[(&str, Rules)]) -> Rules {
     let call = match command.plain() {
         Command::Call(call) | Command::Page(call) => call,
+        Command::Feed { .. } => return Rules::FEEDS,
         Command::Stamp { .. } => return Rules::STAMPS,
         Command::Publish { .. } => return Rules::ORDERED_MESSAGES,
         Command::Redo(redo) => {

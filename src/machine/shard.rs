@@ -13,11 +13,13 @@
 //! holds no locks while it waits, so it may wait for any.
 //!
 //! `run`, `replies` and `strict` execute commands; `first_phase`, `second_phase` and `stamps` transactions. `eviction` also removes expired
-//! keys. `serving` is for blocking commands, `listing` for `TXN`. `slots`, `departing` and `recovery` move and repair slots.
+//! keys. `serving` is for blocking commands, `listing` for `TXN`. `slots`, `departing` and `recovery` move and repair slots,
+//! and `feeds` serves change feeds.
 
 pub(crate) mod chores;
 pub(crate) mod departing;
 pub(crate) mod eviction;
+mod feeds;
 pub(crate) mod finished;
 mod first_phase;
 pub(crate) mod listing;
@@ -244,6 +246,7 @@ impl Shard {
     pub(super) fn apply(&mut self, index: u64, batch: Batch, heard: bool) -> Vec<(Ticket, Response)> {
         self.head.time = self.time_at(batch.time);
         self.keyspace.access.apply(self.head.time);
+        self.keyspace.open.time = self.head.time;
         let mut applying = Applying {
             index,
             version: index + self.slots.ahead,
@@ -313,6 +316,7 @@ impl Shard {
             Body::Rules(rules) => Some(self.follow(*rules, applying.version)),
             Body::Functions(change) => Some(self.change_functions(change, request.id, applying.index)),
             Body::Slots(_) => self.move_slots(request, applying),
+            Body::Feeds(step) => Some(self.step_feeds(step)),
             Body::Forget(attempts) => {
                 self.forget_kept(attempts);
                 Some(Response::Done)
@@ -441,6 +445,7 @@ impl Shard {
 
     pub(super) fn write(&mut self, writes: Writes, version: u64) {
         self.write_as(writes, version, version);
+        self.keyspace.end_transaction(None, None);
     }
 
     /// Gives the keys `version`, which may be lower than that of the log entry, `now`.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::feed::{self, Queues};
 use super::keyspace::{FrozenDatabase, Key, Keyspace, Object, Record, Slot, Value};
 use super::map::ClusterMap;
 use super::members::Claims;
@@ -19,7 +20,8 @@ use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
 use quorate_base::{Mutant, mutant};
 
 /// The version of the format. Older ones are still read: 4 had a slot in one section, 5 a value, 6 no streams, 7 no functions, 8 no
-/// rules, 9 one database, no map, no users and no slots that move, 10 no settings, no batches, no uses of keys and no chunked strings. All others are refused.
+/// rules, 9 one database, no map, no users and no slots that move, 10 no settings, no batches, no uses of keys, no chunked
+/// strings and no feeds. All others are refused.
 const FORMAT_VERSION: u32 = 11;
 /// A state that needs nothing newer is written in an older format, so that the program from before an upgrade can still read it.
 const FORMAT_WITHOUT_SETTINGS: u32 = 10;
@@ -61,6 +63,8 @@ enum Section<S, H, C, M, L> {
     Claims(Claims),
     /// The uses of the keys in the next section (`keyspace/access.rs`), if eviction depends on them.
     Uses(Vec<u32>),
+    /// Changes that are captured for a feed.
+    Captured(feed::Section),
 }
 
 /// An immutable copy of the state.
@@ -73,6 +77,7 @@ pub enum Frozen {
         slots: Box<SlotState>,
         databases: Vec<FrozenDatabase>,
         has_uses: bool,
+        queues: Queues,
     },
     Coordinator(Box<Coordinator>),
 }
@@ -90,6 +95,7 @@ impl Machine {
                     libraries: shard.libraries().clone(),
                     slots: Box::new(shard.slots().clone()),
                     databases: keyspace.freeze(),
+                    queues: keyspace.queues.clone(),
                     has_uses: keyspace.access.is_needed() && keyspace.rules >= Rules::SHARED_USES,
                 }
             }
@@ -241,6 +247,7 @@ impl Frozen {
                 slots,
                 databases,
                 has_uses,
+                queues,
                 ..
             } => {
                 write(&Section::Shard(&head))?;
@@ -249,6 +256,9 @@ impl Frozen {
                 }
                 if !slots.is_new() {
                     write(&Section::Slots(*slots))?;
+                }
+                for section in queues.sections() {
+                    write(&Section::Captured(section))?;
                 }
                 for database in databases {
                     if !database.is_plain() {
@@ -363,6 +373,7 @@ impl Thaw {
                     self.keyspace.load_database(number, placed);
                 }
                 Section::Uses(uses) => self.uses = uses,
+                Section::Captured(section) => self.keyspace.queues.load(section)?,
                 Section::Keys(keys) => {
                     let uses = std::mem::take(&mut self.uses);
                     self.keyspace.load(self.database, &remembered_keys(keys), &uses)?;

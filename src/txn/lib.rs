@@ -22,6 +22,7 @@ mod committing;
 mod coordinator;
 mod ending;
 mod execution;
+pub mod feed;
 mod listing;
 mod moved;
 mod now;

@@ -107,6 +107,7 @@ impl Call {
 
     /// Runs the command as in the first release, whose scans had other cursors.
     pub(super) fn run_like_first_release(&self, view: &mut Overlay<'_>) -> Done {
+        streams::guard(view, self.spec.name, &self.args)?;
         let args = Args::new(self.spec.name, &self.args);
         (self.run)(view, &mut args.with_long_cursors())
     }

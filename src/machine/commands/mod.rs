@@ -57,7 +57,7 @@ pub use script::{Eval, Guard};
 pub use split::SplitCommand;
 pub use streams::Delivery;
 pub(crate) use streams::added_up_to;
-pub use streams::{has_block_option, message_id};
+pub use streams::{Append, FeedCommand, has_block_option, message_id};
 pub use strings::hll::hll_registers;
 pub use strings::{SetCommand, SetCondition, SetReply};
 pub use table::{
@@ -206,6 +206,11 @@ pub enum Command {
     },
     /// Internal: repeats what a transaction has done at a gateway.
     Redo(Box<Redo>),
+    /// Internal: creates, describes, extends or removes a change feed.
+    Feed {
+        key: Bytes,
+        command: Box<FeedCommand>,
+    },
 }
 
 /// Which keys, and so which shards, a command needs.
@@ -239,6 +244,7 @@ impl Command {
             | C::Put { key, .. }
             | C::RecordedReplies { key, .. }
             | C::Stamp { key }
+            | C::Feed { key, .. }
             | C::Publish { key, .. }
             | C::Set(SetCommand { key, .. })
             | C::Expire(ExpireCommand { key, .. }) => Touches::Keys(smallvec![key]),
@@ -285,6 +291,9 @@ impl Command {
         }
         if let C::Memcached(memcached) = self {
             return memcached.is_write();
+        }
+        if let C::Feed { command, .. } = self {
+            return **command != FeedCommand::Describe;
         }
         if let C::Within { command, .. } = self {
             return command.is_write();
@@ -355,6 +364,7 @@ impl Command {
             } => value.weight(),
             C::Call(call) | C::Page(call) => call.weight(),
             C::Eval(eval) => eval.weight(),
+            C::Feed { command, .. } => command.weight(),
             C::Publish { messages, .. } => messages.iter().map(ChannelMessage::weight).sum(),
             C::Redo(redo) => redo.commands.iter().map(Command::weight).sum(),
             C::Memcached(memcached) => memcached.weight(),
@@ -441,6 +451,7 @@ impl Command {
             C::Put { key, value } => put(view, key, value.as_ref()),
             C::Publish { messages, .. } => publish(view, messages),
             C::Redo(redo) => redo.run(view),
+            C::Feed { key, command } => flat(command.run(view, key)),
             C::Fetch { .. } => Reply::err("ERR a command of an earlier version"),
             C::RecordedReplies { replies, .. } => Reply::Array(replies.clone()),
             C::Stamp { .. } => Reply::Nil,

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::Libraries;
+use crate::feed::{REPLICATION_DATABASE, replication_key};
 use crate::keyspace::slots::place_of;
 use crate::keyspace::{FrozenDatabase, Slot, Stored};
 use crate::locks::Scope;
@@ -63,10 +64,7 @@ impl Shard {
     #[must_use]
     pub fn copy(&self, moment: Moment) -> Option<ShardCopy> {
         let is_now = match moment {
-            Moment::Closed(id) => {
-                let closed = self.slots().closed.as_ref();
-                closed.is_some_and(|closed| closed.id == id && closed.slots.is_all()) && self.is_drained()
-            }
+            Moment::Closed(id) => self.is_still(id),
             Moment::Since(index) => self.is_decided(&Scope::All, index),
         };
         is_now.then(|| self.copied())
@@ -90,9 +88,9 @@ impl Shard {
         let mut databases = keyspace.freeze();
         // Keys that are arriving from another shard are still there, too.
         databases.retain(|frozen| {
-            keyspace
-                .database(frozen.number)
-                .is_some_and(|database| !database.is_empty())
+            let internal = frozen.number == REPLICATION_DATABASE && keyspace.is_feed(&replication_key());
+            let database = keyspace.database(frozen.number);
+            database.is_some_and(|database| database.len() > usize::from(internal))
         });
         ShardCopy {
             databases,

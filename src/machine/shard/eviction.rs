@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::Applying;
 use super::Shard;
+use crate::feed::Cause;
 use crate::keyspace::access::{Access, Use};
 use crate::keyspace::sampling::{Candidate, Walk};
 use crate::notices::{Notice, Publication};
@@ -58,7 +59,7 @@ impl Shard {
     #[must_use]
     pub fn candidates(&self, walk: &mut Walk, policy: Policy, most: usize, now: Millis) -> Vec<Candidate> {
         self.keyspace
-            .sample(walk, policy, most, now, |key| self.is_free(key))
+            .sample(walk, policy, most, now, |key| self.may_evict(key))
     }
 
     /// The uses of each key, as this replica has recorded them. See [`Access::at_least`] for `for_clients`.
@@ -81,6 +82,10 @@ impl Shard {
         self.head.locks.owner(key).is_none() && !self.is_closed(key)
     }
 
+    fn may_evict(&self, key: &[u8]) -> bool {
+        self.is_free(key) && !self.keyspace.is_feed(key)
+    }
+
     /// Applies a request about memory or expiry.
     pub(super) fn keep_house(&mut self, body: &Body, applying: &mut Applying) {
         match body {
@@ -99,7 +104,7 @@ impl Shard {
                 .keyspace
                 .get(key)
                 .is_some_and(|object| object.version() == *chosen);
-            same && self.is_free(key)
+            same && self.may_evict(key)
         };
         let keys: Vec<Bytes> = keys.iter().filter(go).map(|(key, _)| key.clone()).collect();
         let len = self.keyspace.len();
@@ -112,7 +117,8 @@ impl Shard {
             databases: Arrangement::default(),
             keys: keys.into_iter().map(|key| (key, None)).collect(),
         };
-        self.write(writes, version);
+        self.write_as(writes, version, version);
+        self.keyspace.end_transaction(None, Some(Cause::Evicted));
     }
 
     fn notice(&mut self, class: Events, event: &'static str, keys: &[Bytes]) {

@@ -154,6 +154,7 @@ impl Shard {
         if mutant::is(Mutant::IntentsAppliedAtPrepare) {
             self.write(intent.writes.clone(), intent.at);
         }
+        self.keyspace.queues.prepare(attempt);
         self.head.locks.lock(&intent.scope, attempt);
         self.head.prepared.insert(attempt, intent);
     }

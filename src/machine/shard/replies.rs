@@ -93,6 +93,7 @@ impl Command {
             | C::RecordedReplies { .. }
             | C::Publish { .. }
             | C::Redo(_)
+            | C::Feed { .. }
             | C::Stamp { .. } => ReplySize::Short,
             C::Memcached(memcached) => match **memcached {
                 Memcached::Get { .. } => ReplySize::Any,
@@ -171,6 +172,7 @@ pub(crate) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool)
         let refused =
             is_write && may_reply_too_much(command, view.base()) && tried().weight() > REPLIES_BYTES_MAX;
         let reply = (!refused).then(|| run_one(command, view, full));
+        view.end_transaction();
         let weight = reply.as_ref().map_or(0, Reply::weight);
         let Some(reply) = reply.filter(|_| is_write || weight <= REPLIES_BYTES_MAX) else {
             replies.push(Reply::too_large(REPLIES_BYTES_MAX));

@@ -102,6 +102,7 @@ impl Shard {
         if mutant::is(Mutant::AbortAppliesIntent) {
             self.write_for(attempt, intent.writes, applying.version, applying);
         }
+        self.keyspace.queues.abort(attempt);
         if mutant::is(Mutant::AbortKeepsLocks) {
             return;
         }
@@ -111,6 +112,7 @@ impl Shard {
     fn write_for(&mut self, attempt: AttemptId, writes: Writes, version: u64, applying: &Applying) {
         self.keyspace.interest.tracked.by(Some(attempt.txn));
         self.write_as(writes, version, applying.version);
+        self.keyspace.end_transaction(Some(attempt), None);
     }
 
     fn keep_vote(&mut self, attempt: AttemptId, kept: Kept) {

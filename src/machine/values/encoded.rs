@@ -6,6 +6,7 @@ use super::list::Sequence;
 use super::stream::{More, Queueing, Stream};
 use super::zset::Scored;
 use super::{Blob, Expiring, Large, Members};
+use crate::feed::Feed;
 
 #[derive(Serialize)]
 enum Encoded<'a> {
@@ -18,6 +19,7 @@ enum Encoded<'a> {
     StreamAndMore(&'a Stream, More),
     ExpiringHash(&'a Expiring),
     Queue(&'a Stream, More, Queueing),
+    Feed(&'a Stream, More, Queueing, &'a Feed),
 }
 
 /// The same, to be decoded.
@@ -31,6 +33,7 @@ pub(super) enum Decoded {
     StreamAndMore(Stream, More),
     ExpiringHash(Expiring),
     Queue(Stream, More, Queueing),
+    Feed(Stream, More, Queueing, Box<Feed>),
 }
 
 impl Serialize for Large {
@@ -40,10 +43,13 @@ impl Serialize for Large {
             Large::Set(it) => Encoded::Set(it),
             Large::Zset(it) => Encoded::Zset(it),
             Large::Hash(it) => Encoded::Hash(it),
-            Large::Stream(it) => match (it.more(), it.queueing()) {
-                (None, None) => Encoded::Stream(it),
-                (Some(more), None) => Encoded::StreamAndMore(it, more),
-                (more, Some(queueing)) => Encoded::Queue(it, more.unwrap_or_default(), queueing),
+            Large::Stream(it) => match (it.more(), it.queueing(), it.feed()) {
+                (None, None, None) => Encoded::Stream(it),
+                (Some(more), None, None) => Encoded::StreamAndMore(it, more),
+                (more, Some(queueing), None) => Encoded::Queue(it, more.unwrap_or_default(), queueing),
+                (more, queueing, Some(feed)) => {
+                    Encoded::Feed(it, more.unwrap_or_default(), queueing.unwrap_or_default(), feed)
+                }
             },
             Large::ExpiringHash(it) => Encoded::ExpiringHash(it),
         };
@@ -64,6 +70,10 @@ impl TryFrom<Decoded> for Large {
             Decoded::StreamAndMore(it, more) => Large::Stream(it.with_more(more)?),
             Decoded::ExpiringHash(it) => Large::ExpiringHash(it),
             Decoded::Queue(it, more, queueing) => Large::Stream(it.with_more(more)?.with_queueing(queueing)?),
+            Decoded::Feed(mut it, more, queueing, feed) => {
+                it.set_feed(Some(*feed));
+                Large::Stream(it.with_more(more)?.with_queueing(queueing)?)
+            }
         })
     }
 }

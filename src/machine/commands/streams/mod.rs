@@ -7,6 +7,7 @@ mod delivering;
 mod entries;
 #[cfg(test)]
 mod examples;
+mod feeds;
 mod groups;
 mod ids;
 mod info;
@@ -34,6 +35,8 @@ pub(crate) use acknowledging::{required_by_ack, xackcheck};
 pub(crate) use claims::{xautoclaim, xclaim};
 pub(crate) use deleting::{xackdel, xdelex};
 pub(crate) use entries::{xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
+pub(crate) use feeds::guard;
+pub use feeds::{Append, FeedCommand};
 pub(crate) use groups::{XGROUP, xack, xgroup, xpending};
 pub(crate) use info::{XINFO, xinfo};
 pub use producing::message_id;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::delivering::{Consumer, Room};
+use super::feeds::{check_group, check_position};
 use super::info::LAST;
 use super::{View, edit_group, entry, ids, no_group, read};
 use crate::Rules;
@@ -379,6 +380,7 @@ pub(crate) fn xread(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
             From::Now | From::New => None,
         };
         let Some(after) = after else { continue };
+        check_position(stream, after)?;
         let mut entries = Vec::new();
         for (id, fields) in stream.after(after).take(reading.count) {
             if !room.is_open() {
@@ -404,7 +406,11 @@ pub(crate) fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         if !known {
             return Err(in_group(no_group(key, group)));
         }
-        from.clone()?;
+        if from.clone()? == From::New
+            && let Some(stream) = read(view, key)?
+        {
+            stream.group(group).map_or(Ok(()), |it| check_group(stream, it))?;
+        }
     }
     let consumer = Consumer {
         name: consumer,
@@ -447,6 +453,9 @@ impl Need {
     /// How many commands with this need could read from a stream, one after another.
     pub(crate) fn served_by_stream(&self, stream: Option<&Stream>, now: Millis) -> usize {
         match (self, stream) {
+            (_, Some(stream)) if stream.feed().is_some_and(|feed| feed.progress.ended.is_some()) => {
+                usize::MAX
+            }
             (Need::Claimable { group, min_idle }, Some(stream)) => match stream.group(group) {
                 Some(group) => {
                     let there = |id: &Id| stream.get(*id).is_some();

@@ -5,6 +5,7 @@ mod block;
 mod delayed;
 mod diff;
 mod entries;
+mod feed;
 mod group;
 mod groups;
 mod more;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Key, Large, Packed, Value, ValueRef};
+use crate::feed::Feed;
 use delayed::Delayed;
 use entries::Entries;
 
@@ -91,6 +93,7 @@ pub struct Stream {
     delayed: Delayed,
     /// `None` if there never were idempotent producers.
     producers: Option<Box<Producers>>,
+    feed: Option<Box<Feed>>,
     /// The weight of the entries, and that of the groups.
     bytes: usize,
     group_bytes: usize,
@@ -141,7 +144,7 @@ impl Stream {
         bytes[..16].copy_from_slice(&all.0.to_bytes());
         bytes[16..32].copy_from_slice(&all.1.to_bytes());
         bytes[32..].copy_from_slice(&all.2.to_le_bytes());
-        xxh3_64(&bytes)
+        xxh3_64(&bytes) ^ self.feed_digest()
     }
 
     pub(super) fn digest(&self) -> u64 {
@@ -246,6 +249,7 @@ impl Stream {
             last: self.last,
             max_deleted: self.max_deleted,
             added: self.added,
+            feed: self.feed.clone(),
             ..Stream::default()
         }
     }

@@ -1,0 +1,183 @@
+//! The internal commands on a feed's stream, and what stream commands must know of feeds.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{View, edit, read};
+use crate::commands::Done;
+use crate::feed::{Description, Feed, Progress};
+use crate::overlay::Overlay;
+use crate::values::stream::{self, Group, Id, Stream};
+use crate::values::{Kind, Packed, Value};
+use quorate_base::database::shown;
+use quorate_base::{Millis, Mutant, Reply, codec, mutant};
+
+/// The commands by which clients would change a stream's entries or ids.
+const REFUSED: &[&str] = &["xadd", "xdel", "xdelex", "xackdel", "xtrim", "xsetid", "xdelay"];
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum FeedCommand {
+    /// Creates the stream, with an expiry.
+    Create(Feed, Option<Millis>),
+    /// Removes the key if it is a feed. Replies with 1 or 0.
+    Drop,
+    /// Replies with a [`Description`], or nil if the key is no feed.
+    Describe,
+    /// Replies as `Describe`, or with nil if another append has come first.
+    Append(Append),
+}
+
+/// Entries for a feed, and the records that it has with them.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Append {
+    pub feed: u64,
+    pub entries: Vec<(Id, Packed)>,
+    pub progress: Progress,
+    /// Retention keeps at most so many bytes, if that is less than the feed's own limit.
+    pub max_bytes: u64,
+}
+
+impl FeedCommand {
+    pub(crate) fn weight(&self) -> usize {
+        match self {
+            FeedCommand::Append(append) => {
+                let entries = append.entries.iter().map(|(_, fields)| fields.bytes() + 24);
+                entries.sum::<usize>() + 32 * append.progress.shards.len() + 512
+            }
+            FeedCommand::Create(feed, _) => feed.filter.prefixes.iter().map(Bytes::len).sum::<usize>() + 512,
+            FeedCommand::Drop | FeedCommand::Describe => 0,
+        }
+    }
+
+    pub(crate) fn run(&self, view: View<'_, '_>, key: &Bytes) -> Done {
+        let feed = view.get(key).and_then(|(value, _)| Feed::of(value));
+        match self {
+            FeedCommand::Create(..) if view.contains(key) => Err(Reply::err(format!(
+                "BUSYKEY the key '{}' exists already. Choose another one for the feed, or delete it",
+                shown(key)
+            ))),
+            FeedCommand::Create(feed, expires) => {
+                let mut value = Value::empty(Kind::Stream);
+                stream::of_mut(&mut value).set_feed(Some(feed.clone()));
+                view.put(key, value, *expires);
+                Ok(Reply::ok())
+            }
+            FeedCommand::Drop => Ok(Reply::Int((feed.is_some() && view.remove(key)).into())),
+            FeedCommand::Describe => describe(view, key),
+            FeedCommand::Append(append) => {
+                if !feed.is_some_and(|feed| append.follows(feed)) {
+                    return Ok(Reply::Nil);
+                }
+                let now = view.now();
+                edit(view, key, |stream| (append.add_to(stream, now), true))?;
+                describe(view, key)
+            }
+        }
+    }
+}
+
+impl Append {
+    fn follows(&self, feed: &Feed) -> bool {
+        let is_next = feed.progress.step + 1 == self.progress.step;
+        feed.filter.id == self.feed && (is_next || mutant::is(Mutant::FeedRepeatsChange))
+    }
+
+    /// Adds the entries, and removes those that retention doesn't keep. The new ones stay whatever their size, for readers that keep up.
+    fn add_to(&self, stream: &mut Stream, now: Millis) {
+        let Some(mut feed) = stream.feed().cloned() else {
+            return;
+        };
+        let before = stream.last;
+        for (id, fields) in &self.entries {
+            stream.add((*id).max(stream.last.next().unwrap_or(Id::MAX)), fields);
+        }
+        let max_bytes = feed.max_bytes.min(self.max_bytes);
+        while let Some((first, _)) = stream.first().filter(|(first, _)| *first <= before) {
+            if stream.entry_bytes() as u64 <= max_bytes && first.ms.saturating_add(feed.max_age_ms) > now {
+                break;
+            }
+            stream.trim(1, |_, _| true);
+            feed.trimmed = first;
+        }
+        feed.progress.clone_from(&self.progress);
+        stream.set_feed(Some(feed));
+    }
+}
+
+fn describe(view: &Overlay<'_>, key: &Bytes) -> Done {
+    let stream = view.get(key).and_then(|(value, _)| stream::of(value));
+    let Some(description) = stream.and_then(Description::of) else {
+        return Ok(Reply::Nil);
+    };
+    let encoded = codec::encode(&description);
+    encoded
+        .map(Reply::bulk)
+        .map_err(|e| Reply::err(format!("ERR {e}")))
+}
+
+impl Description {
+    #[must_use]
+    pub fn of(stream: &Stream) -> Option<Description> {
+        Some(Description {
+            feed: stream.feed()?.clone(),
+            last: stream.last,
+            length: stream.len() as u64,
+            bytes: stream.entry_bytes() as u64,
+            oldest: stream.first().map(|(id, _)| id),
+        })
+    }
+
+    /// Decodes the reply to a [`FeedCommand`].
+    #[must_use]
+    pub fn from_reply(reply: &Reply) -> Option<Description> {
+        let Reply::Bulk(bytes) = reply else { return None };
+        codec::decode_whole(bytes).ok()
+    }
+}
+
+/// Refuses a command that would change the entries of a feed.
+pub(crate) fn guard(view: &Overlay<'_>, name: &str, args: &[Bytes]) -> Result<(), Reply> {
+    let key = args
+        .first()
+        .filter(|_| name.starts_with('x') && REFUSED.contains(&name));
+    match key.and_then(|key| read(view, key).ok()??.feed()) {
+        None => Ok(()),
+        Some(_) => Err(Reply::err(format!(
+            "ERR {} cannot change a feed. Its MAXAGE and MAXBYTES remove old entries, and FEED DROP removes it",
+            name.to_uppercase()
+        ))),
+    }
+}
+
+/// Fails if a reader that has read a feed up to an id can't get all later changes.
+pub(super) fn check_position(stream: &Stream, id: Id) -> Result<(), Reply> {
+    let Some(feed) = stream.feed() else { return Ok(()) };
+    let (key, trimmed) = (shown(&feed.filter.key), feed.trimmed);
+    match &feed.progress.ended {
+        _ if id < trimmed => Err(Reply::err(format!(
+            "FEEDGAP the feed '{key}' has dropped its entries up to {trimmed}, and this reader is at {id}. Load a backup and go on from its \
+             position, or accept the loss and go on from {trimmed}"
+        ))),
+        Some(why) if id >= stream.last => Err(Reply::err(format!(
+            "FEEDENDED the feed '{key}' has ended: {why}. Drop it, create it again, and load a backup"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// As [`check_position`], for a group that asks for new entries. It has also lost the entries that were dropped while they were pending.
+pub(super) fn check_group(stream: &Stream, group: &Group) -> Result<(), Reply> {
+    let Some(feed) = stream.feed() else { return Ok(()) };
+    if let Some(id) = group
+        .pending_ends()
+        .map(|ends| ends.0)
+        .filter(|id| *id <= feed.trimmed)
+    {
+        return Err(Reply::err(format!(
+            "FEEDGAP the feed '{}' has dropped the entry {id} before this group has acknowledged it. XPENDING lists such entries, and XACK \
+             accepts their loss",
+            shown(&feed.filter.key)
+        )));
+    }
+    check_position(stream, group.delivered)
+}

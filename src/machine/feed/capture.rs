@@ -1,0 +1,185 @@
+//! Captures the effects of a transaction. The keyspace keeps each matching key as it was before the first write, and compares it with the
+//! result at the end (`changes/`). So nothing here depends on the command, or on whether its writes were buffered.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{Cause, Change, Feed};
+use crate::changes::{State, between};
+use crate::keyspace::{Keyspace, Object, Stored};
+use crate::{Arrangement, Held};
+use quorate_base::database::{key_in, name_of, split};
+use quorate_base::{AttemptId, Millis, Mutant, mutant};
+
+/// What the current transaction has written so far. Empty between transactions.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Open {
+    /// Replicated time.
+    pub(crate) time: Millis,
+    before: BTreeMap<Bytes, Held>,
+    /// The changes up to the last one of whole databases.
+    changes: Vec<Change>,
+}
+
+impl Keyspace {
+    /// A key as feeds see it. They don't see each other, since each would feed on the other's entries for ever.
+    fn state(&self, key: &[u8]) -> State<'_> {
+        let stored = self.get(key).filter(|it| Feed::of(it.value()).is_none())?;
+        Some((stored.value(), stored.expires()))
+    }
+
+    /// To be called before a key is written.
+    #[inline]
+    pub(crate) fn capture(&mut self, key: &[u8]) {
+        if !self.queues.is_empty() {
+            self.keep_before(key);
+        }
+    }
+
+    fn keep_before(&mut self, key: &[u8]) {
+        let (database, name) = split(key);
+        let is_wanted = self.queues.feeds().any(|(it, _)| it.matches(database, name));
+        if is_wanted && !self.open.before.contains_key(key) {
+            let held = self
+                .state(key)
+                .map(|(value, expires)| (value.to_value(), expires));
+            self.open.before.insert(Bytes::copy_from_slice(key), held);
+        }
+    }
+
+    /// Ends a transaction, or this shard's part of an attempt. `cause` is that of its removals.
+    #[inline]
+    pub(crate) fn end_transaction(&mut self, attempt: Option<AttemptId>, cause: Option<Cause>) {
+        if !self.queues.is_empty() {
+            self.compare(cause);
+            let changes = std::mem::take(&mut self.open.changes);
+            self.queues.commit(self.open.time, attempt, changes);
+        }
+    }
+
+    /// Turns the written keys into changes.
+    fn compare(&mut self, cause: Option<Cause>) {
+        let mut changes = std::mem::take(&mut self.open.changes);
+        for (key, held) in std::mem::take(&mut self.open.before) {
+            let mut add = |command: &'static str, args, cause| {
+                changes.push(Change {
+                    database: split(&key).0,
+                    command: command.into(),
+                    name: Some(name_of(&key)),
+                    args,
+                    cause,
+                });
+            };
+            let mut before = held.as_ref().map(|(value, expires)| (value.view(), *expires));
+            // A consumer's own copy of the key may have expired, too.
+            let has_expired =
+                |(_, expires): &mut (_, Option<Millis>)| expires.is_some_and(|at| at <= self.open.time);
+            if before.take_if(has_expired).is_some() && !mutant::is(Mutant::FeedLosesChange) {
+                add("DEL", Vec::new(), Some(Cause::Expired));
+            }
+            between(before, self.state(&key), &mut |command, args| {
+                add(command, args, cause)
+            });
+        }
+        self.open.changes = changes;
+    }
+
+    /// Whether the key is a feed. Feeds are not evicted, flushed or swapped, since they have to tell of that.
+    #[must_use]
+    pub fn is_feed(&self, key: &[u8]) -> bool {
+        !self.queues.is_empty() && self.get(key).is_some_and(|it| Feed::of(it.value()).is_some())
+    }
+
+    /// To be called before whole databases change. Returns the feeds for [`Keyspace::put_back`].
+    pub(crate) fn capture_arrangement(&mut self, arrangement: &Arrangement) -> BTreeMap<Bytes, Object> {
+        if self.queues.is_empty() {
+            return BTreeMap::new();
+        }
+        self.compare(None);
+        self.open.changes.extend(commands_of(arrangement));
+        let keys = self.queues.feeds().map(|(filter, _)| &filter.key);
+        let moved =
+            keys.filter(|key| self.is_feed(key) && arrangement.target(split(key).0) != Some(split(key).0));
+        moved
+            .filter_map(|key| Some((key.clone(), self.get(key)?.to_object())))
+            .collect()
+    }
+
+    /// Returns feeds to their keys. Another key of the same name stays where it was, too.
+    pub(crate) fn put_back(&mut self, feeds: BTreeMap<Bytes, Object>, arrangement: &Arrangement) {
+        for key in feeds.keys() {
+            if let Some(target) = arrangement.target(split(key).0) {
+                let displaced = self.get(key).filter(|it| Feed::of(it.value()).is_none());
+                self.set(&key_in(target, &name_of(key)), displaced.map(Stored::to_object));
+            }
+        }
+        for (key, feed) in feeds {
+            self.set(&key, Some(feed));
+        }
+    }
+}
+
+/// The commands that arrange databases in this way.
+fn commands_of(arrangement: &Arrangement) -> Vec<Change> {
+    let change = |database, command: &'static str, args: &[u16]| Change {
+        database,
+        command: command.into(),
+        name: None,
+        args: args.iter().map(|arg| arg.to_string().into()).collect(),
+        cause: None,
+    };
+    if arrangement.is_all_empty() {
+        return vec![change(0, "FLUSHALL", &[])];
+    }
+    let removed = arrangement.named().filter(|it| arrangement.target(*it).is_none());
+    let mut changes: Vec<Change> = removed.map(|it| change(it, "FLUSHDB", &[])).collect();
+    // For each database, the one whose keys it has after the swaps so far.
+    let mut has: BTreeMap<u16, u16> = arrangement.named().map(|it| (it, it)).collect();
+    for database in arrangement.named() {
+        let source = arrangement.source(database);
+        let holder = has.iter().find(|(_, from)| Some(**from) == source);
+        if let Some((&holder, &from)) = holder.filter(|(holder, _)| **holder != database) {
+            changes.push(change(0, "SWAPDB", &[database, holder]));
+            let other = has.insert(database, from);
+            has.extend(other.map(|other| (holder, other)));
+        }
+    }
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::parse_i64;
+
+    #[test]
+    fn the_commands_of_an_arrangement_make_it() {
+        let steps = [
+            Arrangement::swapped(0, 1),
+            Arrangement::swapped(1, 2),
+            Arrangement::empty(0),
+            Arrangement::empty(2),
+            Arrangement::all_empty(),
+        ];
+        for choice in 0..625 {
+            let chosen = [1, 5, 25, 125].map(|digit| &steps[choice / digit % 5]);
+            let whole = chosen
+                .iter()
+                .fold(Arrangement::default(), |all, step| all.then(step));
+            let again = commands_of(&whole)
+                .iter()
+                .fold(Arrangement::default(), |all, change| {
+                    let arg = |at: usize| {
+                        u16::try_from(parse_i64(&change.args[at]).expect("a number")).expect("small")
+                    };
+                    all.then(&match &*change.command {
+                        "FLUSHALL" => Arrangement::all_empty(),
+                        "FLUSHDB" => Arrangement::empty(change.database),
+                        _ => Arrangement::swapped(arg(0), arg(1)),
+                    })
+                });
+            assert_eq!(again, whole, "{chosen:?}");
+        }
+    }
+}

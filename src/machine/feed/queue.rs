@@ -1,0 +1,332 @@
+//! The records that a shard keeps for each feed until the merger has appended them. They are numbered from 0, in the order of their commits.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::Filter;
+use quorate_base::limits::{CAPTURED_BYTES_MAX, FEED_PAGE_BYTES};
+use quorate_base::{AttemptId, Millis, Mutant, mutant};
+
+/// A Redis command that repeats an effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    pub database: u16,
+    /// In upper case, with the subcommand if there is one.
+    pub command: Cow<'static, str>,
+    /// The key's name. `None`: the change is about whole databases.
+    pub name: Option<Bytes>,
+    /// The arguments behind the key.
+    pub args: Vec<Bytes>,
+    pub cause: Option<Cause>,
+}
+
+/// Why a key was removed without a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    Expired,
+    Evicted,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    pub time: Millis,
+    /// The records with smaller numbers were committed here before this transaction took its locks, so they must come first. Among them
+    /// are all that share a key with it.
+    pub follows: u64,
+    pub what: What,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum What {
+    /// A transaction on this shard alone.
+    Whole(Vec<Change>),
+    /// This shard's part of a transaction over shards. It may have no changes, since its reads order it too.
+    Part(AttemptId, Vec<Change>),
+    /// So many shards were closed under this id. If all of them have this record, it is a state that the cluster had.
+    Cut { id: u64, shards: u16 },
+    /// Slots have arrived from a shard, whose records below this number must come first.
+    After { shard: u16, below: u64 },
+}
+
+impl Record {
+    #[must_use]
+    pub fn changes(&self) -> &[Change] {
+        match &self.what {
+            What::Whole(changes) | What::Part(_, changes) => changes,
+            What::Cut { .. } | What::After { .. } => &[],
+        }
+    }
+
+    /// About the memory that it takes, in bytes.
+    fn weight(&self) -> usize {
+        let words = self
+            .changes()
+            .iter()
+            .flat_map(|it| it.name.iter().chain(&it.args));
+        128 * (1 + self.changes().len()) + words.map(|word| word.len() + 48).sum::<usize>()
+    }
+}
+
+/// A request to a shard about its queues. Each may be logged more than once.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FeedStep {
+    /// Capture for this feed.
+    Start(Filter),
+    /// The feed with this id is gone.
+    Stop(u64),
+    /// The records below this number are merged.
+    Trim { feed: u64, below: u64 },
+    /// Add [`What::Cut`] to all queues, if all slots are still closed under this id.
+    Cut { id: u64, shards: u16 },
+    /// Before the sealed slots of move `id` are adopted: the feeds of the shard that gives them, each with its number of records there.
+    Inherit {
+        id: u64,
+        from: u16,
+        feeds: Vec<(Filter, u64)>,
+    },
+}
+
+/// Records of one shard for one feed, and what else the merger has to know of the shard.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page {
+    /// The number of the first record here, and that of the oldest one which the shard still has.
+    pub first: u64,
+    pub oldest: u64,
+    pub records: Vec<Arc<Record>>,
+    /// The number that the shard's next record will have. `None`: it doesn't capture for the feed.
+    pub end: Option<u64>,
+    pub prepared: Vec<AttemptId>,
+    /// The id under which slots are closed.
+    pub closed: Option<u64>,
+    /// See [`SlotState::given`](crate::SlotState::given).
+    pub given: u64,
+}
+
+/// A queue without its records.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Head {
+    filter: Filter,
+    /// The number of the next record.
+    end: u64,
+    /// [`Record::follows`] for each prepared attempt.
+    prepared: BTreeMap<AttemptId, u64>,
+    last_cut: Option<u64>,
+}
+
+#[derive(Debug, Clone)]
+struct Queue {
+    head: Head,
+    records: imbl::Vector<Arc<Record>>,
+    bytes: usize,
+}
+
+impl Queue {
+    fn first(&self) -> u64 {
+        self.head.end - self.records.len() as u64
+    }
+
+    /// Adds a record. A queue that is too large loses all of them, which ends its feed, so that writers can go on.
+    fn push(&mut self, time: Millis, follows: u64, what: What) {
+        let record = Record { time, follows, what };
+        self.head.end += 1;
+        self.bytes += record.weight();
+        self.records.push_back(Arc::new(record));
+        if self.bytes > CAPTURED_BYTES_MAX {
+            (self.records, self.bytes) = Default::default();
+        }
+    }
+}
+
+/// A part of [`Queues`] in a snapshot.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Section {
+    Head(Box<Head>),
+    /// Further records of the feed with this id.
+    Records(u64, Vec<Arc<Record>>),
+}
+
+/// The queues of a shard, by the ids of their feeds. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct Queues(BTreeMap<u64, Queue>);
+
+impl Queues {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Each feed with its number of records so far.
+    pub fn feeds(&self) -> impl Iterator<Item = (&Filter, u64)> {
+        self.0.values().map(|queue| (&queue.head.filter, queue.head.end))
+    }
+
+    /// The time of the oldest record that waits for a feed's merger, and the bytes of all of them.
+    #[must_use]
+    pub fn backlog(&self, feed: u64) -> Option<(Millis, usize)> {
+        let queue = self.0.get(&feed)?;
+        Some((queue.records.front()?.time, queue.bytes))
+    }
+
+    pub(crate) fn start(&mut self, filter: &Filter) {
+        self.0.entry(filter.id).or_insert_with(|| Queue {
+            head: Head {
+                filter: filter.clone(),
+                end: 0,
+                prepared: BTreeMap::new(),
+                last_cut: None,
+            },
+            records: imbl::Vector::new(),
+            bytes: 0,
+        });
+    }
+
+    /// Carries out a step. The caller has checked what it requires of the slots.
+    pub(crate) fn step(&mut self, step: &FeedStep, time: Millis) {
+        match *step {
+            FeedStep::Start(ref filter) => self.start(filter),
+            FeedStep::Stop(feed) => drop(self.0.remove(&feed)),
+            FeedStep::Trim { feed, below } => {
+                let Some(queue) = self.0.get_mut(&feed) else {
+                    return;
+                };
+                while queue.first() < below
+                    && let Some(record) = queue.records.pop_front()
+                {
+                    queue.bytes -= record.weight();
+                }
+            }
+            FeedStep::Cut { id, shards } => {
+                for queue in self.0.values_mut() {
+                    if queue.head.last_cut.replace(id) != Some(id) {
+                        queue.push(time, queue.head.end, What::Cut { id, shards });
+                    }
+                }
+            }
+            FeedStep::Inherit { from, ref feeds, .. } => {
+                for (filter, below) in feeds {
+                    self.start(filter);
+                    let below = if mutant::is(Mutant::FeedIgnoresMoves) {
+                        0
+                    } else {
+                        *below
+                    };
+                    if let Some(queue) = self.0.get_mut(&filter.id) {
+                        queue.push(time, queue.head.end, What::After { shard: from, below });
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) fn prepare(&mut self, attempt: AttemptId) {
+        for queue in self.0.values_mut() {
+            queue.head.prepared.insert(attempt, queue.head.end);
+        }
+    }
+
+    pub(crate) fn abort(&mut self, attempt: AttemptId) {
+        for queue in self.0.values_mut() {
+            queue.head.prepared.remove(&attempt);
+        }
+    }
+
+    /// Records a transaction for each feed, with the changes that concern it.
+    pub(super) fn commit(&mut self, time: Millis, attempt: Option<AttemptId>, mut all: Vec<Change>) {
+        let mut queues = self.0.values_mut().peekable();
+        while let Some(queue) = queues.next() {
+            let is_last = queues.peek().is_none();
+            let mut changes = if is_last {
+                std::mem::take(&mut all)
+            } else {
+                all.clone()
+            };
+            changes.retain(|change| change.concerns(&queue.head.filter));
+            match attempt {
+                Some(attempt) => {
+                    let follows = queue.head.prepared.remove(&attempt).unwrap_or(0);
+                    queue.push(time, follows, What::Part(attempt, changes));
+                }
+                None if changes.is_empty() => {}
+                None => queue.push(time, queue.head.end, What::Whole(changes)),
+            }
+        }
+    }
+
+    /// The records from a number on, about [`FEED_PAGE_BYTES`] or one larger record.
+    pub(crate) fn page(&self, feed: u64, from: u64) -> Page {
+        let Some(queue) = self.0.get(&feed) else {
+            return Page::default();
+        };
+        let (first, mut bytes) = (from.max(queue.first()), 0);
+        let skipped = usize::try_from(first - queue.first()).unwrap_or(usize::MAX);
+        let rest = (skipped..queue.records.len()).map(|at| &queue.records[at]);
+        let records = rest.take_while(|record| {
+            let has_room = bytes < FEED_PAGE_BYTES;
+            bytes += record.weight();
+            has_room
+        });
+        Page {
+            first,
+            oldest: queue.first(),
+            records: records.cloned().collect(),
+            end: Some(queue.head.end),
+            ..Page::default()
+        }
+    }
+
+    /// What digests compare.
+    pub(crate) fn summary(&self) -> Vec<(&Head, usize)> {
+        self.0.values().map(|queue| (&queue.head, queue.bytes)).collect()
+    }
+
+    pub(crate) fn sections(&self) -> impl Iterator<Item = Section> {
+        self.0.iter().flat_map(move |(&feed, queue)| {
+            let mut from = queue.first();
+            let pages = std::iter::from_fn(move || {
+                let records = self.page(feed, from).records;
+                from += records.len() as u64;
+                (!records.is_empty()).then_some(Section::Records(feed, records))
+            });
+            std::iter::once(Section::Head(Box::new(queue.head.clone()))).chain(pages)
+        })
+    }
+
+    /// Adds a section of a snapshot.
+    pub(crate) fn load(&mut self, section: Section) -> Result<(), &'static str> {
+        match section {
+            Section::Head(head) => {
+                let (head, records) = (*head, imbl::Vector::new());
+                let queue = Queue {
+                    head,
+                    records,
+                    bytes: 0,
+                };
+                self.0.insert(queue.head.filter.id, queue);
+            }
+            Section::Records(feed, records) => {
+                let fits = |queue: &&mut Queue| records.len() as u64 <= queue.first();
+                let queue = self.0.get_mut(&feed).filter(fits);
+                let queue = queue.ok_or("the snapshot holds changes that belong to no feed")?;
+                queue.bytes += records.iter().map(|record| record.weight()).sum::<usize>();
+                queue.records.extend(records);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Change {
+    fn concerns(&self, filter: &Filter) -> bool {
+        let is_named = |arg: &Bytes| filter.database.is_none_or(|only| *arg == only.to_string());
+        match (&self.name, &*self.command) {
+            (Some(name), _) => filter.matches(self.database, name),
+            (None, "FLUSHDB") => filter.has_database(self.database),
+            (None, "SWAPDB") => self.args.iter().any(is_named),
+            (None, _) => true,
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! Merges the records of all shards into the entries of one feed (`machine/feed/`).
+//!
+//! ```text
+//!  pages of shards ─▶ Merger::add ─▶ whole transactions, in order ─▶ entries ─▶ Merger::append
+//! ```
+//!
+//! - **Whole transactions.** A committed attempt was prepared on all its shards before any of them recorded it. So if a later *survey*, which
+//!   reads all shards, finds it prepared nowhere, all its parts have been read.
+//! - **Order.** On each of its shards, a transaction follows the records that were committed before it took its locks. That agrees with real
+//!   time, so there is no cycle, and the first record of some shard can always go next.
+//! - **Marks.** A cut that all shards have recorded is a state that the cluster had. So is the end of the feed if a survey finds nothing new
+//!   and nothing prepared.
+
+mod entries;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use self::entries::{Entries, encode};
+use quorate_base::limits::{BATCH_BYTES_MAX, CAPTURED_BYTES_MAX};
+use quorate_base::{AttemptId, Millis, Mutant, mutant};
+use quorate_machine::commands::Append;
+use quorate_machine::feed::{Change, Description, Format, Page, Progress, Record, What};
+use quorate_machine::values::Packed;
+use quorate_machine::values::stream::Id;
+
+/// So many cuts are remembered for the backups that have made them.
+const CUTS_KEPT: usize = 8;
+
+/// What has records on several shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Joint {
+    Attempt(AttemptId),
+    Cut(u64),
+}
+
+impl Joint {
+    fn of(record: &Record) -> Option<Joint> {
+        match record.what {
+            What::Part(attempt, _) => Some(Joint::Attempt(attempt)),
+            What::Cut { id, .. } => Some(Joint::Cut(id)),
+            What::Whole(_) | What::After { .. } => None,
+        }
+    }
+}
+
+/// The numbers of records, by shard.
+type Parts = BTreeMap<u16, u64>;
+
+#[derive(Debug, Default)]
+struct Source {
+    /// The records that are read and not merged.
+    records: BTreeMap<u64, Arc<Record>>,
+    /// The number of the first record that is not read.
+    next: u64,
+}
+
+/// Begun before the shards of a survey are asked, and told their first pages.
+#[derive(Debug)]
+pub struct Survey {
+    /// What was incomplete then, and is not prepared or closed anywhere now.
+    complete: BTreeSet<Joint>,
+    /// [`Merger::read`] at the beginning.
+    read: u64,
+    has_prepared: bool,
+}
+
+impl Survey {
+    pub fn note(&mut self, page: &Page) {
+        self.has_prepared |= !page.prepared.is_empty();
+        if mutant::is(Mutant::FeedSplitsTransaction) {
+            return;
+        }
+        let attempts = page.prepared.iter().copied().map(Joint::Attempt);
+        for open in attempts.chain(page.closed.map(Joint::Cut)) {
+            self.complete.remove(&open);
+        }
+    }
+}
+
+/// If an append fails or its outcome is unknown, the caller has to begin again with a new merger.
+#[derive(Debug)]
+pub struct Merger {
+    feed: u64,
+    format: Format,
+    progress: Progress,
+    last: Id,
+    sources: BTreeMap<u16, Source>,
+    joints: BTreeMap<Joint, Parts>,
+    /// Those of which parts may be missing.
+    incomplete: BTreeSet<Joint>,
+    /// The number of records read so far.
+    read: u64,
+    /// Whether the records that were read are a state that the cluster had.
+    is_quiet: bool,
+    /// The entries of the transaction in [`Progress::partial`].
+    oversized: Vec<Packed>,
+}
+
+impl Merger {
+    #[must_use]
+    pub fn new(description: &Description) -> Merger {
+        let progress = description.feed.progress.clone();
+        let sources = progress.shards.iter().map(|(&shard, merged)| {
+            let (records, next) = (BTreeMap::new(), merged.below);
+            (shard, Source { records, next })
+        });
+        Merger {
+            feed: description.feed.filter.id,
+            format: description.feed.format,
+            sources: sources.collect(),
+            progress,
+            last: description.last,
+            joints: BTreeMap::new(),
+            incomplete: BTreeSet::new(),
+            read: 0,
+            is_quiet: false,
+            oversized: Vec::new(),
+        }
+    }
+
+    /// The number of the first record that is needed from a shard.
+    #[must_use]
+    pub fn next_of(&self, shard: u16) -> u64 {
+        self.sources.get(&shard).map_or(0, |source| source.next)
+    }
+
+    /// The number of records that are read and not merged.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        self.sources.values().map(|source| source.records.len()).sum()
+    }
+
+    /// Whether records wait for a survey.
+    #[must_use]
+    pub fn needs_survey(&self) -> bool {
+        !self.incomplete.is_empty()
+    }
+
+    /// Takes the page that was read from [`Merger::next_of`] on. Ends the feed if the shard has lost records.
+    pub fn add(&mut self, shard: u16, page: Page) {
+        let source = self.sources.entry(shard).or_default();
+        let merged = self.progress.shards.entry(shard).or_default();
+        if page.end.unwrap_or(0) < source.next {
+            let why = format!("shard {shard} has lost changes, as after `quorate recover`");
+            self.progress.ended = Some(why);
+        } else if page.oldest > merged.below {
+            let most = CAPTURED_BYTES_MAX >> 20;
+            let why = format!("more than {most} MiB of changes were waiting in shard {shard}");
+            self.progress.ended = Some(why);
+        }
+        if self.progress.ended.is_some() {
+            return;
+        }
+        for (number, record) in (page.first..).zip(page.records) {
+            (source.next, self.read, self.is_quiet) = (number + 1, self.read + 1, false);
+            if merged.contains(number) {
+                continue;
+            }
+            if let Some(joint) = Joint::of(&record) {
+                if !self.joints.contains_key(&joint) {
+                    self.incomplete.insert(joint);
+                }
+                self.joints.entry(joint).or_default().insert(shard, number);
+            }
+            source.records.insert(number, record);
+        }
+    }
+
+    #[must_use]
+    pub fn begin_survey(&self) -> Survey {
+        Survey {
+            complete: self.incomplete.clone(),
+            read: self.read,
+            has_prepared: false,
+        }
+    }
+
+    /// To be called when all shards are read up to the end that their first pages have told.
+    pub fn end_survey(&mut self, survey: &Survey) {
+        self.incomplete.retain(|joint| !survey.complete.contains(joint));
+        self.is_quiet =
+            survey.read == self.read && !survey.has_prepared || mutant::is(Mutant::FeedMarksAnyState);
+    }
+
+    fn is_merged(&self, shard: u16, below: u64) -> bool {
+        below <= self.progress.shards.get(&shard).map_or(0, |merged| merged.below)
+    }
+
+    /// The records that are merged together with a shard's first one, if they can go next.
+    fn ready(&self, shard: u16) -> Option<Parts> {
+        let (&number, record) = self.sources.get(&shard)?.records.first_key_value()?;
+        let Some(joint) = Joint::of(record) else {
+            let waits = matches!(record.what, What::After { shard, below } if !self.is_merged(shard, below));
+            return (!waits).then(|| [(shard, number)].into());
+        };
+        let parts = self
+            .joints
+            .get(&joint)
+            .filter(|_| !self.incomplete.contains(&joint))?;
+        let is_free = |(&shard, number)| self.is_merged(shard, self.sources[&shard].records[number].follows);
+        let is_void = matches!(record.what, What::Cut { shards, .. } if parts.len() != usize::from(shards));
+        (is_void || parts.iter().all(is_free) || mutant::is(Mutant::FeedOutOfOrder)).then(|| parts.clone())
+    }
+
+    /// The oldest records that can go next, and the shard where one of them is the first.
+    fn choose(&self) -> Option<(u16, Parts)> {
+        if let Some((shard, _)) = self.progress.partial {
+            return Some((shard, self.ready(shard)?));
+        }
+        let first_of =
+            |(&shard, source): (_, &Source)| Some((source.records.first_key_value()?.1.time, shard));
+        let mut firsts: Vec<(Millis, u16)> = self.sources.iter().filter_map(first_of).collect();
+        firsts.sort_unstable();
+        firsts
+            .iter()
+            .find_map(|&(_, shard)| Some((shard, self.ready(shard)?)))
+    }
+
+    /// Merges what can go next, about one log entry. With `may_mark`, a mark follows if the feed ends at a state that the cluster had.
+    /// `None`: there is nothing to store.
+    pub fn append(&mut self, now: Millis, may_mark: bool) -> Option<Append> {
+        let mut entries = Entries::after(self.last, self.format);
+        let mut has_merged = false;
+        while entries.bytes < BATCH_BYTES_MAX
+            && let Some((shard, parts)) = self.choose()
+        {
+            self.merge(shard, &parts, &mut entries);
+            has_merged = true;
+        }
+        let is_drained = self.sources.values().all(|source| source.records.is_empty());
+        let has_begun = !self.progress.cuts.is_empty();
+        if may_mark && has_begun && is_drained && self.is_quiet && !self.progress.is_marked {
+            entries.add_mark(now);
+            (self.progress.is_marked, has_merged) = (true, true);
+        }
+        self.last = entries.last;
+        (has_merged || self.progress.ended.is_some()).then(|| self.store(entries.all))
+    }
+
+    /// An append without changes. It applies the feed's retention, and tells replicas that their connections work.
+    pub fn heartbeat(&mut self) -> Append {
+        let mut entries = Entries::after(self.last, self.format);
+        if self.format == Format::Replication && self.progress.partial.is_none() {
+            entries.add_mark(0);
+        }
+        self.last = entries.last;
+        self.store(entries.all)
+    }
+
+    /// Lets the next append end the feed.
+    pub fn end(&mut self, why: String) {
+        self.progress.ended = Some(why);
+    }
+
+    fn store(&mut self, entries: Vec<(Id, Packed)>) -> Append {
+        self.progress.step += 1;
+        Append {
+            feed: self.feed,
+            entries,
+            progress: self.progress.clone(),
+            max_bytes: u64::MAX,
+        }
+    }
+
+    /// Adds the entry of these records, or the next part of it.
+    fn merge(&mut self, shard: u16, parts: &Parts, entries: &mut Entries) {
+        let records = parts
+            .iter()
+            .map(|(shard, number)| Arc::clone(&self.sources[shard].records[number]));
+        let records: Vec<Arc<Record>> = records.collect();
+        let time = records.iter().map(|record| record.time).max().unwrap_or(0);
+        match records[0].what {
+            What::Cut { id, shards } if parts.len() == usize::from(shards) => {
+                entries.add_mark(time);
+                let cuts = &mut self.progress.cuts;
+                cuts.push((id, entries.last));
+                cuts.drain(..cuts.len().saturating_sub(CUTS_KEPT));
+                self.progress.is_marked = true;
+            }
+            _ if self.progress.cuts.is_empty() => {}
+            _ => {
+                if self.oversized.is_empty() {
+                    self.oversized = encode(&changes_of(&records), self.format);
+                }
+                let done = self.progress.partial.take().map_or(0, |(_, done)| done);
+                if let Some(fields) = self.oversized.get(done as usize) {
+                    entries.add(time, fields.clone());
+                    self.progress.is_marked = false;
+                }
+                if done as usize + 1 < self.oversized.len() {
+                    self.progress.partial = Some((shard, done + 1));
+                    return;
+                }
+                self.oversized.clear();
+            }
+        }
+        if let Some(joint) = Joint::of(&records[0]) {
+            self.joints.remove(&joint);
+        }
+        for (&shard, &number) in parts {
+            self.sources.entry(shard).or_default().records.remove(&number);
+            self.progress.shards.entry(shard).or_default().insert(number);
+        }
+    }
+}
+
+/// The changes of a transaction. Each shard of a commit begins with the same changes of whole databases, which must happen only once.
+fn changes_of(records: &[Arc<Record>]) -> Vec<&Change> {
+    let mut all: Vec<&Change> = records[0].changes().iter().collect();
+    let others = records[1..].iter().flat_map(|record| record.changes());
+    all.extend(others.filter(|change| change.name.is_some()));
+    all
+}
