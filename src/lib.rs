@@ -37,7 +37,7 @@
 //! | feature | what it adds |
 //! |---|---|
 //! | `client` | nothing: [`client`] is always there |
-//! | `json` | values that serde knows, as JSON or as the fields of a hash |
+//! | `json` | values that serde knows, as JSON or as the fields of a hash; readers of change feeds |
 //! | `server` (default) | the server, its program, and `testing`, which runs a cluster inside a program's tests |
 //! | `otel` | the server's program exports traces by OpenTelemetry's protocol |
 //!

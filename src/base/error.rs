@@ -73,6 +73,18 @@ impl Error {
         matches!(self, Error::Retry(why) if why == MOVED)
     }
 
+    /// True if a change feed no longer has the entries that its reader needs next.
+    #[must_use]
+    pub fn is_feed_gap(&self) -> bool {
+        matches!(self, Error::Invalid(why) if why.starts_with("FEEDGAP"))
+    }
+
+    /// True if a change feed has failed, and its reader has got all its entries.
+    #[must_use]
+    pub fn is_feed_ended(&self) -> bool {
+        matches!(self, Error::Invalid(why) if why.starts_with("FEEDENDED"))
+    }
+
     /// True if the error proves that the request had no effect.
     #[must_use]
     pub fn is_definite(&self) -> bool {

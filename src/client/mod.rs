@@ -65,6 +65,7 @@
 //! | messages of channels, and events of keys | [`Client::subscribe`] |
 //! | elements of lists as they come | [`Client::pops`] |
 //! | entries of streams, each for one consumer of a group | [`Client::consumer`] |
+//! | every committed change, transaction by transaction | [`Client::feed_create`], and `Client::feed` with the feature `json` |
 //! | a command without a method | [`Client::call`], [`Client::command`] |
 //! | reads from the program's own memory | [`Client::with_cache`] |
 //! | programs without tokio | [`blocking`] |
@@ -84,6 +85,7 @@ mod consumer;
 mod credentials;
 mod decode;
 mod each;
+mod feed;
 #[cfg(feature = "json")]
 mod json;
 mod link;
@@ -116,6 +118,12 @@ pub use commands::COMMANDS;
 use connection::{Connection, Reach};
 pub use consumer::{Consumer, Delivered, Entry};
 pub use credentials::Credentials;
+pub use feed::{FeedInfo, FeedOptions, FeedState};
+#[cfg(feature = "json")]
+pub use feed::{
+    changes::{Cause, Change, FeedItem, FeedParser},
+    reader::{Feed, FeedStart},
+};
 #[cfg(feature = "json")]
 pub use json::{Fields, Json};
 pub use lock::{Lock, LockGuard};
