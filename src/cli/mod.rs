@@ -8,6 +8,7 @@ mod bench;
 mod certificate;
 mod clock;
 mod export;
+mod feed;
 mod fresh;
 mod health;
 mod import;
@@ -133,6 +134,11 @@ enum Command {
     /// Exit code: 0 on success, 1 if a group or the node didn't answer or returned an error, 3 if the outcome is not known yet.
     #[command(after_help = "--node is an alias of --addr.")]
     Txn(txn::TxnOptions),
+    /// Create, list and drop change feeds, or print the transactions of one as JSON lines.
+    ///
+    /// Exit code: 0 on success, 1 if no node answered or the command was refused, 2 if the arguments are wrong, 3 if `tail` needs entries
+    /// that the feed no longer has, 4 if a feed has ended with an error.
+    Feed(feed::FeedOptions),
     /// Export all data to an RDB file that Redis can load.
     ///
     /// The cluster stays online. An existing file is replaced only once the new one is complete and on disk. Exit code: 1 if the export
@@ -224,7 +230,7 @@ impl ServerOptions {
 }
 
 /// Runs the program and returns its exit code: 0 for success, 1 for a failure, 2 for wrong arguments or a wrong config file. `quorate txn`,
-/// `nodes`, `plan`, `shards` and `upgrade` have more, for what isn't over yet.
+/// `nodes`, `plan`, `shards` and `upgrade` have more, for what isn't over yet, and `feed` for changes that are lost.
 #[must_use]
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -245,6 +251,7 @@ pub fn main() -> ExitCode {
         Command::Plan(options) => map::plan::run(&options),
         Command::Shards(options) => map::shards::run(&options),
         Command::Txn(options) => txn::run(&options),
+        Command::Feed(options) => feed::run(&options),
         Command::Upgrade(options) => upgrade::run(&options),
         Command::Export(options) => export::run(&options),
         Command::Import(options) => import::run(&options),

@@ -31,6 +31,8 @@ fn every_command_says_soon_which_nodes_do_not_answer_and_what_to_start() {
         &["plan", "cancel", "shard-0"],
         &["shards"],
         &["txn", "list"],
+        &["feed", "list"],
+        &["feed", "tail", "changes"],
         &["upgrade"],
         &["txn", "status", "000000000000000000000000000000aa-1"],
         &["bench", "-t", "ping", "-s", "1"],
@@ -59,7 +61,7 @@ fn nodes_are_named_in_the_same_way_to_all_commands_and_in_the_earlier_ways() {
     let one = addresses[1].as_str();
     let bench = ["bench", "-t", "ping", "-s", "1", "-c", "3"];
     for flags in [["--addr", &all], ["--node", one], ["--config", config]] {
-        for command in [&["status"][..], &["txn", "list"], &bench] {
+        for command in [&["status"][..], &["txn", "list"], &["feed", "list"], &bench] {
             let ran = quorate(&[command, &flags].concat());
             assert_eq!(ran.code, Some(0), "{command:?} {flags:?}: {ran:?}");
         }
