@@ -44,6 +44,8 @@ mod exact;
 mod exactly_once;
 #[path = "cluster/failpoints.rs"]
 mod failpoints;
+#[path = "cluster/feed_client.rs"]
+mod feed_client;
 #[path = "cluster/fencing.rs"]
 mod fencing;
 #[path = "cluster/full_disk.rs"]
