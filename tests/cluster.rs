@@ -46,6 +46,8 @@ mod exactly_once;
 mod failpoints;
 #[path = "cluster/feed_client.rs"]
 mod feed_client;
+#[path = "cluster/feeds.rs"]
+mod feeds;
 #[path = "cluster/fencing.rs"]
 mod fencing;
 #[path = "cluster/full_disk.rs"]

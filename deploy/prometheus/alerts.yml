@@ -213,6 +213,26 @@ groups:
           description: "`quorate plan` shows what it is waiting for. The group stays available."
           runbook: docs/operating.md#lists-of-nodes-and-plans-for-scripts
 
+      - alert: QuorateFeedBehind
+        expr: max by (job, feed, db) (quorate_feed_lag_seconds) > 30 or max by (job, feed, db) (quorate_feed_ended) == 1
+        for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The feed {{ $labels.feed }} gets no changes"
+          description: "`FEED INFO` shows whether it has ended, and `quorate status` which group it waits for."
+          runbook: docs/messaging.md#retention-and-lag
+
+      - alert: QuorateFeedConsumerBehind
+        expr: max by (job, feed, db) (quorate_feed_consumer_lag_seconds) > 300
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "A group of the feed {{ $labels.feed }} is {{ $value | humanizeDuration }} behind"
+          description: "It loses entries when retention drops them. `XINFO GROUPS` names the group."
+          runbook: docs/messaging.md#retention-and-lag
+
       - alert: QuorateClientsRefused
         expr: rate(quorate_client_connections_refused_total[5m]) > 0
         for: 5m

@@ -201,6 +201,8 @@ pub const FEED_PREFIXES_MAX: usize = 64;
 pub const FEED_PREFIX_BYTES_MAX: usize = 1024;
 /// The changes that wait in one shard for one feed. Beyond that the feed ends.
 pub const CAPTURED_BYTES_MAX: usize = 128 << 20;
+/// The replication stream that is kept for Redis replicas which are behind or disconnected.
+pub const BACKLOG_BYTES: u64 = 256 << 20;
 /// The changes that are read from a shard at once.
 pub const FEED_PAGE_BYTES: usize = 1 << 20;
 /// A larger transaction is split into several entries of a feed.

@@ -10,12 +10,14 @@ use std::time::Duration;
 use bytes::BytesMut;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate::machine::rdb::file::{FEED_FACT, facts};
 use quorate::machine::rdb::trailer;
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
+use super::backup::manifest::FeedPosition;
 use super::nodes::{NodeOptions, Nodes};
 use super::out;
 
@@ -34,6 +36,8 @@ const REQUEST: &[u8] = b"REPLCONF capa eof rdb-only 1\r\nSYNC\r\n";
 const MARKED: &str = "$EOF:";
 const MARK_BYTES: usize = 40;
 const CHECKSUM_BYTES: usize = 8;
+/// The facts about a file are within so many of its first bytes.
+const FACTS_BYTES: usize = 64 << 10;
 const READ_BYTES: usize = 256 << 10;
 /// A node that sends nothing for this time has failed. It waits up to 30 s for a shard's new leader.
 const SILENCE: Duration = Duration::from_secs(60);
@@ -93,12 +97,25 @@ async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> R
         .await
         .map_err(|e| failed(e.to_string()))?;
     let bar = progress();
-    let received = receive(&mut stream, &mut |bytes: &[u8]| target.write(bytes), &bar).await;
+    let mut head = Vec::new();
+    let mut write = |bytes: &[u8]| {
+        head.extend(bytes.iter().take(FACTS_BYTES - head.len()));
+        target.write(bytes)
+    };
+    let received = receive(&mut stream, &mut write, &bar).await;
+    let feeds: Vec<_> = facts(&head, FEED_FACT)
+        .into_iter()
+        .filter_map(FeedPosition::of_fact)
+        .collect();
     let bytes = bar.position();
     bar.finish_and_clear();
     received.map_err(failed)?;
     let told = match &target {
-        Target::File { path, .. } => format!("{}: {bytes} bytes from {address}\n", path.display()),
+        Target::File { path, .. } => format!(
+            "{}: {bytes} bytes from {address}\n{}",
+            path.display(),
+            FeedPosition::lines(&feeds)
+        ),
         Target::Output => String::new(),
     };
     target

@@ -30,6 +30,7 @@
 //! | `node` | a running node with the state of all of these |
 //! | `map` | the nodes and shards of the cluster, and the groups that change their replicas |
 //! | `execute` | runs clients' commands |
+//! | `feeds` | change feeds: their mergers, and the commands on them |
 //! | `status` | what operators see |
 //! | `start` | opens the data directory, joins the cluster and starts everything |
 //!
@@ -45,6 +46,7 @@ mod commit;
 mod copies;
 mod execute;
 mod execution_state;
+mod feeds;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod jobs;
@@ -68,6 +70,7 @@ pub use blocking::queued_client::QueuedClient;
 pub use commit::outcomes::Outcomes;
 pub use execute::copying::{ClusterCopy, CopiedShard};
 pub use execute::{Answered, Execution, Known, Outcome, Waits as MoveWaits};
+pub use feeds::new_feed;
 pub use joining::newcomer::{JoinError, announce, join};
 pub use joining::remembered::{Joined, keep_map, last_map, member_of, remembered};
 pub use map::shards::{Giving, ShardRow, SlotsRow};

@@ -2,12 +2,30 @@
 //!
 //! The state stores a user's rules as text and doesn't interpret them (`gateway/access/` does). Nodes of different releases know different
 //! commands, and their replicas must agree nevertheless.
+//!
+//! Change feeds are registered here too, under names that no user can have, because a user's right to a feed's key depends on its filter.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+use crate::feed::Filter;
+use quorate_base::codec::{self, CodecError};
+
+/// The names of registered feeds begin with this. Those of users have no spaces.
+const FEED: &str = "feed ";
+/// An entry that is there as long as only feeds were changed, and never the users.
+const ONLY_FEEDS: &str = "feed only";
+
+fn is_feed(name: &[u8]) -> bool {
+    name.starts_with(FEED.as_bytes())
+}
+
+fn feed_name(id: u64) -> Bytes {
+    format!("{FEED}{id:x}").into()
+}
 
 /// How many changes are recognised if they are logged again.
 const CHANGES_KEPT: usize = 64;
@@ -74,7 +92,42 @@ impl Users {
 
     /// The stored users, sorted by name. `default` may not be among them.
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &StoredUser)> {
-        self.by_name.iter()
+        self.by_name.iter().filter(|(name, _)| !is_feed(name))
+    }
+
+    /// Whether the users were ever changed.
+    #[must_use]
+    pub fn are_set(&self) -> bool {
+        self.version > 0 && !self.by_name.contains_key(ONLY_FEEDS.as_bytes())
+    }
+
+    /// The registered feeds.
+    pub fn feeds(&self) -> impl Iterator<Item = Filter> {
+        let entries = self.by_name.iter().filter(|(name, _)| is_feed(name));
+        entries.filter_map(|(_, entry)| codec::decode_whole(entry.rules.0.first()?).ok())
+    }
+
+    /// The change that registers a feed.
+    ///
+    /// # Errors
+    /// The filter can't be encoded.
+    pub fn with_feed(&self, number: u64, filter: &Filter) -> Result<UsersChange, CodecError> {
+        let mut change = self.without_feeds(number, &[]);
+        let rules = UserRules(vec![codec::encode(filter)?.into()]);
+        change.put.insert(feed_name(filter.id), rules);
+        Ok(change)
+    }
+
+    /// The change that removes the feeds with these ids.
+    #[must_use]
+    pub fn without_feeds(&self, number: u64, ids: &[u64]) -> UsersChange {
+        let only_feeds = (!self.are_set()).then(|| (ONLY_FEEDS.into(), UserRules::default()));
+        UsersChange {
+            number,
+            from: self.version,
+            removed: ids.iter().copied().map(feed_name).collect(),
+            put: only_feeds.into_iter().collect(),
+        }
     }
 
     /// Approximate size in bytes, for limits.
@@ -95,6 +148,7 @@ impl Users {
             return false;
         }
         self.version += 1;
+        self.by_name.remove(ONLY_FEEDS.as_bytes());
         for name in &change.removed {
             self.by_name.remove(name);
         }
@@ -143,6 +197,23 @@ mod tests {
         assert_eq!(since(&users), [1]);
         assert!(users.change(change(3, 2, &["ann"], &["ann"])));
         assert_eq!(since(&users), [3]);
+    }
+
+    #[test]
+    fn feeds_are_no_users() {
+        let filter = Filter {
+            id: 7,
+            key: "changes".into(),
+            prefixes: vec!["a".into()],
+            database: None,
+        };
+        let mut users = Users::default();
+        assert!(users.change(users.with_feed(1, &filter).expect("it is encoded")));
+        assert!(!users.are_set() && users.iter().next().is_none());
+        assert!(users.change(change(2, 1, &[], &["ann"])));
+        assert_eq!(users.feeds().collect::<Vec<_>>(), [filter]);
+        assert!(users.change(users.without_feeds(3, &[7])));
+        assert!(users.are_set() && users.feeds().next().is_none());
     }
 
     #[test]

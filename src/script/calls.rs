@@ -26,6 +26,7 @@ const NOT_FOR_SCRIPTS: &[&str] = &[
     "discard",
     "exec",
     "failover",
+    "feed",
     "function",
     "hello",
     "latency",

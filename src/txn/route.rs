@@ -37,6 +37,9 @@ pub trait Situation {
     /// Whether the client uses `CLIENT TRACKING`. Its writes have to be told apart from those of others.
     fn is_tracked(&self) -> bool;
 
+    /// Whether the cluster has change feeds. Each commit is one entry there, which must have only one transaction.
+    fn has_feeds(&self) -> bool;
+
     /// See [`Scheduler::trusts_watches`](crate::Scheduler::trusts_watches).
     fn trusts_watches(&self) -> bool;
 }
@@ -89,6 +92,7 @@ fn may_share(request: &Execution, situation: &impl Situation) -> bool {
     (request.id.is_none() || situation.rules() >= Rules::NUMBERED_BATCHES)
         && (request.conditions.is_empty() || situation.trusts_watches())
         && !situation.is_tracked()
+        && !situation.has_feeds()
         && request.commands.iter().all(is_led)
         && request.conditions.iter().all(is_on_led_key)
 }
@@ -134,6 +138,10 @@ mod tests {
         }
 
         fn is_tracked(&self) -> bool {
+            false
+        }
+
+        fn has_feeds(&self) -> bool {
             false
         }
 

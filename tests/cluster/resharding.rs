@@ -65,7 +65,7 @@ fn once(client: &mut Client, number: usize) -> io::Result<Reply> {
 }
 
 /// Changes the number of shards, and waits until all slots have moved.
-fn spread(nodes: &Nodes, shards: usize) {
+pub fn spread(nodes: &Nodes, shards: usize) {
     let ran = nodes.command(&["shards", "set", &shards.to_string()]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     let is_over = within(SPREAD, || {

@@ -39,6 +39,39 @@ pub struct Manifest {
     /// What `CONFIG SET` had stored. `None`: the backup is of a release that stored nothing.
     #[serde(default)]
     pub settings: Option<BTreeMap<String, String>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub feeds: Vec<FeedPosition>,
+}
+
+/// A change feed's last entry before the backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedPosition {
+    pub key: String,
+    pub db: u16,
+    pub id: String,
+}
+
+impl FeedPosition {
+    /// Parses a fact of an RDB file.
+    pub fn of_fact(fact: &[u8]) -> Option<FeedPosition> {
+        let fact = String::from_utf8_lossy(fact);
+        let (id, rest) = fact.split_once(' ')?;
+        let (db, key) = rest.split_once(' ')?;
+        Some(FeedPosition {
+            key: key.into(),
+            db: db.parse().ok()?,
+            id: id.into(),
+        })
+    }
+
+    /// Lines for a user.
+    #[must_use]
+    pub fn lines(all: &[FeedPosition]) -> String {
+        let line = |FeedPosition { key, db, id }: &FeedPosition| {
+            format!("feed {key} (database {db}) goes on after {id}\n")
+        };
+        all.iter().map(line).collect::<Vec<_>>().concat()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -189,6 +222,7 @@ mod tests {
 
     fn manifest(time: u64) -> Manifest {
         Manifest {
+            feeds: Vec::new(),
             format: FORMAT,
             cluster: "ab".into(),
             time,

@@ -9,7 +9,7 @@
 //! ```
 
 mod archive;
-mod manifest;
+pub mod manifest;
 mod replay;
 pub mod restore;
 mod server_state;
@@ -28,6 +28,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate::host::{Urgency, background};
 use tempfile::TempDir;
 
+use self::manifest::FeedPosition;
 use self::manifest::Manifest;
 use self::shelf::Shelf;
 use super::export::interrupted;
@@ -157,7 +158,12 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
     }
     let kept = shelf.finish(unfinished, &manifest.name()).map_err(unkept)?;
     // The backup is complete, even if this line can't be printed.
-    let _ = out::print(&format!("{}: {}\n", kept.display(), manifest.summary()));
+    let _ = out::print(&format!(
+        "{}: {}\n{}",
+        kept.display(),
+        manifest.summary(),
+        FeedPosition::lines(&manifest.feeds)
+    ));
     record().await;
     if let Some(count) = options.keep {
         // Otherwise a job that goes on with a new, empty cluster would soon have deleted all that is left of the old one.

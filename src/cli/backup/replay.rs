@@ -108,6 +108,7 @@ fn make(
         files.push(write(*shard, copy, unfinished.path())?);
     }
     let manifest = Manifest {
+        feeds: Vec::new(),
         format: FORMAT,
         cluster,
         time,

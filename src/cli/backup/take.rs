@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
 
-use super::manifest::{FORMAT, FileFacts, Manifest};
+use super::manifest::{FORMAT, FeedPosition, FileFacts, Manifest};
 use super::syncer::Syncer;
 use crate::cli::export::receive;
 use crate::cli::nodes::{NodeOptions, Nodes};
@@ -36,6 +36,8 @@ struct Begun {
     databases: u16,
     /// Nodes of an older release don't tell them.
     settings: Option<BTreeMap<String, String>>,
+    #[serde(default)]
+    feeds: Vec<FeedPosition>,
     shards: Vec<Copied>,
 }
 
@@ -94,6 +96,7 @@ pub async fn take(
         files: fetched?,
         users,
         settings: begun.settings,
+        feeds: begun.feeds,
     })
 }
 

@@ -1,12 +1,14 @@
 //! Copies all shards at one moment, for backups and exports.
 //!
 //! ```text
-//!  Close all slots on all shards ─▶ prepared transactions end ─▶ each leader keeps a copy ─▶ Close again: all stayed closed ─▶ Reopen
+//!  Close all slots on all shards ─▶ prepared transactions end ─▶ each leader keeps a copy ─▶ Cut: all stayed closed ─▶ Reopen
 //! ```
 //!
 //! While all shards are closed and no transaction is open, nothing changes, so the copies are of the same moment. Clients' writes wait for
 //! some milliseconds. If transactions don't end soon, the shards are opened, and closed again after a pause. Both times grow, so that
 //! neither the clients nor the copy starve.
+//!
+//! The cut also marks the moment in all change feeds. Under older rules a second `Close` takes its place.
 //!
 //! If this node dies meanwhile, the shards open by themselves, see [`CLOSED_MS_MAX`].
 
@@ -26,7 +28,8 @@ use crate::rpc::router::RouteError;
 use quorate_base::limits::CLOSED_MS_MAX;
 use quorate_base::{Error, GroupId, NodeId, Result};
 use quorate_host::random_u64;
-use quorate_machine::{Body, PartStart, Released, Request, Response, SlotSet, SlotState, SlotStep};
+use quorate_machine::feed::FeedStep;
+use quorate_machine::{Body, PartStart, Released, Request, Response, Rules, SlotSet, SlotState, SlotStep};
 
 /// How long closed shards wait for open transactions: at first, and at the most.
 const DRAIN: Duration = Duration::from_millis(50);
@@ -215,7 +218,12 @@ impl Node {
         id: u64,
         drain: Duration,
     ) -> std::result::Result<BTreeMap<u16, CopyFacts>, Missed> {
-        self.close_shards(shards, id, STEP * drain).await?;
+        let close = SlotStep::Close {
+            id,
+            slots: SlotSet::all(),
+        };
+        let close = Body::Slots(Box::new(close));
+        self.on_closed(shards, &close, STEP * drain).await?;
         // No slots move while all are closed. So if there are no other shards now, none has taken slots before.
         let now = timeout(STEP * drain, self.all_shards());
         let (kept, now) = tokio::join!(self.keep_copies(shards, id, true, drain), now);
@@ -226,7 +234,16 @@ impl Node {
             ));
         }
         // Refused by a shard that was opened meanwhile because it was closed for too long.
-        self.close_shards(shards, id, STEP * drain).await?;
+        let cut = FeedStep::Cut {
+            id,
+            shards: u16::try_from(shards.len()).unwrap_or(u16::MAX),
+        };
+        let last = if self.agreed_rules() >= Rules::FEEDS {
+            Body::Feeds(Box::new(cut))
+        } else {
+            close
+        };
+        self.on_closed(shards, &last, STEP * drain).await?;
         Ok(kept)
     }
 
@@ -244,17 +261,16 @@ impl Node {
         }
     }
 
-    async fn close_shards(
+    /// Has all shards log a step that closes their slots, or requires that they are closed.
+    async fn on_closed(
         &self,
         shards: &BTreeSet<u16>,
-        id: u64,
+        body: &Body,
         wait: Duration,
     ) -> std::result::Result<(), Missed> {
-        let slots = SlotSet::all();
-        let steps = shards.iter().map(|&shard| {
-            let slots = slots.clone();
-            self.slot_step(shard, SlotStep::Close { id, slots }, wait)
-        });
+        let steps = shards
+            .iter()
+            .map(|&shard| self.shard_step(shard, body.clone(), wait));
         for (shard, closed) in shards.iter().zip(join_all(steps).await) {
             if !closed? {
                 let why = format!("slots of shard {shard} are moving, or another backup has begun");
@@ -279,14 +295,23 @@ impl Node {
         }
     }
 
-    /// Has a shard log a step. Returns false if the step isn't possible now.
     async fn slot_step(
         &self,
         shard: u16,
         step: SlotStep,
         wait: Duration,
     ) -> std::result::Result<bool, RouteError> {
-        let request = PeerRequest::Propose(Request::anonymous(Body::Slots(Box::new(step))));
+        self.shard_step(shard, Body::Slots(Box::new(step)), wait).await
+    }
+
+    /// Has a shard log a step. Returns false if the step isn't possible now.
+    async fn shard_step(
+        &self,
+        shard: u16,
+        body: Body,
+        wait: Duration,
+    ) -> std::result::Result<bool, RouteError> {
+        let request = PeerRequest::Propose(Request::anonymous(body));
         let deadline = Instant::now() + wait;
         match self
             .router()

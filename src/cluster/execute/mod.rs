@@ -336,6 +336,10 @@ impl Situation for Node {
         tracking::is_tracking()
     }
 
+    fn has_feeds(&self) -> bool {
+        self.users().has_feeds()
+    }
+
     fn trusts_watches(&self) -> bool {
         self.execution().jobs.trusts_watches()
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use tokio::time::{Instant, timeout_at};
 
 use super::state::NodeState;
 use crate::commit::drivers::DriverCall;
@@ -20,10 +21,13 @@ use quorate_base::slot::SLOTS;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId, TxnId};
 use quorate_host::{Urgency, background};
 use quorate_machine::map::ClusterMap;
-use quorate_machine::{ClusterState, Machine, Member, Rules, Shard};
+use quorate_machine::{ClusterState, Machine, Member, Rules, Seen, Shard};
 use quorate_raft::{Group, GroupError, newest_wire_version};
 use quorate_ring::relief::Load;
 use quorate_txn::{Forwarded, Txn};
+
+/// How long a shard waits for changes that a merger has asked for. Less than the router's time for one try.
+const CAPTURED_WAIT: Duration = Duration::from_secs(1);
 
 impl Service for NodeState {
     fn answer<'a>(
@@ -181,6 +185,7 @@ impl NodeState {
                 let progress = self.slot_moves.of(group.id());
                 Box::pin(async move { reply_of(slots(&group, progress).await) })
             }
+            PeerRequest::Captured { feed, from } => Box::pin(captured(group, feed, from)),
             PeerRequest::Holdings => Box::pin(holdings(group).map(reply_of)),
             PeerRequest::Moving => done(self.moving(&group)),
             PeerRequest::Admit(applicant) => {
@@ -342,6 +347,25 @@ async fn holdings(group: Group) -> Result<PeerReply, GroupError> {
     let found = background("quorate-slots", Urgency::Lower, walk).await;
     let found = found.map_err(|e| GroupError::Unknown(e.to_string()))?;
     Ok(PeerReply::Holdings(Box::new(found)))
+}
+
+/// Answers [`PeerRequest::Captured`]. No quorum is asked, since records are committed when they are there. The page may be outdated.
+async fn captured(group: Group, feed: u64, from: u64) -> PeerReply {
+    let (until, mut applied) = (Instant::now() + CAPTURED_WAIT, group.watch_applied());
+    let mut is_last = false;
+    loop {
+        applied.mark_unchanged();
+        group.wait_until_free().await;
+        if !group.is_leader() {
+            return PeerReply::Failed(Failure::NotLeader(group.leader().0));
+        }
+        let page = group.peek(|machine| machine.as_shard().map(|shard| shard.captured(feed, from)));
+        let page = page.unwrap_or_default();
+        if is_last || page.end.is_some_and(|end| end > from) {
+            return PeerReply::Seen(Seen::Captured(Box::new(page)));
+        }
+        is_last = !matches!(timeout_at(until, applied.changed()).await, Ok(Ok(())));
+    }
 }
 
 /// The size of a shard, if its leader is here.

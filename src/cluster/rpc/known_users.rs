@@ -5,11 +5,11 @@
 //! ```
 //!
 //! A node relies on its users for [`LASTS`] after that moment, and refuses its clients afterwards. So a change of the users holds everywhere as
-//! soon as each node has either taken it or been silent for so long. The users of version 0, who may do everything, don't run out: a cluster
+//! soon as each node has either taken it or been silent for so long. The first users, who may do everything, don't run out: a cluster
 //! that has never had others depends on none of this.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -31,6 +31,9 @@ struct Inner {
     users: watch::Sender<Arc<Users>>,
     /// The version of `users`. Every request reads it.
     version: AtomicU64,
+    /// See [`Users::are_set`], and whether they have feeds.
+    are_set: AtomicBool,
+    has_feeds: AtomicBool,
     begun: Instant,
     /// The end of the time in which the node relies on its users, in milliseconds after `begun`.
     until: AtomicU64,
@@ -44,6 +47,8 @@ impl Default for KnownUsers {
             inner: Arc::new(Inner {
                 users: watch::Sender::new(Arc::default()),
                 version: AtomicU64::new(0),
+                are_set: AtomicBool::new(false),
+                has_feeds: AtomicBool::new(false),
                 begun: Instant::now(),
                 until: AtomicU64::new(0),
                 enforced: watch::Sender::new(None),
@@ -68,6 +73,18 @@ impl KnownUsers {
         self.inner.version.load(Ordering::Acquire)
     }
 
+    /// Whether the cluster has ever changed its users. Costs one atomic load.
+    #[must_use]
+    pub fn are_set(&self) -> bool {
+        self.inner.are_set.load(Ordering::Acquire)
+    }
+
+    /// Whether change feeds are registered. Costs one atomic load.
+    #[must_use]
+    pub fn has_feeds(&self) -> bool {
+        self.inner.has_feeds.load(Ordering::Acquire)
+    }
+
     /// The users, if they are newer than this version.
     #[must_use]
     pub fn newer_than(&self, version: u64) -> Option<Arc<Users>> {
@@ -81,6 +98,10 @@ impl KnownUsers {
             if is_newer {
                 *known = users;
                 self.inner.version.store(known.version(), Ordering::Release);
+                self.inner.are_set.store(known.are_set(), Ordering::Release);
+                self.inner
+                    .has_feeds
+                    .store(known.feeds().next().is_some(), Ordering::Release);
             }
             is_newer
         });
@@ -117,7 +138,7 @@ impl KnownUsers {
     /// Whether there may be newer users that this node hasn't heard of, because it is cut off.
     #[must_use]
     pub fn may_be_outdated(&self) -> bool {
-        self.version() > 0 && !self.are_reliable()
+        self.are_set() && !self.are_reliable()
     }
 
     /// Notes that no connection here goes on by older users than these. To be called once before any connection is served.

@@ -161,6 +161,11 @@ pub enum PeerRequest {
     Visit(Box<Visit>),
     /// Any node: as `Pulse`, and how busy it is.
     PulseWithLoad,
+    /// Shard: as [`Read::Captured`], but waits a while for records, and may be outdated.
+    Captured {
+        feed: u64,
+        from: u64,
+    },
 }
 
 /// Whether a setting or its value came with wire version 18.
@@ -196,7 +201,8 @@ impl PeerRequest {
     #[must_use]
     pub fn since(&self) -> u32 {
         match self {
-            PeerRequest::Read(Read::Pipeline { .. } | Read::Settings)
+            PeerRequest::Read(Read::Pipeline { .. } | Read::Settings | Read::Captured { .. })
+            | PeerRequest::Captured { .. }
             | PeerRequest::PubSub(
                 PubSubRequest::Undelivered(_)
                 | PubSubRequest::UndeliveredAt(..)
@@ -376,6 +382,7 @@ impl PeerReply {
             PeerReply::Seen(Seen::Values { held, .. }) => {
                 held.iter().flatten().map(|(value, _)| value.weight()).sum()
             }
+            PeerReply::Seen(Seen::Captured(page)) => page.records.iter().map(|record| record.weight()).sum(),
             PeerReply::Vote(_, messages) => messages.iter().map(ChannelMessage::weight).sum(),
             PeerReply::Copy(CopyReply::Part { bytes, .. }) => bytes.len(),
             _ => 0,

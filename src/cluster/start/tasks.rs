@@ -169,6 +169,7 @@ pub(super) fn start_tasks(
     quorate_host::spawn(memory.run(router.clone()));
     quorate_host::spawn(node.clone().start_batches());
     quorate_host::spawn(node.clone().do_chores());
+    quorate_host::spawn(node.clone().keep_feeds());
     let weak = Arc::downgrade(inner);
     let host = move |visit| {
         Some(Box::pin(

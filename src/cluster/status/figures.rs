@@ -42,7 +42,8 @@ pub async fn sizes(node: &Node) -> Option<BTreeMap<u16, Size>> {
         let Ok(PeerReply::Sizes(sizes)) = reply else {
             return None;
         };
-        for (number, size) in sizes {
+        // A database beyond the clients' holds the replication stream.
+        for (number, size) in sizes.into_iter().filter(|(number, _)| *number < node.databases()) {
             all.entry(number).or_default().add(&size);
         }
     }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::limits::ConnectionPermit;
 use super::selector::Selector;
 use super::user::User;
+use quorate_machine::feed::replication_key;
 use quorate_machine::users::Users;
 
 /// The user of connections that haven't named another.
@@ -58,8 +59,18 @@ impl Accounts {
         let name = Bytes::from_static(DEFAULT.as_bytes());
         let default = Account::new(name.clone(), User::unrestricted(), 0);
         let mut by_name = BTreeMap::from([(name, default)]);
+        let replication = (replication_key(), vec![Bytes::new()]);
+        let feeds: Vec<_> = users
+            .feeds()
+            .map(|feed| (feed.key, feed.prefixes))
+            .chain([replication])
+            .collect();
         for (name, stored) in users.iter() {
-            let account = Account::new(name.clone(), User::of(&stored.rules), stored.since);
+            let mut user = User::of(&stored.rules);
+            for selector in &mut user.selectors {
+                selector.hide_feeds(&feeds);
+            }
+            let account = Account::new(name.clone(), user, stored.since);
             by_name.insert(name.clone(), account);
         }
         Accounts {

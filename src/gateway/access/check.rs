@@ -10,6 +10,7 @@ use super::selector::{Access, Selector};
 use super::user::User;
 use crate::catalogue::command::places;
 use quorate_machine::commands::{self, key_places};
+use quorate_machine::feed::Options;
 use quorate_machine::rdb;
 
 /// Why a user may not run a request.
@@ -114,6 +115,15 @@ impl<'a> Called<'a> {
         })
     }
 
+    /// The position of the key of a new feed, if it would get changes of keys that the selector may not read.
+    fn captures_unreadable(&self, selector: &Selector) -> Option<usize> {
+        let options = self
+            .request
+            .get(3..)
+            .filter(|_| self.entry.name == "feed|create")?;
+        (!selector.reads_prefixes(&Options::parse(options).ok()?.prefixes)).then_some(2)
+    }
+
     /// Whether the reply to this write depends on the value of its key: `SET key value IFEQ guess`, `DELEX key IFEQ guess`.
     fn compares(&self) -> bool {
         let options = match self.entry.name {
@@ -150,6 +160,7 @@ impl<'a> Called<'a> {
             if let Some(at) = refused
                 .map(|(at, _)| *at)
                 .or_else(|| self.restores_dead_letters())
+                .or_else(|| self.captures_unreadable(selector))
             {
                 return Err(Refusal::Key(at));
             }

@@ -168,11 +168,10 @@ impl Doors {
         login: &mut Login,
         request: &[Bytes],
     ) -> Result<(), Refused> {
-        let version = known.version();
-        if version == 0 {
+        if !known.are_set() {
             return Ok(());
         }
-        if login.version() < version && !login.follow(&self.accounts(known)) {
+        if login.version() < known.version() && !login.follow(&self.accounts(known)) {
             return Err(Refused::Gone);
         }
         let is_login = || index::called(request).is_some_and(Entry::is_for_strangers);

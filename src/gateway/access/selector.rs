@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::allowed::Allowed;
 use super::index::{self, CATEGORIES};
+use quorate_base::database::name_of;
 use quorate_machine::glob::matches;
 
 /// Why a rule is refused. The texts are Redis's.
@@ -76,6 +77,8 @@ pub(crate) struct Selector {
     keys: Option<Vec<KeyPattern>>,
     /// `None`: all channels.
     channels: Option<Vec<Bytes>>,
+    /// The names of feeds with changes of keys that may not be read.
+    hidden: Vec<Bytes>,
 }
 
 /// Whether a rule has a character by which rules are separated.
@@ -83,6 +86,13 @@ pub(crate) struct Selector {
 pub(crate) fn has_space(text: &[u8]) -> bool {
     text.iter()
         .any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0b))
+}
+
+/// Whether a pattern that matches a name also matches all longer ones: it ends with a `*` that is neither escaped nor in an open class.
+fn ends_open(pattern: &[u8]) -> bool {
+    let last = |wanted| pattern.iter().rposition(|&byte| byte == wanted);
+    let is_in_class = last(b'[').is_some() && (last(b'[') > last(b']') || pattern.contains(&b'\\'));
+    pattern.ends_with(b"*") && !pattern.ends_with(b"\\*") && !is_in_class
 }
 
 impl Selector {
@@ -93,6 +103,7 @@ impl Selector {
             commands: Allowed::all(false),
             keys: Some(Vec::new()),
             channels: Some(Vec::new()),
+            hidden: Vec::new(),
         }
     }
 
@@ -269,7 +280,31 @@ impl Selector {
         let fits = |known: &KeyPattern| known.access.covers(access) && matches(&known.pattern, key);
         self.keys
             .as_ref()
-            .is_none_or(|patterns| patterns.iter().any(fits))
+            .is_none_or(|patterns| patterns.iter().any(fits) && !self.hidden.iter().any(|name| name == key))
+    }
+
+    /// Whether all keys that begin with one of these prefixes may be read. Only patterns that end with `*` can say so.
+    #[must_use]
+    pub(crate) fn reads_prefixes(&self, prefixes: &[Bytes]) -> bool {
+        let reads = |prefix: &Bytes| {
+            let fits = |known: &KeyPattern| {
+                known.access.reads
+                    && ends_open(&known.pattern)
+                    && (known.pattern == "*" || matches(&known.pattern, prefix))
+            };
+            self.keys
+                .as_ref()
+                .is_none_or(|patterns| patterns.iter().any(fits))
+        };
+        prefixes.iter().all(reads)
+    }
+
+    /// Forbids the keys of those feeds whose prefixes may not be read. Like all rules about keys, this holds in every database.
+    pub(crate) fn hide_feeds(&mut self, feeds: &[(Bytes, Vec<Bytes>)]) {
+        let hidden = feeds
+            .iter()
+            .filter(|(_, prefixes)| !self.reads_prefixes(prefixes));
+        self.hidden = hidden.map(|(key, _)| name_of(key)).collect();
     }
 
     /// Whether every key may be read, also those that a command doesn't name.

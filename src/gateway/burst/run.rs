@@ -35,6 +35,7 @@ pub(super) struct Running<'a> {
     /// Set while keys move to another shard.
     pub waits: Option<MoveWaits>,
     /// False once a transaction of several items was refused. They run apart then, so that the error concerns only the one that causes it.
+    /// Also false while there are change feeds, in which each item is an entry of its own.
     may_join: bool,
     /// Set once a transaction was refused because memory is full. Only commands that need none join the next ones.
     is_full: bool,
@@ -57,7 +58,7 @@ pub(crate) async fn run(
         bytes: 0,
         reads_max: BURST_COMMANDS_MAX,
         waits: None,
-        may_join: true,
+        may_join: !node.users().has_feeds(),
         is_full: false,
     };
     while running.advance() && (running.bytes < PIPELINE_REPLIES_BYTES || running.at == 0) {

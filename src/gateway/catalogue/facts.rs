@@ -98,6 +98,7 @@ pub(super) fn is_container(name: &str) -> bool {
             | "cluster"
             | "command"
             | "config"
+            | "feed"
             | "function"
             | "latency"
             | "memory"

@@ -105,6 +105,16 @@ USAGE <key> [SAMPLES <count>]
     Return memory in bytes used by <key> and its value. Nested values are
     sampled up to <count> times (default: 5, 0 means sample all).";
 
+const FEED: &str = "\
+CREATE <key> [PREFIX <prefix> ...] [DB <n>] [MAXAGE <milliseconds>] [MAXBYTES <bytes>]
+    Make <key> a stream that gets every committed change of matching keys.
+DROP <key>
+    Remove a feed with its entries.
+INFO <key>
+    Return the options, the state and the size of a feed.
+LIST
+    Return the same for all feeds.";
+
 const MODULE: &str = "\
 LIST
     Return a list of loaded modules.";
@@ -159,6 +169,7 @@ pub fn reply(name: &str) -> Reply {
         "acl" => ACL,
         "cluster" => CLUSTER,
         "config" => CONFIG,
+        "feed" => FEED,
         "slowlog" => SLOWLOG,
         "latency" => LATENCY,
         "memory" => MEMORY,

@@ -64,7 +64,7 @@ own! {
     "debug" -2 false "For tests of clients, with debug_commands = true in the config file.";
     "monitor" 1 false "Shows every request that comes to this node.";
     "sync" 1 true "Sends all data as an RDB file, for redis-cli --rdb.";
-    "psync" -3 true "As SYNC, for replicas of Redis. They get no later writes.";
+    "psync" -3 true "As SYNC, for replicas of Redis. All later changes follow the data.";
     "replconf" -1 false "Tells what the client wants from SYNC.";
     "role" 1 false "Returns the replication role: always master, except at the port for cluster mode.";
     "save" 1 true "Writes snapshots of this node's replicas, and waits for them.";
@@ -81,6 +81,7 @@ own! {
     "readonly" 1 false "As CLUSTER. Without effect, since every node serves all keys.";
     "readwrite" 1 false "As CLUSTER. Without effect, since every node serves all keys.";
     "asking" 1 false "As CLUSTER. Without effect, since every node serves all keys.";
+    "feed" -2 false "Quorate: CREATE, DROP, INFO, LIST: streams that get every committed change of matching keys.";
     "txn" -2 false "Quorate: LIST shows transactions under way; INFO id all that is known of one; STATUS id what became of one whose outcome was UNKNOWN; WAIT id ms waits until that is known; RESOLVE id has it decided now.";
     "quorate" -2 false "Quorate: STATUS; DIGEST; ONCE session seq below numbers the next write, so that it is executed once; CALL session seq below command does so for one command; PIPELINE UNORDERED lets this connection's commands on different slots overtake each other, which loads data faster, PIPELINE ORDERED ends that; ROUTES tells which node leads which slots; SLOWLOG [count] lists this node's slow commands with where their time went; HOTKEYS the keys that its clients use most; NODES lists the cluster's nodes; PLAN lists the groups that change their replicas or slots; REMOVE id moves a node's replicas away and removes it, KEEP id calls that off; CANCEL group calls off the group's change; SHARDS lists the shards, SHARDS OF key names the one that has a key, SHARDS SET n changes how many there are, SHARDS MOVE from to [slots] moves slots of one to another, SHARDS STOP ends that; SETTINGS lists what CONFIG SET has stored, SETTINGS RESET name … lets the config files count again; UPGRADE shows the nodes' releases, UPGRADE FINALIZE makes an upgrade final; BACKUP BEGIN copies all shards at one moment for quorate backup, BACKUP END frees copies, BACKUP DONE time records a complete backup, BACKUP RAISE version gives later writes higher versions.";
 }
@@ -121,6 +122,7 @@ subcommands! {
     "pubsub" { "channels" -2 "help" 2 "numpat" 2 "numsub" -2 "shardchannels" -2 "shardnumsub" -2 }
     "script" { "debug" 3 "exists" -3 "flush" -2 "help" 2 "kill" 2 "load" 3 }
     "config" { "get" -3 "set" -4 "resetstat" 2 "rewrite" 2 "help" 2 }
+    "feed" { "create" -3 "drop" 3 "info" 3 "list" 2 "help" 2 }
     "slowlog" { "get" -2 "len" 2 "reset" 2 "help" 2 }
     "latency" { "doctor" 2 "graph" 3 "history" 3 "latest" 2 "reset" -2 "histogram" -2 "help" 2 }
     "module" { "list" 2 "load" -3 "loadex" -3 "unload" 3 "help" 2 }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde_json::json;
 
-use super::export::{name_of, named};
-use quorate_base::{Reply, Result};
+use super::export::{copy_with_positions, name_of, named};
+use quorate_base::{Reply, Result, database};
 use quorate_cluster::{CopiedShard, Node};
 
 pub(crate) async fn backup(node: &Node, args: &[Bytes]) -> Reply {
@@ -53,7 +53,11 @@ async fn begin(node: &Node) -> Result<serde_json::Value> {
         .newest_settings()
         .await
         .unwrap_or_else(|_| node.settings().stored());
-    let copy = node.copy_all().await?;
+    let (copy, positions) = copy_with_positions(node).await?;
+    let feeds = positions.iter().map(|(key, id)| {
+        let name = database::name_of(key);
+        json!({ "key": String::from_utf8_lossy(&name), "db": database::split(key).0, "id": id.to_string() })
+    });
     let facts = || copy.shards.values();
     let shards = copy.copied().zip(facts()).map(|(copied, facts)| {
         json!({
@@ -70,6 +74,7 @@ async fn begin(node: &Node) -> Result<serde_json::Value> {
         "version": facts().map(|facts| facts.version).max(),
         "databases": node.databases(),
         "settings": settings.values(),
+        "feeds": feeds.collect::<Vec<_>>(),
         "shards": shards.collect::<Vec<_>>(),
     }))
 }

@@ -8,12 +8,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::join_all;
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
 use quorate_base::Result;
+use quorate_base::database::{name_of as name_of_key, split};
 use quorate_cluster::{ClusterCopy, CopiedShard, Node};
-use quorate_machine::rdb::file::FileWriter;
+use quorate_machine::rdb::file::{FEED_FACT, FileWriter};
+use quorate_machine::values::stream::Id;
 use quorate_machine::{Libraries, PartStart};
 
 /// How often the nodes hear that copies are needed which come later in the file.
@@ -39,6 +43,27 @@ pub(crate) struct Export {
     keys: BTreeMap<u16, u64>,
     /// Whether nobody else reads the copies.
     is_owner: bool,
+    /// The id of the copy, if it is of one moment.
+    pub cut: Option<u64>,
+    positions: Vec<Position>,
+}
+
+/// The key of a feed, and the id of its last entry before a copy.
+pub(crate) type Position = (Bytes, Id);
+
+/// Copies all shards at one moment, and finds that moment in the feeds. A feed that doesn't get there in time is left out.
+pub(crate) async fn copy_with_positions(node: &Node) -> Result<(ClusterCopy, Vec<Position>)> {
+    let feeds = node.running_feeds().await;
+    let copy = node.copy_all().await?;
+    let found = join_all(feeds.iter().map(|feed| node.feed_position(feed, copy.id))).await;
+    let mut positions = Vec::new();
+    for (feed, found) in feeds.into_iter().zip(found) {
+        match found {
+            Ok(id) => positions.push((feed.key, id)),
+            Err(error) => tracing::warn!("a backup or export lacks its position in a feed: {error}"),
+        }
+    }
+    Ok((copy, positions))
 }
 
 /// The name of a copied shard for clients.
@@ -59,17 +84,6 @@ pub(crate) fn named(name: &[u8]) -> Option<CopiedShard> {
     })
 }
 
-/// Copies all shards, at one moment if that is possible now.
-async fn copy(node: &Node) -> Result<ClusterCopy> {
-    match node.copy_all().await {
-        Err(error) if error.is_disk_full() => {
-            tracing::warn!("the export is not a point-in-time snapshot: {error}");
-            node.copy_each().await
-        }
-        copied => copied,
-    }
-}
-
 impl Export {
     /// Copies what the file will have.
     ///
@@ -81,10 +95,22 @@ impl Export {
             copied: Vec::new(),
             keys: BTreeMap::new(),
             is_owner: false,
+            cut: None,
+            positions: Vec::new(),
         };
         match content {
             Content::All => {
-                let copy = copy(node).await?;
+                let copy = match copy_with_positions(node).await {
+                    Ok((copy, positions)) => {
+                        (export.cut, export.positions) = (Some(copy.id), positions);
+                        copy
+                    }
+                    Err(error) if error.is_disk_full() => {
+                        tracing::warn!("the export is not a point-in-time snapshot: {error}");
+                        node.copy_each().await?
+                    }
+                    Err(error) => return Err(error),
+                };
                 export.copied = copy.copied().collect();
                 export.is_owner = true;
                 for (&database, &keys) in copy.shards.values().flat_map(|facts| &facts.keys) {
@@ -104,6 +130,10 @@ impl Export {
     /// A node with a copy is away for long, or a value can't be written. The file is incomplete then.
     pub(crate) async fn write(&self, node: &Node, to: Sender<Vec<u8>>) -> io::Result<()> {
         let mut file = FileWriter::begin(node.now());
+        for (key, id) in &self.positions {
+            let before = format!("{id} {} ", split(key).0);
+            file.fact(FEED_FACT, &[before.as_bytes(), &name_of_key(key)].concat());
+        }
         for library in self.libraries.iter() {
             file.library(&library.code);
         }

@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod export;
+pub(crate) mod feeds;
 pub(crate) mod functions;
 pub(crate) mod hot_keys;
 pub(crate) mod info;

@@ -102,7 +102,7 @@ impl Session {
         let sasl = frame
             .map(|frame| frame.opcode)
             .filter(|opcode| matches!(*opcode, SASL_LIST | SASL_AUTH | SASL_STEP));
-        if self.node.users().version() == 0 {
+        if !self.node.users().are_set() {
             // As in a memcached without passwords.
             return sasl.map_or(request, |_| Request::text(UNKNOWN_COMMAND).framed(frame));
         }

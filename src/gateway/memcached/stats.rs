@@ -152,7 +152,7 @@ pub(super) fn settings(node: &Node) -> Listed {
     } else {
         "on"
     };
-    let logs_in = if node.users().version() > 0 { "yes" } else { "no" };
+    let logs_in = if node.users().are_set() { "yes" } else { "no" };
     let (ip, port) = address.map_or((String::new(), 0), |at| (at.ip().to_string(), at.port()));
     vec![
         ("maxbytes", node.settings().maxmemory().to_string()),

@@ -184,7 +184,7 @@ impl Session {
     /// # Errors
     /// The reply to `EXEC`, if the cluster got its first users after `MULTI`: the requests weren't kept for a check.
     pub(super) fn permit_queue(&mut self, multi: &mut Multi) -> Result<(), Reply> {
-        if self.node.users().version() == 0 {
+        if !self.node.users().are_set() {
             return Ok(());
         }
         let Some(requests) = multi.requests.take() else {
@@ -204,7 +204,7 @@ impl Session {
     pub(super) fn keep_blocked(&mut self, request: &[Bytes]) {
         // Copied, because slices would keep the whole input buffer in memory.
         let copied = || request.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-        self.blocked = (self.node.users().version() > 0).then(copied);
+        self.blocked = self.node.users().are_set().then(copied);
     }
 
     /// Checks a blocked request again, before each time that it runs.
@@ -212,7 +212,7 @@ impl Session {
     /// # Errors
     /// The reply if the client may not run it any more.
     pub(super) fn permit_again(&mut self) -> Result<(), Reply> {
-        if self.node.users().version() == 0 {
+        if !self.node.users().are_set() {
             return Ok(());
         }
         let Some(request) = self.blocked.take() else {
@@ -230,7 +230,7 @@ impl Session {
     #[must_use]
     pub(super) fn guard(&self) -> Option<Guard> {
         let users = self.node.users().clone();
-        if users.version() == 0 {
+        if !users.are_set() {
             return None;
         }
         let (shared, client) = (Arc::clone(&self.shared), Arc::clone(&self.client));

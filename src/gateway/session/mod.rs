@@ -9,6 +9,7 @@
 //!
 //! [`Session`] dispatches. Its parts own their state: `transaction`, `subscriptions`, `tracking`, `replies`, `refused_state` and `leases`.
 
+mod backlog;
 mod blocking;
 mod bookkeeping;
 mod bursts;

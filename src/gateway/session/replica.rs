@@ -3,29 +3,31 @@
 //!
 //! ```text
 //!  REPLCONF capa eof ─▶ OK
-//!  SYNC              ─▶ $EOF:mark, file, mark ─┬─▶ after REPLCONF rdb-only 1: the connection ends
-//!                                              └─▶ else: REPLCONF ACK ─▶ PING, PING …
+//!  SYNC, PSYNC ? -1  ─▶ $EOF:mark, file, mark ─┬─▶ after REPLCONF rdb-only 1: the connection ends
+//!                                              └─▶ else: REPLCONF ACK ─▶ the changes after the file (`backlog.rs`)
+//!  PSYNC id offset   ─▶ CONTINUE ─▶ the changes from the offset on
 //! ```
 //!
-//! A Redis gets no later writes. It is kept connected, because it would load everything again after each new connection.
+//! Until an upgrade is final there are no changes. A Redis then gets only `PING`, because it would load everything again after each new
+//! connection.
 
 use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::sleep;
 
+use super::backlog::Backlog;
 use super::replies::Replies;
-use super::socket::sleep_until;
 use crate::catalogue::errors::text;
 use crate::commands::export::{Content, Export, named};
 use crate::connections::clients::Client;
 use crate::connections::output::{Exchanged, Output};
 use crate::shared::Shared;
-use quorate_base::Reply;
 use quorate_base::limits::INLINE_BYTES_MAX;
 use quorate_base::resp::RequestReader;
+use quorate_base::{Error, Reply};
 use quorate_cluster::Node;
 use quorate_host::{Stream, random_u64};
 
@@ -33,8 +35,8 @@ use quorate_host::{Stream, random_u64};
 const PARTS_AHEAD: usize = 1;
 /// Bytes that are given to the socket at once.
 const PIECE_BYTES: usize = 256 << 10;
-/// How often a replica hears from this node. Redis gives up after 60 s of silence.
-const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a replica that gets no changes hears from this node.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// What a client wants from `SYNC`.
@@ -47,6 +49,8 @@ pub(crate) struct Replica {
     content: Content,
     /// The export that `SYNC` has prepared.
     due: Option<Box<Export>>,
+    /// The changes that follow.
+    backlog: Option<Box<Backlog>>,
 }
 
 impl Replica {
@@ -67,21 +71,71 @@ impl Replica {
             let why = "ERR REPLCONF capa eof must come first: the length of the data is not known before it is sent";
             return Reply::err(why);
         }
-        match Export::prepare(node, self.content).await {
-            Ok(export) => self.due = Some(Box::new(export)),
+        let begun = match self.prepare(node, args).await {
+            Ok(begun) => begun,
             Err(error) => return Reply::err(error.to_string()),
-        }
+        };
         replies.close();
         // Only PSYNC has a reply before the data.
         replies.skip(u8::from(name == "sync"));
-        Reply::Simple(format!("FULLRESYNC {} 0", random_mark()).into())
+        Reply::Simple(begun.into())
     }
 
-    /// Sends the data, if the client has asked for it.
-    pub(super) async fn feed(&mut self, mut feed: Feed<'_>, stream: &mut Stream) -> io::Result<()> {
-        match self.due.take() {
-            Some(export) => Box::pin(feed.send(&export, self.wants_only_file, stream)).await,
-            None => Ok(()),
+    /// Finds out what the client gets, and returns the reply to `PSYNC`.
+    async fn prepare(&mut self, node: &Node, args: &[Bytes]) -> quorate_base::Result<String> {
+        let follows = !self.wants_only_file && self.content == Content::All && node.knows_feeds();
+        if !follows {
+            self.due = Some(Box::new(Export::prepare(node, self.content).await?));
+            return Ok(format!("FULLRESYNC {} 0", random_mark()));
+        }
+        if let [id, next, ..] = args
+            && let Some(backlog) = Backlog::resume(node, id, next).await?
+        {
+            return Ok(format!(
+                "CONTINUE {}",
+                self.backlog.insert(Box::new(backlog)).id(node)
+            ));
+        }
+        let mut backlog = Backlog::open(node).await?;
+        let export = Export::prepare(node, Content::All).await?;
+        let position = match export.cut {
+            Some(cut) => node.feed_position(&backlog.filter, cut).await,
+            None => Err(Error::disk_full(
+                "a replica can't begin while a disk is full. `quorate export` still works",
+            )),
+        };
+        if position.is_err() {
+            export.end(node).await;
+        }
+        backlog.offset = position?.seq;
+        let begun = format!("FULLRESYNC {} {}", backlog.id(node), backlog.offset);
+        (self.due, self.backlog) = (Some(Box::new(export)), Some(Box::new(backlog)));
+        Ok(begun)
+    }
+
+    /// Sends the data and the changes, if the client has asked for them.
+    pub(super) async fn feed(&mut self, mut link: Link<'_>, stream: &mut Stream) -> io::Result<()> {
+        let (export, backlog) = (self.due.take(), self.backlog.take());
+        if export.is_none() && backlog.is_none() {
+            return Ok(());
+        }
+        let (node, follows, only_file) = (link.node, backlog.is_some(), self.wants_only_file);
+        let sending = Box::pin(async move {
+            if let Some(export) = &export
+                && (!link.send(export, stream).await? || only_file)
+            {
+                return Ok(());
+            }
+            let client = link.client;
+            tokio::select! {
+                biased;
+                () = client.killed() => Ok(()),
+                ended = link.accompany(backlog, export.is_none(), stream) => ended,
+            }
+        });
+        tokio::select! {
+            ended = sending => ended,
+            never = Box::pin(Backlog::keep(node)), if follows => match never {},
         }
     }
 
@@ -133,7 +187,7 @@ fn is_ack(request: &[Bytes]) -> bool {
 }
 
 /// The connection of a client that gets the data.
-pub(super) struct Feed<'a> {
+pub(super) struct Link<'a> {
     pub node: &'a Node,
     pub shared: &'a Shared,
     pub client: &'a Client,
@@ -141,8 +195,9 @@ pub(super) struct Feed<'a> {
     pub out: &'a mut Output,
 }
 
-impl Feed<'_> {
-    async fn send(&mut self, export: &Export, only_file: bool, stream: &mut Stream) -> io::Result<()> {
+impl Link<'_> {
+    /// Sends the file. Returns false if the connection was killed meanwhile.
+    async fn send(&mut self, export: &Export, stream: &mut Stream) -> io::Result<bool> {
         let (client, node, id) = (self.client, self.node, self.id);
         let mark = random_mark();
         let (to, mut parts) = mpsc::channel(PARTS_AHEAD);
@@ -162,7 +217,7 @@ impl Feed<'_> {
         };
         export.end(node).await;
         let Some(sent) = sent else {
-            return Ok(());
+            return Ok(false);
         };
         // Without the mark, the client knows that the data is incomplete.
         if let Err(why) = sent {
@@ -170,14 +225,7 @@ impl Feed<'_> {
             return Err(why);
         }
         self.pass_on(mark.as_bytes(), stream).await?;
-        if only_file {
-            return Ok(());
-        }
-        tracing::info!(
-            client = id,
-            "SYNC: transfer complete. Later writes are not replicated, so run REPLICAOF NO ONE on a Redis that replicates this node"
-        );
-        self.accompany(stream).await
+        Ok(true)
     }
 
     /// Returns once the socket has taken all bytes, so that they don't pile up here.
@@ -191,35 +239,56 @@ impl Feed<'_> {
         Ok(())
     }
 
-    /// Keeps the connection of a client that has got the data, until either side ends it.
-    async fn accompany(&mut self, stream: &mut Stream) -> io::Result<()> {
-        let client = self.client;
+    /// Sends the changes to a client that has got the data, until either side ends the connection. Until a replica has loaded the file, it
+    /// would take them for a part of it.
+    async fn accompany(
+        &mut self,
+        mut backlog: Option<Box<Backlog>>,
+        mut has_loaded: bool,
+        stream: &mut Stream,
+    ) -> io::Result<()> {
+        let (node, id) = (self.node, self.id);
         let (mut reader, mut buffer) = (RequestReader::default(), BytesMut::new());
-        let mut next_ping = None;
+        if backlog.is_none() {
+            tracing::warn!(
+                client = id,
+                "SYNC: later writes are not replicated before the upgrade is finalized"
+            );
+        }
         loop {
-            while let Some(request) = reader.next(&mut buffer).map_err(io::Error::other)? {
-                // Until a replica has loaded the file, it would take a PING for a part of it.
-                if next_ping.is_none() && is_ack(&request) {
-                    next_ping = Some(Instant::now());
+            let mut next = Box::pin(next_bytes(node, backlog.as_deref()));
+            let bytes = loop {
+                while let Some(request) = reader.next(&mut buffer).map_err(io::Error::other)? {
+                    has_loaded |= is_ack(&request);
                 }
-            }
-            if reader.unfinished() > INLINE_BYTES_MAX {
-                return Ok(());
-            }
-            tokio::select! {
-                biased;
-                () = client.killed() => return Ok(()),
-                () = sleep_until(next_ping) => {
-                    self.out.fresh.extend_from_slice(PING);
-                    self.out.write(stream).await?;
-                    next_ping = Some(Instant::now() + PING_INTERVAL);
-                }
-                read = self.out.exchange(stream, Some(&mut buffer)) => if read? == Exchanged::Read(0) {
+                if reader.unfinished() > INLINE_BYTES_MAX {
                     return Ok(());
-                },
+                }
+                tokio::select! {
+                    biased;
+                    read = self.out.exchange(stream, Some(&mut buffer)) => if read? == Exchanged::Read(0) {
+                        return Ok(());
+                    },
+                    bytes = &mut next, if has_loaded => break bytes,
+                }
+            };
+            drop(next);
+            let bytes = bytes
+                .inspect_err(|why| tracing::warn!(client = id, "a replica has to connect again: {why}"))?;
+            self.pass_on(&bytes, stream).await?;
+            if let Some(backlog) = &mut backlog {
+                backlog.offset += bytes.len() as u64;
             }
         }
     }
+}
+
+async fn next_bytes(node: &Node, backlog: Option<&Backlog>) -> io::Result<BytesMut> {
+    if let Some(backlog) = backlog {
+        return backlog.following(node).await;
+    }
+    sleep(PING_INTERVAL).await;
+    Ok(PING.into())
 }
 
 #[cfg(test)]

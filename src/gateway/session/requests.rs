@@ -20,7 +20,7 @@ use super::transaction::Transaction;
 use crate::burst::{self, Burst, Order};
 use crate::catalogue::table::{self, GatewayCommand};
 use crate::catalogue::{command, errors};
-use crate::commands::{acl, cluster, functions, pubsub, scripts, txn};
+use crate::commands::{acl, cluster, feeds, functions, pubsub, scripts, txn};
 use crate::connections::clients::{self, Client};
 use crate::connections::output::Output;
 use crate::connections::tracking_options::ToRemember;
@@ -58,7 +58,7 @@ pub(crate) struct Session {
 pub(super) const SELECT: &str = "select";
 
 /// Commands that are refused in `MULTI` and make its `EXEC` fail.
-const NOT_IN_MULTI: &[&str] = &["psync", "save", "shutdown", "sync"];
+const NOT_IN_MULTI: &[&str] = &["feed", "psync", "save", "shutdown", "sync"];
 
 impl Session {
     #[must_use]
@@ -459,6 +459,10 @@ impl Session {
             "unwatch" => {
                 self.transaction.unwatch();
                 Reply::ok()
+            }
+            "feed" => {
+                let number = self.transaction.take_number();
+                Box::pin(feeds::feed(&self.node, self.state.database, number, args)).await
             }
             "txn" => txn::txn(&self.node, args).await,
             "quorate" => {

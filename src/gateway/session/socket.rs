@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::blocking::{Blocking, put_back};
 use super::input::Input;
 use super::multi::Multi;
-use super::replica::Feed;
+use super::replica::Link;
 use super::requests::Session;
 use super::subscriptions::WRITE_BYTES;
 use crate::burst::{self, Rest};
@@ -117,14 +117,14 @@ impl Session {
 
     /// Ends the connection, after the data if the client has asked for it.
     async fn leave(&mut self, stream: &mut Stream) -> io::Result<()> {
-        let feed = Feed {
+        let link = Link {
             node: &self.node,
             shared: &self.shared,
             client: &self.client,
             id: self.state.id,
             out: &mut self.replies.out,
         };
-        self.state.replica.feed(feed, stream).await?;
+        self.state.replica.feed(link, stream).await?;
         self.replies.out.end(stream).await
     }
 

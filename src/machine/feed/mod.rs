@@ -28,13 +28,10 @@ use quorate_base::database::{DATABASES_MAX, key_in};
 pub(crate) use self::capture::Open;
 pub(crate) use self::queue::Section;
 
-/// The database of [`replication_key`].
-pub(crate) const REPLICATION_DATABASE: u16 = DATABASES_MAX - 1;
-
-/// The key of the feed that Redis replicas follow. Backups and exports leave it out.
+/// The key of the feed that Redis replicas follow. Few clusters have its database.
 #[must_use]
 pub fn replication_key() -> Bytes {
-    key_in(REPLICATION_DATABASE, &Bytes::from_static(b"quorate:replication"))
+    key_in(DATABASES_MAX - 1, &Bytes::from_static(b"quorate:replication"))
 }
 
 /// What makes a stream a feed.

@@ -62,7 +62,8 @@ impl Record {
     }
 
     /// About the memory that it takes, in bytes.
-    fn weight(&self) -> usize {
+    #[must_use]
+    pub fn weight(&self) -> usize {
         let words = self
             .changes()
             .iter()

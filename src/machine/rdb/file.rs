@@ -28,6 +28,30 @@ mod mark {
     pub(crate) const END: u8 = 0xff;
 }
 
+/// The name of the facts that tell the file's position in a change feed: the id, the database and the key, separated by spaces.
+pub const FEED_FACT: &str = "quorate-feed";
+
+/// The facts with this name at the beginning of a file that a [`FileWriter`] has written. They must be shorter than 16 KiB.
+#[must_use]
+pub fn facts<'a>(file: &'a [u8], name: &str) -> Vec<&'a [u8]> {
+    let string = |bytes: &'a [u8]| match bytes {
+        [length @ ..0x40, rest @ ..] => rest.split_at_checked(usize::from(*length)),
+        [high @ ..0x80, low, rest @ ..] => {
+            rest.split_at_checked(usize::from(u16::from_be_bytes([high & 0x3f, *low])))
+        }
+        _ => None,
+    };
+    let (mut rest, mut found) = (file.strip_prefix(HEADER).unwrap_or_default(), Vec::new());
+    while let [mark::FACT, after @ ..] = rest
+        && let Some((its_name, after)) = string(after)
+        && let Some((fact, after)) = string(after)
+    {
+        found.extend((its_name == name.as_bytes()).then_some(fact));
+        rest = after;
+    }
+    found
+}
+
 /// Writes one file.
 #[derive(Debug)]
 pub struct FileWriter {
@@ -50,11 +74,16 @@ impl FileWriter {
             ("redis-bits", "64"),
             ("ctime", &seconds[..]),
         ] {
-            file.new.form(mark::FACT);
-            file.string(name.as_bytes());
-            file.string(fact.as_bytes());
+            file.fact(name, fact.as_bytes());
         }
         file
+    }
+
+    /// Adds a fact about the file, before all else. Redis ignores those that it doesn't know.
+    pub fn fact(&mut self, name: &str, fact: &[u8]) {
+        self.new.form(mark::FACT);
+        self.string(name.as_bytes());
+        self.string(fact);
     }
 
     /// Begins a part of about `bytes` bytes, for a file that is written elsewhere. [`FileWriter::add`] takes it.

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::Libraries;
-use crate::feed::{REPLICATION_DATABASE, replication_key};
+use crate::feed::Feed;
 use crate::keyspace::slots::place_of;
 use crate::keyspace::{FrozenDatabase, Slot, Stored};
 use crate::locks::Scope;
 use crate::rdb::Refused;
 use crate::rdb::file::FileWriter;
 use crate::shard::Shard;
+use quorate_base::database::split;
 use quorate_base::limits::COPY_PART_BYTES;
 use quorate_base::{AttemptId, Millis};
 
@@ -32,6 +33,7 @@ pub enum Moment {
 #[derive(Debug)]
 pub struct ShardCopy {
     databases: Vec<FrozenDatabase>,
+    sizes: BTreeMap<u16, u64>,
     libraries: Libraries,
     /// Replicated time.
     time: Millis,
@@ -86,14 +88,21 @@ impl Shard {
     fn copied(&self) -> ShardCopy {
         let keyspace = self.keyspace();
         let mut databases = keyspace.freeze();
+        let mut sizes: BTreeMap<u16, u64> = keyspace
+            .databases()
+            .map(|(number, all)| (number, all.len() as u64))
+            .collect();
+        for (feed, _) in self.feeds() {
+            sizes
+                .entry(split(&feed.filter.key).0)
+                .and_modify(|keys| *keys -= 1);
+        }
+        sizes.retain(|_, keys| *keys > 0);
         // Keys that are arriving from another shard are still there, too.
-        databases.retain(|frozen| {
-            let internal = frozen.number == REPLICATION_DATABASE && keyspace.is_feed(&replication_key());
-            let database = keyspace.database(frozen.number);
-            database.is_some_and(|database| database.len() > usize::from(internal))
-        });
+        databases.retain(|frozen| sizes.contains_key(&frozen.number));
         ShardCopy {
             databases,
+            sizes,
             libraries: self.libraries().clone(),
             time: self.time(),
             version: self.last_write(),
@@ -116,11 +125,7 @@ impl ShardCopy {
     /// The number of keys in each database, with those that have expired and were not removed yet.
     #[must_use]
     pub fn sizes(&self) -> BTreeMap<u16, u64> {
-        let size = |frozen: &FrozenDatabase| frozen.slots.iter().map(|slot| slot.len() as u64).sum::<u64>();
-        self.databases
-            .iter()
-            .map(|frozen| (frozen.number, size(frozen)))
-            .collect()
+        self.sizes.clone()
     }
 
     /// Encodes keys from this place on, about [`COPY_PART_BYTES`] or one larger value. Ignores `skip`.
@@ -200,8 +205,9 @@ impl ShardCopy {
     }
 
     /// Adds a key, unless it has expired. One that expires later has its expiry in the file, so nobody takes it for alive then.
+    /// Feeds are left out: in a file they would be ordinary streams, which get no changes and which access lists don't guard.
     fn write_key(&self, object: Stored<'_>, file: &mut FileWriter) -> Result<(), Refused> {
-        if object.is_gone(self.time) {
+        if object.is_gone(self.time) || Feed::of(object.value()).is_some() {
             return Ok(());
         }
         let (name, value) = (object.name(), object.value());

@@ -1,8 +1,9 @@
 //! A shard's part in change feeds: the steps that concern its queues, and the pages that mergers read.
 
 use super::Shard;
-use crate::feed::{FeedStep, Page};
+use crate::feed::{Feed, FeedStep, Page};
 use crate::request::Response;
+use crate::values::stream::{self, Stream};
 
 impl Shard {
     pub(super) fn step_feeds(&mut self, step: &FeedStep) -> Response {
@@ -26,6 +27,14 @@ impl Shard {
     pub(crate) fn is_still(&self, id: u64) -> bool {
         let closed = self.slots.closed.as_ref();
         closed.is_some_and(|closed| closed.id == id && closed.slots.is_all()) && self.is_drained()
+    }
+
+    /// The feeds whose keys are here.
+    pub fn feeds(&self) -> impl Iterator<Item = (&Feed, &Stream)> {
+        self.keyspace.queues.feeds().filter_map(|(filter, _)| {
+            let stream = stream::of(self.keyspace.get(&filter.key)?.value())?;
+            Some((stream.feed().filter(|feed| feed.filter.id == filter.id)?, stream))
+        })
     }
 
     /// The records for a feed from a number on.

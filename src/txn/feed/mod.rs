@@ -253,6 +253,11 @@ impl Merger {
         self.progress.ended = Some(why);
     }
 
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.progress.ended.is_some()
+    }
+
     fn store(&mut self, entries: Vec<(Id, Packed)>) -> Append {
         self.progress.step += 1;
         Append {

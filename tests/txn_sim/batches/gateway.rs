@@ -134,6 +134,10 @@ impl Situation for Known<'_> {
     }
 
     /// The scheduler would lose its trust for the rest of so short a run, so it is mostly not asked.
+    fn has_feeds(&self) -> bool {
+        false
+    }
+
     fn trusts_watches(&self) -> bool {
         self.0.chance(850) || self.1.scheduler.borrow().trusts_watches()
     }

@@ -21,6 +21,7 @@ use crate::upkeep::moving::Progress;
 use crate::upkeep::rules::HOME;
 use quorate_base::GroupId;
 use quorate_host::elsewhere;
+use quorate_machine::feed::FeedStep;
 use quorate_machine::map::{MapChange, SlotMove};
 use quorate_machine::{Arrival, Body, Request, Response, Shard, SlotStep, SlotsCopy};
 use quorate_raft::{Copying, Group, GroupError};
@@ -257,6 +258,20 @@ impl Mover {
         let Some(released) = released.filter(|released| released.id == id) else {
             return Err(Halt::Deposed);
         };
+        let feeds = |shard: &Shard| {
+            shard
+                .keyspace()
+                .queues
+                .feeds()
+                .map(|(filter, end)| (filter.clone(), end))
+                .collect()
+        };
+        let (from, feeds): (_, Vec<_>) = (self.from, self.look(feeds).await?);
+        if !feeds.is_empty() {
+            // Refused only if the slots are adopted already, which an earlier leader did after the same step.
+            self.send_there(Body::Feeds(Box::new(FeedStep::Inherit { id, from, feeds })))
+                .await?;
+        }
         let (time, version) = (released.time, released.version);
         while !self.there(SlotStep::Adopt { id, time, version }).await? {
             // Can't happen: the copy was sealed before the release.
@@ -321,8 +336,12 @@ impl Mover {
 
     /// Logs a step of the shard that gets the slots. Returns whether it is done.
     async fn there(&self, step: SlotStep) -> Result<bool, Halt> {
+        self.send_there(Body::Slots(Box::new(step))).await
+    }
+
+    async fn send_there(&self, body: Body) -> Result<bool, Halt> {
         let to = GroupId::Shard(self.step.to);
-        let request = PeerRequest::Propose(Request::anonymous(Body::Slots(Box::new(step))));
+        let request = PeerRequest::Propose(Request::anonymous(body));
         loop {
             self.check()?;
             match self.router.ask(to, &request, Instant::now() + STEP).await {

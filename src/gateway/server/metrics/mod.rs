@@ -4,6 +4,7 @@
 //! which stay. Labels have few values: groups, nodes, families of commands, kinds of errors.
 
 mod clients;
+mod feeds;
 mod released;
 mod replicas;
 mod resources;
@@ -19,5 +20,6 @@ pub(crate) fn page(node: &Node, shared: &Shared) -> String {
     resources::write(&mut page, node, shared, &status);
     clients::write(&mut page, node, shared);
     replicas::write(&mut page, node, &status);
+    feeds::write(&mut page, node);
     page.into_text()
 }

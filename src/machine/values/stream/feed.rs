@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::Stream;
+use super::{Id, Stream};
 use crate::feed::Feed;
 
 impl Stream {
@@ -13,6 +13,16 @@ impl Stream {
 
     pub(crate) fn set_feed(&mut self, feed: Option<Feed>) {
         self.feed = feed.map(Box::new);
+    }
+
+    /// The oldest entry that one of the groups has not got, or not acknowledged.
+    #[must_use]
+    pub fn oldest_unprocessed(&self) -> Option<Id> {
+        let of_groups = self.groups().filter_map(|(_, group)| {
+            let undelivered = || self.after(group.delivered).next().map(|(id, _)| id);
+            group.pending_ends().map(|(first, _)| first).or_else(undelivered)
+        });
+        of_groups.min()
     }
 
     /// The weight of the entries.

@@ -1,0 +1,99 @@
+//! Runs the mergers of the feeds whose keys are led here, and cleans up after feeds that are gone.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::merging;
+use crate::node::Node;
+use crate::upkeep::rules::HOME;
+use quorate_base::{GroupId, Result};
+use quorate_machine::feed::{FeedStep, Filter};
+use quorate_machine::{Machine, Shard};
+use quorate_raft::Group;
+
+/// How often to look for feeds that need a merger, and for queues and registrations that have no feed.
+const LOOK: Duration = Duration::from_millis(200);
+const SWEEP: Duration = Duration::from_secs(2);
+
+/// The feeds that `choose` finds in a shard which is led here. `None`: its state can't be looked at now.
+fn led(group: &Group, choose: impl FnOnce(&Shard) -> Vec<Filter>) -> Option<Vec<Filter>> {
+    if !group.is_leader() {
+        return Some(Vec::new());
+    }
+    let look = |machine: &Machine| machine.as_shard().map(choose).unwrap_or_default();
+    (!group.is_occupied()).then(|| group.peek(look))
+}
+
+fn to_merge(shard: &Shard) -> Vec<Filter> {
+    let running = shard.feeds().filter(|(feed, _)| feed.progress.ended.is_none());
+    running.map(|(feed, _)| feed.filter.clone()).collect()
+}
+
+fn captured_for(shard: &Shard) -> Vec<Filter> {
+    let feeds = shard.keyspace().queues.feeds();
+    feeds.map(|(filter, _)| filter.clone()).collect()
+}
+
+impl Node {
+    /// Runs until the node stops.
+    pub(crate) async fn keep_feeds(self) {
+        let sweeping = quorate_host::spawn(self.clone().sweep_feeds());
+        let mut mergers: BTreeMap<(GroupId, u64), JoinHandle<()>> = BTreeMap::new();
+        while !self.inner.stopping.load(Ordering::Relaxed) {
+            let mut before = std::mem::take(&mut mergers);
+            for group in self.local_groups() {
+                let Some(filters) = led(&group, to_merge) else {
+                    let (its, others): (BTreeMap<_, _>, _) =
+                        before.into_iter().partition(|((of, _), _)| *of == group.id());
+                    mergers.extend(its);
+                    before = others;
+                    continue;
+                };
+                for filter in filters {
+                    let place = (group.id(), filter.id);
+                    let running = before.remove(&place).filter(|task| !task.is_finished());
+                    let start = || quorate_host::spawn(merging::run(self.clone(), filter));
+                    mergers.insert(place, running.unwrap_or_else(start));
+                }
+            }
+            before.values().for_each(JoinHandle::abort);
+            sleep(LOOK).await;
+        }
+        mergers.values().chain([&sweeping]).for_each(JoinHandle::abort);
+    }
+
+    async fn sweep_feeds(self) {
+        loop {
+            sleep(SWEEP).await;
+            if let Err(error) = self.sweep_feeds_once().await {
+                tracing::debug!("cannot clean up after dropped feeds: {error}");
+            }
+        }
+    }
+
+    async fn sweep_feeds_once(&self) -> Result<()> {
+        let mut queues: BTreeMap<u64, (Filter, Vec<GroupId>)> = BTreeMap::new();
+        for group in self.local_groups() {
+            for filter in led(&group, captured_for).unwrap_or_default() {
+                let (_, groups) = queues.entry(filter.id).or_insert((filter, Vec::new()));
+                groups.push(group.id());
+            }
+        }
+        for (filter, groups) in queues.into_values() {
+            let found = self.find_feed(&filter).await?;
+            if found.is_none_or(|found| found.feed.progress.ended.is_some()) {
+                for group in groups {
+                    self.step_feeds(group, FeedStep::Stop(filter.id)).await?;
+                }
+            }
+        }
+        if self.group(HOME).is_some_and(|home| home.is_leader()) {
+            self.forget_dropped_feeds().await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,314 @@
+//! Drives the [`Merger`] of one feed: waits for the shards' records, makes surveys and cuts, appends, and lets the shards drop what is merged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::described;
+use crate::node::Node;
+use quorate_base::database::shown;
+use quorate_base::limits::FEEDS_MAX;
+use quorate_base::{Error, GroupId, Result};
+use quorate_host::spawn;
+use quorate_machine::commands::{Append, FeedCommand};
+use quorate_machine::feed::{Description, FeedStep, Filter, Format, Page};
+use quorate_txn::feed::Merger;
+
+/// How often the timers below are checked, and the pause after a failure.
+const TICK: Duration = Duration::from_millis(100);
+/// After so long without changes, a survey looks whether a mark can follow.
+const QUIET: Duration = Duration::from_millis(100);
+/// A feed that has had no mark for so long gets one by a cut, which stops all writes for some milliseconds.
+const UNMARKED: Duration = Duration::from_secs(10);
+/// Pause after a cut that hasn't begun the feed, and after a failed survey.
+const AGAIN: Duration = Duration::from_secs(1);
+/// How often the shards drop merged records.
+const TRIM: Duration = Duration::from_millis(250);
+/// Pause between two appends without changes. A Redis gives up on its master after 60 s of silence.
+const HEARTBEAT: Duration = Duration::from_secs(5);
+/// No more records are awaited while so many wait here.
+const WAITING_MAX: usize = 50_000;
+/// A feed keeps at most this part of `maxmemory`, since it is never evicted.
+const MEMORY_SHARE: u64 = 4;
+
+/// The shard, the number that it was asked for, and its answer.
+type Awaited = (u16, u64, Option<Page>);
+
+/// Merges until the feed is gone or has ended.
+pub(super) async fn run(node: Node, filter: Filter) {
+    while let Err(error) = merge(&node, &filter).await {
+        tracing::debug!(feed = %shown(&filter.key), "merging starts again: {error}");
+        sleep(TICK).await;
+    }
+}
+
+async fn merge(node: &Node, filter: &Filter) -> Result<()> {
+    let Some(stored) = node.find_feed(filter).await? else {
+        return Ok(());
+    };
+    let (mut merger, feed) = (Merger::new(&stored), &stored.feed);
+    if !feed.has_begun() && feed.format == Format::Json && !node.register_feed(filter).await? {
+        merger.end(format!("a cluster may have {FEEDS_MAX} feeds"));
+    }
+    let now = Instant::now();
+    let merging = Merging {
+        node: node.clone(),
+        merger,
+        awaited: FuturesUnordered::new(),
+        asked: BTreeSet::new(),
+        appending: None,
+        cutting: None,
+        trimmed: BTreeMap::new(),
+        has_doubt: false,
+        read_at: now,
+        appended_at: now,
+        next_survey: now,
+        next_trim: now,
+        next_cut: if feed.has_begun() { now + UNMARKED } else { now },
+        stored,
+    };
+    merging.run().await
+}
+
+struct Merging {
+    node: Node,
+    merger: Merger,
+    /// The feed after the last append.
+    stored: Description,
+    /// Tasks that wait for records, and their shards.
+    awaited: FuturesUnordered<JoinHandle<Awaited>>,
+    asked: BTreeSet<u16>,
+    appending: Option<JoinHandle<Result<Option<Description>>>>,
+    cutting: Option<JoinHandle<()>>,
+    /// The number below which each shard was told to drop its records.
+    trimmed: BTreeMap<u16, u64>,
+    /// Whether a shard seems to lack the feed or some of its records. Only a survey can tell.
+    has_doubt: bool,
+    /// When the last record came, and when the last append began.
+    read_at: Instant,
+    appended_at: Instant,
+    next_survey: Instant,
+    next_trim: Instant,
+    next_cut: Instant,
+}
+
+fn stopped(error: &tokio::task::JoinError) -> Error {
+    Error::Stopped(format!("a task of a feed: {error}"))
+}
+
+impl Merging {
+    async fn run(mut self) -> Result<()> {
+        while self.stored.feed.progress.ended.is_none() {
+            if self.appending.is_none() {
+                self.survey_if_due().await;
+                self.append();
+                self.trim();
+            }
+            self.await_records();
+            let appended = async {
+                match &mut self.appending {
+                    Some(task) => task.await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                stored = appended => {
+                    let overtaken = || Error::Retry("the feed has changed".into());
+                    self.stored = stored.map_err(|e| stopped(&e))??.ok_or_else(overtaken)?;
+                    self.appending = None;
+                }
+                Some(awaited) = self.awaited.next() => self.take(awaited.map_err(|e| stopped(&e))?),
+                () = sleep(TICK) => {}
+            }
+            while let Some(Some(awaited)) = self.awaited.next().now_or_never() {
+                self.take(awaited.map_err(|e| stopped(&e))?);
+            }
+        }
+        let why = self.stored.feed.progress.ended.unwrap_or_default();
+        tracing::error!(feed = %shown(&self.stored.feed.filter.key), "the feed has ended: {why}");
+        Ok(())
+    }
+
+    fn shards(&self) -> impl Iterator<Item = u16> + use<> {
+        self.node
+            .all_groups()
+            .into_iter()
+            .filter_map(|group| match group {
+                GroupId::Shard(shard) => Some(shard),
+                GroupId::Coordinator(_) => None,
+            })
+    }
+
+    /// Asks the shards that aren't asked yet.
+    fn await_records(&mut self) {
+        if self.merger.waiting() >= WAITING_MAX {
+            return;
+        }
+        for shard in self.shards().filter(|shard| self.asked.insert(*shard)) {
+            let (node, feed, from) = (
+                self.node.clone(),
+                self.stored.feed.filter.id,
+                self.merger.next_of(shard),
+            );
+            self.awaited.push(spawn(async move {
+                let page = node.await_page(shard, feed, from).await;
+                if page.is_err() {
+                    sleep(TICK).await;
+                }
+                (shard, from, page.ok())
+            }));
+        }
+    }
+
+    fn take(&mut self, (shard, from, page): Awaited) {
+        self.asked.remove(&shard);
+        // A survey may have read these records meanwhile.
+        let Some(page) = page.filter(|_| from == self.merger.next_of(shard)) else {
+            return;
+        };
+        match page.end {
+            Some(end) if end >= from => self.add(shard, page),
+            _ => self.has_doubt = true,
+        }
+    }
+
+    fn add(&mut self, shard: u16, page: Page) {
+        if !page.records.is_empty() {
+            self.read_at = Instant::now();
+        }
+        self.merger.add(shard, page);
+    }
+
+    /// Replicas need no marks.
+    fn wants_mark(&self) -> bool {
+        self.stored.feed.format == Format::Json && !self.stored.feed.progress.is_marked
+    }
+
+    fn may_mark(&self) -> bool {
+        self.wants_mark() && self.read_at.elapsed() >= QUIET
+    }
+
+    async fn survey_if_due(&mut self) {
+        let (now, has_begun) = (Instant::now(), self.stored.feed.has_begun());
+        if has_begun && !self.wants_mark() {
+            self.next_cut = now + UNMARKED;
+        }
+        let cuts = now >= self.next_cut && self.cutting.as_ref().is_none_or(JoinHandle::is_finished);
+        let is_needed = cuts || self.has_doubt || self.merger.needs_survey() || has_begun && self.may_mark();
+        if !is_needed || now < self.next_survey {
+            return;
+        }
+        if let Err(error) = self.survey().await {
+            tracing::debug!(feed = %shown(&self.stored.feed.filter.key), "a survey has failed: {error}");
+            // A newer map is there soon, unlike a new leader.
+            let pause = if matches!(error, Error::Retry(_)) {
+                TICK / 10
+            } else {
+                AGAIN
+            };
+            self.next_survey = Instant::now() + pause;
+        } else if cuts {
+            self.next_cut = now + if has_begun { UNMARKED } else { AGAIN };
+            self.cutting = Some(spawn(cut(self.node.clone())));
+        }
+    }
+
+    /// Reads all shards up to their ends. Starts the feed on those that lack it.
+    async fn survey(&mut self) -> Result<()> {
+        let (node, filter) = (self.node.clone(), self.stored.feed.filter.clone());
+        // The ring comes first: all its shards are among the groups of the same map or a later one.
+        let (ring, shards): (_, Vec<u16>) = (node.ring(), self.shards().collect());
+        let mut survey = self.merger.begin_survey();
+        let read = |&shard: &u16| node.read_page(shard, filter.id, self.merger.next_of(shard));
+        let pages = try_join_all(shards.iter().map(read)).await?;
+        let (mut lacking, mut has_all_slots) = (Vec::new(), true);
+        for (shard, page) in shards.into_iter().zip(pages) {
+            survey.note(&page);
+            has_all_slots &= page.given == ring.given(shard);
+            lacking.extend(page.end.is_none().then_some(GroupId::Shard(shard)));
+            let end = page.end.unwrap_or(0);
+            self.add(shard, page);
+            while self.merger.next_of(shard) < end && !self.merger.has_ended() {
+                let page = node
+                    .read_page(shard, filter.id, self.merger.next_of(shard))
+                    .await?;
+                self.add(shard, page);
+            }
+        }
+        let start = |shard| node.step_feeds(shard, FeedStep::Start(filter.clone()));
+        try_join_all(lacking.into_iter().map(start)).await?;
+        if !has_all_slots {
+            // A shard that this node doesn't know yet may have a part of a transaction.
+            return Err(Error::Retry("slots are moving".into()));
+        }
+        self.merger.end_survey(&survey);
+        self.has_doubt = false;
+        Ok(())
+    }
+
+    fn needs_heartbeat(&self, now: u64) -> bool {
+        let feed = &self.stored.feed;
+        let is_too_old = self
+            .stored
+            .oldest
+            .is_some_and(|id| id.ms.saturating_add(feed.max_age_ms) <= now);
+        match feed.format {
+            Format::Json => is_too_old && self.appended_at.elapsed() >= AGAIN,
+            Format::Replication => feed.has_begun() && self.appended_at.elapsed() >= HEARTBEAT,
+        }
+    }
+
+    fn append(&mut self) {
+        let now = self.node.now();
+        let merged = self.merger.append(now, self.may_mark());
+        let Some(append) = merged.or_else(|| self.needs_heartbeat(now).then(|| self.merger.heartbeat()))
+        else {
+            return;
+        };
+        let (node, key) = (self.node.clone(), self.stored.feed.filter.key.clone());
+        let max_bytes = match node.settings().maxmemory() {
+            0 => u64::MAX,
+            limit => limit / MEMORY_SHARE,
+        };
+        let command = FeedCommand::Append(Append { max_bytes, ..append });
+        self.appended_at = Instant::now();
+        self.appending = Some(spawn(async move {
+            described(node.on_feed(&key, command, None).await?)
+        }));
+    }
+
+    fn trim(&mut self) {
+        if Instant::now() < self.next_trim {
+            return;
+        }
+        self.next_trim = Instant::now() + TRIM;
+        let feed = self.stored.feed.filter.id;
+        for (&shard, merged) in &self.stored.feed.progress.shards {
+            let (node, below) = (self.node.clone(), merged.below);
+            if self.trimmed.insert(shard, below).unwrap_or(0) < below {
+                spawn(trim(node, GroupId::Shard(shard), FeedStep::Trim { feed, below }));
+            }
+        }
+    }
+}
+
+async fn trim(node: Node, shard: GroupId, step: FeedStep) {
+    if let Err(error) = node.step_feeds(shard, step).await {
+        tracing::debug!("{shard} keeps merged changes for now: {error}");
+    }
+}
+
+/// Marks a state that the cluster had in all feeds. Every consistent copy of the shards does that.
+async fn cut(node: Node) {
+    match node.copy_all().await {
+        Ok(copy) => node.drop_copies(&copy.copied().collect::<Vec<_>>()).await,
+        Err(error) => tracing::warn!("cannot mark a consistent state in the feeds: {error}"),
+    }
+}

@@ -1,0 +1,99 @@
+//! `FEED`: creates, shows and drops change feeds (`cluster/feeds/`).
+
+use bytes::Bytes;
+
+use crate::catalogue::help;
+use quorate_base::database::{key_in, name_of, split};
+use quorate_base::limits::{FEED_PREFIX_BYTES_MAX, FEEDS_MAX};
+use quorate_base::{Reply, RequestId, Result};
+use quorate_cluster::{Node, new_feed};
+use quorate_machine::NOT_FINAL;
+use quorate_machine::feed::{Description, Format, Options};
+
+/// A client's number for the request.
+type Number = Option<(RequestId, u64)>;
+
+/// `FEED CREATE key [option …] | DROP key | INFO key | LIST | HELP`, for a client in `database`. The arity is checked.
+pub(crate) async fn feed(node: &Node, database: u16, number: Number, args: &[Bytes]) -> Reply {
+    let key = || key_in(database, &args[1]);
+    let replied = match args[0].to_ascii_lowercase().as_slice() {
+        b"help" => Ok(help::reply("feed")),
+        b"list" => node
+            .feeds()
+            .await
+            .map(|all| Reply::Array(all.iter().map(info).collect())),
+        b"info" => node
+            .describe_feed(&key())
+            .await
+            .map(|found| found.as_ref().map_or(Reply::Nil, info)),
+        _ if !node.knows_feeds() => Ok(Reply::err(format!("ERR {NOT_FINAL}"))),
+        b"drop" => node.drop_feed(&key(), number).await,
+        _ => match options(node, &args[1], &args[2..]) {
+            Ok(options) => create(node, &key(), options, number).await,
+            Err(reply) => Ok(reply),
+        },
+    };
+    replied.unwrap_or_else(|error| Reply::err(error.to_string()))
+}
+
+fn options(node: &Node, name: &[u8], args: &[Bytes]) -> std::result::Result<Options, Reply> {
+    let (options, databases) = (Options::parse(args)?, node.databases());
+    if name.len() > FEED_PREFIX_BYTES_MAX {
+        return Err(Reply::err(format!(
+            "ERR the key of a feed may have {FEED_PREFIX_BYTES_MAX} bytes"
+        )));
+    }
+    if options.database.is_some_and(|database| database >= databases) {
+        return Err(Reply::err(format!(
+            "ERR DB of FEED CREATE must be below {databases}"
+        )));
+    }
+    Ok(options)
+}
+
+/// Replies when the feed gets all later changes.
+async fn create(node: &Node, key: &Bytes, options: Options, number: Number) -> Result<Reply> {
+    let users = node.newest_users().await?;
+    if users.feeds().filter(|other| other.key != key).count() >= FEEDS_MAX {
+        return Ok(Reply::err(format!(
+            "ERR a cluster may have {FEEDS_MAX} feeds. Drop one, or let several groups read the same"
+        )));
+    }
+    let reply = node
+        .create_feed(new_feed(key, options, Format::Json), None, number)
+        .await?;
+    if !reply.is_error() {
+        node.feed_begun(key).await?;
+    }
+    Ok(reply)
+}
+
+fn info(description: &Description) -> Reply {
+    let Description { feed, last, .. } = description;
+    let number = |number: u64| Reply::Int(i64::try_from(number).unwrap_or(i64::MAX));
+    let (filter, ended) = (&feed.filter, feed.progress.ended.clone());
+    let state = match ended {
+        Some(_) => "ended",
+        None if feed.has_begun() => "running",
+        None => "starting",
+    };
+    let prefixes = filter.prefixes.iter().cloned().map(Reply::Bulk);
+    let fields = [
+        ("key", Reply::Bulk(name_of(&filter.key))),
+        ("key-db", number(split(&filter.key).0.into())),
+        ("prefixes", Reply::Array(prefixes.collect())),
+        (
+            "db",
+            filter.database.map_or(Reply::Nil, |only| number(only.into())),
+        ),
+        ("state", Reply::bulk(state)),
+        ("error", ended.map_or(Reply::Nil, Reply::bulk)),
+        ("max-age-ms", number(feed.max_age_ms)),
+        ("max-bytes", number(feed.max_bytes)),
+        ("length", number(description.length)),
+        ("bytes", number(description.bytes)),
+        ("last-id", Reply::bulk(last.to_string())),
+        ("trimmed-id", Reply::bulk(feed.trimmed.to_string())),
+    ];
+    Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
+}

@@ -1,0 +1,201 @@
+//! The replication stream that Redis replicas follow. It is a change feed in Redis's format (`machine/feed/`), which all replicas share, so
+//! one of them can go on at any node. It is created for the first replica, and expires some minutes after the last one has left.
+
+use std::convert::Infallible;
+use std::io;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::{Instant, sleep, timeout};
+
+use quorate_base::database::{DATABASES_MAX, name_of, split};
+use quorate_base::limits::BACKLOG_BYTES;
+use quorate_base::{Error, Millis, Reply, Result};
+use quorate_cluster::{Execution, Node, Outcome, new_feed};
+use quorate_machine::Command;
+use quorate_machine::commands::{self, FeedCommand, Need, Waits, Where};
+use quorate_machine::feed::{Description, Filter, Format, Options, replication_key};
+use quorate_machine::values::stream::Id;
+
+/// How long the stream outlives its last replica, and how often a replica renews it.
+const LIFE_MS: Millis = 10 * 60 * 1000;
+const RENEW: Duration = Duration::from_secs(30);
+/// Most entries of one read.
+const ENTRIES: &str = "1024";
+/// The stream is read after this time, even if its leader has told of no entries.
+const LOOK: Duration = Duration::from_secs(2);
+/// How long reads may fail, and the pause between them.
+const FAILING: Duration = Duration::from_secs(50);
+const AGAIN: Duration = Duration::from_millis(100);
+
+/// A replica's place in the stream.
+#[derive(Debug, Clone)]
+pub(super) struct Backlog {
+    pub filter: Filter,
+    /// The number of the stream's bytes that the replica has.
+    pub offset: u64,
+}
+
+/// A command on the stream's key, which takes the place of the empty word.
+fn command(name: &str, words: &[&str]) -> Result<Command> {
+    let key = replication_key();
+    let word = |word: &&str| match *word {
+        "" => name_of(&key),
+        word => Bytes::copy_from_slice(word.as_bytes()),
+    };
+    let at = Where {
+        database: split(&key).0,
+        databases: DATABASES_MAX,
+    };
+    let args: Vec<Bytes> = words.iter().map(word).collect();
+    let parsed = commands::find(name.as_bytes()).and_then(|spec| commands::parse_in(spec, &args, at).ok());
+    parsed.ok_or_else(|| Error::Invalid(format!("cannot parse an internal {name}")))
+}
+
+async fn run(node: &Node, commands: Vec<Command>) -> Result<Vec<Reply>> {
+    let request = Execution {
+        commands,
+        ..Execution::default()
+    };
+    match node.execute(request).await? {
+        Outcome::Replies(replies) => Ok(replies),
+        other => Err(Error::Invalid(format!(
+            "unexpected reply about replication: {other:?}"
+        ))),
+    }
+}
+
+async fn renew(node: &Node) -> Result<()> {
+    run(node, vec![command("pexpire", &["", &LIFE_MS.to_string()])?])
+        .await
+        .map(drop)
+}
+
+impl Backlog {
+    /// Creates the stream if there is none, and waits until it gets all changes. The caller sets the offset.
+    pub(super) async fn open(node: &Node) -> Result<Backlog> {
+        let key = replication_key();
+        let found = node.describe_feed(&key).await?;
+        if found.is_some_and(|found| found.feed.progress.ended.is_some()) {
+            node.drop_feed(&key, None).await?;
+        }
+        let options = Options {
+            max_age_ms: Millis::MAX,
+            max_bytes: BACKLOG_BYTES,
+            ..Options::default()
+        };
+        let feed = new_feed(&key, options, Format::Replication);
+        // The reply is an error if the stream exists already.
+        node.create_feed(feed, Some(node.now() + LIFE_MS), None).await?;
+        renew(node).await?;
+        let filter = node.feed_begun(&key).await?;
+        Ok(Backlog { filter, offset: 0 })
+    }
+
+    /// The place that `PSYNC id offset` asks for. `None` if the replica has to load everything.
+    pub(super) async fn resume(node: &Node, id: &[u8], next: &[u8]) -> Result<Option<Backlog>> {
+        let next = std::str::from_utf8(next)
+            .ok()
+            .and_then(|next| next.parse::<u64>().ok());
+        let Some(offset) = next.and_then(|next| next.checked_sub(1)) else {
+            return Ok(None);
+        };
+        let Some(Description { feed, last, .. }) = node.describe_feed(&replication_key()).await? else {
+            return Ok(None);
+        };
+        let is_kept = (feed.trimmed.seq..=last.seq).contains(&offset) && feed.progress.ended.is_none();
+        let filter = feed.filter;
+        let backlog = Backlog { filter, offset };
+        Ok((is_kept && backlog.id(node).as_bytes() == id).then_some(backlog))
+    }
+
+    /// The replication id, which has 40 characters.
+    pub(super) fn id(&self, node: &Node) -> String {
+        format!("{:024x}{:016x}", node.cluster_id() >> 32, self.filter.id)
+    }
+
+    /// Keeps the stream from expiring.
+    pub(super) async fn keep(node: &Node) -> Infallible {
+        loop {
+            if let Err(error) = renew(node).await {
+                tracing::debug!("cannot renew the replication stream: {error}");
+            }
+            sleep(RENEW).await;
+        }
+    }
+
+    /// Waits for the bytes after the offset.
+    ///
+    /// # Errors
+    /// The stream doesn't have them any more, or its shard doesn't answer for long.
+    pub(super) async fn following(&self, node: &Node) -> io::Result<BytesMut> {
+        let (ms, seq) = (0, self.offset);
+        let waits = Waits {
+            keys: vec![(self.filter.key.clone(), Need::After(Id { ms, seq }))],
+            timeout_ms: None,
+        };
+        let mut answered = Instant::now();
+        loop {
+            match self.read(node).await {
+                Ok(replies) => {
+                    let bytes = self.bytes_in(&replies).map_err(io::Error::other)?;
+                    if !bytes.is_empty() {
+                        return Ok(bytes);
+                    }
+                    answered = Instant::now();
+                    // With or without a turn, the stream is read next.
+                    let _ = timeout(LOOK, node.join_wait_queues(&waits, answered).turn()).await;
+                }
+                Err(error) if answered.elapsed() >= FAILING => return Err(io::Error::other(error)),
+                Err(_) => sleep(AGAIN).await,
+            }
+        }
+    }
+
+    async fn read(&self, node: &Node) -> Result<Vec<Reply>> {
+        let describe = Command::Feed {
+            key: self.filter.key.clone(),
+            command: Box::new(FeedCommand::Describe),
+        };
+        let after = format!("0-{}", self.offset);
+        let read = command("xread", &["COUNT", ENTRIES, "STREAMS", "", &after])?;
+        run(node, vec![describe, read]).await
+    }
+
+    fn bytes_in(&self, replies: &[Reply]) -> std::result::Result<BytesMut, String> {
+        let is_same =
+            |reply| Description::from_reply(reply).is_some_and(|it| it.feed.filter.id == self.filter.id);
+        let read = match replies {
+            [_, Reply::Error(why)] => return Err(why.clone()),
+            [described, read] if is_same(described) => read,
+            _ => return Err("the replication stream was removed".into()),
+        };
+        let mut bytes = BytesMut::new();
+        for (id, piece) in entries(read) {
+            let end = id
+                .rsplit(|&byte| byte == b'-')
+                .next()
+                .and_then(commands::parse_i64);
+            // The offset may be inside of the first entry.
+            let lacking = end.and_then(|end| end.checked_sub_unsigned(self.offset + bytes.len() as u64));
+            let from = lacking.and_then(|lacking| piece.len().checked_sub(usize::try_from(lacking).ok()?));
+            bytes.extend_from_slice(&piece[from.ok_or("the replication stream has a gap")?..]);
+        }
+        Ok(bytes)
+    }
+}
+
+/// The ids and the only values of the entries in a reply to `XREAD`.
+fn entries(reply: &Reply) -> Vec<(&Bytes, &Bytes)> {
+    match reply {
+        Reply::Array(items) => match &items[..] {
+            [Reply::Bulk(id), Reply::Array(fields)] => match &fields[..] {
+                [_, Reply::Bulk(value)] => vec![(id, value)],
+                _ => Vec::new(),
+            },
+            items => items.iter().flat_map(entries).collect(),
+        },
+        Reply::Keyed(streams) => streams.iter().flat_map(|(_, read)| entries(read)).collect(),
+        _ => Vec::new(),
+    }
+}
