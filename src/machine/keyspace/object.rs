@@ -61,7 +61,7 @@ pub struct Record<'a> {
 }
 
 /// About the most memory that a key takes besides its name and value.
-pub(crate) const KEY_COST: u64 = 32;
+pub(crate) const KEY_COST: u64 = 42;
 
 /// The memory that a key counts for, in bytes. An estimate that is the same on every replica. Earlier rules count as their release does, so
 /// that all nodes reach `maxmemory` together during an upgrade.

@@ -97,11 +97,14 @@ fn as_record<'a>(name: &[u8], value: ValueRef<'a>) -> Option<(u32, Cow<'a, [u8]>
     value.to_record().filter(|_| u8::try_from(name.len()).is_ok())
 }
 
+/// A record's share of its page's header and of the free blocks between pages, as `benches/memory.py` measures it.
+const UNUSED_BYTES: usize = 10;
+
 /// See [`cost`](super::cost).
 pub(super) fn memory_of(name: &[u8], value: ValueRef<'_>, expires: bool) -> usize {
     let own = size_of::<Head>() + name.len() + usize::from(expires) * size_of::<Millis>();
     match as_record(name, value) {
-        Some((_, bytes)) => allocated(own + bytes.len()),
+        Some((_, bytes)) => allocated(own + bytes.len()) + UNUSED_BYTES,
         None => allocated(own + size_of::<(Key, Value)>()) + value.memory(),
     }
 }
