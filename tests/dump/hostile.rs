@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, TestRunner};
 use quorate::machine::rdb::{self, Refused, trailer};
-use quorate::machine::values::{Kind, Value, set};
+use quorate::machine::values::{Kind, Value, set, stream};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -115,6 +115,9 @@ fn a_corrupt_payload_is_refused_or_gives_a_valid_value() {
             prop_assert!(!value.is_empty());
             let again = rdb::dump(value.view()).and_then(|payload| rdb::load(&payload));
             match again {
+                Ok(again) if has_times_of_activity(&value) => {
+                    prop_assert_eq!(rdb::dump(again.view()), rdb::dump(value.view()));
+                }
                 Ok(again) => prop_assert_eq!(in_order(again), in_order(value)),
                 Err(Refused::TooLarge(_)) => {}
                 Err(other) => prop_assert!(false, "{} for the dump of an accepted value", other),
@@ -135,6 +138,15 @@ fn a_corrupt_payload_is_refused_or_gives_a_valid_value() {
         taken == 0 && refused > 1000,
         "truncated payloads: {taken} accepted, {refused} refused"
     );
+}
+
+/// Whether a consumer was seen after it last got an entry. A payload that Redis 7.0 can load has no place for both times.
+fn has_times_of_activity(value: &Value) -> bool {
+    let groups = stream::of(value.view())
+        .into_iter()
+        .flat_map(stream::Stream::groups);
+    let mut consumers = groups.flat_map(|(_, group)| group.consumers());
+    consumers.any(|(_, consumer)| consumer.active() != Some(consumer.seen))
 }
 
 /// Sorts a set's members. A small set keeps the order in which they were added, and a restored one may have another.

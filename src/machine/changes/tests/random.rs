@@ -5,7 +5,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::*;
 
 /// In a command, `$e` is an element, `$m` are several, `$p` are pairs of a number and an element, `$n` is a small number, `$i` is an index,
-/// `$t` is a time, `$s` is a score, `$o` is an offset, `$x` is a recent stream id, and `$y` is a new one.
+/// `$t` is a time, `$s` is a score, `$o` is an offset, `$x` is a recent stream id, and `$y` is a new one. `$a` is a number of
+/// added entries that only grows: no command gives a group more read entries than its stream has had.
 #[rustfmt::skip]
 const ANY: &[&str] = &[
     "PEXPIREAT k $t", "PEXPIREAT k $t", "PERSIST k", "DEL k", "COPY k {k}2 REPLACE", "COPY k {k}2 REPLACE", "COPY {k}2 k REPLACE",
@@ -44,7 +45,7 @@ const HASHES: &[&str] = &[
 #[rustfmt::skip]
 const STREAMS: &[&str] = &[
     "XADD k $y f $e", "XADD k $y $p", "XADD k $y f $e", "XADD k MAXLEN $i $y f v", "XDEL k $x $x", "XTRIM k MINID $x", "XSETID k $y",
-    "XSETID k $y ENTRIESADDED 1$i0", "XGROUP CREATE k g$n 0 MKSTREAM", "XGROUP CREATE k g1 $ ENTRIESREAD $n", "XGROUP DESTROY k g$n",
+    "XSETID k $y ENTRIESADDED $a", "XGROUP CREATE k g$n 0 MKSTREAM", "XGROUP CREATE k g1 $ ENTRIESREAD $n", "XGROUP DESTROY k g$n",
     "XGROUP SETID k g1 $x", "XGROUP CREATECONSUMER k g1 c$n", "XGROUP DELCONSUMER k g1 c$n", "XREADGROUP GROUP g1 c$n COUNT $n STREAMS k >",
     "XREADGROUP GROUP g$n c$n STREAMS k >", "XREADGROUP GROUP g1 c$n STREAMS k 0", "XACK k g1 $x $x", "XCLAIM k g1 c$n 0 $x $x FORCE",
     "XAUTOCLAIM k g1 c$n 0 $x COUNT 2",
@@ -99,6 +100,7 @@ impl Generator {
                     "-3",
                 ])
                 .into(),
+            b'a' => (100 * self.last_id).to_string(),
             b'o' => self.below(40_000).to_string(),
             b'x' => format!("{}-0", self.last_id.saturating_sub(self.below(12))),
             _ => {
