@@ -28,6 +28,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "node",
             "map",
             "execute",
+            "feeds",
             "status",
             "start",
             "fuzzing",

@@ -247,7 +247,9 @@ fn an_export_and_the_feed_give_the_state_through_kills_and_resharding() {
         position
     });
     let mut client = nodes.client(2);
-    NODES.into_iter().for_each(|node| nodes.wait_unprepared(node));
+    for node in NODES {
+        nodes.wait_unprepared(node);
+    }
     // A write of all accounts follows all others.
     let mut last: Vec<_> = keys.iter().map(|key| words(&["INCRBY", key, "0"])).collect();
     last.push(words(&["SET", "end", "0"]));

@@ -32,6 +32,7 @@ mod redo;
 mod scan;
 mod script;
 mod sets;
+mod size;
 mod sort;
 mod split;
 mod streams;
@@ -349,52 +350,6 @@ impl Command {
     #[must_use]
     pub fn is_all_or_nothing(&self) -> bool {
         matches!(self, Command::Call(call) if call.parts().0 == "xreadgroup")
-    }
-
-    /// Approximate size in bytes, for limits.
-    #[must_use]
-    pub fn weight(&self) -> usize {
-        use Command as C;
-        let own = match self {
-            C::Set(set) => set.value.len() + set.condition.operand().map_or(0, Bytes::len),
-            C::Append { value, .. } | C::SetRange { value, .. } => value.len(),
-            C::Put {
-                value: Some((value, _)),
-                ..
-            } => value.weight(),
-            C::Call(call) | C::Page(call) => call.weight(),
-            C::Eval(eval) => eval.weight(),
-            C::Feed { command, .. } => command.weight(),
-            C::Publish { messages, .. } => messages.iter().map(ChannelMessage::weight).sum(),
-            C::Redo(redo) => redo.commands.iter().map(Command::weight).sum(),
-            C::Memcached(memcached) => memcached.weight(),
-            C::RecordedReplies { replies, .. } => replies.iter().map(Reply::weight).sum(),
-            C::MSet { pairs } | C::MSetNx { pairs } => pairs.iter().map(|(_, v)| v.len() + 16).sum(),
-            _ => 0,
-        };
-        let keys = match self.touches() {
-            Touches::Keys(keys) => keys.iter().map(|key| key.len() + 8).sum(),
-            Touches::Everything | Touches::Shard(_) => 8,
-        };
-        own + keys + 32
-    }
-
-    /// See [`crate::Request::detach`].
-    pub fn detach(&mut self) {
-        let copy = |bytes: &mut Bytes| *bytes = Bytes::copy_from_slice(bytes);
-        match self {
-            Command::Set(set) => {
-                copy(&mut set.key);
-                copy(&mut set.value);
-                set.condition.detach();
-            }
-            Command::MSet { pairs } => pairs
-                .iter_mut()
-                .flat_map(|(key, value)| [key, value])
-                .for_each(copy),
-            Command::Redo(redo) => redo.commands.iter_mut().for_each(Command::detach),
-            _ => {}
-        }
     }
 
     /// Runs the command. Deterministic: everything it depends on, time and randomness included, is in the overlay.

@@ -79,7 +79,7 @@ impl Keyspace {
                 add("DEL", Vec::new(), Some(Cause::Expired));
             }
             between(before, self.state(&key), &mut |command, args| {
-                add(command, args, cause)
+                add(command, args, cause);
             });
         }
         self.open.changes = changes;

@@ -63,10 +63,9 @@ pub(super) fn encode(changes: &[&Change], format: Format) -> Vec<Packed> {
     }
     let (mut pieces, mut rest) = (Vec::new(), text.as_str());
     while !rest.is_empty() {
-        let ends = (0..=FEED_ENTRY_BYTES.min(rest.len())).rev();
+        let mut ends = (0..=FEED_ENTRY_BYTES.min(rest.len())).rev();
         let (piece, after) = ends
-            .filter_map(|end| rest.split_at_checked(end))
-            .next()
+            .find_map(|end| rest.split_at_checked(end))
             .unwrap_or((rest, ""));
         pieces.push(piece);
         rest = after;
