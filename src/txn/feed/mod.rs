@@ -178,6 +178,10 @@ impl Merger {
 
     /// To be called when all shards are read up to the end that their first pages have told.
     pub fn end_survey(&mut self, survey: &Survey) {
+        // Parts of transactions may be among the lost records.
+        if self.progress.ended.is_some() {
+            return;
+        }
         self.incomplete.retain(|joint| !survey.complete.contains(joint));
         self.is_quiet =
             survey.read == self.read && !survey.has_prepared || mutant::is(Mutant::FeedMarksAnyState);
