@@ -379,8 +379,8 @@ pub(crate) fn xread(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
             From::Last => newest,
             From::Now | From::New => None,
         };
+        check_position(stream, after.unwrap_or(stream.last))?;
         let Some(after) = after else { continue };
-        check_position(stream, after)?;
         let mut entries = Vec::new();
         for (id, fields) in stream.after(after).take(reading.count) {
             if !room.is_open() {
