@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::arrangement::Arrangement;
+use super::feed::Feed;
 use super::keyspace::{Keyspace, Object, Stored, Value};
 use quorate_base::database::{key_in, name_of, split};
 use quorate_base::{Millis, Mutant, mutant};
@@ -28,12 +29,16 @@ impl Writes {
         self.databases.is_unchanged() && self.keys.is_empty()
     }
 
-    /// Removes or exchanges whole databases.
+    /// Removes or exchanges whole databases. Feeds stay where they are, as in a keyspace.
     pub(crate) fn arrange(&mut self, arrangement: &Arrangement) {
         self.databases = self.databases.then(arrangement);
-        let before = std::mem::take(&mut self.keys);
+        let is_feed = |(value, _): &(Value, _)| Feed::of(value.view()).is_some();
+        let before = std::mem::take(&mut self.keys).into_iter();
+        let (feeds, others): (Vec<_>, Vec<_>) =
+            before.partition(|(_, write)| write.as_ref().is_some_and(is_feed));
         let moved = |(key, write)| Some((moved(&key, arrangement)?, write));
-        self.keys = before.into_iter().filter_map(moved).collect();
+        self.keys = others.into_iter().filter_map(moved).collect();
+        self.keys.extend(feeds);
     }
 
     /// Applies the writes as part of the log entry `version`.
