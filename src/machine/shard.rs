@@ -225,10 +225,12 @@ impl Shard {
         self.head.parked.of_attempt(attempt).is_some()
     }
 
-    /// Whether a parked request is past its deadline by this clock. It is refused when the next log entry advances replicated time.
+    /// Whether a parked request is past its deadline by this clock, or slots have been closed for too long. The request is refused, and the
+    /// slots are opened, when the next log entry advances replicated time. Feeds wait for that even if no client does.
     #[must_use]
     pub fn has_overdue(&self, now: Millis) -> bool {
-        self.head.parked.overdue(now).is_some()
+        let closed = self.slots.closed.as_ref();
+        self.head.parked.overdue(now).is_some() || closed.is_some_and(|closed| closed.is_overdue(now))
     }
 
     /// What the reply table knows about a request.

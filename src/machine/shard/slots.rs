@@ -14,6 +14,12 @@ use quorate_base::limits::CLOSED_MS_MAX;
 use quorate_base::slot::slot_of;
 use quorate_base::{Millis, Mutant, RequestId, mutant};
 
+impl Closed {
+    pub(super) fn is_overdue(&self, now: Millis) -> bool {
+        self.since + CLOSED_MS_MAX < now
+    }
+}
+
 impl SlotState {
     /// Whether there are requests that the shard refuses because of slots.
     pub(super) fn are_partial(&self) -> bool {
@@ -162,8 +168,7 @@ impl Shard {
             return;
         }
         let now = self.head.time;
-        let overdue = |closed: &mut Closed| closed.since + CLOSED_MS_MAX < now;
-        if let Some(closed) = self.slots.closed.take_if(overdue) {
+        if let Some(closed) = self.slots.closed.take_if(|closed| closed.is_overdue(now)) {
             self.slots.withdrawn = closed.id;
             self.is_partial = self.slots.are_partial();
         }
