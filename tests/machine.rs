@@ -22,6 +22,8 @@ mod entries;
 mod eviction;
 #[path = "machine/expiry.rs"]
 mod expiry;
+#[path = "machine/feeds.rs"]
+mod feeds;
 #[path = "machine/functions.rs"]
 mod functions;
 #[path = "machine/large_replies.rs"]

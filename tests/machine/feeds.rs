@@ -1,0 +1,87 @@
+//! Change feeds, from the capture in the shards through the merger to a consumer. `feeds/random.rs` has the random runs.
+//!
+//! `QUORATE_SIM_SEEDS=5000` asks for more of them, and `QUORATE_SIM_FIRST` names the first seed.
+
+#[path = "feeds/cluster.rs"]
+mod cluster;
+#[path = "feeds/examples.rs"]
+mod examples;
+#[path = "feeds/random.rs"]
+mod random;
+#[path = "../txn_sim/rng.rs"]
+mod rng;
+#[path = "../support/feed/mod.rs"]
+mod support;
+#[path = "feeds/upkeep.rs"]
+mod upkeep;
+
+use bytes::Bytes;
+use quorate::machine::Command;
+use serde_json::Value as Json;
+
+use crate::mutants::mutate;
+
+const SEEDS: u64 = 150;
+
+const EVENTS: &[&str] = &[
+    "commits over shards",
+    "aborts",
+    "expired",
+    "evicted",
+    "FLUSHALL",
+    "FLUSHDB",
+    "SWAPDB",
+    "cuts",
+    "cuts that died",
+    "other marks",
+    "moves of the feed",
+    "other moves",
+    "crashes",
+    "mergers overtaken",
+];
+
+/// Parses commands that are separated by semicolons, for a client that has selected this database.
+fn commands_in(database: u16, text: &str) -> Vec<Command> {
+    let command = |text: &str| {
+        let words: Vec<Bytes> = text.split_whitespace().map(|it| it.to_string().into()).collect();
+        support::command_in(database, &words)
+    };
+    text.split(';').map(command).collect()
+}
+
+/// The commands and causes of changes.
+fn words_of(changes: &[Json]) -> impl Iterator<Item = &str> {
+    let words = changes.iter().flat_map(|it| [&it["op"], &it["cause"]]);
+    words.filter_map(Json::as_str)
+}
+
+#[cfg(any(feature = "mutants", debug_assertions))]
+#[test]
+fn each_mutant_of_feeds_is_found() {
+    let tests = ["feeds::a_consumer_rebuilds", "feeds::examples::a_feed_has_only"];
+    crate::mutants::assert_found(quorate::base::mutant::Hunt::Feeds, &tests);
+}
+
+#[test]
+fn a_consumer_rebuilds_the_cluster_from_a_backup_and_the_feed() {
+    mutate();
+    let number = |name| {
+        std::env::var(name)
+            .ok()
+            .map(|it| it.parse::<u64>().expect("a number"))
+    };
+    let first = number("QUORATE_SIM_FIRST").unwrap_or(0);
+    let seeds = number("QUORATE_SIM_SEEDS").unwrap_or(SEEDS);
+    let mut counts = random::Counts::new();
+    for seed in first..first + seeds {
+        let run = std::panic::catch_unwind(|| random::run_seed(seed));
+        for (what, count) in run.unwrap_or_else(|_| panic!("seed {seed} fails")) {
+            *counts.entry(what).or_default() += count;
+        }
+    }
+    println!("{seeds} runs: {counts:?}");
+    for what in EVENTS {
+        let count = counts.get(what).copied().unwrap_or(0);
+        assert!(count >= seeds / 10, "{seeds} runs contain only {count} {what}");
+    }
+}
