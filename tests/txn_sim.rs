@@ -154,6 +154,10 @@ const TRANSACTION_EVENTS: &[&str] = &[
     "numbered commands sent to another shard",
     "hand-overs refused",
     "backups that died",
+    "transactions in feeds",
+    "marks in feeds",
+    "mergers killed",
+    "mergers overtaken",
 ];
 
 const BATCH_EVENTS: &[&str] = &[

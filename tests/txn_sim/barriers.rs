@@ -56,7 +56,10 @@ impl World {
             }
             Phase::Dead => return self.end_backup(),
             _ if !self.backup.closed.is_empty() && self.rng.per_mille(150) => Phase::Dead,
-            Phase::Closing(shard) if shard == self.keys.shards() => Phase::Opening,
+            Phase::Closing(shard) if shard == self.keys.shards() => {
+                self.cut_feed(id);
+                Phase::Opening
+            }
             Phase::Closing(shard) => {
                 let slots = SlotSet::all();
                 if self.log_step(GroupId::Shard(shard), SlotStep::Close { id, slots }) {

@@ -20,6 +20,7 @@
 //! | barriers | slots that nobody opens again can be written after `CLOSED_MS_MAX` |
 //! | served | in the end, a slot's shard accepts writes to it, and its earlier shards refuse them |
 //! | bank | the total of all accounts never changes |
+//! | feed | a consumer of the feed has that total after every entry, and the shards' keys in the end |
 //! | digests | the running digest of a shard's keys equals one computed from all keys |
 //! | snapshots, replicas | the state is the same after restarting from a snapshot, and on two replicas |
 //! | deadlock | transactions do not wait for each other in a circle |
@@ -114,7 +115,7 @@ impl World {
         }
     }
 
-    fn money(&self) -> i64 {
+    pub fn money(&self) -> i64 {
         FIRST_MONEY * i64::try_from(ACCOUNTS).expect("few") * i64::from(self.keys.shards())
     }
 

@@ -65,6 +65,25 @@ impl Log {
         self.pending.push((request, waiter));
     }
 
+    /// Applies an entry of steps that concern no client. It passes no time and draws no random number, so the run goes on as without it.
+    pub fn slip_in(&mut self, steps: Vec<Body>) -> Vec<Response> {
+        self.index += 1;
+        let batch = Batch {
+            origin: Origin {
+                node: 1,
+                nonce: self.index,
+            },
+            time: self.machine.time(),
+            seed: 0,
+            requests: steps.into_iter().map(Request::anonymous).collect(),
+        };
+        if let Some(follower) = &mut self.follower {
+            follower.behind.push_back((self.index, batch.clone()));
+        }
+        let answers = self.machine.apply(self.index, batch);
+        answers.into_iter().map(|(_, response)| response).collect()
+    }
+
     /// The index of the last applied entry.
     pub fn index(&self) -> u64 {
         self.index

@@ -9,7 +9,8 @@
 //! A step delivers, loses, duplicates or delays a message; lets a gateway retry; kills or deposes a coordinator's
 //! leader, also between two of its effects; gives a shard a new leader with another clock; restarts a replica from a
 //! snapshot; ends a gateway; or lets so much time pass that idle sessions expire. The gateways and leaders here
-//! imitate `src/cluster`, whose own code needs sockets. In some runs slots move between the shards all the time.
+//! imitate `src/cluster`, whose own code needs sockets. In some runs slots move between the shards all the time, and in some a change
+//! feed has all keys.
 //!
 //! `batches/` is a second, smaller world, in which gateways commit their jobs through the scheduler.
 //!
@@ -20,6 +21,10 @@ pub mod batches;
 mod calls;
 mod checks;
 mod deadlock;
+mod feed;
+#[path = "../support/feed/mod.rs"]
+#[allow(dead_code, unused_imports, reason = "tests/machine.rs uses the rest")]
+mod feeds;
 mod gateway;
 mod judge;
 mod keys;

@@ -136,6 +136,7 @@ impl World {
                     .clone();
                 let released = released.expect("it has released the slots");
                 let (time, version) = (released.time, released.version);
+                self.inherit_feeds(id, step.from, to);
                 let is_done = self.log_step(getter, SlotStep::Adopt { id, time, version });
                 check(is_done, "slots", || format!("{getter} doesn't adopt move {id}"));
                 step.phase = Phase::Adopted;

@@ -8,6 +8,7 @@ use quorate::machine::{Body, Command, Condition, Mode, Request, Staged, Ticket};
 use super::barriers::Backup;
 use super::checks::{Records, check};
 use super::deadlock;
+use super::feed::Feed;
 use super::keys::Keys;
 use super::leader::Leader;
 use super::log::Log;
@@ -109,6 +110,7 @@ pub struct World {
     pub healing: bool,
     pub moves: Moves,
     pub backup: Backup,
+    pub feed: Option<Box<Feed>>,
     pub versions: Versions,
     pub waiters: BTreeMap<(GroupId, Ticket), Waiter>,
     /// The run's event log, one line for each event, if wanted.
@@ -189,12 +191,16 @@ impl World {
             healing: false,
             moves: Moves::default(),
             backup: Backup::default(),
+            feed: None,
             versions: Versions::new(),
             waiters: BTreeMap::new(),
             trace: traced.then(Vec::new),
             rng,
         };
         world.fill();
+        if seed % 4 == 1 || moves_slots && !is_old {
+            world.begin_feed(seed);
+        }
         world
     }
 
@@ -272,6 +278,7 @@ impl World {
         if self.profile.upgrades && self.rng.per_mille(20) {
             self.upgrade_some_group();
         }
+        self.merge_feed();
     }
 
     /// The faults that follow a step.
@@ -360,6 +367,7 @@ impl World {
             if self.in_flight.is_empty() && self.at_rest() {
                 self.check_served();
                 self.check_end();
+                self.check_feed();
                 return self.judge();
             }
             self.now += 1 + self.rng.below(40);
