@@ -43,7 +43,11 @@ impl Group {
         }
         let leads = self.is_leader();
         let has_leader = self.leader().0.is_some();
+        let was_asleep = self.is_asleep();
         self.inner.hibernation.look(leads, has_leader).await;
+        if self.is_asleep() && !was_asleep {
+            self.inner.journal.release(self.id().number());
+        }
     }
 
     /// Whether the replica has stopped its timers because its group is idle.

@@ -224,6 +224,12 @@ impl Journal {
         read(self.inner.mirror.lock().of(group))
     }
 
+    /// Frees the memory of a group's entries, which are unlikely to be read again. They stay on disk.
+    pub fn release(&self, group: u32) {
+        let evicted = self.inner.mirror.lock().release(group);
+        drop(evicted);
+    }
+
     /// True if [`Journal::read`] may wait for the disk. Call it in a blocking thread then.
     #[must_use]
     pub fn may_block(&self) -> bool {

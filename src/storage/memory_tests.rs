@@ -71,6 +71,22 @@ fn the_oldest_entries_of_the_largest_logs_leave_memory_and_are_read_back() {
     assert_eq!(contents(&journal, 1), before);
 }
 
+#[test]
+fn a_released_log_keeps_only_its_newest_entry_in_memory() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let journal = open_keeping(dir.path(), 20 * SIZE);
+    append(&journal, vec![entries(1, 1, 3, SIZE), entries(2, 1, 3, SIZE)]);
+    let before = contents(&journal, 1);
+    until(&journal, || {
+        journal.release(1);
+        bytes_in_memory(&journal, 1) == SIZE
+    });
+    assert_eq!(
+        (contents(&journal, 1), bytes_in_memory(&journal, 2)),
+        (before, 3 * SIZE)
+    );
+}
+
 /// The newest entry still has to be sent and applied.
 #[test]
 fn the_newest_entry_stays_in_memory() {

@@ -251,6 +251,13 @@ impl Logs {
         result
     }
 
+    /// Moves all durable entries of a group out of memory, except the newest. Returns their bytes, as [`Self::mark_durable`] does.
+    pub(crate) fn release(&mut self, group: u32) -> Vec<Bytes> {
+        let mut evicted = Vec::new();
+        self.change(group, |log| log.evict(0, &mut evicted));
+        evicted
+    }
+
     /// Applies a record to its group's log.
     pub(crate) fn take(&mut self, record: Record) {
         self.change(record.group(), |log| log.take(record));
