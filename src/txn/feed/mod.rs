@@ -83,6 +83,7 @@ impl Survey {
 pub struct Merger {
     feed: u64,
     format: Format,
+    has_one_database: bool,
     progress: Progress,
     last: Id,
     sources: BTreeMap<u16, Source>,
@@ -108,6 +109,7 @@ impl Merger {
         Merger {
             feed: description.feed.filter.id,
             format: description.feed.format,
+            has_one_database: description.feed.filter.database.is_some(),
             sources: sources.collect(),
             progress,
             last: description.last,
@@ -221,6 +223,13 @@ impl Merger {
             .find_map(|&(_, shard)| Some((shard, self.ready(shard)?)))
     }
 
+    /// Whether a shard's first record brings keys from a database that the feed knows nothing of.
+    fn swaps_its_database(&self, shard: u16) -> bool {
+        let first = self.sources[&shard].records.values().next();
+        let swaps = |record: &Arc<Record>| record.changes().iter().any(|change| change.command == "SWAPDB");
+        self.has_one_database && !self.progress.cuts.is_empty() && first.is_some_and(swaps)
+    }
+
     /// Merges what can go next, about one log entry. With `may_mark`, a mark follows if the feed ends at a state that the cluster had.
     /// `None`: there is nothing to store.
     pub fn append(&mut self, now: Millis, may_mark: bool) -> Option<Append> {
@@ -229,6 +238,10 @@ impl Merger {
         while entries.bytes < BATCH_BYTES_MAX
             && let Some((shard, parts)) = self.choose()
         {
+            if self.swaps_its_database(shard) {
+                self.end("SWAPDB has replaced the keys of its database".into());
+                break;
+            }
             self.merge(shard, &parts, &mut entries);
             has_merged = true;
         }
