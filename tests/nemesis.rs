@@ -8,6 +8,7 @@
 //! cargo test --release --test nemesis -- --duration 30m --faults kill,pause,partition,clock --seed 7
 //! cargo test --release --test nemesis -- --duration 30m --faults kill,pause,partition,clock,members
 //! cargo test --release --test nemesis -- --duration 30m --faults kill,pause,partition,clock,shards
+//! cargo test --release --test nemesis -- --duration 30m --faults kill,pause,partition,clock,shards --feed
 //! ```
 //!
 //! Partitions need root, `unshare`, `ip` and `setpriv`. Without them, the other faults run on the loopback interface.
@@ -22,6 +23,9 @@
 #[allow(dead_code, unused_imports, reason = "each test uses a part of it")]
 #[path = "support/checker/mod.rs"]
 mod checker;
+#[expect(dead_code, reason = "tests/sim.rs uses all of it")]
+#[path = "support/consumer/mod.rs"]
+mod consumer;
 #[path = "support/deadline.rs"]
 mod deadline;
 #[path = "cluster/nemesis/mod.rs"]

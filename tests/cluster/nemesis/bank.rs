@@ -6,6 +6,7 @@ use rand::RngExt;
 
 use super::unknowns::KnownOutcome;
 use super::world::{Session, TIMEOUT, World, lock};
+use crate::consumer::{Rule, Rules};
 use crate::wait::within;
 use crate::wire::{Fate, Reply, words};
 
@@ -43,6 +44,14 @@ impl Bank {
             Fate::Done(_) => Ok(()),
             fate => Err(format!("the bank does not open: {fate:?}")),
         }
+    }
+
+    /// What a feed of the bank's keys must show after every entry.
+    pub fn rules(world: &World) -> Rules {
+        vec![
+            (world.key("account:"), Rule::Total(TOTAL)),
+            (world.key("moves"), Rule::Counts),
+        ]
     }
 
     pub fn step(&self, session: &mut Session) {

@@ -1,5 +1,6 @@
 //! An epoch: starts the load, injects each kind of fault once, and has everything read and checked.
 
+use std::panic::resume_unwind;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use super::bank::Bank;
 use super::counters::Counters;
 use super::expiry::Expiry;
 use super::faults::{Cluster, Fault};
+use super::feed::Follower;
 use super::judge;
 use super::lists::Lists;
 use super::options::{Kind, Options};
@@ -110,11 +112,19 @@ pub fn run(
     if let Err(why) = Bank::open(&mut Session::new(&world, OTHERS)) {
         return vec![why];
     }
-    thread::scope(|scope| {
-        let _end = StopAtEnd(&world);
+    let follower = thread::scope(|scope| {
+        let end = StopAtEnd(&world);
         spawn_clients(scope, &world, &loads);
+        let follower = options.feed.then(|| Follower::begin(&world));
+        let follower = follower.and_then(|begun| begun.map_err(|why| world.found(why)).ok());
+        let following = follower.map(|follower| scope.spawn(|| follower.follow()));
         run_faults(cluster, options, &world, &loads, left, report);
+        drop(end);
+        following.map(|thread| thread.join().unwrap_or_else(|why| resume_unwind(why)))
     });
+    if let Some(follower) = follower.filter(|_| world.findings().is_empty()) {
+        follower.end(report).unwrap_or_else(|why| world.found(why));
+    }
     report.add(&world, &loads);
     judge::judge(&world, &loads, report);
     world.findings()

@@ -9,6 +9,9 @@
 //!
 //! `--faults shards` changes the number of shards in the same way (`shards.rs`).
 //!
+//! `--feed` adds a change feed and its consumer to each epoch (`feed.rs`). It is no default, because gateways don't merge the transactions
+//! of different clients while a feed exists.
+//!
 //! Not covered: disks that fail or lose writes (`power_loss.rs`), nodes that send false data, clusters of more than five nodes.
 
 mod bank;
@@ -17,6 +20,7 @@ mod counters;
 mod epoch;
 mod expiry;
 mod faults;
+mod feed;
 mod judge;
 mod lists;
 mod network;

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 pub const USAGE: &str = "\
 cargo test --release --test nemesis -- [--duration 35s] [--faults kill,pause,partition,clock] [--seed 7]
-                                       [--min-rate 1000]
-Others are `members`: nodes join, are removed, or are lost for good; and `shards`: the number of shards changes.";
+                                       [--min-rate 1000] [--feed]
+Others are `members`: nodes join, are removed, or are lost for good; and `shards`: the number of shards changes.
+With --feed, a consumer rebuilds the bank from an export and a change feed.";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -49,6 +50,8 @@ pub struct Options {
     pub seed: u64,
     /// The run fails if clients make fewer transactions a second than this between faults.
     pub min_rate: f64,
+    /// Whether a consumer follows the bank by a change feed.
+    pub feed: bool,
 }
 
 impl Options {
@@ -64,6 +67,7 @@ impl Options {
             seed,
             // A debug build shares two cores with other tests, so its rate says little.
             min_rate: if cfg!(debug_assertions) { 50.0 } else { 1000.0 },
+            feed: false,
         };
         let mut args = args.peekable();
         while let Some(arg) = args.next() {
@@ -74,6 +78,7 @@ impl Options {
             if name == "--list" {
                 return Ok(None);
             }
+            options.feed |= name == "--feed";
             if !["--duration", "--faults", "--seed", "--min-rate"].contains(&name.as_str()) {
                 continue;
             }
