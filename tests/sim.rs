@@ -2,7 +2,7 @@
 //! simulated network, disk and clock, under crashes, partitions, clock jumps and failing or full disks. Tokio's clock
 //! is paused, so a simulated minute takes about a second. A second test has up to five nodes, which join, leave and are lost. In
 //! a third one, slots move between shards, in a fourth, nodes are upgraded while they come and go, and in a fifth, scripts of all
-//! nodes use the same keys. Further ones have pipelines, messages, and writes without an answer.
+//! nodes use the same keys. Further ones have pipelines, messages, a change feed, and writes without an answer.
 //!
 //! The seed alone determines a run, so every failure can be replayed. For that, each run has a process of its own: tokio numbers tasks
 //! across all threads, and drops those of a crashed node in an order that depends on their numbers.
@@ -33,12 +33,16 @@ mod calls;
 mod checker;
 #[path = "sim/client.rs"]
 mod client;
+#[path = "support/consumer/mod.rs"]
+mod consumer;
 #[path = "sim/crowding.rs"]
 mod crowding;
 #[path = "sim/disk.rs"]
 mod disk;
 #[path = "sim/emptied.rs"]
 mod emptied;
+#[path = "sim/feeds.rs"]
+mod feeds;
 #[path = "sim/history.rs"]
 mod history;
 #[path = "sim/hosts.rs"]
@@ -177,6 +181,12 @@ const OF_LEASES: Runs = Runs {
     test: "reads_under_leases_are_never_stale",
     seeds: 7,
     draw: Profile::draw_leases,
+};
+/// Runs in which a consumer follows a change feed.
+const OF_FEEDS: Runs = Runs {
+    test: "a_backup_and_a_feed_give_the_state_of_the_cluster",
+    seeds: 3,
+    draw: Profile::draw_feeds,
 };
 /// How many of its last events a failing run prints.
 const STORY_LINES: usize = 300;
@@ -370,6 +380,23 @@ fn clusters_stay_consistent_while_scripts_run_at_their_homes() {
         "numbered requests done",
     ];
     check_rare(&OF_SCRIPTS, (&all, seeds), &rare);
+}
+
+#[test]
+fn a_backup_and_a_feed_give_the_state_of_the_cluster() {
+    let Some((all, seeds)) = run_all(&OF_FEEDS) else {
+        return;
+    };
+    let rare = [
+        "backups with a position",
+        "exports with a position",
+        "transactions read from a feed",
+        "transfers",
+        "moves of slots",
+        "crashes",
+        "cuts",
+    ];
+    check_rare(&OF_FEEDS, (&all, seeds), &rare);
 }
 
 #[test]

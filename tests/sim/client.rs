@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::TcpStream;
 
 /// Longer than any time limit of the nodes, so a node that has not replied by then is gone.
-const TIMEOUT: Duration = Duration::from_secs(6);
+pub const TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The outcome of sending commands.
 #[derive(Debug, Clone)]

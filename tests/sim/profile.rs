@@ -37,6 +37,8 @@ pub struct Profile {
     pub replace_after_ms: Option<u64>,
     /// Whether nodes are upgraded, too (`upgrading.rs`).
     pub upgrades: bool,
+    /// Whether a consumer follows a change feed (`feeds.rs`). Gateways then don't merge the transactions of different clients.
+    pub feed: bool,
     pub scenario: Scenario,
 }
 
@@ -111,6 +113,7 @@ impl Profile {
             newcomers: 0,
             replace_after_ms: None,
             upgrades: false,
+            feed: false,
             scenario: match rng.random_range(0..16) {
                 0 | 1 => Scenario::Usurped,
                 2 => Scenario::Amnesia,
@@ -177,6 +180,22 @@ impl Profile {
             scenario: Scenario::Spreading,
             ..drawn
         }
+    }
+
+    /// Draws a run with a change feed. The seed chooses whether slots move, members change, or neither.
+    pub fn draw_feeds(seed: u64, rng: &mut SmallRng) -> Profile {
+        let drawn = match seed % 4 {
+            0 | 2 => Profile::draw_shards(seed, rng),
+            1 => Profile {
+                shards: rng.random_range(2..=4),
+                clients: 5,
+                disks: rng.random_bool(0.3),
+                scenario: Scenario::RandomFaults,
+                ..Profile::draw_shards(seed, rng)
+            },
+            _ => Profile::draw_members(seed, rng),
+        };
+        Profile { feed: true, ..drawn }
     }
 
     /// Draws a run in which scripts of all nodes use the same keys.

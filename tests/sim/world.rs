@@ -166,6 +166,9 @@ impl World<'_> {
 
     /// Runs the scenario, repairs all faults, and checks the result. Panics at the first violation.
     pub fn run(&mut self) {
+        if self.profile.feed {
+            self.start_consumer(Rc::clone(&self.stop));
+        }
         match self.profile.scenario {
             Scenario::RandomFaults => self.strike_for(Duration::from_millis(self.profile.fault_ms)),
             Scenario::Crowding => self.have_clients_crowd(),
