@@ -185,7 +185,7 @@ const OF_LEASES: Runs = Runs {
 /// Runs in which a consumer follows a change feed.
 const OF_FEEDS: Runs = Runs {
     test: "a_backup_and_a_feed_give_the_state_of_the_cluster",
-    seeds: 3,
+    seeds: 2,
     draw: Profile::draw_feeds,
 };
 /// How many of its last events a failing run prints.

@@ -47,6 +47,7 @@ fn first_seed_for(mutant: Mutant) -> u64 {
         "records-follow-keys" => 4,
         "versions-dont-rise" => 3,
         "silent-home-taken-for-abort" | "vote-forgotten-on-removal" | "stale-ring" => 2,
+        "feed-splits-transaction" => 1,
         _ => 0,
     }
 }
@@ -62,6 +63,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Moves => &OF_SHARDS,
         Hunt::Homes => &OF_SCRIPTS,
         Hunt::Pipelines => &crate::OF_PIPELINES,
+        Hunt::Feeds => &crate::OF_FEEDS,
         Hunt::Leases => &crate::OF_LEASES,
         Hunt::Messages if scenario_for(mutant).is_some() => &crate::OF_UNPUBLISHED,
         Hunt::Messages => &crate::OF_MESSAGES,
@@ -138,6 +140,13 @@ fn the_simulation_finds_the_faults_of_pipelines() {
             mutant.name()
         );
     }
+}
+
+#[test]
+fn the_simulation_finds_a_feed_that_splits_a_transaction() {
+    let found = hunt(Mutant::FeedSplitsTransaction, 4);
+    let is_by_consumer = |(_, seen): &(u64, String)| seen.starts_with("the feed has a wrong entry");
+    assert!(found.as_ref().is_some_and(is_by_consumer), "{found:?}");
 }
 
 #[test]
