@@ -25,7 +25,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// After so long without changes, a survey looks whether a mark can follow.
 const QUIET: Duration = Duration::from_millis(100);
 /// A feed that has had no mark for so long gets one by a cut, which stops all writes for some milliseconds.
-const UNMARKED: Duration = Duration::from_secs(10);
+const UNMARKED: Duration = Duration::from_secs(30);
 /// Pause after a cut that hasn't begun the feed, and after a failed survey.
 const AGAIN: Duration = Duration::from_secs(1);
 /// How often the shards drop merged records.

@@ -97,7 +97,9 @@ fn a_feed_has_only_the_keys_of_its_prefixes_and_its_database() {
     assert_eq!(cluster.changes(), expected);
     // The keys that a swap brings into the database were never in the feed.
     cluster.commit_everywhere(6, 0, "SWAPDB 1 2");
-    merging.catch_up(&mut cluster);
+    merging.survey(&mut cluster);
+    merging.survey(&mut cluster);
+    assert!(merging.append(&mut cluster));
     let why = error(&cluster.home().run("XREAD STREAMS feed $"));
     assert!(why.starts_with("FEEDENDED") && why.contains("SWAPDB"), "{why}");
 }
