@@ -287,7 +287,7 @@ fn the_examples_run_to_their_end() {
     let cluster = Cluster::start(3, 4).expect("the cluster starts");
     let nodes: Vec<String> = cluster.addrs().iter().map(ToString::to_string).collect();
     let programs = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples");
-    let started = ["shop", "jobs", "rate_limiter", "leader"].map(|name| {
+    let started = ["shop", "jobs", "orders", "rate_limiter", "leader"].map(|name| {
         let mut program = Command::new(programs.join(name));
         program.env("QUORATE_ADDR", nodes.join(","));
         program.stdout(Stdio::piped()).stderr(Stdio::piped());
