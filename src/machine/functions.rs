@@ -132,7 +132,10 @@ impl Shard {
         id: Option<RequestId>,
         index: u64,
     ) -> Response {
+        let before = self.libraries.clone();
         let response = Response::Replies(vec![self.libraries.change(change, index)]);
+        self.keyspace
+            .capture_libraries(&before, &self.libraries, self.head.time);
         self.remember(id, &response);
         response
     }

@@ -261,6 +261,14 @@ impl<'a> Overlay<'a> {
         self.looked.get()
     }
 
+    /// Runs something whose lookups don't count as hits or misses.
+    pub(crate) fn uncounted<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
+        let looked = self.looked.get();
+        let result = run(self);
+        self.looked.set(looked);
+        result
+    }
+
     /// Log index of the last entry that has changed the key in the keyspace. 0 if it is absent. Ignores buffered writes.
     #[must_use]
     pub fn version(&self, key: &[u8]) -> u64 {

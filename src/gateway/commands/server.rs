@@ -22,11 +22,7 @@ pub(crate) async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[B
         }
         "memory" => memory::memory(node, args).await,
         "module" => unsupported::module(args),
-        "role" => Reply::Array(vec![
-            Reply::bulk("master"),
-            Reply::Int(0),
-            Reply::Array(Vec::new()),
-        ]),
+        "role" => Box::pin(info::replication::role(node, shared)).await,
         "lastsave" => {
             let last = status::saved(node).last.unwrap_or_else(|| shared.started_at());
             Reply::Int(i64::try_from(last / 1000).unwrap_or(i64::MAX))

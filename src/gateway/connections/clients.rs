@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::buffers::Buffers;
 use super::filters::{About, Asks, Filters};
+use super::following::Following;
 use super::pause::Runs;
 use super::signal::Signal;
 use crate::access::accounts::{Account, Accounts, Login};
@@ -71,6 +72,7 @@ pub(crate) struct Seen {
     pub monitors: bool,
     /// `CLIENT NO-EVICT`.
     pub spared: bool,
+    pub replica: Option<Following>,
 }
 
 impl Seen {
@@ -81,6 +83,7 @@ impl Seen {
     /// The letters of `flags` in `CLIENT LIST`.
     fn flags(&self) -> String {
         let of = [
+            (self.replica.is_some(), 'S'),
             (self.monitors, 'O'),
             (self.is_subscribed(), 'P'),
             (self.queued.is_some(), 'x'),
@@ -305,6 +308,7 @@ impl Clients {
                 tracks: None,
                 monitors: false,
                 spared: false,
+                replica: None,
             }),
             signal: Mutex::new(None),
             has_signal: AtomicBool::new(false),
@@ -335,6 +339,14 @@ impl Clients {
         all.iter()
             .map(|(&id, client)| (id, client.address.clone()))
             .collect()
+    }
+
+    /// The replicas among the clients.
+    #[must_use]
+    pub(crate) fn replicas(&self) -> Vec<Following> {
+        let all = self.all.lock();
+        let each = all.values().map(|client| client.seen.lock().replica.clone());
+        each.flatten().collect()
     }
 
     /// Disconnects clients that have been idle for longer than `timeout`.

@@ -40,8 +40,9 @@ pub(crate) struct About<'a> {
 enum Kind {
     Normal,
     PubSub,
-    /// Connections of Redis's replication, which don't exist here.
-    Other,
+    Replica,
+    /// A replica's connection to its master, which doesn't exist here.
+    Master,
 }
 
 #[derive(Debug)]
@@ -91,9 +92,10 @@ impl Filter {
     fn fits(&self, about: &About<'_>) -> bool {
         match self {
             Filter::Ids(ids) => ids.contains(&about.id),
-            Filter::Kind(Kind::Normal) => !about.listens,
+            Filter::Kind(Kind::Normal) => !about.listens && !about.flags.contains('S'),
             Filter::Kind(Kind::PubSub) => about.listens,
-            Filter::Kind(Kind::Other) => false,
+            Filter::Kind(Kind::Replica) => about.flags.contains('S'),
+            Filter::Kind(Kind::Master) => false,
             Filter::Address(address) => address == about.address,
             Filter::LocalAddress(address) => address == about.local_address,
             Filter::Ip(ip) => {
@@ -220,7 +222,8 @@ fn kind(value: &Bytes) -> Result<Kind, Reply> {
     match value.to_ascii_lowercase().as_slice() {
         b"normal" => Ok(Kind::Normal),
         b"pubsub" => Ok(Kind::PubSub),
-        b"master" | b"primary" | b"replica" | b"slave" => Ok(Kind::Other),
+        b"replica" | b"slave" => Ok(Kind::Replica),
+        b"master" | b"primary" => Ok(Kind::Master),
         _ => Err(Reply::err(format!("ERR Unknown client type '{}'", text(value)))),
     }
 }

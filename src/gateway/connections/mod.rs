@@ -4,6 +4,7 @@
 pub(crate) mod buffers;
 pub(crate) mod clients;
 mod filters;
+pub(crate) mod following;
 pub(crate) mod large;
 pub(crate) mod limits;
 pub(crate) mod output;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::commands::info::replication::replication_id;
 use quorate_base::database::{DATABASES_MAX, name_of, split};
 use quorate_base::limits::BACKLOG_BYTES;
 use quorate_base::{Error, Millis, Reply, Result};
@@ -109,9 +110,22 @@ impl Backlog {
         Ok((is_kept && backlog.id(node).as_bytes() == id).then_some(backlog))
     }
 
-    /// The replication id, which has 40 characters.
     pub(super) fn id(&self, node: &Node) -> String {
-        format!("{:024x}{:016x}", node.cluster_id() >> 32, self.filter.id)
+        replication_id(node, &self.filter)
+    }
+
+    /// A place behind all writes that were committed before the call. The stream gets writes a little after their commit, so only a cut
+    /// can tell, which stops all writes for some milliseconds. `None` if there is no stream.
+    pub(super) async fn committed(node: &Node) -> Result<Option<Backlog>> {
+        let found = node.describe_feed(&replication_key()).await?;
+        let runs = |it: &Description| it.feed.has_begun() && it.feed.progress.ended.is_none();
+        let Some(filter) = found.filter(runs).map(|it| it.feed.filter) else {
+            return Ok(None);
+        };
+        let copy = node.copy_all().await?;
+        node.drop_copies(&copy.copied().collect::<Vec<_>>()).await;
+        let offset = node.feed_position(&filter, copy.id).await?.seq;
+        Ok(Some(Backlog { filter, offset }))
     }
 
     /// Keeps the stream from expiring.

@@ -6,6 +6,7 @@
 //!  SYNC, PSYNC ? -1  ─▶ $EOF:mark, file, mark ─┬─▶ after REPLCONF rdb-only 1: the connection ends
 //!                                              └─▶ else: REPLCONF ACK ─▶ the changes after the file (`backlog.rs`)
 //!  PSYNC id offset   ─▶ CONTINUE ─▶ the changes from the offset on
+//!  REPLCONF quorate-offset ─▶ id, and an offset that includes all committed writes
 //! ```
 //!
 //! Until an upgrade is final there are no changes. A Redis then gets only `PING`, because it would load everything again after each new
@@ -16,13 +17,15 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::backlog::Backlog;
 use super::replies::Replies;
 use crate::catalogue::errors::text;
 use crate::commands::export::{Content, Export, named};
+use crate::commands::sentinel::masters::host_of;
 use crate::connections::clients::Client;
+use crate::connections::following::Following;
 use crate::connections::output::{Exchanged, Output};
 use crate::shared::Shared;
 use quorate_base::limits::INLINE_BYTES_MAX;
@@ -37,6 +40,7 @@ const PARTS_AHEAD: usize = 1;
 const PIECE_BYTES: usize = 256 << 10;
 /// How often a replica that gets no changes hears from this node.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+const HOST_BYTES_MAX: usize = 255;
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// What a client wants from `SYNC`.
@@ -47,6 +51,9 @@ pub(crate) struct Replica {
     /// The connection ends after the file.
     wants_only_file: bool,
     content: Content,
+    /// Where the client says that it listens.
+    host: Option<String>,
+    port: u16,
     /// The export that `SYNC` has prepared.
     due: Option<Box<Export>>,
     /// The changes that follow.
@@ -64,6 +71,9 @@ impl Replica {
         replies: &mut Replies,
     ) -> Reply {
         if name == "replconf" {
+            if matches!(args, [option] if option.eq_ignore_ascii_case(b"quorate-offset")) {
+                return committed_offset(node).await;
+            }
             let configured = self.configure(args);
             return configured.map_or_else(|refused| refused, |()| Reply::ok());
         }
@@ -97,8 +107,13 @@ impl Replica {
             ));
         }
         let mut backlog = Backlog::open(node).await?;
+        let libraries = node.libraries().await?.version();
         let export = Export::prepare(node, Content::All).await?;
         let position = match export.cut {
+            // A cut doesn't stop changes of libraries, so one may be neither in the file nor behind its offset.
+            Some(_) if !node.libraries().await.is_ok_and(|now| now.version() == libraries) => Err(
+                Error::Retry("the libraries of functions have just changed".into()),
+            ),
             Some(cut) => node.feed_position(&backlog.filter, cut).await,
             None => Err(Error::disk_full(
                 "a replica can't begin while a disk is full. `quorate export` still works",
@@ -120,16 +135,26 @@ impl Replica {
             return Ok(());
         }
         let (node, follows, only_file) = (link.node, backlog.is_some(), self.wants_only_file);
+        if follows {
+            let replica = Following {
+                host: self.host.take().unwrap_or_else(|| host_of(link.client.address())),
+                port: self.port,
+                offset: None,
+                heard: Instant::now(),
+            };
+            link.client.note(|seen| seen.replica = Some(replica));
+        }
         let sending = Box::pin(async move {
             if let Some(export) = &export
                 && (!link.send(export, stream).await? || only_file)
             {
                 return Ok(());
             }
-            let client = link.client;
+            let (client, shared) = (link.client, link.shared);
             tokio::select! {
                 biased;
                 () = client.killed() => Ok(()),
+                () = shared.stopping.cancelled() => Ok(()),
                 ended = link.accompany(backlog, export.is_none(), stream) => ended,
             }
         });
@@ -164,7 +189,18 @@ impl Replica {
                     })?;
                     self.content = Content::Shard(copied);
                 }
-                b"listening-port" | b"ip-address" | b"version" => {}
+                b"listening-port" => self.port = text(value).parse().map_err(|_| Reply::not_an_integer())?,
+                b"ip-address" => {
+                    // It becomes a part of a line of `INFO`.
+                    let fits = |byte: &u8| byte.is_ascii_alphanumeric() || b".:-_%".contains(byte);
+                    if value.len() > HOST_BYTES_MAX || !value.iter().all(fits) {
+                        return Err(Reply::err(
+                            "ERR REPLCONF ip-address must be an address or a host name",
+                        ));
+                    }
+                    self.host = Some(text(value));
+                }
+                b"version" => {}
                 _ => {
                     let why = format!("ERR Unrecognized REPLCONF option: {}", text(option));
                     return Err(Reply::err(why));
@@ -181,9 +217,25 @@ fn random_mark() -> String {
     format!("{first:016x}{second:016x}{third:08x}")
 }
 
-fn is_ack(request: &[Bytes]) -> bool {
-    let is = |at: usize, word: &[u8]| request.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word));
-    is(0, b"replconf") && is(1, b"ack")
+/// `REPLCONF quorate-offset`.
+async fn committed_offset(node: &Node) -> Reply {
+    match Backlog::committed(node).await {
+        Ok(Some(end)) => {
+            let offset = i64::try_from(end.offset).unwrap_or(i64::MAX);
+            Reply::Array(vec![Reply::bulk(end.id(node)), Reply::Int(offset)])
+        }
+        Ok(None) => Reply::Nil,
+        Err(error) => Reply::err(error.to_string()),
+    }
+}
+
+/// The offset in `REPLCONF ACK offset`.
+fn acknowledged(request: &[Bytes]) -> Option<u64> {
+    let [name, option, offset, ..] = request else {
+        return None;
+    };
+    let is_ack = name.eq_ignore_ascii_case(b"replconf") && option.eq_ignore_ascii_case(b"ack");
+    is_ack.then(|| text(offset).parse().unwrap_or(0))
 }
 
 /// The connection of a client that gets the data.
@@ -239,6 +291,14 @@ impl Link<'_> {
         Ok(())
     }
 
+    fn note_acknowledged(&self, offset: u64) {
+        self.client.note(|seen| {
+            if let Some(replica) = &mut seen.replica {
+                (replica.offset, replica.heard) = (Some(offset), Instant::now());
+            }
+        });
+    }
+
     /// Sends the changes to a client that has got the data, until either side ends the connection. Until a replica has loaded the file, it
     /// would take them for a part of it.
     async fn accompany(
@@ -259,7 +319,10 @@ impl Link<'_> {
             let mut next = Box::pin(next_bytes(node, backlog.as_deref()));
             let bytes = loop {
                 while let Some(request) = reader.next(&mut buffer).map_err(io::Error::other)? {
-                    has_loaded |= is_ack(&request);
+                    if let Some(offset) = acknowledged(&request) {
+                        has_loaded = true;
+                        self.note_acknowledged(offset);
+                    }
                 }
                 if reader.unfinished() > INLINE_BYTES_MAX {
                     return Ok(());
@@ -314,6 +377,8 @@ mod tests {
         let copied = configured(&["quorate-copy", "ab/3/12"]).map(|replica| replica.content);
         assert!(matches!(copied, Ok(Content::Shard(copied)) if copied.shard == 3));
         assert!(configured(&["quorate-copy", "3"]).is_err());
+        assert!(configured(&["ip-address", "db-1.example"]).is_ok());
+        assert!(configured(&["ip-address", "a\r\nrole:slave"]).is_err());
         assert!(configured(&["capa"]).is_err() && configured(&["nosuch", "1"]).is_err());
     }
 

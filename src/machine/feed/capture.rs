@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{Cause, Change, Feed};
 use crate::changes::{State, between};
 use crate::keyspace::{Keyspace, Object, Stored};
-use crate::{Arrangement, Held};
+use crate::{Arrangement, Held, Libraries};
 use quorate_base::database::{key_in, name_of, split};
 use quorate_base::{AttemptId, Millis, Mutant, mutant};
 
@@ -83,6 +83,26 @@ impl Keyspace {
             });
         }
         self.open.changes = changes;
+    }
+
+    /// Records a change of the libraries, for replicas. One that is replaced is deleted first, since another may take over its functions.
+    pub(crate) fn capture_libraries(&mut self, before: &Libraries, after: &Libraries, time: Millis) {
+        if self.queues.is_empty() {
+            return;
+        }
+        let change = |command: &'static str, args| Change {
+            database: 0,
+            command: command.into(),
+            name: None,
+            args,
+            cause: None,
+        };
+        let gone = before.iter().filter(|it| after.get(&it.name) != Some(it));
+        let new = after.iter().filter(|it| before.get(&it.name) != Some(it));
+        let changes = gone
+            .map(|it| change("FUNCTION DELETE", vec![it.name.clone().into()]))
+            .chain(new.map(|it| change("FUNCTION LOAD", vec![it.code.clone()])));
+        self.queues.commit(time, None, changes.collect());
     }
 
     /// Whether the key is a feed. Feeds are not evicted, flushed or swapped, since they have to tell of that.

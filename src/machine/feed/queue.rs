@@ -17,7 +17,7 @@ pub struct Change {
     pub database: u16,
     /// In upper case, with the subcommand if there is one.
     pub command: Cow<'static, str>,
-    /// The key's name. `None`: the change is about whole databases.
+    /// The key's name. `None`: the change is about whole databases, or about libraries of functions.
     pub name: Option<Bytes>,
     /// The arguments behind the key.
     pub args: Vec<Bytes>,
@@ -327,6 +327,7 @@ impl Change {
             (Some(name), _) => filter.matches(self.database, name),
             (None, "FLUSHDB") => filter.has_database(self.database),
             (None, "SWAPDB") => self.args.iter().any(is_named),
+            (None, "FUNCTION DELETE" | "FUNCTION LOAD") => filter.key == super::replication_key(),
             (None, _) => true,
         }
     }

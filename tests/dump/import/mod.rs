@@ -2,6 +2,8 @@
 
 mod clusters;
 mod formats;
+mod load;
+mod replicas;
 mod rig;
 mod servers;
 mod switch;

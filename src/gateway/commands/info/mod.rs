@@ -3,16 +3,19 @@
 
 mod commands;
 mod memory;
+pub(crate) mod replication;
 mod server;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_cluster::{Node, Size, Topology, status};
+use quorate_machine::feed::Description;
 
 type Line = (String, String);
 
@@ -22,6 +25,8 @@ struct Source<'a> {
     shared: &'a Shared,
     /// Of each database, by number; `None` if nobody has asked, or a leader doesn't answer.
     sizes: Option<BTreeMap<u16, Size>>,
+    /// The replication stream, if there is one and somebody has asked.
+    stream: Option<Description>,
     /// For a client in cluster mode.
     topology: Option<&'a Topology>,
 }
@@ -48,7 +53,7 @@ const SECTIONS: &[Section] = &[
     section("Memory", true, memory::memory),
     section("Persistence", true, server::persistence),
     section("Stats", true, server::stats),
-    section("Replication", true, server::replication),
+    section("Replication", true, replication::replication),
     section("CPU", true, server::cpu),
     section("Modules", true, |_| Vec::new()),
     section("Commandstats", false, commands::commandstats),
@@ -94,17 +99,17 @@ pub(crate) async fn info(
 ) -> Reply {
     let sections = SECTIONS.iter().filter(|section| section.is_wanted(wanted));
     let sections: Vec<&Section> = sections.collect();
-    let counts_keys = sections.iter().any(|section| section.name == "Keyspace");
-    let sizes = if counts_keys {
-        status::sizes(node).await
-    } else {
-        None
-    };
+    let has = |name| sections.iter().any(|section| section.name == name);
+    let sizes = OptionFuture::from(has("Keyspace").then(|| status::sizes(node)));
+    let shows_stream = has("Replication") && topology.is_none();
+    let stream = OptionFuture::from(shows_stream.then(|| Box::pin(replication::stream(node))));
+    let (sizes, stream) = tokio::join!(sizes, stream);
     node.wait_until_free().await;
     let source = Source {
         node,
         shared,
-        sizes,
+        sizes: sizes.flatten(),
+        stream: stream.flatten(),
         topology,
     };
     let mut text = String::new();

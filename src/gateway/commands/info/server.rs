@@ -125,52 +125,6 @@ pub(crate) fn stats(source: &Source<'_>) -> Vec<Line> {
     ]
 }
 
-/// The node's role, which is always that of a master without replicas, except for clients in cluster mode.
-fn role(source: &Source<'_>) -> Vec<Line> {
-    let master = source.topology.and_then(|topology| {
-        let me = topology.node(source.node.id())?;
-        topology.node(me.master?)
-    });
-    if let Some(master) = master {
-        return vec![
-            line("role", "slave"),
-            line("master_host", &master.host),
-            line("master_port", master.port),
-            line("master_link_status", "up"),
-            line("connected_slaves", 0),
-        ];
-    }
-    let replicas = source
-        .topology
-        .map_or(0, |topology| topology.replicas(source.node.id()).count());
-    vec![line("role", "master"), line("connected_slaves", replicas)]
-}
-
-/// Other fields of a primary, because clients can't replicate from Raft's.
-pub(crate) fn replication(source: &Source<'_>) -> Vec<Line> {
-    let mut lines = role(source);
-    // Lettuce takes a replica whose offset is 0 for empty, and doesn't read from it.
-    let me = source
-        .topology
-        .and_then(|topology| topology.node(source.node.id()));
-    let offset = u8::from(me.is_some_and(|me| me.master.is_some()));
-    lines.extend([
-        line("master_failover_state", "no-failover"),
-        line(
-            "master_replid",
-            format!("{:032x}{:08x}", source.node.cluster_id(), 0),
-        ),
-        line("master_replid2", "0".repeat(40)),
-        line("master_repl_offset", offset),
-        line("second_repl_offset", -1),
-        line("repl_backlog_active", 0),
-        line("repl_backlog_size", 0),
-        line("repl_backlog_first_byte_offset", 0),
-        line("repl_backlog_histlen", 0),
-    ]);
-    lines
-}
-
 pub(crate) fn cpu(_: &Source<'_>) -> Vec<Line> {
     let (system, user) = process::cpu();
     vec![

@@ -49,7 +49,12 @@ impl FeedCommand {
         }
     }
 
+    /// Nodes send these commands by themselves, such as for each `INFO`, so they must not change the hit rate.
     pub(crate) fn run(&self, view: View<'_, '_>, key: &Bytes) -> Done {
+        view.uncounted(|view| self.execute(view, key))
+    }
+
+    fn execute(&self, view: View<'_, '_>, key: &Bytes) -> Done {
         let feed = view.get(key).and_then(|(value, _)| Feed::of(value));
         match self {
             FeedCommand::Create(..) if view.contains(key) => Err(Reply::err(format!(

@@ -1,0 +1,110 @@
+//! `INFO replication` and `ROLE`: the replication stream of the cluster (`session/backlog.rs`), and the replicas that follow it at this node.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::{Line, Source, line};
+use crate::connections::following::Following;
+use crate::shared::Shared;
+use quorate_base::Reply;
+use quorate_base::limits::BACKLOG_BYTES;
+use quorate_cluster::{Node, Topology};
+use quorate_machine::feed::{Description, Filter, replication_key};
+
+/// Health checks use these commands, so they don't wait for an election.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The replication id, which has 40 characters.
+pub(crate) fn replication_id(node: &Node, stream: &Filter) -> String {
+    format!("{:024x}{:016x}", node.cluster_id() >> 32, stream.id)
+}
+
+/// `None` if there is no stream, or its shard doesn't answer.
+pub(super) async fn stream(node: &Node) -> Option<Description> {
+    let found = timeout(TIMEOUT, node.describe_feed(&replication_key())).await;
+    found.ok()?.ok()?.filter(|it| it.feed.progress.ended.is_none())
+}
+
+/// `ROLE`. Clients of Sentinel send it on each new connection, so only a node with replicas asks for the offset.
+pub(crate) async fn role(node: &Node, shared: &Shared) -> Reply {
+    let replicas = shared.clients.replicas();
+    let stream = if replicas.is_empty() {
+        None
+    } else {
+        stream(node).await
+    };
+    let offset = stream.map_or(0, |stream| stream.last.seq);
+    let row = |it: Following| {
+        let words = [it.host, it.port.to_string(), it.offset.unwrap_or(0).to_string()];
+        Reply::Array(words.map(Reply::bulk).into())
+    };
+    Reply::Array(vec![
+        Reply::bulk("master"),
+        Reply::Int(i64::try_from(offset).unwrap_or(i64::MAX)),
+        Reply::Array(replicas.into_iter().map(row).collect()),
+    ])
+}
+
+/// The node's role for clients in cluster mode, and its offset.
+fn in_cluster_mode(node: &Node, topology: &Topology) -> (Vec<Line>, u64) {
+    let master = topology.node(node.id()).and_then(|me| me.master);
+    // Lettuce takes a replica whose offset is 0 for empty, and doesn't read from it.
+    let offset = u64::from(master.is_some());
+    let lines = match master.and_then(|master| topology.node(master)) {
+        Some(master) => vec![
+            line("role", "slave"),
+            line("master_host", &master.host),
+            line("master_port", master.port),
+            line("master_link_status", "up"),
+            line("connected_slaves", 0),
+        ],
+        None => vec![
+            line("role", "master"),
+            line("connected_slaves", topology.replicas(node.id()).count()),
+        ],
+    };
+    (lines, offset)
+}
+
+fn as_master(replicas: &[Following]) -> Vec<Line> {
+    let mut lines = vec![line("role", "master"), line("connected_slaves", replicas.len())];
+    for (number, replica) in replicas.iter().enumerate() {
+        let Following { host, port, .. } = replica;
+        let state = replica.offset.map_or("send_bulk", |_| "online");
+        let (offset, lag) = (replica.offset.unwrap_or(0), replica.heard.elapsed().as_secs());
+        let shown = format!("ip={host},port={port},state={state},offset={offset},lag={lag}");
+        lines.push(line(&format!("slave{number}"), shown));
+    }
+    lines
+}
+
+pub(super) fn replication(source: &Source<'_>) -> Vec<Line> {
+    let (node, stream) = (source.node, source.stream.as_ref());
+    let (trimmed, last) = stream.map_or((0, 0), |it| (it.feed.trimmed.seq, it.last.seq));
+    let (mut lines, offset) = match source.topology {
+        Some(topology) => in_cluster_mode(node, topology),
+        None => (as_master(&source.shared.clients.replicas()), last),
+    };
+    let id = match stream {
+        Some(stream) => replication_id(node, &stream.feed.filter),
+        None => format!("{:032x}{:08x}", node.cluster_id(), 0),
+    };
+    // `quorate import` sees by this whether it can follow the cluster.
+    let sends_changes = source.topology.is_none() && node.knows_feeds();
+    lines.extend([
+        line("master_failover_state", "no-failover"),
+        line("master_replid", id),
+        line("master_replid2", "0".repeat(40)),
+        line("master_repl_offset", offset),
+        line("second_repl_offset", -1),
+        line("repl_backlog_active", u8::from(stream.is_some())),
+        line("repl_backlog_size", if sends_changes { BACKLOG_BYTES } else { 0 }),
+        line(
+            "repl_backlog_first_byte_offset",
+            stream.map_or(0, |_| trimmed + 1),
+        ),
+        line("repl_backlog_histlen", last.saturating_sub(trimmed)),
+    ]);
+    lines
+}
