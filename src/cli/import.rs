@@ -28,7 +28,8 @@ pub const LEFT_OUT: u8 = 3;
 pub struct ImportOptions {
     /// A file that Redis or Valkey has saved, or a running server: redis://host:port, or rediss://host:port for TLS.
     ///
-    /// Any node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master.
+    /// Any node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master. Any node of another Quorate cluster
+    /// stands for that cluster.
     ///
     /// A user can precede the host: redis://ann@old:6379. The password is the first line of --from-password-file, or else the environment
     /// variable `QUORATE_FROM_PASSWORD`, or else you are asked for it. redis://ann:password@old:6379 works, too, but shows the password to

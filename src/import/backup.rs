@@ -123,6 +123,7 @@ pub async fn from_backup(
             held: 0,
             releasing: false,
             lacks: false,
+            lacks_queues: false,
             place: Progress::Files(vec![(0, 0); files.len()]),
         };
         let begun = begin::at(job, &databases, new).await?;

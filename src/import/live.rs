@@ -46,10 +46,8 @@ pub async fn from_server(server: &Server, master: Option<&str>, job: &Job<'_>) -
 }
 
 async fn from_source(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
-    if job.how.follow != Follow::No && !source.sends_changes() {
-        return Err(Failed::told(
-            "the old server is a Quorate, which sends no changes to follow. Stop the writes, and import without following",
-        ));
+    if job.how.follow != Follow::No {
+        job.unless_stopped(Box::pin(source.begin_to_follow())).await?;
     }
     if !job.how.scans {
         match Box::pin(as_replica(source, job)).await {
@@ -105,8 +103,8 @@ async fn goes_on(source: &mut Source, spools: &[Arc<Spool>], job: &Job<'_>) -> R
     if spools[0].received().is_none() || Mark::read(&job.target).await?.is_none() {
         return Ok(false);
     }
-    for (master, spool) in source.masters.iter_mut().zip(spools) {
-        let position = master.old.position().await?;
+    for (master, spool) in spools.iter().enumerate() {
+        let position = source.end_of(master).await?;
         if !spool
             .received()
             .is_some_and(|(history, _)| position.continues(&history))
@@ -130,7 +128,7 @@ async fn receive(
     if further && !follows {
         return Ok(Vec::new());
     }
-    if !further && source.sends_changes() {
+    if !further && !source.is_quorate() {
         spare_disks(source).await?;
     }
     job.show.state("waiting for the old server");
@@ -139,11 +137,13 @@ async fn receive(
         bytes.set(bytes.get() + part);
         job.show.state(&format!("receiving: {} MiB", bytes.get() >> 20));
     };
+    // Otherwise it would record its changes for some minutes.
+    let only_dump = !follows && source.is_quorate();
     let receive = async |(master, spool): (&Master, &Arc<Spool>)| {
         let link = if further {
             replica::go_on(&master.server, spool).await?
         } else {
-            replica::start(&master.server, spool, &received).await?
+            replica::start(&master.server, spool, only_dump, &received).await?
         };
         let (news, heard) = watch::channel(News {
             received: spool.received().map_or(0, |(_, offset)| offset),
@@ -157,7 +157,7 @@ async fn receive(
         Ok::<_, Failed>(heard)
     };
     let news = try_join_all(source.masters.iter().zip(spools).map(&receive)).await?;
-    if !further {
+    if !further && !source.is_quorate() {
         // The dumps are of different moments, so a key that has moved meanwhile may be in none of them.
         source.look_again().await?;
     }
@@ -216,6 +216,7 @@ async fn begin(source: &Source, censuses: &[Census], further: bool, job: &Job<'_
     let follows = job.how.follow != Follow::No;
     let new = Mark {
         held: if follows { job.now() + HELD_MS } else { 0 },
+        lacks_queues: follows && source.is_quorate(),
         ..Mark::new(from, Progress::Masters(masters))
     };
     let mark = begin::at(job, &databases, new).await?;
@@ -287,7 +288,8 @@ async fn is_unchanged(source: &mut Source, spools: &[Arc<Spool>]) -> bool {
             return false;
         }
     }
-    source.sends_changes()
+    // Its offset doesn't count changes unless it has replicas, and then only a little later.
+    !source.is_quorate()
 }
 
 /// Ends an import that doesn't follow. It is compared with the source itself, unless that has changed since its dumps.

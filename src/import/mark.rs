@@ -22,6 +22,10 @@ pub(crate) struct Mark {
     /// Whether something was left out. The run that completes the import must say so, too.
     #[serde(default)]
     pub lacks: bool,
+    /// Whether streams lack their delayed entries and settings for dead letters until the switch. Otherwise this cluster would act on them
+    /// as well as the one that it follows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_queues: bool,
     pub place: Progress,
 }
 
@@ -73,6 +77,7 @@ impl Mark {
             held: 0,
             releasing: false,
             lacks: false,
+            lacks_queues: false,
             place,
         }
     }

@@ -73,9 +73,17 @@ async fn ask(link: &mut Link, received: Option<(String, u64)>) -> Result<Answer,
     }
 }
 
-/// Connects, and takes a new dump. `received` hears of each part's size.
-pub(crate) async fn start(server: &Server, spool: &Spool, received: &impl Fn(usize)) -> Result<Link, Failed> {
+/// Connects, and takes a new dump. With `only_dump`, no changes follow. `received` hears of each part's size.
+pub(crate) async fn start(
+    server: &Server,
+    spool: &Spool,
+    only_dump: bool,
+    received: &impl Fn(usize),
+) -> Result<Link, Failed> {
     let mut link = server.connect().await?;
+    if only_dump {
+        link.ask(&[command(&["REPLCONF", "rdb-only", "1"])]).await?;
+    }
     match ask(&mut link, None).await? {
         Answer::Dump(id, offset) => {
             let taken = take_dump(&mut link, spool, received).await;

@@ -18,6 +18,7 @@ use super::rdb::{Entry, Item, Key};
 use super::target::{command, refusal};
 use crate::base::Millis;
 use crate::base::slot::slot_of_name;
+use crate::machine::rdb::{may_be_queue, without_queue};
 
 /// Limits of a batch, whose commands are sent together.
 const BATCH_RUNS: usize = 128;
@@ -68,6 +69,8 @@ pub(crate) struct Writes<'a> {
     job: &'a Job<'a>,
     /// No key expires before this time.
     held: Millis,
+    /// See [`Mark::lacks_queues`].
+    lacks_queues: bool,
     batch: Batch,
     under_way: FuturesUnordered<LocalBoxFuture<'a, Written>>,
     /// Where the batches under way begin.
@@ -80,6 +83,7 @@ impl<'a> Writes<'a> {
         Writes {
             job,
             held,
+            lacks_queues: false,
             batch: Batch::default(),
             under_way: FuturesUnordered::new(),
             begun: BTreeSet::new(),
@@ -88,7 +92,18 @@ impl<'a> Writes<'a> {
     }
 
     /// Writes a key soon. Waits while too many are under way.
-    pub(crate) async fn add(&mut self, at: At, entry: Entry) -> Result<(), Failed> {
+    pub(crate) async fn add(&mut self, at: At, mut entry: Entry) -> Result<(), Failed> {
+        if self.lacks_queues
+            && let Ok(payload) = &mut entry.payload
+            && may_be_queue(payload)
+        {
+            let Ok(plain) = without_queue(payload) else {
+                let name = shown(entry.database, &entry.key);
+                let why = "a stream with delayed entries or dead letters is too large to be followed";
+                return self.job.leave_out(format!("{name}: {why}"));
+            };
+            *payload = plain.into();
+        }
         let Ok(payload) = &entry.payload else {
             // The user has been told.
             return Ok(());
@@ -228,7 +243,8 @@ pub(crate) async fn dump(
         return Ok(());
     };
     job.show.step("writing", census.bytes, Unit::Bytes);
-    let writes = Writes::new(job, mark.held);
+    let mut writes = Writes::new(job, mark.held);
+    writes.lacks_queues = mark.lacks_queues;
     let reached = async |(position, database)| {
         if let Some(place) = place(&mut mark.place) {
             *place = Progress::Dump { position, database };

@@ -18,6 +18,7 @@ use super::rdb::{Dump, Entry, Item};
 use super::source::{Source, Walk};
 use super::target::{bytes, command, number};
 use crate::client::Frame;
+use crate::machine::rdb::may_be_queue;
 pub(crate) use counts::Counts;
 use values::{Answer, Held, ROUNDED_MS, are_same, is_hash};
 
@@ -55,6 +56,8 @@ pub(crate) struct Difference {
     pub name: (u16, Bytes),
     /// Whether it is a hash at a running source.
     pub is_hash: bool,
+    /// Whether it is a stream there that may have delayed entries or settings for dead letters.
+    pub is_queue: bool,
 }
 
 /// A comparison under way.
@@ -157,6 +160,7 @@ impl Sample {
             let is_same = |payload: &Bytes| are_same(&(payload.clone(), entry.expires), &here, now);
             if !entry.payload.as_ref().is_ok_and(is_same) {
                 self.differ.push(Difference {
+                    is_queue: entry.payload.as_ref().is_ok_and(|payload| may_be_queue(payload)),
                     is_hash: entry.payload.is_ok_and(|payload| is_hash(&payload)),
                     name: (entry.database, entry.key),
                 });
@@ -286,6 +290,7 @@ async fn compare(entries: &[Entry], sample: &mut Sample, job: &Job<'_>) -> Resul
             sample.differ.push(Difference {
                 name: (entry.database, entry.key.clone()),
                 is_hash: false,
+                is_queue: false,
             });
         }
     }

@@ -157,7 +157,7 @@ impl Follower<'_> {
     ) -> Vec<Vec<Bytes>> {
         let select = |database: u16| command(&["SELECT", &database.to_string()]);
         let (mut all, mut selected) = (Vec::new(), 0);
-        for change in changes.filter(|change| !change.is("FUNCTION")) {
+        for change in changes.filter(|change| !change.is("FUNCTION") && !self.is_of_queue(change)) {
             if change.is("FLUSHALL") {
                 // The cluster's other databases stay.
                 for &database in imported {
@@ -186,6 +186,12 @@ impl Follower<'_> {
             all.push(select(0));
         }
         all
+    }
+
+    /// Whether a change edits a stream that was copied at the switch. It counts as a write, so the stream is copied again.
+    fn is_of_queue(&self, change: &Change) -> bool {
+        let is_copied = |(database, key): (u16, &Bytes)| self.queues.contains(&(database, key.clone()));
+        !self.queues.is_empty() && !change.is("DEL") && change.keys().into_iter().any(is_copied)
     }
 
     /// Functions can't be changed in a transaction that may be rolled back. Their changes may happen twice.

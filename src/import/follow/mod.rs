@@ -8,9 +8,11 @@ mod lapses;
 mod switch;
 mod translate;
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::select_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -42,6 +44,8 @@ pub(crate) struct Follower<'a> {
     masters: Masters,
     lapses: Lapses,
     changed: Changed,
+    /// The streams that were copied at the switch for their delayed entries or dead letters. Later changes may be in them already.
+    queues: BTreeSet<(u16, Bytes)>,
 }
 
 impl<'a> Follower<'a> {
@@ -67,6 +71,7 @@ impl<'a> Follower<'a> {
             masters,
             lapses: Lapses::default(),
             changed: Changed::default(),
+            queues: BTreeSet::new(),
         })
     }
 
@@ -112,7 +117,7 @@ impl<'a> Follower<'a> {
 
     /// Asks a master where its history ends, and applies changes up to there. The inner error says why that isn't possible at the moment.
     async fn reach(&mut self, number: usize) -> Result<Result<(), String>, Failed> {
-        let goal = match self.source.masters[number].old.position().await {
+        let goal = match self.source.end_of(number).await {
             Ok(goal) => goal,
             Err(e)
                 if e.kind() == ErrorKind::PermissionDenied

@@ -61,6 +61,8 @@ struct Suspects {
     hashes: bool,
     /// With `--merge`, a change that creates a key at the source may have found one of the cluster's own.
     all: bool,
+    /// Streams lack their delayed entries and settings for dead letters. They are found without a comparison.
+    queues: bool,
 }
 
 impl Suspects {
@@ -69,7 +71,7 @@ impl Suspects {
     }
 
     fn include(self, difference: &Difference) -> bool {
-        self.all || self.hashes && difference.is_hash
+        self.all || self.hashes && difference.is_hash || self.queues && difference.is_queue
     }
 }
 
@@ -78,6 +80,7 @@ impl Follower<'_> {
         Suspects {
             hashes: self.masters.has_expiring_fields,
             all: self.job.how.existing == Existing::Keep,
+            queues: self.mark.lacks_queues,
         }
     }
 
@@ -96,7 +99,12 @@ impl Follower<'_> {
         self.job.show.say("giving the keys their true expiry");
         let mut release = Release::new(self.mark.held);
         while !release.page(self.job, self.source, &mut self.lapses).await? {
-            self.catch_up().await?;
+            // A Quorate stops its writes to tell where its history ends. Its changes name expiries, and move none to another key.
+            if self.source.is_quorate() {
+                self.keep_up().await?;
+            } else {
+                self.catch_up().await?;
+            }
         }
         self.compare().await
     }
@@ -173,7 +181,9 @@ impl Follower<'_> {
         sample
             .compare_keys(keys.iter().cloned(), self.source, job)
             .await?;
+        self.queues.extend(self.source.queues().await?);
         let (suspects, late) = (self.suspects(), &mut self.lapses.late);
+        late.extend(self.queues.iter().cloned());
         sample.excuse(|difference| {
             if suspects.include(difference) {
                 late.insert(difference.name.clone());

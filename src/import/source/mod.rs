@@ -1,7 +1,9 @@
 //! Finds out what runs at an address, and which masters have its keys. A plain server is a source with one master that has all slots.
 
+mod cluster;
 mod nodes;
 mod old;
+mod position;
 mod walk;
 
 use std::collections::BTreeMap;
@@ -16,7 +18,8 @@ use nodes::Node;
 pub(crate) use nodes::Slots;
 use old::Info;
 pub use old::Server;
-pub(crate) use old::{Link, Old, Position, SILENCE, Size};
+pub(crate) use old::{Link, Old, SILENCE, Size};
+pub(crate) use position::Position;
 pub(crate) use walk::Walk;
 
 /// A key that moves is deleted at one master and made at another, and their changes don't tell which came first.
@@ -27,8 +30,8 @@ const READ_KEYS: usize = 100;
 
 enum Kind {
     Single,
-    /// Sends a dump like a master, but no changes after it.
-    Quorate,
+    /// A node of Quorate, and its cluster if that is followed.
+    Quorate(Option<cluster::Cluster>),
     /// A Sentinel, and its name for the master.
     Watched(Old, String),
     /// The addresses of all nodes.
@@ -84,7 +87,11 @@ impl Source {
             }
             "cluster" => of_cluster(named, nodes_at(&mut old).await?)?,
             _ => {
-                let kind = if is_quorate { Kind::Quorate } else { Kind::Single };
+                let kind = if is_quorate {
+                    Kind::Quorate(None)
+                } else {
+                    Kind::Single
+                };
                 (kind, vec![Master::new(named.clone(), Slots::all())])
             }
         };
@@ -110,19 +117,71 @@ impl Source {
             .collect();
         let addresses = addresses.join(", ");
         match &self.kind {
-            Kind::Single | Kind::Quorate => None,
+            Kind::Single | Kind::Quorate(_) => None,
             Kind::Watched(_, name) => Some(format!("importing the Sentinel's master {name}: {addresses}")),
             Kind::Cluster(_) => Some(format!("importing all masters of the Redis Cluster: {addresses}")),
         }
     }
 
-    pub(crate) fn sends_changes(&self) -> bool {
-        !matches!(self.kind, Kind::Quorate)
+    pub(crate) fn is_quorate(&self) -> bool {
+        matches!(self.kind, Kind::Quorate(_))
+    }
+
+    /// To be called before the changes are followed.
+    ///
+    /// # Errors
+    /// The source sends none.
+    pub(crate) async fn begin_to_follow(&mut self) -> Result<(), Failed> {
+        if let Kind::Quorate(followed) = &mut self.kind {
+            *followed = Some(cluster::Cluster::find(&mut self.masters[0].old).await?);
+        }
+        Ok(())
+    }
+
+    /// The end of a master's history, with all writes that it has acknowledged.
+    pub(crate) async fn end_of(&mut self, master: usize) -> io::Result<Position> {
+        let old = &mut self.masters[master].old;
+        match self.kind {
+            Kind::Quorate(Some(_)) => cluster::committed(old).await,
+            _ => old.position().await,
+        }
+    }
+
+    /// The streams of a followed Quorate that have what its changes don't tell of: delayed entries, or settings for dead letters.
+    pub(crate) async fn queues(&mut self) -> Result<Vec<(u16, Bytes)>, Failed> {
+        let mut all = Vec::new();
+        if let Kind::Quorate(Some(_)) = self.kind {
+            let old = &mut self.masters[0].old;
+            for (database, _) in old.sizes().await? {
+                let keys = cluster::queues(old, database).await?;
+                all.extend(keys.into_iter().map(|key| (database, key)));
+            }
+        }
+        Ok(all)
+    }
+
+    /// The keys of a followed Quorate that are change feeds. They are not imported.
+    fn feeds(&self) -> impl Iterator<Item = &(u16, Bytes)> {
+        let followed = match &self.kind {
+            Kind::Quorate(followed) => followed.as_ref(),
+            _ => None,
+        };
+        followed.into_iter().flat_map(|cluster| &cluster.feeds)
+    }
+
+    async fn learn_feeds(&mut self) -> Result<(), Failed> {
+        match &mut self.kind {
+            Kind::Quorate(Some(cluster)) => cluster.learn_feeds(&mut self.masters[0].old).await,
+            _ => Ok(()),
+        }
     }
 
     /// Whether another server may take the place of a master that has ended.
     pub(crate) fn fails_over(&self) -> bool {
-        matches!(self.kind, Kind::Watched(..) | Kind::Cluster(_))
+        matches!(
+            self.kind,
+            Kind::Watched(..) | Kind::Cluster(_) | Kind::Quorate(Some(_))
+        )
     }
 
     /// Checks that the masters still have their slots, and turns to those that have taken the place of others.
@@ -131,7 +190,8 @@ impl Source {
     /// [`Failed::Again`] if slots move. Other errors may pass: not all masters have confirmed their slots.
     pub(crate) async fn look_again(&mut self) -> Result<(), Failed> {
         match &mut self.kind {
-            Kind::Single | Kind::Quorate => Ok(()),
+            Kind::Single | Kind::Quorate(None) => Ok(()),
+            Kind::Quorate(Some(cluster)) => cluster.look_again(&mut self.masters[0]).await,
             Kind::Watched(sentinel, name) => {
                 self.masters[0].server.move_to(&master_of(sentinel, name).await?);
                 Ok(())
@@ -150,13 +210,20 @@ impl Source {
                 sum.lasting += size.lasting;
             }
         }
+        self.learn_feeds().await?;
+        for (database, _) in self.feeds() {
+            let size = all.entry(*database).or_default();
+            (size.keys, size.lasting) = (size.keys.saturating_sub(1), size.lasting.saturating_sub(1));
+        }
+        all.retain(|_, size| size.keys > 0);
         Ok(all)
     }
 
-    /// Sorts keys by their masters and databases.
+    /// Sorts keys by their masters and databases, and leaves out feeds.
     pub(crate) fn batches(&self, keys: impl IntoIterator<Item = (u16, Bytes)>) -> Vec<Batch> {
         let mut sorted: BTreeMap<(usize, u16), Vec<Bytes>> = BTreeMap::new();
-        for (database, key) in keys {
+        let is_data = |name: &(u16, Bytes)| self.feeds().all(|feed| feed != name);
+        for (database, key) in keys.into_iter().filter(is_data) {
             let master = self.masters.iter().position(|master| master.slots.has_key(&key));
             sorted
                 .entry((master.unwrap_or(0), database))

@@ -10,6 +10,7 @@ use redis_protocol::resp2::types::BytesFrame as Reply;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
+use super::Position;
 use crate::base::Millis;
 use crate::client::{Credentials, parse_address};
 use crate::host::tls::{Connector, TlsFiles};
@@ -308,18 +309,28 @@ impl Old {
         }
     }
 
-    /// Asks a question whose reply is a text.
-    pub(super) async fn text(&mut self, words: &[&str]) -> io::Result<String> {
+    /// Asks a question that the server must not refuse.
+    pub(super) async fn reply(&mut self, words: &[&str]) -> io::Result<Reply> {
         let (kind, why) = match self.ask(&[command(words)]).await?.remove(0) {
-            Reply::BulkString(text) => return Ok(String::from_utf8_lossy(&text).into_owned()),
             Reply::Error(why) if why.starts_with("NOPERM") || why.starts_with("NOAUTH") => {
                 (io::ErrorKind::PermissionDenied, why.to_string())
             }
             Reply::Error(why) => (io::ErrorKind::Other, why.to_string()),
-            other => (io::ErrorKind::InvalidData, format!("{other:?}")),
+            reply => return Ok(reply),
         };
         let why = format!("it refuses {}: {why}", words.join(" "));
         Err(self.server.blamed(&io::Error::new(kind, why)))
+    }
+
+    /// Asks a question whose reply is a text.
+    pub(super) async fn text(&mut self, words: &[&str]) -> io::Result<String> {
+        let why = match self.reply(words).await? {
+            Reply::BulkString(text) => return Ok(String::from_utf8_lossy(&text).into_owned()),
+            other => format!("it refuses {}: {other:?}", words.join(" ")),
+        };
+        Err(self
+            .server
+            .blamed(&io::Error::new(io::ErrorKind::InvalidData, why)))
     }
 
     pub(super) async fn info(&mut self, section: &str) -> io::Result<Info> {
@@ -387,30 +398,6 @@ impl Info {
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         let mut lines = self.0.lines();
         lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
-    }
-}
-
-/// A place in a server's history. Servers before Redis 4 tell no ids, and some managed services nothing.
-#[derive(Debug, Clone)]
-pub(crate) struct Position {
-    id: Option<String>,
-    /// The history's id before the last failover.
-    earlier: Option<String>,
-    pub offset: Option<u64>,
-}
-
-impl Position {
-    /// Whether the offset counts in this history.
-    pub(crate) fn is_in(&self, history: &str) -> bool {
-        self.id.as_ref().is_none_or(|id| id == history)
-    }
-
-    /// Whether the server is known to have had this history.
-    pub(crate) fn continues(&self, history: &str) -> bool {
-        [&self.id, &self.earlier]
-            .into_iter()
-            .flatten()
-            .any(|id| id == history)
     }
 }
 

@@ -24,6 +24,7 @@ pub(crate) struct Walk {
 
 impl Walk {
     pub(crate) async fn new(source: &mut Source) -> Result<Walk, Failed> {
+        source.learn_feeds().await?;
         let (mut left, mut whole) = (VecDeque::new(), 0);
         for (number, master) in source.masters.iter_mut().enumerate() {
             for (database, size) in master.old.sizes().await? {

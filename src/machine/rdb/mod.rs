@@ -38,7 +38,7 @@ use crate::values::ValueRef;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
 use reader::Reader;
 pub(crate) use stream::is_reserved_group;
-pub use stream::may_have_dead_letters;
+pub use stream::{may_be_queue, may_have_dead_letters, without_queue};
 use writer::Writer;
 
 /// Why a payload can't be decoded, or a value can't be encoded.

@@ -6,6 +6,7 @@ mod load;
 mod replicas;
 mod rig;
 mod servers;
+mod standby;
 mod switch;
 
 use quorate::resp::Protocol;

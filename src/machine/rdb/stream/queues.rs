@@ -14,7 +14,7 @@ use super::super::reader::Reader;
 use super::super::writer::Writer;
 use super::super::{Refused, form};
 use super::{Id, Stream, counted, groups, load_id, save_id};
-use crate::values::stream::{DeadLetters, Group};
+use crate::values::stream::{self, DeadLetters, Group};
 use crate::values::{Key, Packed};
 
 /// Both names are too short to be compressed.
@@ -29,6 +29,28 @@ pub(crate) fn is_reserved_group(name: &[u8]) -> bool {
 /// Whether a payload may be a stream with dead letters. Whoever restores it can have entries added to any key.
 #[must_use]
 pub fn may_have_dead_letters(payload: &[u8]) -> bool {
+    may_have_group(payload, DEAD)
+}
+
+/// Whether a payload may be a stream with delayed entries or dead letters.
+#[must_use]
+pub fn may_be_queue(payload: &[u8]) -> bool {
+    may_have_group(payload, DELAYED) || may_have_group(payload, DEAD)
+}
+
+/// A payload without delayed entries and settings for dead letters.
+///
+/// # Errors
+/// It is malformed, or too large for `DUMP`.
+pub fn without_queue(payload: &[u8]) -> Result<Vec<u8>, Refused> {
+    let mut value = super::super::load(payload)?;
+    if stream::of(value.view()).is_some() {
+        stream::of_mut(&mut value).drop_queue();
+    }
+    super::super::dump(value.view())
+}
+
+fn may_have_group(payload: &[u8], group: &[u8]) -> bool {
     let is_stream = matches!(
         payload.first(),
         Some(
@@ -39,7 +61,7 @@ pub fn may_have_dead_letters(payload: &[u8]) -> bool {
                 | form::STREAM_LISTPACKS_5)
         )
     );
-    is_stream && payload.windows(DEAD.len()).any(|name| name == DEAD)
+    is_stream && payload.windows(group.len()).any(|name| name == group)
 }
 
 fn record(write: impl FnOnce(&mut Writer)) -> Vec<u8> {

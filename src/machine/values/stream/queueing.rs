@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::delayed::Delayed;
 use super::{DeadLetters, Id, Key, Packed, Stream};
 use quorate_base::Millis;
 
@@ -47,6 +48,15 @@ impl Stream {
         }
         self.absorb_delayed(queueing.delayed)?;
         Ok(self)
+    }
+
+    /// Removes the delayed entries and the settings for dead letters.
+    pub(crate) fn drop_queue(&mut self) {
+        self.delayed = Delayed::default();
+        let names: Vec<Key> = self.groups().map(|(name, _)| name.clone()).collect();
+        for name in names {
+            self.edit_group(&name, |_, group| group.dead_letters = None);
+        }
     }
 
     /// From when on the leader has something to do for this stream: see `shard/chores.rs`.

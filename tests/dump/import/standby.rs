@@ -1,0 +1,125 @@
+//! `quorate import` follows another Quorate cluster.
+
+use std::io::{BufReader, Write};
+use std::net::{Ipv4Addr, TcpListener};
+
+use quorate::resp::Protocol;
+use quorate::testing::Cluster;
+
+use super::load::{assert_balanced, assert_copied, mixed_load, settle};
+use super::rig::{Target, ask, call, until};
+use crate::redis::Connection;
+use crate::resp::read_reply;
+
+fn start(nodes: u16, shards: u16) -> (Cluster, Connection, Target) {
+    let standby = Target::start(1, 3);
+    let cluster = Cluster::start(nodes, shards).expect("a cluster");
+    let source = Connection::open(cluster.addrs()[0], Protocol::Resp3);
+    (cluster, source, standby)
+}
+
+fn url(cluster: &Cluster, node: usize) -> String {
+    format!("redis://{}", cluster.addrs()[node])
+}
+
+#[test]
+fn a_standby_follows_through_broken_connections_and_the_death_of_its_node() {
+    let (mut cluster, mut source, mut standby) = start(3, 4);
+    assert_eq!(
+        ask(&mut source, "FEED CREATE feed PREFIX account"),
+        ask(&mut source, "SELECT 0")
+    );
+    let load = mixed_load(cluster.addrs()[0]);
+    load.go_on();
+    let mut import = standby.follow(&url(&cluster, 1), &["--compare", "all"]);
+    let mut followed = Connection::open(cluster.addrs()[1], Protocol::Resp3);
+    assert_eq!(ask(&mut followed, "CLIENT KILL TYPE replica"), "(integer) 1");
+    load.go_on();
+    assert_balanced(&mut standby.connection);
+    cluster.kill_node(2);
+    load.go_on();
+    call(&mut source, "SET after 1");
+    until("the standby goes on at another node", || {
+        assert_balanced(&mut standby.connection);
+        standby.ask("GET after") == "\"1\""
+    });
+    // An import that is started again may name any node.
+    drop(import);
+    import = standby.follow(&url(&cluster, 2), &["--compare", "all"]);
+    import.prepare();
+    drop(load);
+    call(&mut source, "MSET last 1 after 2");
+    import.switch().ends(0, "all are equal");
+    settle(&mut source);
+    settle(&mut standby.connection);
+    // An import takes over the time that is left, so expiries differ by milliseconds.
+    let has_expiry = |time: String| (!time.contains("-1")).to_string();
+    assert_copied(&mut source, &mut standby.connection, has_expiry);
+}
+
+#[test]
+fn delayed_entries_are_delivered_once_and_move_at_the_switch() {
+    let (cluster, mut source, mut standby) = start(1, 2);
+    for line in [
+        "XADD plain 1-1 n 1",
+        "XDELAY before AFTER 9000000 n 2",
+        "XGROUP CREATE before g 0",
+        "XDEADLETTER before g TO dead MAXDELIVERIES 1",
+    ] {
+        call(&mut source, line);
+    }
+    let mut import = standby.follow(&url(&cluster, 0), &[]);
+    // Otherwise both clusters would deliver them.
+    assert_eq!(
+        standby.ask("XQUEUEINFO before"),
+        ask(&mut source, "XQUEUEINFO plain")
+    );
+    call(&mut source, "XDELAY before AFTER 1 n 1");
+    standby.wait_for("XLEN before", "(integer) 1");
+    call(&mut source, "XREADGROUP GROUP g ann STREAMS before >");
+    call(&mut source, "XAUTOCLAIM before g bob 0 0");
+    standby.wait_for("XLEN dead", "(integer) 1");
+    call(&mut source, "XDELAY later AFTER 9000000 n 3");
+    import.prepare();
+    call(&mut source, "XDELAY plain AFTER 9000000 n 4");
+    import.switch().ends(0, "copied 3 keys again");
+    for key in ["before", "later", "plain"] {
+        for line in [format!("XQUEUEINFO {key}"), format!("XRANGE {key} - +")] {
+            assert_eq!(standby.ask(&line), ask(&mut source, &line), "{line}");
+        }
+    }
+}
+
+#[test]
+fn only_an_import_that_follows_makes_the_source_record_its_changes() {
+    let (cluster, mut source, mut standby) = start(1, 2);
+    call(&mut source, "SET key 1");
+    standby.import(&url(&cluster, 0), &[]).ends(0, "all are equal");
+    assert!(ask(&mut source, "INFO replication").contains("repl_backlog_active:0"));
+    call(&mut source, "SET key 2");
+    let import = standby.import(&url(&cluster, 0), &["--until-caught-up", "--replace"]);
+    import.ends(0, "database 0: 1 keys in the cluster, 1 at the old server");
+    assert_eq!(standby.ask("GET key"), "\"2\"");
+}
+
+#[test]
+fn a_cluster_that_sends_no_changes_is_not_followed() {
+    /// What 0.1.0 says, and a later release until its upgrade is final.
+    const INFO: &str = "quorate_version:0.1.0\r\nrole:master\r\nrepl_backlog_size:0\r\n";
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
+    let url = format!("redis://{}", listener.local_addr().expect("its address"));
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            std::thread::spawn(move || {
+                let mut requests = BufReader::new(&stream);
+                while read_reply(&mut requests).is_ok() {
+                    drop(write!(&stream, "${}\r\n{INFO}\r\n", INFO.len()));
+                }
+            });
+        }
+    });
+    let standby = Target::start(1, 1);
+    standby
+        .import(&url, &["--follow"])
+        .ends(1, "sends no changes to follow");
+}
