@@ -200,7 +200,7 @@ fn page() -> String {
          - `SAVE` and `BGSAVE` write snapshots of the node's replicas; acknowledged writes are on disk without them. `WAIT` returns how \
          many other replicas have the connection's writes, for the shard with the fewest, and waits for at most 60 s (`WAIT_MS_MAX`). \
          With three replicas, at least one of the two others has every acknowledged write.\n\
-         - `SYNC` and `PSYNC` send all data as an RDB file, and then all later writes as their effects: [moving](moving.md).\n\
+         - `SYNC` and `PSYNC` send all data as an RDB file, and then [later writes](moving.md#a-redis-as-a-replica).\n\
          - `WAITAOF` counts like `WAIT`, since acknowledged writes are on disk. `SUNIONCARD … APPROX` counts exactly.\n\
          - `MEMORY USAGE` returns Quorate's bytes, and samples nothing. `DEBUG` needs `debug_commands = true` in the config file and has \
          few subcommands; its digests are not those of Redis.\n\
