@@ -34,8 +34,11 @@ pub struct ImportOptions {
     /// A user can precede the host: redis://ann@old:6379. The password is the first line of --from-password-file, or else the environment
     /// variable `QUORATE_FROM_PASSWORD`, or else you are asked for it. redis://ann:password@old:6379 works, too, but shows the password to
     /// other users of this machine.
-    #[arg(value_name = "FILE|ADDRESS")]
-    from: String,
+    #[arg(value_name = "FILE|ADDRESS", required_unless_present = "promote")]
+    from: Option<String>,
+    /// Make a standby ready for clients after the Quorate cluster that it followed is lost. End the import that follows first.
+    #[arg(long, conflicts_with_all = ["from", "follow", "until_caught_up", "replace", "merge", "scan"])]
+    promote: bool,
     /// Follow the server's changes until Ctrl-C, which prepares the switch. A second Ctrl-C takes over the last changes.
     #[arg(long)]
     follow: bool,
@@ -93,6 +96,8 @@ enum Compare {
 enum Source<'a> {
     File(&'a Path),
     Server(Server),
+    /// The source of a standby is gone.
+    Lost,
 }
 
 impl ImportOptions {
@@ -122,13 +127,16 @@ impl ImportOptions {
     /// # Errors
     /// Text for the user: the arguments are wrong.
     fn source(&self) -> Result<Source<'_>, String> {
-        if !self.from.contains("://") {
+        let Some(from) = self.from.as_ref().filter(|_| !self.promote) else {
+            return Ok(Source::Lost);
+        };
+        if !from.contains("://") {
             if self.follow || self.until_caught_up || self.scan {
                 return Err(
                     "a file has no changes to follow: name a running server as redis://host:port".into(),
                 );
             }
-            return Ok(Source::File(Path::new(&self.from)));
+            return Ok(Source::File(Path::new(from)));
         }
         let tls = TlsFiles {
             authority: self.from_cacert.clone(),
@@ -136,7 +144,7 @@ impl ImportOptions {
         };
         let file = self.from_password_file.as_deref();
         let file = file.map(|file| ("--from-password-file", file));
-        let server = Server::new(&self.from, &tls, |named| user::credentials(named, file, PASSWORD));
+        let server = Server::new(from, &tls, |named| user::credentials(named, file, PASSWORD));
         server.map(Source::Server)
     }
 }
@@ -183,6 +191,7 @@ async fn target(options: &NodeOptions, nodes: &Nodes) -> Result<Target, String> 
 
 async fn import(options: &ImportOptions, nodes: &Nodes, from: &Source<'_>) -> Result<ExitCode, String> {
     let importing = async |job: &Job<'_>| match from {
+        Source::Lost => import::promote(job).await,
         Source::File(file) => import::from_file(file, job).await,
         Source::Server(server) => import::from_server(server, options.from_master.as_deref(), job).await,
     };

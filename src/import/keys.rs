@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use futures::future::{try_join, try_join_all};
 
+use super::follow::held_until;
 use super::job::{Failed, Job, shown};
 use super::pieces::Pieces;
 use super::rdb::Entry;
@@ -135,7 +136,7 @@ fn expiry(entry: &Entry, held: Millis) -> Millis {
     if entry.expires == 0 {
         0
     } else {
-        entry.expires.max(held)
+        held_until(entry.expires, held)
     }
 }
 

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::census::{self, Census};
 use super::compare::{self, Counts};
-use super::follow::{Follower, HELD_MS};
+use super::follow::{Follower, HELD_MS, SHIFT};
 use super::job::{Existing, Failed, Follow, Job};
 use super::mark::{Mark, Masters, Progress};
 use super::replica::{self, News};
@@ -215,7 +215,11 @@ async fn begin(source: &Source, censuses: &[Census], further: bool, job: &Job<'_
     };
     let follows = job.how.follow != Follow::No;
     let new = Mark {
-        held: if follows { job.now() + HELD_MS } else { 0 },
+        held: match (follows, source.is_quorate()) {
+            (false, _) => 0,
+            (true, false) => job.now() + HELD_MS,
+            (true, true) => SHIFT,
+        },
         lacks_queues: follows && source.is_quorate(),
         ..Mark::new(from, Progress::Masters(masters))
     };

@@ -76,6 +76,36 @@ pub async fn from_file(file: &Path, job: &Job<'_>) -> Result<(), Failed> {
     job.unless_stopped(Box::pin(import)).await
 }
 
+/// Ends the import of a standby whose source is lost.
+///
+/// # Errors
+/// The cluster is no standby, or has not loaded all of its source's dump.
+pub async fn promote(job: &Job<'_>) -> Result<(), Failed> {
+    let promoting = async {
+        let found = Mark::read(&job.target).await?;
+        let Some(mut mark) = found.filter(|mark| mark.held == follow::SHIFT) else {
+            return Err(Failed::told(
+                "this cluster is no standby: no `quorate import --follow` from a Quorate cluster is unfinished in it",
+            ));
+        };
+        let follows = |place: &Progress| matches!(place, Progress::Changes { .. });
+        if !matches!(&mark.place, Progress::Masters(masters) if masters.each.iter().all(follows)) {
+            return Err(Failed::told(
+                "this standby has not loaded all keys of its source: restore a backup instead",
+            ));
+        }
+        // An import that still runs fails at its next transaction.
+        mark.releasing = true;
+        mark.write(&job.target).await?;
+        follow::Release::new(mark.held).unshift(job).await?;
+        begin::end(job).await?;
+        job.show
+            .say("the standby is promoted: its keys have their true expiry");
+        Ok(())
+    };
+    job.unless_stopped(Box::pin(promoting)).await
+}
+
 /// Refuses a file that has only a part of a server's data, unless the user puts parts together.
 fn refuse_part(file: &Path, facts: rdb::Facts, job: &Job<'_>) -> Result<(), Failed> {
     let file = file.display();

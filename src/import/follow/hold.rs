@@ -4,6 +4,8 @@
 //! to the change that prolongs it, and then that change finds no key. The same happens when a connection breaks. So until the switch is
 //! prepared, no key expires before a time that is far away, the *hold*. Keys that expire at the old server are deleted all the same, since
 //! it sends a `DEL` for each. Then the old server is asked for the true expiry of every key that has the hold's.
+//!
+//! A standby must also do without its source. Its hold is [`SHIFT`], which is added to each expiry, so that the true one can be computed.
 
 use bytes::Bytes;
 
@@ -16,6 +18,8 @@ use crate::import::target::{bytes, command, no_such_database, number};
 
 /// How far away the hold is: much longer than an import follows a server.
 pub(crate) const HELD_MS: Millis = 365 * 24 * 3_600_000;
+/// The hold of a standby. Its source is a Quorate cluster, which sends only absolute times in milliseconds.
+pub(crate) const SHIFT: Millis = 1 << 52;
 /// Keys that are looked at together.
 const PAGE: &str = "1000";
 /// Rounds over all keys. A key can escape a round if the server renames it meanwhile.
@@ -23,13 +27,33 @@ const ROUNDS: u32 = 5;
 /// What `PTTL` replies for a key that is absent or has expired.
 const NO_KEY: i64 = -2;
 
+/// When a key expires during the hold, if it truly expires `at`.
+pub(crate) fn held_until(at: Millis, held: Millis) -> Millis {
+    if held == SHIFT && at < SHIFT {
+        at + SHIFT
+    } else {
+        at.max(held)
+    }
+}
+
+fn is_held(at: Millis, held: Millis) -> bool {
+    at == held || held == SHIFT && (SHIFT..2 * SHIFT).contains(&at)
+}
+
+fn time(text: &[u8]) -> Option<Millis> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// What replaces an early expiry.
+fn until(early: &[u8], held: Millis) -> Bytes {
+    held_until(time(early).unwrap_or(0), held).to_string().into()
+}
+
 /// Replaces the expiry that a command sets if it is before the hold. Servers before Redis 7 send times that count from now on; those are
 /// always replaced, since it isn't known when now was.
 pub(crate) fn hold(words: &mut Vec<Bytes>, held: Millis) {
-    let until = || Bytes::from(held.to_string());
     let is_early = |text: &Bytes, factor: Millis| {
-        let at: Option<Millis> = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-        at.is_some_and(|at| at > 0 && at.saturating_mul(factor) < held)
+        time(text).is_some_and(|at| at > 0 && at.saturating_mul(factor) < held)
     };
     let Some((name, args)) = words.split_first_mut() else {
         return;
@@ -37,15 +61,15 @@ pub(crate) fn hold(words: &mut Vec<Bytes>, held: Millis) {
     match (name.to_ascii_uppercase().as_slice(), args) {
         (b"PEXPIREAT" | b"EXPIRE" | b"PEXPIRE", [_, at, ..]) if is_early(at, 1) => {
             *name = Bytes::from_static(b"PEXPIREAT");
-            *at = until();
+            *at = until(at, held);
         }
         (b"EXPIREAT", [_, at, ..]) if is_early(at, 1000) => {
             *name = Bytes::from_static(b"PEXPIREAT");
-            *at = until();
+            *at = until(at, held);
         }
         (b"RESTORE", [_, at, _, options @ ..]) if is_early(at, 1) => {
             let is_absolute = options.iter().any(|word| word.eq_ignore_ascii_case(b"ABSTTL"));
-            *at = until();
+            *at = until(at, held);
             if !is_absolute {
                 words.push(Bytes::from_static(b"ABSTTL"));
             }
@@ -54,7 +78,7 @@ pub(crate) fn hold(words: &mut Vec<Bytes>, held: Millis) {
             let set = [Bytes::from_static(b"SET"), key.clone(), value.clone()];
             *words = set
                 .into_iter()
-                .chain([Bytes::from_static(b"PXAT"), until()])
+                .chain([Bytes::from_static(b"PXAT"), held.to_string().into()])
                 .collect();
         }
         (b"SET", [_, _, options @ ..]) => hold_option(options, held, is_early),
@@ -77,7 +101,7 @@ fn hold_option(options: &mut [Bytes], held: Millis, is_early: impl Fn(&Bytes, Mi
         };
         if is_early {
             options[place - 1] = Bytes::from_static(b"PXAT");
-            options[place] = held.to_string().into();
+            options[place] = until(&options[place], held);
         }
     }
 }
@@ -114,18 +138,49 @@ impl Release {
         }
     }
 
-    /// Looks at the next keys. Returns true when no key has the hold's expiry any more.
+    /// Asks the source for the expiry of the next keys. Returns true when no key has the hold's any more.
     pub(crate) async fn page(
         &mut self,
         job: &Job<'_>,
         source: &mut Source,
         lapses: &mut Lapses,
     ) -> Result<bool, Failed> {
+        let database = self.database;
+        let Some(held) = self.next_held(job).await? else {
+            self.rounds += 1;
+            return Ok(std::mem::take(&mut self.found) == 0 || self.rounds == ROUNDS);
+        };
+        let names = held.into_iter().map(|(key, _)| (database, key));
+        let held: Vec<_> = names.filter(|name| !lapses.late.contains(name)).collect();
+        self.found += held.len();
+        release(held, job, source, lapses).await?;
+        Ok(false)
+    }
+
+    /// Gives all keys of a standby their true expiry, without its source. This may be repeated.
+    pub(crate) async fn unshift(mut self, job: &Job<'_>) -> Result<(), Failed> {
+        loop {
+            let database = self.database;
+            let Some(held) = self.next_held(job).await? else {
+                return Ok(());
+            };
+            let set = |(key, at): &(Bytes, Millis)| {
+                command(&[&b"PEXPIREAT"[..], key, (at - SHIFT).to_string().as_bytes()])
+            };
+            if !held.is_empty() {
+                job.target
+                    .execute(database, &held.iter().map(set).collect::<Vec<_>>())
+                    .await?;
+            }
+        }
+    }
+
+    /// The held keys in the next page of the current database, with their expiries. `None` at the end of a round over all databases.
+    async fn next_held(&mut self, job: &Job<'_>) -> Result<Option<Vec<(Bytes, Millis)>>, Failed> {
         let client = match job.target.client(self.database).await {
             Err(error) if no_such_database(&error) => {
                 self.database = 0;
-                self.rounds += 1;
-                return Ok(std::mem::take(&mut self.found) == 0 || self.rounds == ROUNDS);
+                return Ok(None);
             }
             client => client?,
         };
@@ -133,28 +188,28 @@ impl Release {
         let page = client.command(&scan, false).await?;
         let (cursor, keys) =
             scanned(&page).ok_or_else(|| Failed::told("the cluster's reply to SCAN isn't a page of keys"))?;
-        let mut held = self.held_among(&keys, job).await?;
-        held.retain(|name| !lapses.late.contains(name));
-        self.found += held.len();
-        release(held, job, source, lapses).await?;
+        let held = self.held_among(&keys, job).await?;
         self.cursor = cursor.clone();
         if self.cursor == "0" {
             self.database += 1;
         }
-        Ok(false)
+        Ok(Some(held))
     }
 
     /// Those keys that have the hold's expiry.
-    async fn held_among(&self, keys: &[&Bytes], job: &Job<'_>) -> Result<Vec<(u16, Bytes)>, Failed> {
+    async fn held_among(&self, keys: &[&Bytes], job: &Job<'_>) -> Result<Vec<(Bytes, Millis)>, Failed> {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
         let ask = |key: &&Bytes| command(&[&b"PEXPIRETIME"[..], &key[..]]);
         let asked: Vec<_> = keys.iter().map(ask).collect();
         let times = job.target.execute(self.database, &asked).await?;
-        let held = i64::try_from(self.held).ok();
-        let found = keys.iter().zip(times).filter(|(_, time)| number(time) == held);
-        Ok(found.map(|(&key, _)| (self.database, key.clone())).collect())
+        let times = times.iter().map(|time| Millis::try_from(number(time)?).ok());
+        let all = keys
+            .iter()
+            .zip(times)
+            .filter_map(|(&key, at)| Some((key.clone(), at?)));
+        Ok(all.filter(|(_, at)| is_held(*at, self.held)).collect())
     }
 }
 

@@ -24,7 +24,7 @@ use super::source::Source;
 use super::spool::Spool;
 use crate::client::Client;
 use feed::Feed;
-pub(crate) use hold::HELD_MS;
+pub(crate) use hold::{HELD_MS, Release, SHIFT, held_until};
 use lapses::Lapses;
 use switch::Changed;
 

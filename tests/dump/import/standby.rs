@@ -123,3 +123,32 @@ fn a_cluster_that_sends_no_changes_is_not_followed() {
         .import(&url, &["--follow"])
         .ends(1, "sends no changes to follow");
 }
+
+#[test]
+fn a_promoted_standby_has_the_true_expiries_without_its_source() {
+    let (cluster, mut source, mut standby) = start(1, 2);
+    standby.import("--promote", &[]).ends(1, "no standby");
+    call(&mut source, "SET dumped 1 PXAT 4000000000001");
+    let import = standby.follow(&url(&cluster, 0), &[]);
+    for line in [
+        "SET set 1 PXAT 4000000000002",
+        "SADD changed 1",
+        "PEXPIREAT changed 4000000000003",
+        "SET kept 1",
+    ] {
+        call(&mut source, line);
+    }
+    until("the standby has all writes", || {
+        standby.ask("DBSIZE") == "(integer) 5" && standby.ask("PEXPIRETIME changed") != "(integer) -1"
+    });
+    drop((import, cluster));
+    standby.import("--promote", &[]).ends(0, "promoted");
+    for (key, at) in ["dumped", "set", "changed"]
+        .into_iter()
+        .zip(4_000_000_000_001_u64..)
+    {
+        standby.wait_for(&format!("PEXPIRETIME {key}"), &format!("(integer) {at}"));
+    }
+    assert_eq!(standby.ask("PEXPIRETIME kept"), "(integer) -1");
+    assert_eq!(standby.ask("DBSIZE"), "(integer) 4");
+}
