@@ -16,8 +16,9 @@ use crate::values::packed::{Items, push};
 const HAS_ID: u64 = 1;
 const HAS_NAMES: u64 = 2;
 /// A lookup decodes a block from its beginning, and the first write after a snapshot copies it.
-const ENTRIES_MAX: usize = 128;
-const BYTES_MAX: usize = 4 << 10;
+const ENTRIES_MAX: usize = 512;
+/// A little below one of the allocator's size classes, which leaves room for the last entry's id.
+const BYTES_MAX: usize = (4 << 10) - 32;
 
 /// The fields and values of an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -121,7 +122,7 @@ impl Block {
     }
 
     pub(super) fn has_room(&self, fields: Fields<'_>) -> bool {
-        self.count < ENTRIES_MAX && self.bytes.len() + fields.values.len() <= BYTES_MAX
+        self.count < ENTRIES_MAX && self.bytes.len() + fields.bytes() <= BYTES_MAX
     }
 
     /// Appends an entry, whose id must be above the last one.
