@@ -14,6 +14,7 @@ use crate::rpc::router::Router;
 use quorate_base::GroupId;
 use quorate_base::limits::COPY_MESSAGE_BYTES;
 use quorate_host::{Urgency, background};
+use quorate_machine::rdb::file::Dialect;
 use quorate_machine::{Moment, Part, PartStart, ShardCopy};
 use quorate_raft::{Copying, Group, GroupError};
 
@@ -89,8 +90,14 @@ impl Copies {
                     Err(error) => PeerReply::Failed(error.into()),
                 }
             }
-            CopyRequest::Part { id, from } => {
-                let part = self.part((id, shard), from);
+            CopyRequest::Part { id, from } | CopyRequest::ValkeyPart { id, from } => {
+                let is_for_valkey = matches!(request, CopyRequest::ValkeyPart { .. });
+                let dialect = if is_for_valkey {
+                    Dialect::Valkey
+                } else {
+                    Dialect::Redis
+                };
+                let part = self.part((id, shard), from, dialect);
                 PeerReply::Copy(match router.group(shard) {
                     Some(group) => group.paced(Copying::Backup, part).await,
                     // The replica has moved away, and the copy is still here.
@@ -160,7 +167,7 @@ impl Copies {
         }
     }
 
-    async fn part(&self, name: Name, from: PartStart) -> CopyReply {
+    async fn part(&self, name: Name, from: PartStart, dialect: Dialect) -> CopyReply {
         self.touch(name.0);
         let start = PartStart { skip: 0, ..from };
         let copy = {
@@ -174,7 +181,7 @@ impl Copies {
             Arc::clone(&kept.copy)
         };
         // Compressing values takes long.
-        let encoding = background("copy", Urgency::Lower, move || Ok(copy.part(start)));
+        let encoding = background("copy", Urgency::Lower, move || Ok(copy.part_for(start, dialect)));
         let encoded = match encoding.await {
             Ok(Ok(Part { bytes, next })) => Encoded {
                 bytes: bytes.into(),

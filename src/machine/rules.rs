@@ -88,6 +88,13 @@ impl Rules {
         Rules(version::pretended(Rules::NEWEST.0))
     }
 
+    /// Whether logs may contain a command with this name.
+    #[must_use]
+    pub fn allow_command(self, name: &str) -> bool {
+        let is_later = |(other, since): &(&str, Rules)| *since > self && *other == name;
+        !LATER_COMMANDS.iter().any(is_later)
+    }
+
     /// Whether this program can apply entries under these rules.
     #[must_use]
     pub(crate) fn are_known(self) -> bool {

@@ -45,6 +45,14 @@ def has_new_policies_after_the_upgrade(nodes):
     return client.config_set("maxmemory-policy", "allkeys-s3fifo")
 
 
+def refuses_new_commands_alone(nodes):
+    """Until then, a new command gets a plain error, and the others in its pipeline run."""
+    pipeline = redis.Redis(port=nodes.ports[0]).pipeline(transaction=False)
+    pipeline.set("{s}a", 1).execute_command("XDELAY", "s", "AFTER", 1, "a", "b").delete("{s}a")
+    before, refused, after = pipeline.execute(raise_on_error=False)
+    return (before, after) == (True, 1) and str(refused).startswith("the command needs an upgrade")
+
+
 def opens(archive, folder):
     with tarfile.open(archive) as data:
         data.extractall(folder, filter="data")
@@ -58,7 +66,7 @@ def opens(archive, folder):
         for node in (1, 2, 3):
             nodes.start(node)
         nodes.wait_ready()
-        return first and check(nodes) and has_new_policies_after_the_upgrade(nodes)
+        return first and check(nodes) and refuses_new_commands_alone(nodes) and has_new_policies_after_the_upgrade(nodes)
     finally:
         nodes.stop()
 

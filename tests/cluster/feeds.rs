@@ -165,6 +165,9 @@ fn a_feed_tells_no_user_of_keys_that_it_may_not_read() {
         "EVAL return(redis.call('XRANGE','app:all','-','+')) 0",
         "can't access",
     );
+    ok(&mut admin, "ACL SETUSER bob on nopass ~* +@stream +@write");
+    let tried = call(&mut admin, "ACL DRYRUN bob FEED CREATE other");
+    assert!(!tried.is_ok(), "only administrators create feeds");
     // She waits for a key that becomes a feed later.
     let request = encode(&["XREAD", "BLOCK", "0", "STREAMS", "app:later", "0"]);
     ann.send(&request).expect("the node is up");

@@ -46,6 +46,11 @@ fn only_the_consumer_that_has_an_entry_writes() {
             matches!(&refused, Reply::Error(why) if why.starts_with("NOTPENDING ") && why.contains("'ann'")),
             "{open}: {refused:?}"
         );
+        let twice = exec(&mut client, &[open, work, &right, work, &right]);
+        assert!(
+            matches!(&twice, Reply::Error(why) if why.starts_with("NOTPENDING ")),
+            "{twice:?}"
+        );
         let replies = vec![Reply::Int(id), Reply::Simple("OK".into())];
         assert_eq!(exec(&mut client, &[open, work, &right]), Reply::Array(replies));
         assert!(matches!(
@@ -115,4 +120,16 @@ fn a_delayed_entry_arrives_after_a_failover_and_ends_as_a_dead_letter_on_another
     for key in [queue, dead] {
         assert_eq!(call(&mut client, &format!("XLEN {key}")), Reply::Int(1));
     }
+}
+
+#[test]
+fn a_pause_of_the_clients_holds_delayed_entries_back() {
+    let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(1);
+    call(&mut client, "XDELAY jobs AFTER 1000 f v");
+    call(&mut client, "CLIENT PAUSE 60000 WRITE");
+    let early = call(&mut client, "XREAD BLOCK 1500 STREAMS jobs 0");
+    assert_eq!(early, Reply::NilArray);
+    call(&mut client, "CLIENT UNPAUSE");
+    assert!(texts(&call(&mut client, "XREAD BLOCK 20000 STREAMS jobs 0")).contains(&"v".into()));
 }

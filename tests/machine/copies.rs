@@ -8,7 +8,7 @@ use quorate::base::Millis;
 use quorate::base::limits::COPY_PART_BYTES;
 use quorate::import::rdb::{Dump, Entry, Item};
 use quorate::machine::commands::{self, Where};
-use quorate::machine::rdb::file::FileWriter;
+use quorate::machine::rdb::file::{Dialect, FileWriter};
 use quorate::machine::rdb::load;
 use quorate::machine::{
     Body, Command, Mode, Moment, PartStart, Request, Response, ShardCopy, SlotSet, SlotStep,
@@ -78,6 +78,30 @@ pub fn entries(copy: &ShardCopy) -> (Vec<Entry>, usize) {
         all.push(key.into_entry());
     }
     (all, parts)
+}
+
+#[test]
+fn a_copy_for_valkey_has_its_form_of_fields_that_expire() {
+    let mut talk = Talk::shard();
+    talk.run("HSET h a 1 b 2; HPEXPIREAT h 4000000000000 FIELDS 1 a");
+    close(&mut talk, 1);
+    let copy = talk.state().copy(Moment::Closed(1)).expect("a copy");
+    let mut file = FileWriter::begin_for(0, Dialect::Valkey);
+    file.add(
+        &copy
+            .part_for(PartStart::default(), Dialect::Valkey)
+            .expect("it can be encoded")
+            .bytes,
+    );
+    let file = file.end();
+    assert!(file.starts_with(b"VALKEY080") && file.windows(3).any(|key| key == b"\x16\x01h"));
+    let mut dump = Dump::open(Cursor::new(file)).expect("a file");
+    let Item::Key(key) = dump.item(|_| true).expect("it is whole") else {
+        panic!("the file has no key");
+    };
+    let [read, original] = [key.into_entry(), entries(&copy).0.remove(0)]
+        .map(|entry| quorate::machine::rdb::load(&entry.payload.expect("it is small")).expect("it is valid"));
+    assert_eq!(read.hash(), original.hash());
 }
 
 fn names(copy: &ShardCopy) -> Vec<Bytes> {

@@ -68,7 +68,13 @@ impl Node {
             let now = Instant::now();
             busy.resting.retain(|_, until| *until > now);
             let mut wait_ms = LOOK_MS;
-            for group in self.local_groups() {
+            // As in Redis, the data stays as it is during `CLIENT PAUSE`.
+            let is_paused = self
+                .node_state()
+                .pauser
+                .get()
+                .is_some_and(|(_, is_paused)| is_paused());
+            for group in self.local_groups().into_iter().filter(|_| !is_paused) {
                 for (chore, commands) in due(&group, &mut busy, &mut wait_ms) {
                     let (node, id) = (&self, group.id());
                     running.push(async move { (id, chore, node.do_chore(commands).await) });

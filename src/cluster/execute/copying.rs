@@ -29,6 +29,7 @@ use quorate_base::limits::CLOSED_MS_MAX;
 use quorate_base::{Error, GroupId, NodeId, Result};
 use quorate_host::random_u64;
 use quorate_machine::feed::FeedStep;
+use quorate_machine::rdb::file::Dialect;
 use quorate_machine::{Body, PartStart, Released, Request, Response, Rules, SlotSet, SlotState, SlotStep};
 
 /// How long closed shards wait for open transactions: at first, and at the most.
@@ -364,9 +365,13 @@ impl Node {
         &self,
         copied: CopiedShard,
         from: PartStart,
+        dialect: Dialect,
     ) -> Result<(Bytes, Option<PartStart>)> {
         let CopiedShard { id, shard, node } = copied;
-        let ask = PeerRequest::Copy(CopyRequest::Part { id, from });
+        let ask = PeerRequest::Copy(match dialect {
+            Dialect::Redis => CopyRequest::Part { id, from },
+            Dialect::Valkey => CopyRequest::ValkeyPart { id, from },
+        });
         let until = Instant::now() + SILENT;
         loop {
             let reply = self.router().ask_member(node, GroupId::Shard(shard), &ask, until);

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::Node;
-use super::state::{Pauser, ServerCommands};
+use super::state::{IsPaused, Pauser, ServerCommands};
 use crate::blocking::queued_client::QueuedClient;
 use crate::memory::nodes_here;
 use crate::pubsub::PubSub;
@@ -29,9 +29,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 impl Node {
     /// Lets other nodes pause the clients of this one.
-    pub fn pause_clients_by(&self, pauser: Pauser) {
+    pub fn pause_clients_by(&self, pauser: Pauser, is_paused: IsPaused) {
         // Can't fail: this is called once.
-        let _ = self.node_state().pauser.set(pauser);
+        let _ = self.node_state().pauser.set((pauser, is_paused));
     }
 
     /// Begins or ends a pause of the clients of all other linked nodes. Returns when the requests that were running there have ended.
@@ -90,6 +90,12 @@ impl Node {
         self.pubsub()
             .deliver(vec![message], Source::Gateway, self.router())
             .await
+    }
+
+    /// Whether all groups know a data command. Those of a new release have to wait until the upgrade is final.
+    #[must_use]
+    pub fn knows_command(&self, name: &str) -> bool {
+        self.agreed_rules().allow_command(name)
     }
 
     /// Whether transactions may contain [`Command::Publish`](quorate_machine::Command::Publish). They may once an upgrade is final.

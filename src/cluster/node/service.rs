@@ -39,7 +39,7 @@ impl Service for NodeState {
         match request {
             PeerRequest::Script(request) => Box::pin(self.scripts.answer(request)),
             PeerRequest::Pause(pause) => match self.pauser.get() {
-                Some(pauser) => Box::pin(pauser(pause).map(|()| PeerReply::Set)),
+                Some((pauser, _)) => Box::pin(pauser(pause).map(|()| PeerReply::Set)),
                 None => done(PeerReply::Set),
             },
             PeerRequest::PubSub(request) => done(PeerReply::PubSub(self.pubsub.answer(request))),

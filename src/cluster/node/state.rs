@@ -32,6 +32,9 @@ use quorate_host::{BoxFuture, LookAtMemory};
 use quorate_machine::commands::Guard;
 use quorate_raft::{Clocks, Group};
 
+/// Whether a node's clients are paused.
+pub(crate) type IsPaused = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// Begins or ends a pause of a node's clients. The future ends when the requests that were running have.
 pub(crate) type Pauser = Box<dyn Fn(Option<ClientPause>) -> BoxFuture<'static, ()> + Send + Sync>;
 
@@ -51,7 +54,7 @@ pub(crate) struct NodeState {
     /// Loaded scripts, and those that are running.
     pub scripts: Scripts,
     /// Pauses this node's clients. Set when it begins to serve them.
-    pub pauser: Arc<OnceLock<Pauser>>,
+    pub pauser: Arc<OnceLock<(Pauser, IsPaused)>>,
     /// Set at the same time.
     pub server_commands: Arc<OnceLock<ServerCommands>>,
     /// Set at the same time.

@@ -203,6 +203,7 @@ impl PeerRequest {
         match self {
             PeerRequest::Read(Read::Pipeline { .. } | Read::Settings | Read::Captured { .. })
             | PeerRequest::Captured { .. }
+            | PeerRequest::Copy(CopyRequest::ValkeyPart { .. })
             | PeerRequest::PubSub(
                 PubSubRequest::Undelivered(_)
                 | PubSubRequest::UndeliveredAt(..)

@@ -141,6 +141,8 @@ pub enum CopyRequest {
     Touch(u64),
     /// The copy is no longer needed.
     Drop(u64),
+    /// As `Part`, in Valkey's dialect.
+    ValkeyPart { id: u64, from: PartStart },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -167,9 +167,7 @@ pub(super) fn start_tasks(
     quorate_host::spawn(bootstrap::run(Arc::clone(&inner.config), router.clone()));
     let memory = inner.node_state.memory.clone();
     quorate_host::spawn(memory.run(router.clone()));
-    quorate_host::spawn(node.clone().start_batches());
-    quorate_host::spawn(node.clone().do_chores());
-    quorate_host::spawn(node.clone().keep_feeds());
+    start_executing(node);
     let weak = Arc::downgrade(inner);
     let host = move |visit| {
         Some(Box::pin(
@@ -185,6 +183,12 @@ pub(super) fn start_tasks(
     quorate_host::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
     start_housekeeping(node, fatal);
     start_digests(node);
+}
+
+fn start_executing(node: &Node) {
+    quorate_host::spawn(node.clone().start_batches());
+    quorate_host::spawn(node.clone().do_chores());
+    quorate_host::spawn(node.clone().keep_feeds());
 }
 
 pub(super) fn measure_load(node: &Node, busy_time: BusyTime) {

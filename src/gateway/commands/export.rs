@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use quorate_base::Result;
 use quorate_base::database::{name_of as name_of_key, split};
 use quorate_cluster::{ClusterCopy, CopiedShard, Node};
-use quorate_machine::rdb::file::{FEED_FACT, FileWriter};
+use quorate_machine::rdb::file::{Dialect, FEED_FACT, FileWriter};
 use quorate_machine::values::stream::Id;
 use quorate_machine::{Libraries, PartStart};
 
@@ -46,6 +46,7 @@ pub(crate) struct Export {
     /// The id of the copy, if it is of one moment.
     pub cut: Option<u64>,
     positions: Vec<Position>,
+    pub dialect: Dialect,
 }
 
 /// The key of a feed, and the id of its last entry before a copy.
@@ -97,6 +98,7 @@ impl Export {
             is_owner: false,
             cut: None,
             positions: Vec::new(),
+            dialect: Dialect::Redis,
         };
         match content {
             Content::All => {
@@ -129,7 +131,7 @@ impl Export {
     /// # Errors
     /// A node with a copy is away for long, or a value can't be written. The file is incomplete then.
     pub(crate) async fn write(&self, node: &Node, to: Sender<Vec<u8>>) -> io::Result<()> {
-        let mut file = FileWriter::begin(node.now());
+        let mut file = FileWriter::begin_for(node.now(), self.dialect);
         for (key, id) in &self.positions {
             let before = format!("{id} {} ", split(key).0);
             file.fact(FEED_FACT, &[before.as_bytes(), &name_of_key(key)].concat());
@@ -146,7 +148,7 @@ impl Export {
         for copied in &self.copied {
             let mut next = Some(PartStart::default());
             while let Some(from) = next {
-                let part = node.copied_part(*copied, from).await;
+                let part = node.copied_part(*copied, from, self.dialect).await;
                 let (bytes, following) = part.map_err(io::Error::other)?;
                 file.add(&bytes);
                 send(file.take(), &to).await?;

@@ -396,11 +396,14 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
     if let Some(certificate) = shared.certificate.get() {
         node.show_certificate(Arc::clone(certificate));
     }
-    let paused = Arc::clone(&shared);
-    node.pause_clients_by(Box::new(move |pause| {
-        let shared = Arc::clone(&paused);
-        Box::pin(async move { shared.pause_clients(pause).await })
-    }));
+    let (paused, asked) = (Arc::clone(&shared), Arc::clone(&shared));
+    node.pause_clients_by(
+        Box::new(move |pause| {
+            let shared = Arc::clone(&paused);
+            Box::pin(async move { shared.pause_clients(pause).await })
+        }),
+        Box::new(move || asked.pause.holds(true)),
+    );
     let guarded = Arc::clone(&shared);
     node.guard_scripts_by(Box::new(move |node, name| {
         let (shared, users) = (Arc::clone(&guarded), node.users().clone());

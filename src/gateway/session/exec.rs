@@ -322,7 +322,16 @@ fn remember(on: Option<&On>, queue: &Queue) -> ToRemember {
 
 /// The queued [`CHECKS`]. The error is the reply to `EXEC`: one of them can't run, so the others may not either.
 fn checks(queue: &Queue) -> Result<Vec<Command>, Reply> {
+    let mut acknowledged = std::collections::BTreeSet::new();
     let checks = queue.iter().filter_map(|(name, queued)| match queued {
+        // The entry would not be pending any more.
+        Queued::Data(command)
+            if command
+                .acknowledges()
+                .is_some_and(|entry| !acknowledged.insert(entry)) =>
+        {
+            Some(Err(command.unmet()))
+        }
         Queued::Data(command) if command.requires().is_some() => Some(Ok(command.clone())),
         Queued::Failed(reply) if CHECKS.contains(name) => Some(Err(reply.clone())),
         _ => None,

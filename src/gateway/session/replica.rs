@@ -33,6 +33,7 @@ use quorate_base::resp::RequestReader;
 use quorate_base::{Error, Reply};
 use quorate_cluster::Node;
 use quorate_host::{Stream, random_u64};
+use quorate_machine::rdb::file::Dialect;
 
 /// Parts of the file that wait for the client.
 const PARTS_AHEAD: usize = 1;
@@ -51,6 +52,7 @@ pub(crate) struct Replica {
     /// The connection ends after the file.
     wants_only_file: bool,
     content: Content,
+    dialect: Dialect,
     /// Where the client says that it listens.
     host: Option<String>,
     port: u16,
@@ -108,7 +110,8 @@ impl Replica {
         }
         let mut backlog = Backlog::open(node).await?;
         let libraries = node.libraries().await?.version();
-        let export = Export::prepare(node, Content::All).await?;
+        let mut export = Export::prepare(node, Content::All).await?;
+        export.dialect = self.dialect;
         let position = match export.cut {
             // A cut doesn't stop changes of libraries, so one may be neither in the file nor behind its offset.
             Some(_) if !node.libraries().await.is_ok_and(|now| now.version() == libraries) => Err(
@@ -200,7 +203,18 @@ impl Replica {
                     }
                     self.host = Some(text(value));
                 }
-                b"version" => {}
+                // Only Valkey sends it.
+                b"version" => {
+                    let major = text(value)
+                        .split('.')
+                        .next()
+                        .and_then(|major| major.parse::<u32>().ok());
+                    self.dialect = if major >= Some(9) {
+                        Dialect::Valkey
+                    } else {
+                        Dialect::Redis
+                    };
+                }
                 _ => {
                     let why = format!("ERR Unrecognized REPLCONF option: {}", text(option));
                     return Err(Reply::err(why));
@@ -351,6 +365,11 @@ async fn next_bytes(node: &Node, backlog: Option<&Backlog>) -> io::Result<BytesM
         return backlog.following(node).await;
     }
     sleep(PING_INTERVAL).await;
+    if node.knows_feeds() {
+        return Err(io::Error::other(
+            "the upgrade is final, so it can get changes now",
+        ));
+    }
     Ok(PING.into())
 }
 

@@ -203,6 +203,9 @@ impl Session {
     }
 
     pub(super) fn parse(&mut self, spec: &'static commands::Spec, args: &[Bytes]) -> Result<Command, Reply> {
+        if !self.node.knows_command(spec.name) {
+            return Err(Reply::err(format!("ERR {}", quorate_machine::NOT_FINAL)));
+        }
         let mut command = commands::parse_in(spec, args, self.at())?;
         if let Command::Scan(scan) = command.plain_mut() {
             let ring = self.node.first_ring();

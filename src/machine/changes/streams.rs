@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::groups::Change;
 use super::{ELEMENTS_MAX, Output, Replaced, copy, text};
+use crate::rdb::DELAYED;
 use crate::values::ValueRef;
 use crate::values::stream::{self, Fields, Id, Stream};
 
@@ -92,6 +93,14 @@ pub(super) fn change(
     }
     for group in &groups {
         group.emit(!exists, out);
+    }
+    // A copy that began with a dump has the delayed entries as a group, which would bring them back in a later import.
+    if old
+        .delayed()
+        .next()
+        .is_some_and(|(first, _)| new.delayed().next().is_none_or(|(now, _)| now > first))
+    {
+        out.command("XGROUP DESTROY", [Bytes::from_static(DELAYED)]);
     }
     let added_at_creation = counters.added;
     counters.max_deleted = counters.max_deleted.max(remove(&removed, old, new, out));

@@ -1,5 +1,7 @@
 //! Commands that are conditions of their whole transaction: `LOCKCHECK` and `XACKCHECK`.
 
+use bytes::Bytes;
+
 use super::strings::lock;
 use super::{Command, streams};
 use crate::keyspace::Keyspace;
@@ -20,6 +22,14 @@ impl Command {
             ("xackcheck", [key, rest @ ..]) => Some(streams::required_by_ack(key, rest)),
             _ => None,
         }
+    }
+
+    /// For `XACKCHECK`: the key, the group, the consumer and the id.
+    #[must_use]
+    pub fn acknowledges(&self) -> Option<&[Bytes]> {
+        let Command::Call(call) = self else { return None };
+        let (name, args) = call.parts();
+        args.get(..4).filter(|_| name == "xackcheck")
     }
 
     /// For one of [`CHECKS`]: the error if its condition doesn't hold.

@@ -12,11 +12,21 @@
 
 use super::trailer::checksum;
 use super::writer::Writer;
-use super::{Refused, save};
-use crate::values::ValueRef;
+use super::{Refused, hashes, save};
+use crate::values::{Kind, ValueRef};
 use quorate_base::{Millis, REDIS_VERSION};
 
 const HEADER: &[u8] = b"REDIS0010";
+const VALKEY_HEADER: &[u8] = b"VALKEY080";
+
+/// Whom a file is for. They differ in the form of hashes with fields that expire.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Dialect {
+    #[default]
+    Redis,
+    /// Valkey 9 and later.
+    Valkey,
+}
 
 /// Codes that stand where a key's type could be, and tell what follows.
 mod mark {
@@ -60,14 +70,28 @@ pub struct FileWriter {
     value: Writer,
     /// The checksum of everything that was taken.
     sum: u64,
+    pub(crate) dialect: Dialect,
 }
 
 impl FileWriter {
     /// Begins a file at this time.
     #[must_use]
     pub fn begin(now: Millis) -> FileWriter {
-        let mut file = FileWriter::part(0);
-        file.new.append(HEADER);
+        FileWriter::begin_for(now, Dialect::Redis)
+    }
+
+    /// As [`FileWriter::begin`].
+    #[must_use]
+    pub fn begin_for(now: Millis, dialect: Dialect) -> FileWriter {
+        let mut file = FileWriter {
+            dialect,
+            ..FileWriter::part(0)
+        };
+        file.new.append(if dialect == Dialect::Valkey {
+            VALKEY_HEADER
+        } else {
+            HEADER
+        });
         let seconds = (now / 1000).to_string();
         for (name, fact) in [
             ("redis-ver", REDIS_VERSION),
@@ -95,6 +119,7 @@ impl FileWriter {
             new,
             value: Writer::without_limit(),
             sum: 0,
+            dialect: Dialect::Redis,
         }
     }
 
@@ -134,7 +159,14 @@ impl FileWriter {
     /// The value can't be encoded. Nothing was added.
     pub fn key(&mut self, name: &[u8], value: ValueRef<'_>, expires: Option<Millis>) -> Result<(), Refused> {
         self.value.clear();
-        save(&mut self.value, value)?;
+        if self.dialect == Dialect::Valkey
+            && value.kind() == Some(Kind::Hash)
+            && value.next_expiry().is_some()
+        {
+            hashes::save_for_valkey(&mut self.value, value)?;
+        } else {
+            save(&mut self.value, value)?;
+        }
         let (form, value) = self.value.untaken().split_first().ok_or(Refused::Format)?;
         if let Some(at) = expires {
             self.new.form(mark::EXPIRY);

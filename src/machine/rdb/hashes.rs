@@ -6,6 +6,8 @@
 //!  HASH_METADATA     earliest  count  ( time - earliest + 1, or 0 if the field doesn't expire;  field;  value ) …
 //!  HASH_LISTPACK_EX  earliest  listpack of ( field  value  time, or 0 ) …, those that expire first, by time
 //! ```
+//!
+//! Valkey 9 has a form of its own: `count  ( field  value  time in 8 bytes, or -1 ) …`.
 
 use std::borrow::Cow;
 
@@ -18,6 +20,7 @@ use crate::values::ValueRef;
 use crate::values::{Item, Kind, PACKED_BYTES_MAX, Value, hash};
 use quorate_base::Millis;
 
+const VALKEY_HASH: u8 = 22;
 /// The most fields of a hash that Redis packs.
 const PACKED_FIELDS_MAX: usize = 512;
 /// The latest time at which a field can expire in Redis.
@@ -149,6 +152,22 @@ fn save_expiring(w: &mut Writer, value: ValueRef<'_>, earliest: Millis) -> Resul
         w.number(time(&field).map_or(0, |at| at - earliest + 1));
         w.element(&field)?;
         w.element(&field_value)?;
+    }
+    Ok(())
+}
+
+/// Saves a hash with fields that expire as Valkey 9 does.
+pub(super) fn save_for_valkey(w: &mut Writer, value: ValueRef<'_>) -> Result<(), Refused> {
+    w.form(VALKEY_HASH);
+    w.count(value.len());
+    for (field, field_value) in hash::iter(value) {
+        w.element(&field)?;
+        w.element(&field_value)?;
+        w.bytes(
+            &hash::expiry(value, &field)
+                .map_or(-1, u64::cast_signed)
+                .to_le_bytes(),
+        )?;
     }
     Ok(())
 }

@@ -37,7 +37,7 @@ use super::values::{Blob, Kind, Value, stream as streams};
 use crate::values::ValueRef;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
 use reader::Reader;
-pub(crate) use stream::is_reserved_group;
+pub(crate) use stream::{DELAYED, is_reserved_group};
 pub use stream::{may_be_queue, may_have_dead_letters, without_queue};
 use writer::Writer;
 

@@ -11,7 +11,7 @@ use crate::keyspace::slots::place_of;
 use crate::keyspace::{FrozenDatabase, Slot, Stored};
 use crate::locks::Scope;
 use crate::rdb::Refused;
-use crate::rdb::file::FileWriter;
+use crate::rdb::file::{Dialect, FileWriter};
 use crate::shard::Shard;
 use quorate_base::database::split;
 use quorate_base::limits::COPY_PART_BYTES;
@@ -133,8 +133,17 @@ impl ShardCopy {
     /// # Errors
     /// A value can't be encoded.
     pub fn part(&self, from: PartStart) -> Result<Part, Refused> {
+        self.part_for(from, Dialect::Redis)
+    }
+
+    /// As [`ShardCopy::part`].
+    ///
+    /// # Errors
+    /// A value can't be encoded.
+    pub fn part_for(&self, from: PartStart, dialect: Dialect) -> Result<Part, Refused> {
         // The last key goes beyond the limit.
         let mut file = FileWriter::part(COPY_PART_BYTES + COPY_PART_BYTES / 8);
+        file.dialect = dialect;
         if from == PartStart::default() {
             for library in self.libraries.iter() {
                 file.library(&library.code);

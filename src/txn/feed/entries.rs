@@ -103,7 +103,10 @@ fn json(changes: &[&Change]) -> String {
 }
 
 fn push_json(text: &mut String, bytes: &[u8]) {
-    if let Ok(Ok(string)) = std::str::from_utf8(bytes).map(serde_json::to_string) {
+    if let Ok(Ok(string)) = std::str::from_utf8(bytes).map(serde_json::to_string)
+        // Control characters take six bytes each, and a bitmap has little else.
+        && string.len() <= 2 * bytes.len() + 64
+    {
         return text.push_str(&string);
     }
     text.push_str(r#"{"base64":""#);

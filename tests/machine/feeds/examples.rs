@@ -183,11 +183,15 @@ fn a_reader_behind_the_retention_gets_an_error() {
         let trimmed = cluster.description().feed.trimmed;
         assert!(trimmed >= old && cluster.changes().len() == 1);
         let home = cluster.home();
+        let (_, stream) = home.state().feeds().next().expect("the feed");
+        assert!(stream.oldest_unprocessed().is_some_and(|id| id <= trimmed));
         let behind = format!("XREAD STREAMS feed {first}");
         for text in [
             &behind,
             "XREADGROUP GROUP idle c STREAMS feed >",
             "XREADGROUP GROUP slow c STREAMS feed >",
+            "XREADGROUP GROUP slow c STREAMS feed 0",
+            "XAUTOCLAIM feed slow other 0 0",
         ] {
             assert!(error(&home.run(text)).starts_with("FEEDGAP"), "{text}");
         }
@@ -198,6 +202,33 @@ fn a_reader_behind_the_retention_gets_an_error() {
         assert!(has_entries(&home.run("XREADGROUP GROUP idle c STREAMS feed >")));
         assert!(has_entries(&home.run("XREADGROUP GROUP slow c STREAMS feed >")));
     }
+}
+
+#[test]
+fn a_reader_from_before_the_feed_gets_an_error() {
+    let (mut cluster, _) = Cluster::with(of_all_keys());
+    let begun = cluster.description().last.ms;
+    let earlier = cluster.home().run(&format!("XREAD STREAMS feed {}-7", begun - 1));
+    assert!(error(&earlier).starts_with("FEEDGAP"));
+    assert!(has_entries(&cluster.home().run("XREAD STREAMS feed 0")));
+}
+
+#[test]
+fn retention_drops_all_parts_of_a_transaction() {
+    let (mut cluster, mut merging) = Cluster::with(Feed {
+        max_bytes: 5 * FEED_ENTRY_BYTES as u64,
+        ..of_all_keys()
+    });
+    for key in ["a", "b"] {
+        cluster
+            .at(0)
+            .ask(running(vec![set(key, vec![0; 2 * FEED_ENTRY_BYTES])]));
+        merging.catch_up(&mut cluster);
+    }
+    let mut parts = cluster.entries().into_iter();
+    let first = parts.find(|it| it.fields.contains_key("part")).expect("a part");
+    // Base64 keeps the zeros of one value within three parts.
+    assert_eq!([&first.fields["part"], &first.fields["parts"]], ["1", "3"]);
 }
 
 #[test]

@@ -126,3 +126,13 @@ fn long_streams() {
         ("XTRIM k MINID 2000", "XTRIM MINID 2000-0"), ("XDEL k 2049; XADD k 3002 f v", "XADD 3002-0 f v; XDEL 2049-0"),
     ]);
 }
+
+#[test]
+fn a_delayed_entry_that_is_due_leaves_the_group_that_a_dump_has_given_to_the_copy() {
+    let mut pair = Pair::default();
+    pair.step("XADD k 1 f v; XDELAY k AT 1 f w");
+    assert!(
+        pair.step("XPROMOTE k")
+            .contains(&"XGROUP DESTROY k \0quorate:delayed".into())
+    );
+}

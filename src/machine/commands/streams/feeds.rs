@@ -97,8 +97,13 @@ impl Append {
             stream.add((*id).max(stream.last.next().unwrap_or(Id::MAX)), fields);
         }
         let max_bytes = feed.max_bytes.min(self.max_bytes);
-        while let Some((first, _)) = stream.first().filter(|(first, _)| *first <= before) {
-            if stream.entry_bytes() as u64 <= max_bytes && first.ms.saturating_add(feed.max_age_ms) > now {
+        while let Some((first, fields)) = stream.first().filter(|(first, _)| *first <= before) {
+            // The later parts of a transaction are useless without the first.
+            let is_rest =
+                matches!(fields.items().collect::<Vec<_>>()[..], [_, _, b"part", part, ..] if part != b"1");
+            let is_kept =
+                stream.entry_bytes() as u64 <= max_bytes && first.ms.saturating_add(feed.max_age_ms) > now;
+            if is_kept && !is_rest {
                 break;
             }
             stream.trim(1, |_, _| true);
@@ -140,8 +145,15 @@ impl Description {
     }
 }
 
-/// Refuses a command that would change the entries of a feed.
+/// Refuses a command that would change the entries of a feed, or quietly forget those that it has dropped.
 pub(crate) fn guard(view: &Overlay<'_>, name: &str, args: &[Bytes]) -> Result<(), Reply> {
+    if let ("xclaim" | "xautoclaim", [key, group, ..]) = (name, args)
+        && let Ok(Some(stream)) = read(view, key)
+    {
+        return stream
+            .group(group)
+            .map_or(Ok(()), |group| check_pending(stream, group));
+    }
     let key = args
         .first()
         .filter(|_| name.starts_with('x') && REFUSED.contains(&name));
@@ -158,7 +170,12 @@ pub(crate) fn guard(view: &Overlay<'_>, name: &str, args: &[Bytes]) -> Result<()
 pub(super) fn check_position(stream: &Stream, id: Id) -> Result<(), Reply> {
     let Some(feed) = stream.feed() else { return Ok(()) };
     let (key, trimmed) = (shown(&feed.filter.key), feed.trimmed);
+    let first = stream.first().map_or(0, |(first, _)| first.ms);
     match &feed.progress.ended {
+        _ if trimmed == Id::ZERO && id != Id::ZERO && id.ms < first => Err(Reply::err(format!(
+            "FEEDGAP the feed '{key}' has begun after {id}, so it lacks the changes since then. Load a backup and go on from its position, \
+             or accept the loss and go on from 0"
+        ))),
         _ if id < trimmed => Err(Reply::err(format!(
             "FEEDGAP the feed '{key}' has dropped its entries up to {trimmed}, and this reader is at {id}. Load a backup and go on from its \
              position, or accept the loss and go on from {trimmed}"
@@ -170,8 +187,8 @@ pub(super) fn check_position(stream: &Stream, id: Id) -> Result<(), Reply> {
     }
 }
 
-/// As [`check_position`], for a group that asks for new entries. It has also lost the entries that were dropped while they were pending.
-pub(super) fn check_group(stream: &Stream, group: &Group) -> Result<(), Reply> {
+/// Fails if a feed has dropped entries that are pending in a group.
+pub(super) fn check_pending(stream: &Stream, group: &Group) -> Result<(), Reply> {
     let Some(feed) = stream.feed() else { return Ok(()) };
     if let Some(id) = group
         .pending_ends()
@@ -184,5 +201,5 @@ pub(super) fn check_group(stream: &Stream, group: &Group) -> Result<(), Reply> {
             shown(&feed.filter.key)
         )));
     }
-    check_position(stream, group.delivered)
+    Ok(())
 }

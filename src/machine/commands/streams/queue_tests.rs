@@ -339,8 +339,13 @@ fn queues_survive_snapshots_and_dumps() {
         together.absorb(piece).expect("it belongs to it");
     }
     assert_eq!(together, all);
-    // A dead letter that waited is released, and the next claim finds it.
+    // A dead letter that waited is set aside, and the next claim finds it.
     let restored = rdb::load(&rdb::dump(all.view()).expect("it is small")).expect("it is valid");
+    let payload = rdb::dump(restored.view()).expect("it is small");
+    assert!(
+        !rdb::is_of_redis_8(&payload),
+        "earlier releases of Redis can still load it"
+    );
     let value = Some((restored, None));
     queue.run(
         vec![Command::Put {
@@ -350,6 +355,6 @@ fn queues_survive_snapshots_and_dumps() {
         Mode::Each,
     );
     assert!(queue.chores().is_empty());
-    queue.check(&[("XCLAIM q g bob 9000 1", "[]")]);
+    queue.check(&[("XCLAIM q g bob 900 1", "[]")]);
     assert_eq!(queue.tend(), ["OK; 1002-0"]);
 }

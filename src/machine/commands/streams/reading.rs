@@ -4,7 +4,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::delivering::{Consumer, Room};
-use super::feeds::{check_group, check_position};
+use super::feeds::{check_pending, check_position};
 use super::info::LAST;
 use super::{View, edit_group, entry, ids, no_group, read};
 use crate::Rules;
@@ -406,10 +406,12 @@ pub(crate) fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         if !known {
             return Err(in_group(no_group(key, group)));
         }
-        if from.clone()? == From::New
-            && let Some(stream) = read(view, key)?
-        {
-            stream.group(group).map_or(Ok(()), |it| check_group(stream, it))?;
+        let is_new = from.clone()? == From::New;
+        if let Some((stream, group)) = read(view, key)?.and_then(|it| Some((it, it.group(group)?))) {
+            check_pending(stream, group)?;
+            if is_new {
+                check_position(stream, group.delivered)?;
+            }
         }
     }
     let consumer = Consumer {

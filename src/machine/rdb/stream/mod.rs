@@ -7,7 +7,7 @@ mod queues;
 
 use std::sync::Arc;
 
-pub(crate) use self::queues::is_reserved_group;
+pub(crate) use self::queues::{DELAYED, is_reserved_group};
 pub use self::queues::{may_be_queue, may_have_dead_letters, without_queue};
 use super::reader::Reader;
 use super::writer::Writer;

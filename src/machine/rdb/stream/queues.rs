@@ -18,7 +18,7 @@ use crate::values::stream::{self, DeadLetters, Group};
 use crate::values::{Key, Packed};
 
 /// Both names are too short to be compressed.
-const DELAYED: &[u8] = b"\0quorate:delayed";
+pub(crate) const DELAYED: &[u8] = b"\0quorate:delayed";
 const DEAD: &[u8] = b"\0quorate:dead";
 
 /// Whether no client may create a group with this name.
@@ -153,7 +153,7 @@ fn load_delayed(r: &mut Reader<'_>, stream: &mut Stream) -> Result<bool, Refused
     Ok(!items.is_empty() && items.len().is_multiple_of(2) && stream.delay_at(place, Packed::of(&items)))
 }
 
-/// Dead letters that wait are released, so that a restore can't overwrite their destination after they have been moved.
+/// Dead letters that wait are set aside, so that a restore can't overwrite their destination after they have been moved.
 fn load_dead(r: &mut Reader<'_>, stream: &mut Stream) -> Result<bool, Refused> {
     let (name, to, deliveries_max) = (r.element()?, r.element()?, counted(r.number()?)?);
     let set = stream.edit_group(&name, |_, group| {
@@ -162,7 +162,7 @@ fn load_dead(r: &mut Reader<'_>, stream: &mut Stream) -> Result<bool, Refused> {
             stream,
             deliveries_max,
         });
-        group.release_dead();
+        group.set_dead_aside();
         before.is_none()
     });
     Ok(deliveries_max > 0 && set == Some(true))

@@ -15,11 +15,15 @@ impl Stream {
         self.feed = feed.map(Box::new);
     }
 
-    /// The oldest entry that one of the groups has not got, or not acknowledged.
+    /// The oldest entry that one of the groups has not got, or not acknowledged. Of those that a feed has dropped, it is the last.
     #[must_use]
     pub fn oldest_unprocessed(&self) -> Option<Id> {
         let of_groups = self.groups().filter_map(|(_, group)| {
-            let undelivered = || self.after(group.delivered).next().map(|(id, _)| id);
+            let lost = self
+                .feed()
+                .map(|feed| feed.trimmed)
+                .filter(|trimmed| group.delivered < *trimmed);
+            let undelivered = || lost.or_else(|| self.after(group.delivered).next().map(|(id, _)| id));
             group.pending_ends().map(|(first, _)| first).or_else(undelivered)
         });
         of_groups.min()

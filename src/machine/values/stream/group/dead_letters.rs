@@ -10,6 +10,9 @@ use quorate_base::Millis;
 /// The consumer that holds a group's dead letters until they are moved.
 pub const DEAD_LETTERS: &[u8] = b"quorate:dead-letters";
 
+/// The consumer that holds them after a restore.
+const RESTORED: &[u8] = b"quorate:restored";
+
 /// What `XDEADLETTER` sets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetters {
@@ -79,11 +82,14 @@ impl Group {
         is_exhausted
     }
 
-    /// Releases the entries that wait to be moved. They become dead letters again when a consumer claims them.
-    pub(crate) fn release_dead(&mut self) {
+    /// Gives the entries that wait to be moved to [`RESTORED`]. They become dead letters again when a consumer claims them. Releasing them
+    /// instead would make a stream that only Redis 8.8 can load.
+    pub(crate) fn set_dead_aside(&mut self) {
         for id in self.dead().collect::<Vec<_>>() {
             let times = self.pending_of(id).map_or(0, |pending| pending.times);
-            self.release(id, times);
+            let (consumer, at) = (Key::from(RESTORED), 0);
+            self.see(RESTORED, at);
+            self.set(id, Pending { consumer, at, times });
         }
     }
 }
