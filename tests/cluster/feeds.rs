@@ -272,3 +272,42 @@ fn an_export_and_the_feed_give_the_state_through_kills_and_resharding() {
     let copied: Vec<Reply> = keys.iter().map(|key| Reply::Int(copy[key])).collect();
     assert_eq!(copied, items(&real)[..keys.len()]);
 }
+
+#[test]
+fn a_feed_goes_on_if_shards_restart_before_the_first_coordinator() {
+    let mut nodes = Nodes::start(|text| text.replace("replication = 3", "replication = 1"));
+    let (keys, late) = (
+        nodes.key_per_shard("k"),
+        nodes.confirmed_leader(1, "coordinator-0"),
+    );
+    let is_late = |shard: &usize| nodes.confirmed_leader(1, &format!("shard-{shard}")) == late;
+    let feed = nodes.key_per_shard("feed")[(0..4).find(is_late).expect("each node has a shard")].clone();
+    let mut after = "0".to_string();
+    let mut write_and_read = |nodes: &Nodes| {
+        let mut client = nodes.client(1);
+        for key in &keys {
+            ok(&mut client, &format!("INCR {key}"));
+        }
+        assert_eq!(read(&mut client, &feed, &mut after, keys.len()).len(), keys.len());
+    };
+    ok(&mut nodes.client(1), &format!("FEED CREATE {feed}"));
+    write_and_read(&nodes);
+    nodes.kill_all();
+    // These lead their shards without having heard the rules in the cluster map, and must not take the feed for dropped.
+    let early = NODES.into_iter().filter(|&node| node != late);
+    for node in early.clone() {
+        let log = ("QUORATE_LOG".into(), "quorate_cluster::feeds=debug".into());
+        nodes.launches.entry(node).or_default().env.push(log);
+        nodes.launch(node, None);
+    }
+    for node in early {
+        eventually("the node asks in vain whether the feed exists", SOON, || {
+            nodes.said(node).contains("cannot clean up").then_some(())
+        });
+    }
+    nodes.start_node(late);
+    for node in NODES {
+        nodes.wait_ready(node);
+    }
+    write_and_read(&nodes);
+}

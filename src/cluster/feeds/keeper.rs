@@ -69,10 +69,6 @@ impl Node {
     async fn sweep_feeds(self) {
         loop {
             sleep(SWEEP).await;
-            // A node that hasn't heard the agreed rules yet would take every feed for dropped.
-            if !self.knows_feeds() {
-                continue;
-            }
             if let Err(error) = self.sweep_feeds_once().await {
                 tracing::debug!("cannot clean up after dropped feeds: {error}");
             }

@@ -108,13 +108,13 @@ impl Node {
         if !self.knows_feeds() {
             return Ok(None);
         }
-        let reply = self.on_feed(key, FeedCommand::Describe, None).await?;
-        described(reply)
+        described(self.on_feed(key, FeedCommand::Describe, None).await?)
     }
 
-    /// As [`Node::describe_feed`], but `None` also for another feed at the same key.
+    /// `None` if this feed is gone. Always asks its shard: the filter proves that the cluster has feeds, also to a restarted node that
+    /// hasn't heard the agreed rules yet.
     async fn find_feed(&self, filter: &Filter) -> Result<Option<Description>> {
-        let found = self.describe_feed(&filter.key).await?;
+        let found = described(self.on_feed(&filter.key, FeedCommand::Describe, None).await?)?;
         Ok(found.filter(|found| found.feed.filter.id == filter.id))
     }
 
