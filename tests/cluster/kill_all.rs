@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::eventually;
-use crate::nodes::{NODES, Nodes};
+use crate::nodes::{NODES, Nodes, READY, free_port};
 use crate::wire::{Client, Fate, Reply, words};
 
 const ROUNDS: usize = 2;
@@ -307,4 +307,36 @@ fn acknowledged_writes_survive_the_kill_of_all_nodes_at_once() {
         known.set.len() > 100 && acked > 100,
         "there were too few writes for a meaningful test"
     );
+}
+
+#[test]
+fn all_nodes_restart_at_new_addresses() {
+    let mut nodes = Nodes::start(|text| text);
+    assert!(
+        nodes
+            .client(1)
+            .call(&["SET", "kept", "1"])
+            .is_ok_and(|reply| reply.is_ok())
+    );
+    nodes.kill_all();
+    let mut text = std::fs::read_to_string(nodes.config_file()).expect("the config can be read");
+    for node in &nodes.config.nodes {
+        text = text.replace(&node.peer_address(), &format!("127.0.0.1:{}", free_port()));
+    }
+    std::fs::write(nodes.config_file(), &text).expect("the config can be written");
+    nodes.start_all();
+    for node in NODES {
+        let kept = nodes.client(node).call(&["GET", "kept"]);
+        assert_eq!(kept.ok().and_then(|reply| reply.number()), Some(1));
+    }
+    eventually("the map has the new addresses", READY, || {
+        let listed = nodes.client(1).call(&["QUORATE", "NODES"]).ok()?;
+        let listed = format!("{listed:?}");
+        (nodes
+            .config
+            .nodes
+            .iter()
+            .all(|old| !listed.contains(&old.peer_address())))
+        .then_some(())
+    });
 }

@@ -12,7 +12,7 @@ use crate::joining::newcomer::announce;
 use crate::joining::remembered::{known_nonce, member_of};
 use crate::rpc::known_map::KnownMap;
 use quorate_base::NodeId;
-use quorate_config::Config;
+use quorate_config::{Config, NodeSection};
 use quorate_host::Network;
 use quorate_machine::map::{ClusterMap, Member};
 use quorate_raft::Links;
@@ -31,6 +31,8 @@ pub(crate) struct Announcing {
     /// The cluster and this node.
     home: (u128, NodeId),
     member: Member,
+    /// The others' addresses in the config file. They are newer than the map's if all nodes have moved.
+    configured: Vec<String>,
 }
 
 impl Announcing {
@@ -45,8 +47,10 @@ impl Announcing {
         let section = config.node(identity.node_id);
         let section = section.map_err(|e| StartError::Raft(e.to_string()))?;
         let nonce = known_nonce(store).map_err(|e| StartError::Storage(e.to_string()))?;
+        let others = config.nodes.iter().filter(|node| node.id != identity.node_id);
         Ok(Announcing {
             network,
+            configured: others.map(NodeSection::peer_address).collect(),
             home: (identity.cluster_id, identity.node_id),
             member: Member {
                 nonce,
@@ -58,7 +62,12 @@ impl Announcing {
     /// Asks the other nodes of a map until one of them answers.
     pub(crate) fn begin(&self, map: &ClusterMap) -> Answer {
         let others = map.nodes.iter().filter(|(node, _)| **node != self.home.1);
-        let peers: Vec<String> = others.map(|(_, member)| member.peer.clone()).collect();
+        let mut peers: Vec<String> = others.map(|(_, member)| member.peer.clone()).collect();
+        for address in &self.configured {
+            if !peers.contains(address) {
+                peers.push(address.clone());
+            }
+        }
         let me = self.clone();
         let asking = async move {
             if peers.is_empty() {

@@ -114,8 +114,15 @@ impl Links {
         let mut delay = DIAL_MIN_MS;
         let addr = &to.address;
         let mut place = Whereabouts::new(addr.clone());
+        // If all nodes have moved, only their config files know where to: the map can't change before they are linked.
+        let configured = self.inner.options.peers.get(&peer).filter(|first| *first != addr);
+        let mut configured = configured.cloned().map(Whereabouts::new);
         while self.is_current(peer, &to) {
-            match self.connect(peer, &mut place).await {
+            let connected = match (self.connect(peer, &mut place).await, &mut configured) {
+                (Err(error), Some(configured)) => self.try_all(configured).await.or(Err(error)),
+                (connected, _) => connected,
+            };
+            match connected {
                 Ok(stream) => match self.run(stream, Some(peer)).await {
                     Ok(()) => delay = DIAL_MIN_MS,
                     Err(e) => tracing::debug!(peer, %addr, "handshake refused: {e}"),
