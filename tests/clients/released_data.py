@@ -5,6 +5,8 @@
 
 For each tests/released/data-*.tar.xz, it starts three processes on the unpacked directories and compares all answers with expected.txt. It
 does that again after the nodes were killed and have read data that they wrote themselves. Needs the package `redis`.
+
+Release aaff6da wrote its archive by `data.py write`. Release d4924c4 opened that data and wrote new snapshots of it.
 """
 
 import pathlib
@@ -19,6 +21,8 @@ import redis
 from support.nodes import ROOT, Nodes
 
 RELEASED = ROOT / "tests/released"
+# Its data has no cluster map, so the cluster begins with the newest rules, and no upgrade is left to finalize.
+WITHOUT_MAP = "data-aaff6da.tar.xz"
 
 
 def check(nodes):
@@ -38,11 +42,10 @@ def has_new_policies_after_the_upgrade(nodes):
     except redis.ResponseError as error:
         assert "quorate upgrade --finalize" in str(error), error
     else:
-        print("a new policy was accepted before the upgrade was final")
-        return False
+        raise AssertionError("a new policy was accepted before the upgrade was final")
     assert client.config_set("maxmemory-policy", "allkeys-lru")
     client.execute_command("QUORATE", "UPGRADE", "FINALIZE")
-    return client.config_set("maxmemory-policy", "allkeys-s3fifo")
+    assert client.config_set("maxmemory-policy", "allkeys-s3fifo")
 
 
 def refuses_new_commands_alone(nodes):
@@ -50,7 +53,7 @@ def refuses_new_commands_alone(nodes):
     pipeline = redis.Redis(port=nodes.ports[0]).pipeline(transaction=False)
     pipeline.set("{s}a", 1).execute_command("XDELAY", "s", "AFTER", 1, "a", "b").delete("{s}a")
     before, refused, after = pipeline.execute(raise_on_error=False)
-    return (before, after) == (True, 1) and str(refused).startswith("the command needs an upgrade")
+    assert (before, after) == (True, 1) and str(refused).startswith("the command needs an upgrade"), (before, refused, after)
 
 
 def opens(archive, folder):
@@ -66,7 +69,11 @@ def opens(archive, folder):
         for node in (1, 2, 3):
             nodes.start(node)
         nodes.wait_ready()
-        return first and check(nodes) and refuses_new_commands_alone(nodes) and has_new_policies_after_the_upgrade(nodes)
+        second = check(nodes)
+        if archive.name != WITHOUT_MAP:
+            refuses_new_commands_alone(nodes)
+            has_new_policies_after_the_upgrade(nodes)
+        return first and second
     finally:
         nodes.stop()
 

@@ -39,7 +39,11 @@ class Nodes:
         self.processes = {}
         for node in (1, 2, 3):
             self.start(node)
-        self.wait_ready()
+        try:
+            self.wait_ready()
+        except AssertionError:
+            self.stop()
+            raise
 
     def start(self, node):
         command = [os.environ["QUORATE_BIN"], "server", "--config", self.config, "--node", str(node)]
