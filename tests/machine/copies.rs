@@ -15,6 +15,7 @@ use quorate::machine::{
 };
 
 use quorate::machine::values::Text;
+use quorate::machine::values::stream::{self, Id};
 
 use crate::talk::{Talk, attempt, finish, first_phase, prepare};
 
@@ -80,10 +81,10 @@ pub fn entries(copy: &ShardCopy) -> (Vec<Entry>, usize) {
     (all, parts)
 }
 
-#[test]
-fn a_copy_for_valkey_has_its_form_of_fields_that_expire() {
+/// A copy of a shard with one key, the file for Valkey, and the key that is read from that.
+fn for_valkey(commands: &str) -> (ShardCopy, Vec<u8>, Entry) {
     let mut talk = Talk::shard();
-    talk.run("HSET h a 1 b 2; HPEXPIREAT h 4000000000000 FIELDS 1 a");
+    talk.run(commands);
     close(&mut talk, 1);
     let copy = talk.state().copy(Moment::Closed(1)).expect("a copy");
     let mut file = FileWriter::begin_for(0, Dialect::Valkey);
@@ -94,12 +95,33 @@ fn a_copy_for_valkey_has_its_form_of_fields_that_expire() {
             .bytes,
     );
     let file = file.end();
-    assert!(file.starts_with(b"VALKEY080") && file.windows(3).any(|key| key == b"\x16\x01h"));
-    let mut dump = Dump::open(Cursor::new(file)).expect("a file");
+    let mut dump = Dump::open(Cursor::new(file.clone())).expect("a file");
     let Item::Key(key) = dump.item(|_| true).expect("it is whole") else {
         panic!("the file has no key");
     };
-    let [read, original] = [key.into_entry(), entries(&copy).0.remove(0)]
+    (copy, file, key.into_entry())
+}
+
+#[test]
+fn a_copy_for_valkey_has_streams_in_a_form_that_it_knows() {
+    let (_, _, key) = for_valkey(
+        "XADD s IDMP p m * f v; XGROUP CREATE s g 0; XADD s 9000000000000 f v; XREADGROUP GROUP g c STREAMS s >; \
+         XNACK s g FAIL IDS 1 9000000000000",
+    );
+    let payload = key.payload.expect("it is small");
+    assert_eq!(payload[0], quorate::machine::rdb::form::STREAM_LISTPACKS_2);
+    let value = load(&payload).expect("it is valid");
+    let stream = stream::of(value.view()).expect("a stream");
+    let (_, group) = stream.groups().next().expect("a group");
+    let owners = group.pending(Id::default()).map(|(_, it)| &it.consumer[..]);
+    assert_eq!(owners.collect::<Vec<_>>(), [&b"c"[..], b"quorate:released"]);
+}
+
+#[test]
+fn a_copy_for_valkey_has_its_form_of_fields_that_expire() {
+    let (copy, file, key) = for_valkey("HSET h a 1 b 2; HPEXPIREAT h 4000000000000 FIELDS 1 a");
+    assert!(file.starts_with(b"VALKEY080") && file.windows(3).any(|key| key == b"\x16\x01h"));
+    let [read, original] = [key, entries(&copy).0.remove(0)]
         .map(|entry| quorate::machine::rdb::load(&entry.payload.expect("it is small")).expect("it is valid"));
     assert_eq!(read.hash(), original.hash());
 }

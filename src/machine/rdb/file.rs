@@ -12,14 +12,14 @@
 
 use super::trailer::checksum;
 use super::writer::Writer;
-use super::{Refused, hashes, save};
-use crate::values::{Kind, ValueRef};
+use super::{Refused, form, hashes, save, stream};
+use crate::values::{Kind, ValueRef, stream as streams};
 use quorate_base::{Millis, REDIS_VERSION};
 
 const HEADER: &[u8] = b"REDIS0010";
 const VALKEY_HEADER: &[u8] = b"VALKEY080";
 
-/// Whom a file is for. They differ in the form of hashes with fields that expire.
+/// Whom a file is for. They differ in the form of hashes with fields that expire, and Valkey lacks the newer forms of streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Dialect {
     #[default]
@@ -159,13 +159,14 @@ impl FileWriter {
     /// The value can't be encoded. Nothing was added.
     pub fn key(&mut self, name: &[u8], value: ValueRef<'_>, expires: Option<Millis>) -> Result<(), Refused> {
         self.value.clear();
-        if self.dialect == Dialect::Valkey
-            && value.kind() == Some(Kind::Hash)
-            && value.next_expiry().is_some()
-        {
-            hashes::save_for_valkey(&mut self.value, value)?;
-        } else {
-            save(&mut self.value, value)?;
+        match (self.dialect, value.kind(), streams::of(value)) {
+            (Dialect::Valkey, Some(Kind::Hash), _) if value.next_expiry().is_some() => {
+                hashes::save_for_valkey(&mut self.value, value)?;
+            }
+            (Dialect::Valkey, _, Some(stream)) => {
+                stream::save_as(&mut self.value, form::STREAM_LISTPACKS_2, stream)?;
+            }
+            _ => save(&mut self.value, value)?,
         }
         let (form, value) = self.value.untaken().split_first().ok_or(Refused::Format)?;
         if let Some(at) = expires {

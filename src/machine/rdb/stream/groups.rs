@@ -21,6 +21,9 @@ const UNKNOWN: u64 = u64::MAX;
 /// The time of activity of a consumer that never got an entry.
 const NEVER: i64 = -1;
 
+/// The consumer that has the released entries in a form without them. They have been idle since 1970, so anybody can claim them.
+const RELEASED: &[u8] = b"quorate:released";
+
 /// Reads a time; one before the epoch becomes the epoch.
 fn time(r: &mut Reader<'_>) -> Result<Millis, Refused> {
     let ms = i64::from_le_bytes(r.array()?);
@@ -96,6 +99,21 @@ fn consumer(r: &mut Reader<'_>, form: u8, group: &mut Group, open: &mut Open) ->
 }
 
 pub(crate) fn save(w: &mut Writer, form: u8, name: &[u8], group: &Group) -> Result<(), Refused> {
+    if form < form::STREAM_LISTPACKS_5 && group.released_len() > 0 {
+        let mut owned = group.clone();
+        for (id, _, times) in group.released() {
+            let consumer = RELEASED.into();
+            owned.set(
+                id,
+                Pending {
+                    consumer,
+                    at: 0,
+                    times,
+                },
+            );
+        }
+        return save(w, form, name, &owned);
+    }
     w.element(name)?;
     save_id(w, group.delivered);
     w.number(group.read.unwrap_or(UNKNOWN));

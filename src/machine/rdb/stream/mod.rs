@@ -102,6 +102,11 @@ pub(crate) fn save(w: &mut Writer, stream: &Stream) -> Result<(), Refused> {
     } else {
         form::STREAM_LISTPACKS_2
     };
+    save_as(w, form, stream)
+}
+
+/// An older form leaves out the idempotent producers, and gives released entries to a consumer of their own.
+pub(crate) fn save_as(w: &mut Writer, form: u8, stream: &Stream) -> Result<(), Refused> {
     w.form(form);
     entries::save(w, stream)?;
     w.count(stream.len());
