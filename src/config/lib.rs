@@ -90,6 +90,9 @@ pub struct ClusterSection {
     pub coordinators: u16,
     #[serde(default = "default_replication")]
     pub replication: usize,
+    /// Whether a cluster that began with fewer than three nodes goes to three replicas when its third node joins.
+    #[serde(default = "default_grow_replicas")]
+    pub grow_replicas: bool,
     #[serde(default = "default_virtual_nodes")]
     pub virtual_nodes: u32,
     #[serde(default)]
@@ -180,6 +183,8 @@ pub struct Timeouts {
     pub txn_ms: u64,
     pub recovery_ms: u64,
     pub digest_ms: u64,
+    /// Pause between two checks of the snapshots at rest; 0: never.
+    pub scrub_ms: u64,
     /// Idle time after which a group hibernates; 0: never.
     pub hibernate_ms: u64,
     /// A node that is away for so long is replaced on the others; 0: never.
@@ -213,6 +218,7 @@ impl Default for Timeouts {
             txn_ms: 5_000,
             recovery_ms: 1_000,
             digest_ms: 5_000,
+            scrub_ms: 21_600_000,
             hibernate_ms: 5_000,
             replace_after_ms: 900_000,
             relieve_after_ms: 900_000,
@@ -251,6 +257,10 @@ fn default_coordinators() -> u16 {
 
 fn default_replication() -> usize {
     3
+}
+
+fn default_grow_replicas() -> bool {
+    true
 }
 
 fn default_virtual_nodes() -> u32 {
@@ -381,6 +391,7 @@ impl Config {
                 // So that each node can lead one.
                 coordinators: nodes.min(64),
                 replication: if nodes >= 3 { 3 } else { 1 },
+                grow_replicas: default_grow_replicas(),
                 virtual_nodes: VIRTUAL_NODES_DEFAULT,
                 reads: Reads::Local,
                 leaders: Leading::default(),

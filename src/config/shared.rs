@@ -134,7 +134,8 @@ impl Config {
     }
 
     /// The nodes of the cluster's config file.
-    pub(super) fn founders(&self) -> Vec<NodeId> {
+    #[must_use]
+    pub fn founders(&self) -> Vec<NodeId> {
         match &self.joined {
             Some(joined) => joined.founders.clone(),
             None => self.nodes.iter().map(|node| node.id).collect(),

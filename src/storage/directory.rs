@@ -20,6 +20,9 @@ const LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
 /// Part of the error for a directory that another process uses.
 pub const IN_USE: &str = "another quorate uses it";
 
+/// The folder with the files that a node has found damaged last.
+pub const ASIDE: &str = "damaged";
+
 /// The folders of a data directory. The files beside them have no keys and no passwords.
 const FOLDERS: [&str; 3] = ["store", "journal", "snapshots"];
 const OWNER_ONLY: u32 = 0o700;
@@ -194,6 +197,19 @@ impl Disk for Directory {
         }
     }
 
+    fn set_aside(&self, names: &[&str]) -> io::Result<()> {
+        self.remove_database(ASIDE)?;
+        let aside = self.dir.join(ASIDE);
+        create_private(&aside)?;
+        for name in names {
+            match std::fs::rename(self.dir.join(name), aside.join(name)) {
+                Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+                moved => moved.and_then(|()| sync_dir(&self.dir))?,
+            }
+        }
+        sync_dir(&aside)
+    }
+
     fn space(&self) -> io::Result<Space> {
         let found = rustix::fs::statvfs(&self.dir)?;
         Ok(Space {
@@ -312,7 +328,8 @@ impl Database for Sled {
 fn sled_error(error: sled::Error) -> io::Error {
     match error {
         sled::Error::Io(io) => io,
-        other => io::Error::other(other),
+        // Also for a damaged header or `conf` file, since all releases use the same format of sled.
+        other => io::Error::new(io::ErrorKind::InvalidData, other),
     }
 }
 

@@ -111,6 +111,9 @@ impl Disk for Filling {
     fn remove_database(&self, name: &str) -> io::Result<()> {
         self.dir.remove_database(name)
     }
+    fn set_aside(&self, names: &[&str]) -> io::Result<()> {
+        self.dir.set_aside(names)
+    }
     /// Always reports enough space, so that only the writes themselves can find the disk full.
     fn space(&self) -> io::Result<Space> {
         Ok(Space {

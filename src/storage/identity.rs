@@ -31,7 +31,9 @@ pub enum IdentityError {
     Io(#[from] io::Error),
     #[error("format version {found}, this program reads {FORMAT_VERSION}")]
     Format { found: u32 },
-    #[error("it belongs to node {found}, not to node {wanted}")]
+    #[error(
+        "it belongs to node {found}, not to node {wanted}. Give node {wanted} its own directory, or an empty one, which its peers refill"
+    )]
     Node { found: NodeId, wanted: NodeId },
     #[error(
         "it was written with '{found}', the config says '{wanted}': keys would be looked up in the wrong shards"

@@ -26,7 +26,7 @@ use super::replay::Replayed;
 use super::segments::{JournalFigures, Ready, Segments};
 use super::slot::Slot;
 use super::watermark::Watermark;
-use super::{GroupLog, KEEP_IT, Record, Space, Store, Stretch, frame, slot, start_reserve};
+use super::{GroupLog, Record, Space, Store, Stretch, frame, slot, start_reserve};
 use quorate_base::limits::JOURNAL_QUEUE_MAX;
 
 /// Callback for appended records: runs once, when they are durable or the journal has failed.
@@ -134,7 +134,7 @@ impl Journal {
             let acknowledged = watermark.next();
             return Err(damaged(format!(
                 "the journal ends before frame {next}, but frames before {acknowledged} were acknowledged: it was truncated or replaced, \
-                 or copied while its node was running. {KEEP_IT}"
+                 or copied while its node was running"
             )));
         }
         // The last process may have ended before its sync. Raft takes all that it finds for durable, and acknowledges it without a write.

@@ -8,6 +8,7 @@
 //!    watermark       number of the newest acknowledged journal frame
 //!    start-reserve   disk space reserved for a start on a full disk
 //!    snapshots/      one sled database per snapshot; the journal names each group's current one
+//!    damaged/        the files that the node has set aside last, if it has found them damaged
 //! ```
 //!
 //! The journal is a sequence of frames. A frame holds records of many groups and takes one sync. The log that
@@ -48,7 +49,7 @@ mod spares;
 mod start_reserve;
 mod watermark;
 
-pub use directory::{Directory, IN_USE};
+pub use directory::{ASIDE, Directory, IN_USE};
 pub use disk::{Create, Database, Disk, DiskFile, DiskReader, Space};
 pub use flusher::Flusher;
 pub use frame::Record;
@@ -62,10 +63,6 @@ pub use snapshots::{SnapshotReader, SnapshotWriter, Snapshots};
 
 use std::io;
 use std::sync::Arc;
-
-/// What to do with a damaged data directory. It may have the last copy of some keys, for example if all directories were copied.
-pub const KEEP_IT: &str = "Don't delete the directory: move it away, and start the node with an empty one, which its peers refill. If most of \
-                           them have lost their data as well, restore a backup";
 
 /// Cache size of the node's own database, which holds a few small values.
 const STORE_CACHE_BYTES: u64 = 1 << 20;

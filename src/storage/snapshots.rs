@@ -109,6 +109,16 @@ impl Snapshots {
 }
 
 impl Claim {
+    /// Reads the whole snapshot, and compares it with its checksum.
+    ///
+    /// # Errors
+    /// As for [`Claim::read`] and [`SnapshotReader::next`].
+    pub fn verify(&self) -> io::Result<()> {
+        let mut reader = self.read()?;
+        while reader.next(SNAPSHOT_CHUNK_BYTES)?.is_some() {}
+        Ok(())
+    }
+
     /// Opens a finished snapshot for reading.
     ///
     /// # Errors
@@ -250,7 +260,8 @@ impl SnapshotReader {
     pub fn next(&mut self, at_least: usize) -> io::Result<Option<Vec<u8>>> {
         let mut out = Vec::with_capacity(at_least + SNAPSHOT_CHUNK_BYTES);
         while out.len() < at_least && self.next < self.footer.chunks {
-            let chunk = self.db.get(&self.next.to_be_bytes())?;
+            let named = |e: io::Error| io::Error::new(e.kind(), format!("snapshot {}: {e}", self.place));
+            let chunk = self.db.get(&self.next.to_be_bytes()).map_err(named)?;
             let chunk = chunk.ok_or_else(|| damaged(&self.place, &format!("lacks chunk {}", self.next)))?;
             self.crc.update(&chunk);
             out.extend_from_slice(&chunk);

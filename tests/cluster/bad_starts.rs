@@ -122,47 +122,31 @@ fn name(path: &Path) -> &str {
     path.to_str().expect("temporary directories have plain names")
 }
 
-/// The files whose damage must be noticed: the node's identity, every snapshot, and every journal segment in use.
-fn essential_files(dir: &Path) -> Vec<PathBuf> {
-    let mut files = vec![dir.join("store/db")];
-    let listed = |dir: &Path| -> Vec<PathBuf> {
-        let entries = fs::read_dir(dir).expect("it can be listed");
-        entries
-            .map(|entry| entry.expect("it can be listed").path())
-            .collect()
-    };
-    let used = |path: &PathBuf| fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"QJ01"));
-    files.extend(listed(&dir.join("journal")).into_iter().filter(used));
-    files.extend(
-        listed(&dir.join("snapshots"))
-            .into_iter()
-            .map(|dir| dir.join("db")),
-    );
-    files
-}
-
-/// Damages each essential file in turn, on a copy of the victim's data, and asserts that the victim refuses the copy.
-fn refuses_damaged(edit: impl Fn(String) -> String, damages: &[&dyn Fn(&Path)]) {
-    let mut cluster = TwoOfThree::with(edit);
-    let original = cluster.nodes.node_dir(VICTIM);
-    let files = essential_files(&original);
-    for kind in ["store", "journal", "snapshots"] {
-        let of_kind = |file: &PathBuf| {
-            file.strip_prefix(&original)
-                .is_ok_and(|file| file.starts_with(kind))
-        };
-        assert!(files.iter().any(of_kind), "no {kind} file among {files:?}");
+/// Damages a file of each kind in turn, and asserts that the victim sets it aside and gets the data from its peers.
+fn repairs(damage: &dyn Fn(&Path)) {
+    let mut nodes = TwoOfThree::with(|text| small_snapshots(&text)).nodes;
+    for (round, kind) in ["snapshots", "journal", "store"].into_iter().enumerate() {
+        let file = nodes
+            .data_files(VICTIM, kind)
+            .pop()
+            .expect("there is such a file");
+        damage(&file);
+        write_all(&mut nodes.client(1), round);
+        nodes.start_node(VICTIM);
+        nodes.wait_member(VICTIM);
+        assert_eq!(
+            nodes.said(VICTIM).matches("is refilled from them").count(),
+            round + 1,
+            "{kind}"
+        );
+        assert!(
+            nodes.node_dir(VICTIM).join("damaged").join(kind).is_dir(),
+            "{kind}"
+        );
+        read_all(&mut nodes.client(VICTIM), round);
+        nodes.kill(VICTIM);
     }
-    for file in &files {
-        for damage in damages {
-            let dir = cluster.copy_of(VICTIM);
-            damage(&dir.join(file.strip_prefix(&original).expect("it is below")));
-            println!("damaged {}", file.display());
-            cluster.refuses(&dir, &[name(&dir)]);
-            fs::remove_dir_all(dir).expect("a copy can be removed");
-        }
-    }
-    cluster.recovers();
+    TwoOfThree { nodes, copies: 0 }.recovers();
 }
 
 fn small_snapshots(text: &str) -> String {
@@ -181,26 +165,74 @@ fn cut_to(file: &Path, share: u64) {
         .expect("a file can be cut");
 }
 
-#[test]
-fn truncated_files_are_refused() {
-    refuses_damaged(
-        |text| small_snapshots(&text),
-        &[&|file| cut_to(file, 0), &|file| cut_to(file, 4)],
-    );
+/// Damages only the front: later bytes may hold records that the journal has since written again elsewhere, whose loss is harmless (see
+/// `src/storage/journal_tests.rs`).
+fn write_over(path: &Path) {
+    let mut bytes = fs::read(path).expect("it is there");
+    for (at, byte) in bytes.iter_mut().take(16 << 10).enumerate() {
+        *byte ^= u8::try_from(at % 251).expect("it is small") | 1;
+    }
+    fs::write(path, bytes).expect("a file can be written");
 }
 
 #[test]
-fn overwritten_files_are_refused() {
-    // Only the front is damaged: later bytes may hold records that the journal has since written again elsewhere, whose loss is
-    // harmless (see src/storage/journal_tests.rs).
-    let write_over = |path: &Path| {
-        let mut bytes = fs::read(path).expect("it is there");
-        for (at, byte) in bytes.iter_mut().take(16 << 10).enumerate() {
-            *byte ^= u8::try_from(at % 251).expect("it is small") | 1;
-        }
-        fs::write(path, bytes).expect("a file can be written");
-    };
-    refuses_damaged(|text| small_snapshots(&text), &[&write_over]);
+fn truncated_files_are_repaired() {
+    repairs(&|file| cut_to(file, 0));
+}
+
+#[test]
+fn overwritten_files_are_repaired() {
+    repairs(&write_over);
+}
+
+#[test]
+fn damaged_files_stay_while_no_quorum_of_peers_has_the_data() {
+    let mut nodes = TwoOfThree::with(|text| small_snapshots(&text)).nodes;
+    nodes.kill(2);
+    let file = nodes
+        .data_files(VICTIM, "journal")
+        .pop()
+        .expect("there is a journal");
+    cut_to(&file, 0);
+    let (code, said) = Nodes::refused(VICTIM, nodes.config_file(), None);
+    assert!(
+        code == Some(1) && said.contains("damaged data") && said.contains("Start those nodes"),
+        "{said}"
+    );
+    assert!(file.exists() && !nodes.node_dir(VICTIM).join("damaged").exists());
+    nodes.start_node(2);
+    TwoOfThree { nodes, copies: 0 }.recovers();
+}
+
+#[test]
+fn the_only_copy_is_never_set_aside() {
+    let mut nodes = Nodes::start(|text| text.replace("replication = 3", "replication = 1"));
+    nodes.kill(VICTIM);
+    nodes
+        .data_files(VICTIM, "journal")
+        .iter()
+        .for_each(|file| cut_to(file, 0));
+    let (code, said) = Nodes::refused(VICTIM, nodes.config_file(), None);
+    assert!(code == Some(1) && said.contains("restore a backup"), "{said}");
+}
+
+#[test]
+fn a_snapshot_that_is_damaged_at_rest_is_replaced() {
+    let mut nodes = Nodes::start(|text| text.replace("# scrub_ms = 21600000", "scrub_ms = 200"));
+    let mut client = nodes.client(VICTIM);
+    write_all(&mut client, 0);
+    assert!(client.call(&["SAVE"]).is_ok_and(|reply| reply.is_ok()));
+    let files = nodes.data_files(VICTIM, "snapshots");
+    assert!(!files.is_empty());
+    files.iter().for_each(|file| write_over(file));
+    eventually("the damaged snapshots are gone", FULL, || {
+        files.iter().all(|file| !file.exists()).then_some(())
+    });
+    assert!(nodes.said(VICTIM).contains("cannot read the snapshot"));
+    nodes.kill_all();
+    nodes.start_all();
+    assert!(!nodes.said(VICTIM).contains("damaged data"));
+    read_all(&mut nodes.client(VICTIM), 0);
 }
 
 #[test]

@@ -119,6 +119,22 @@ impl Nodes {
         command
     }
 
+    /// The files of a node's `store`, `journal` or `snapshots` that hold data.
+    pub fn data_files(&self, node: u64, kind: &str) -> Vec<PathBuf> {
+        let dir = self.node_dir(node).join(kind);
+        let entries = std::fs::read_dir(&dir).expect("it can be listed");
+        let paths = entries.map(|entry| entry.expect("it can be listed").path());
+        let is_used = |path: &PathBuf| std::fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"QJ01"));
+        match kind {
+            "store" => vec![dir.join("db")],
+            "journal" => paths.filter(is_used).collect(),
+            _ => paths
+                .map(|dir| dir.join("db"))
+                .filter(|file| file.exists())
+                .collect(),
+        }
+    }
+
     /// Whether the node's process has said that clients can use it.
     #[allow(
         dead_code,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate::storage::{Create, Database, Disk, DiskFile, DiskReader, Space};
 use rand::rngs::SmallRng;
+use rand::seq::IndexedMutRandom;
 use rand::{RngExt, SeedableRng};
 
 /// So little that log entries are read back from disk all the time.
@@ -41,6 +42,8 @@ struct State {
     boots: u64,
     /// How many snapshots were begun while another one of the same group was open.
     overtaking: u64,
+    /// How often the node has set damaged files aside.
+    set_aside: u64,
     /// Bytes by which files may still grow. Databases are small here, so their writes take no space and fail only
     /// when nothing is free.
     free: u64,
@@ -81,6 +84,7 @@ impl SimDisk {
             open: BTreeMap::new(),
             boots: 0,
             overtaking: 0,
+            set_aside: 0,
             free: EMPTY,
             rng: SmallRng::seed_from_u64(seed),
         };
@@ -122,6 +126,38 @@ impl SimDisk {
         state.databases.clear();
         state.open.clear();
         state.boots += 1;
+    }
+
+    /// Flips a bit in a byte other than 0, in a file or database of a folder. The disk must have crashed.
+    pub fn flip_a_bit(&self, folder: &str) {
+        let State {
+            files,
+            databases,
+            rng,
+            ..
+        } = &mut *self.state.lock();
+        let files_there = files
+            .iter_mut()
+            .filter(|(name, _)| within(name, folder).is_some());
+        let databases_there = databases
+            .iter_mut()
+            .filter(|(name, _)| within(name, folder).is_some());
+        let values = databases_there.flat_map(|(_, tables)| tables.now.values_mut());
+        let all = files_there.map(|(_, file)| &mut file.now).chain(values);
+        let mut bytes: Vec<&mut u8> = all.flatten().filter(|byte| **byte != 0).collect();
+        if let Some(byte) = bytes.choose_mut(rng) {
+            **byte ^= 1 << rng.random_range(0..8);
+        }
+        files
+            .values_mut()
+            .for_each(|file| file.synced.clone_from(&file.now));
+        databases
+            .values_mut()
+            .for_each(|tables| tables.synced = Some(tables.now.clone()));
+    }
+
+    pub fn times_set_aside(&self) -> u64 {
+        self.state.lock().set_aside
     }
 
     /// How many snapshots there are, finished or not.
@@ -386,6 +422,20 @@ impl Disk for SimDisk {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         state.databases.remove(name);
+        Ok(())
+    }
+
+    fn set_aside(&self, names: &[&str]) -> io::Result<()> {
+        let mut state = self.lock()?;
+        let stays = |path: &String| {
+            names
+                .iter()
+                .all(|name| path != name && within(path, name).is_none())
+        };
+        state.files.retain(|path, _| stays(path));
+        state.removed.retain(|path, _| stays(path));
+        state.databases.retain(|path, _| stays(path));
+        state.set_aside += 1;
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! Starts a node: opens its data directory, joins the cluster, and starts its groups and background tasks.
 
 mod announcing;
+mod damage;
 pub(crate) mod env;
 mod following;
 mod join;
@@ -47,11 +48,13 @@ use quorate_storage::{Identity, IdentityError, Journal, Snapshots, Store};
 /// How often a starting node waits for its groups to follow the cluster's rules.
 const RULES_WAITS_MAX: usize = 5;
 
-/// Why a node did not start. Existing data is unchanged; an empty data directory may have got its first files.
+/// Why a node did not start. Existing data is unchanged or set aside; an empty data directory may have got its first files.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("storage: {0}")]
     Storage(String),
+    #[error("damaged data: {0}")]
+    Damaged(String),
     #[error("data directory {dir}: {source}")]
     Identity { dir: PathBuf, source: IdentityError },
     #[error("data directory: {0}")]
@@ -174,25 +177,46 @@ pub fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, StartError
     Box::pin(open_and_join(options))
 }
 
+/// Opens the data directory. If it is damaged, this starts the links with `listener`, and tries to repair it.
+async fn open_or_repair(
+    env: &Env,
+    config: &Config,
+    id: NodeId,
+    links: &Links,
+    listener: &mut Option<Listener>,
+) -> Result<Opened, StartError> {
+    let why = match Opened::from(env, config, id) {
+        Err(StartError::Damaged(why)) => why,
+        opened => return opened,
+    };
+    listener
+        .take()
+        .into_iter()
+        .for_each(|listener| links.start(listener));
+    damage::repair(&why, env, config, id, links).await?;
+    Opened::from(env, config, id)
+}
+
 async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     let NodeOptions { config, id, env, .. } = options;
+    let links = new_links(&config, id, Arc::clone(&env.network));
+    let mut listener = Some(options.peers);
     let Opened {
         store,
         known,
         journal,
         snapshots,
         pending,
-    } = Opened::from(&env, &config, id)?;
+    } = open_or_repair(&env, &config, id, &links, &mut listener).await?;
     let refilling = known.as_ref().is_some_and(|identity| identity.refilling);
     let mut last = first_map(&store, &config, id)?;
-    let links = new_links(&config, id, Arc::clone(&env.network));
     let groups = Groups::new(&links, snapshots.clone(), refilling);
     if let Some(identity) = &known {
         keep_to_lease(&groups, &config);
         links.introduce(identity.cluster_id, data_of(identity, &journal, &last));
     }
     let callers = Callers::listen(&links, &last);
-    links.start(options.peers);
+    listener.into_iter().for_each(|listener| links.start(listener));
     // Can't fail: nothing else sets it.
     let _ = options.joining.set(links.clone());
     let identity = join::identify(&store, &links, &config, id, env.network.as_ref()).await?;

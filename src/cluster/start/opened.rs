@@ -1,23 +1,40 @@
-//! Opens and checks a node's data directory. This comes first, so that a node with unusable data never contacts
-//! its peers.
+//! Opens and checks a node's data directory. This comes first, so that a node with unusable data never votes or leads.
 
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use super::StartError;
 use super::env::{Env, tell_here};
 use super::salvage::Pending;
+use crate::joining::remembered::{last_map, last_users};
 use quorate_base::NodeId;
 use quorate_config::Config;
-use quorate_storage::{Disk, Identity, Journal, KEEP_IT, Snapshots, Store};
+use quorate_storage::{Disk, Identity, IdentityError, Journal, Snapshots, Store};
 
-fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> std::io::Result<Snapshots> {
+fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<Snapshots> {
     let current = |group| {
         journal
             .with(group, |log| log.snapshot.clone())
             .map(|(name, _)| name)
     };
     let current: Vec<String> = journal.groups().into_iter().filter_map(current).collect();
-    Snapshots::open(disk, &current)
+    let snapshots = Snapshots::open(disk, &current)?;
+    let verified = current.iter().try_for_each(|name| snapshots.claim(name).verify());
+    verified.map(|()| snapshots)
+}
+
+/// Reads the records without which a node doesn't start.
+pub(super) fn check_records(store: &Store) -> io::Result<()> {
+    let read = last_map(store).and_then(|_| last_users(store));
+    read.map(drop)
+}
+
+/// Tells damage from errors that a refill would not cure, such as a full disk or missing rights.
+fn failure(error: &io::Error, text: String) -> StartError {
+    match error.kind() {
+        ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound => StartError::Damaged(text),
+        _ => StartError::Storage(text),
+    }
 }
 
 /// The content of a data directory.
@@ -31,22 +48,24 @@ pub(crate) struct Opened {
 
 impl Opened {
     pub(crate) fn from(env: &Env, config: &Config, id: NodeId) -> Result<Opened, StartError> {
-        let unusable = |e: std::io::Error| StartError::Storage(e.to_string());
-        let disk = (env.open_disk)().map_err(unusable)?;
+        let disk = (env.open_disk)().map_err(|e| StartError::Storage(e.to_string()))?;
         let place = disk.place();
-        let storage = |e: std::io::Error| StartError::Storage(format!("{place}: {e}"));
-        let store = Store::open(Arc::clone(&disk)).map_err(unusable)?;
+        let storage = |e: io::Error| failure(&e, format!("{place}: {e}"));
+        let store = Store::open(Arc::clone(&disk)).map_err(|e| failure(&e, e.to_string()))?;
         // A wrong identity is refused before the node contacts a peer.
-        let known = Identity::load(&store, id, &config.layout());
-        let known = known.map_err(|source| StartError::Identity {
-            dir: place.clone().into(),
-            source,
+        let known = Identity::load(&store, id, &config.layout()).map_err(|source| match source {
+            IdentityError::Io(e) => storage(e),
+            source => StartError::Identity {
+                dir: place.clone().into(),
+                source,
+            },
         })?;
+        check_records(&store).map_err(storage)?;
         let journal = Journal::open_with(store.clone(), env.start_flusher.as_ref(), tell_here());
         let journal = journal.map_err(storage)?;
         if known.is_none() && !journal.groups().is_empty() {
             let why = "there is a journal but no identity: store/db is truncated or missing";
-            return Err(StartError::Storage(format!("{place}: {why}. {KEEP_IT}")));
+            return Err(StartError::Damaged(format!("{place}: {why}")));
         }
         let snapshots = open_snapshots(disk, &journal).map_err(storage)?;
         Ok(Opened {

@@ -182,7 +182,7 @@ pub(super) fn start_tasks(
     let coverage = inner.node_state.coverage.clone();
     quorate_host::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
     start_housekeeping(node, fatal);
-    start_digests(node);
+    start_checks(node);
 }
 
 fn start_executing(node: &Node) {
@@ -217,7 +217,7 @@ fn start_housekeeping(node: &Node, fatal: watch::Sender<Option<String>>) {
     quorate_host::spawn(housekeeping.run());
 }
 
-fn start_digests(node: &Node) {
+fn start_checks(node: &Node) {
     let inner = &node.inner;
     let digests = Digests {
         me: inner.id,
@@ -227,4 +227,8 @@ fn start_digests(node: &Node) {
         stopping: Arc::clone(&inner.stopping),
     };
     quorate_host::spawn(digests.run());
+    if inner.config.timeouts.scrub_ms > 0 {
+        let every = Duration::from_millis(inner.config.timeouts.scrub_ms);
+        quorate_host::spawn(crate::upkeep::scrubbing::run(Arc::clone(&inner.groups), every));
+    }
 }

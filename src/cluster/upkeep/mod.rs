@@ -16,4 +16,5 @@ pub(crate) mod outage;
 pub(crate) mod planning;
 pub(crate) mod relieving;
 pub(crate) mod rules;
+pub(crate) mod scrubbing;
 pub(crate) mod slots;

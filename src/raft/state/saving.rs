@@ -86,6 +86,31 @@ impl Group {
         }
     }
 
+    /// Reads the current snapshot in the background, and compares it with its checksum.
+    ///
+    /// # Errors
+    /// It is damaged, or can't be read.
+    pub async fn verify_snapshot(&self) -> std::io::Result<()> {
+        let Some(snapshot) = self.inner.machine.claim_current()? else {
+            return Ok(());
+        };
+        let verify = move || snapshot.snapshot.claim.verify();
+        background("quorate-scrub", Urgency::Lowest, verify).await
+    }
+
+    /// Writes a new snapshot, even if nothing has changed since the current one.
+    ///
+    /// # Errors
+    /// As for [`Group::cut_snapshot`].
+    pub async fn replace_snapshot(&self) -> Result<(), String> {
+        self.wait_until_free().await;
+        // The one that is being written will replace it.
+        if self.writes_snapshot() {
+            return Ok(());
+        }
+        self.cut_snapshot().await
+    }
+
     /// The node's archive, if it has one.
     #[must_use]
     pub fn archive(&self) -> Option<&Archive> {

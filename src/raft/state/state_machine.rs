@@ -240,6 +240,20 @@ impl StateMachine {
         }
     }
 
+    /// The current snapshot, which is not deleted while it is held.
+    pub(crate) fn claim_current(&self) -> io::Result<Option<OurSnapshot>> {
+        loop {
+            let Some(Written { name, meta }) = self.current()? else {
+                return Ok(None);
+            };
+            let snapshot = self.handle(&name);
+            // If it is still the current one, it was claimed before anybody could discard it.
+            if self.current()?.is_some_and(|current| current.name == name) {
+                return Ok(Some(Snapshot { meta, snapshot }));
+            }
+        }
+    }
+
     /// Keeps a finished snapshot until openraft asks for one.
     pub(crate) fn offer(&self, written: Written) {
         self.shared.with(|state| state.snapshot_offered = Some(written));
@@ -425,15 +439,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<OurSnapshot>, io::Error> {
-        loop {
-            let Some(Written { name, meta }) = self.current()? else {
-                return Ok(None);
-            };
-            let snapshot = self.handle(&name);
-            // If it is still the current one, it was claimed before anybody could discard it.
-            if self.current()?.is_some_and(|current| current.name == name) {
-                return Ok(Some(Snapshot { meta, snapshot }));
-            }
-        }
+        self.claim_current()
     }
 }
