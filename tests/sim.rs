@@ -43,6 +43,8 @@ mod disk;
 mod emptied;
 #[path = "sim/feeds.rs"]
 mod feeds;
+#[path = "sim/growing.rs"]
+mod growing;
 #[path = "sim/history.rs"]
 mod history;
 #[path = "sim/hosts.rs"]
@@ -133,6 +135,12 @@ const OF_EMPTIED: Runs = Runs {
     test: "clusters_stay_consistent_when_a_node_loses_its_disk",
     seeds: 3,
     draw: Profile::draw_emptied,
+};
+/// Runs in which a cluster grows, repairs damaged files, or loses its first coordinator.
+const OF_GROWTH: Runs = Runs {
+    test: "clusters_stay_consistent_while_they_grow_and_heal",
+    seeds: 3,
+    draw: Profile::draw_growing,
 };
 /// Runs in which the number of shards changes.
 const OF_SHARDS: Runs = Runs {
@@ -336,6 +344,19 @@ fn clusters_stay_consistent_when_a_node_loses_its_disk() {
         "reads beside a replica that has come back",
     ];
     check_rare(&OF_EMPTIED, (&all, seeds), &rare);
+}
+
+#[test]
+fn clusters_stay_consistent_while_they_grow_and_heal() {
+    let Some((all, seeds)) = run_all(&OF_GROWTH) else {
+        return;
+    };
+    let rare = [
+        "repaired journals",
+        "repaired snapshots",
+        "shards served without the first coordinator",
+    ];
+    check_rare(&OF_GROWTH, (&all, seeds), &rare);
 }
 
 #[test]

@@ -49,6 +49,8 @@ pub enum Hunt {
     Homes,
     /// `tests/sim`, in the runs in which a node loses its disk.
     Emptied,
+    /// `tests/sim`, in the runs in which a cluster grows from one node.
+    Growing,
     /// `tests/sim`, in the runs in which clients send pipelines.
     Pipelines,
     /// `tests/sim`, in the runs in which transactions publish messages.
@@ -344,6 +346,8 @@ mutants! {
     LearnerConfirmsReads "learner-confirms-reads" "P1" Members;
     /// A replica that was removed from a node and comes back may vote a second time in a term.
     VoteForgottenOnRemoval "vote-forgotten-on-removal" "P2" Members;
+    /// A change of the users is acknowledged although nodes that are cut off with a shard's quorum go on with the older ones.
+    UsersIgnoreShards "users-ignore-shards" "P18" Growing;
     /// A node that has lost its disk follows a leader of any term.
     EmptiedNodeTakesAnyTerm "emptied-node-takes-any-term" "P2" Emptied;
     /// A node that has lost its disk takes the highest term of a majority, although a candidate may still count on its vote.

@@ -119,6 +119,11 @@ enum Command {
     ///
     /// Exit code when listing: 0 if nothing is planned, 3 if something is, 1 if no node answers. For `cancel`: 1 if it is refused.
     Plan(map::plan::PlanOptions),
+    /// Show how many replicas each group has and how many node failures the cluster can survive, or change the number of replicas.
+    ///
+    /// Exit code when showing: 0 if all groups have their replicas, 3 if some have yet to change, 1 if no node answers. For `set`: 1 if it
+    /// is refused.
+    Replicas(map::replicas::ReplicasOptions),
     /// List the shards with their sizes, change their number (reshard), or migrate slots between them.
     ///
     /// Exit code when listing: 0 if all shards have a leader, 1 if one has none or no node answers, 3 if all have one and slots are
@@ -249,6 +254,7 @@ pub fn main() -> ExitCode {
         Command::Status(options) => status::run(&options),
         Command::Nodes(options) => map::nodes::run(&options),
         Command::Plan(options) => map::plan::run(&options),
+        Command::Replicas(options) => map::replicas::run(&options),
         Command::Shards(options) => map::shards::run(&options),
         Command::Txn(options) => txn::run(&options),
         Command::Feed(options) => feed::run(&options),

@@ -178,8 +178,11 @@ impl NodeOptions {
         Ok((way, user))
     }
 
-    /// What to do if no node answers.
-    pub fn advice(&self) -> String {
+    /// What to do if no node can be used, for these reasons.
+    pub fn advice<'a>(&self, whys: impl IntoIterator<Item = &'a String>) -> String {
+        if let Some(advice) = whys.into_iter().find_map(|why| advice_on(why)) {
+            return advice.into();
+        }
         match &self.config {
             Some(file) => format!(
                 "Start the nodes: quorate server --config {} --node 1, and so on",
@@ -206,11 +209,33 @@ impl NodeOptions {
             }
         }
         if there.is_empty() {
-            let tried = tried.join(", ");
-            return Err(format!("no usable node: {tried}\n{}", self.advice()));
+            let advice = self.advice(&tried);
+            return Err(format!("no usable node: {}\n{advice}", tried.join(", ")));
         }
         Ok(there)
     }
+}
+
+/// What to do about a node that runs, but can't be used for this reason. `None`: it may not run at all.
+fn advice_on(why: &str) -> Option<&'static str> {
+    let says = |words: &[&str]| words.iter().any(|word| why.contains(word));
+    Some(if says(&["NOAUTH", "WRONGPASS", "NOPERM"]) {
+        "Log in: pass --user, and the password in QUORATE_PASSWORD or --password-file"
+    } else if says(&["loading: ", "may be starting"]) {
+        "Wait until the nodes have started. Their logs say what they wait for"
+    } else if says(&["TLS", "certificate"]) {
+        "Check --tls, --cacert, --cert and --key, and that the node's certificate names this host"
+    } else if says(&["max number of clients"]) {
+        "Close some connections, or raise limits.connections"
+    } else if says(&[
+        "not a Quorate node",
+        "not a Redis protocol",
+        "closed the connection",
+    ]) {
+        "Name the client port of a Quorate node with --addr HOST:PORT"
+    } else {
+        return None;
+    })
 }
 
 /// A request with words of any content.
@@ -385,6 +410,15 @@ impl Nodes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_nodes_that_may_be_down_are_to_be_started() {
+        let advice = |why: &str| NodeOptions::default().advice(&["connection refused".into(), why.into()]);
+        assert!(advice("timed out").starts_with("Start"));
+        assert!(advice("NOAUTH Authentication required").starts_with("Log in"));
+        assert!(advice("the port requires TLS: add --tls and --cacert").starts_with("Check --tls"));
+        assert!(advice("loading: the node is loading its data").starts_with("Wait"));
+    }
 
     #[test]
     fn an_address_may_name_a_user_but_no_password() {

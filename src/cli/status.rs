@@ -1,5 +1,6 @@
 //! `quorate status`: asks every node for its status and prints what is wrong, then tables of nodes, groups and shards, then what is under way.
 
+mod others;
 mod removed;
 mod settings;
 mod shards;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
-use quorate::cluster::{Fault, Signs, problems};
+use quorate::cluster::{Fault, Signs, problems, survival};
 use redis_protocol::resp2::types::BytesFrame;
 use serde_json::Value;
 
@@ -74,13 +75,18 @@ pub fn run(options: &StatusOptions) -> ExitCode {
         if named.is_default() {
             leave_out_absent(&mut answers);
         }
-        let removed = removed::take(&mut answers, &nodes.ids);
+        let mut notes = removed::take(&mut answers, &nodes.ids);
+        // Programs expect one object for each node that they have named.
+        if !options.json {
+            notes.extend(runtime.block_on(others::add(&nodes, &mut answers)));
+        }
         let signs = signs::signs(&answers);
         let text = if options.json {
             objects(&answers)
         } else {
             let rows_max = (is_terminal && !options.all).then_some(ROWS_MAX);
-            let removed = match removed.join("\n") {
+            notes.extend(survives(&answers));
+            let notes = match notes.join("\n") {
                 none if none.is_empty() => none,
                 lines => format!("\n{lines}\n"),
             };
@@ -89,11 +95,12 @@ pub fn run(options: &StatusOptions) -> ExitCode {
                 + &tables(&answers, rows_max)
                 + &settings::text(&answers)
                 + &under_way
-                + &removed
+                + &notes
         };
         let printed = out::print_more(&format!("{clear}{text}"));
         if answers.iter().all(|(_, answer)| answer.is_err()) {
-            out::error(format_args!("no usable node. {}", named.advice()));
+            let whys = answers.iter().filter_map(|(_, answer)| answer.as_ref().err());
+            out::error(format_args!("no usable node. {}", named.advice(whys)));
         }
         let healthy = answers.iter().all(|(_, answer)| answer.is_ok())
             && signs.lost.is_empty()
@@ -124,6 +131,14 @@ async fn ask_once(nodes: &Nodes) -> Vec<(String, Result<Value, String>)> {
         async move { (address.clone(), answer.await) }
     });
     join_all(asked).await
+}
+
+/// How many failures the cluster can survive, as the node says that sees it worst. Nodes of an older release don't tell it.
+fn survives(answers: &Answers) -> Option<String> {
+    let there = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+    let told = there.filter_map(|status| status["survives"].as_u64().zip(status["replication"].as_u64()));
+    told.min()
+        .map(|(survives, replicas)| survival(replicas, survives))
 }
 
 /// One JSON object a line for each node that answers.

@@ -86,7 +86,9 @@ pub use settings::{Setting, SettingStatus, Settings};
 pub use start::env::{Env, OpenDisk};
 pub use start::salvage::{SalvageError, Salvaged, salvage};
 pub use start::{NodeOptions, StartError, caught_up, newest_rules, start};
-pub use status::diagnosis::{Fault, FullGroup, LostGroup, Problem, Severity, Signs, headline, problems};
+pub use status::diagnosis::{
+    Fault, FullGroup, LostGroup, Problem, Severity, Signs, headline, problems, survival,
+};
 pub use status::figures::Saved;
 pub use status::measured::{LogFigures, Moves, ReplicaFigures, ShardFigures};
 pub use status::readiness::Readiness;

@@ -15,6 +15,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::map::MapChange;
 use super::{Body, Command, Condition, Request, SlotStep};
 use quorate_base::version;
 
@@ -77,6 +78,10 @@ impl Rules {
     /// Consumer groups count entries and record consumers as in Redis 8, and streams have what queues need: acknowledgements as conditions,
     /// delayed entries and dead letters. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const QUEUES: Rules = Rules::WHOLE_REPLIES;
+    /// [`MapChange::Replicas`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const REPLICAS: Rules = Rules::WHOLE_REPLIES;
+    /// A change of the users is acknowledged only when a quorum of each shard has it. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const USERS_AT_SHARDS: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -151,6 +156,7 @@ impl Request {
             Body::Used(_) => return Rules::SHARED_USES,
             Body::Feeds(_) => return Rules::FEEDS,
             Body::StageBatch(..) => return Rules::NUMBERED_BATCHES,
+            Body::Map(change) if matches!(**change, MapChange::Replicas(_)) => return Rules::REPLICAS,
             Body::Map(_) | Body::Users(_) if self.id.is_some() => return Rules::NUMBERED_CHANGES,
             _ => return Rules::FIRST,
         };

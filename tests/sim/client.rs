@@ -26,6 +26,8 @@ pub enum Sent {
 
 pub struct Client {
     pub node: SocketAddr,
+    /// How long to wait for replies.
+    pub timeout: Duration,
     stream: Option<TcpStream>,
     buffer: BytesMut,
 }
@@ -42,6 +44,7 @@ impl Client {
     pub fn new(node: SocketAddr) -> Client {
         Client {
             node,
+            timeout: TIMEOUT,
             stream: None,
             buffer: BytesMut::new(),
         }
@@ -67,7 +70,7 @@ impl Client {
                 _ => return Sent::Never,
             }
         }
-        match tokio::time::timeout(TIMEOUT, self.exchange(commands)).await {
+        match tokio::time::timeout(self.timeout, self.exchange(commands)).await {
             Ok(Ok(replies)) => Sent::Replied(replies),
             _ => {
                 self.hang_up();

@@ -26,6 +26,7 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
         "lease-outlives-leader" => Some(Scenario::Leasing(Trial::Reset)),
         "lease-forgotten-at-restart" => Some(Scenario::Leasing(Trial::ResetAndRestart)),
         "lease-kept-after-slots-left" => Some(Scenario::Leasing(Trial::Slots)),
+        "users-ignore-shards" => Some(Scenario::UsersCutOff),
         "failed-leader-trusted" => Some(Scenario::Unpublished(Publisher::Shard)),
         "recorded-before-messages" => Some(Scenario::Unpublished(Publisher::Coordinator)),
         "transferred-before-messages" => Some(Scenario::Unpublished(Publisher::LeavingShard)),
@@ -60,6 +61,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         }
         Hunt::Members => &OF_MEMBERS,
         Hunt::Emptied => &OF_EMPTIED,
+        Hunt::Growing => &crate::OF_GROWTH,
         Hunt::Moves => &OF_SHARDS,
         Hunt::Homes => &OF_SCRIPTS,
         Hunt::Pipelines => &crate::OF_PIPELINES,
@@ -106,7 +108,13 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     let of_nodes = Mutant::ALL.iter().filter(|mutant| {
         matches!(
             mutant.hunt(),
-            Hunt::Nodes | Hunt::Members | Hunt::Both | Hunt::Moves | Hunt::Homes | Hunt::Leases
+            Hunt::Nodes
+                | Hunt::Members
+                | Hunt::Both
+                | Hunt::Moves
+                | Hunt::Homes
+                | Hunt::Leases
+                | Hunt::Growing
         )
     });
     let mut missed = Vec::new();

@@ -29,7 +29,7 @@ pub struct Profile {
     pub clocks: bool,
     pub disks: bool,
     pub reads: Reads,
-    /// The nodes in the cluster's config file. Each has a replica of every group.
+    /// The nodes in the cluster's config file. Each has a replica of every group, except in [`Scenario::UsersCutOff`].
     pub founders: u16,
     /// Hosts that run no node at first.
     pub newcomers: u64,
@@ -81,6 +81,10 @@ pub enum Scenario {
     Candidate,
     /// As [`Scenario::Returned`], but the node has lost its disk in between (`strays.rs`).
     ReturnedEmptied,
+    /// One node becomes five, the number of replicas changes, and bits flip (`growing.rs`).
+    Growing,
+    /// Nodes with a quorum of a shard are cut off from the first coordinator (`growing.rs`).
+    UsersCutOff,
     /// The number of shards changes, beside random faults (`spreading.rs`).
     Spreading,
 }
@@ -146,6 +150,8 @@ impl Profile {
             | Scenario::Revived
             | Scenario::Candidate
             | Scenario::ReturnedEmptied
+            | Scenario::Growing
+            | Scenario::UsersCutOff
             | Scenario::Spreading => drawn,
             Scenario::Usurped => quick,
             Scenario::Amnesia => Profile {
@@ -280,6 +286,28 @@ impl Profile {
         }
     }
 
+    /// Draws a run of `growing.rs`. The seed chooses the scenario.
+    pub fn draw_growing(seed: u64, rng: &mut SmallRng) -> Profile {
+        if seed.is_multiple_of(8) {
+            return Profile {
+                founders: 5,
+                shards: 4,
+                newcomers: 0,
+                scenario: Scenario::UsersCutOff,
+                ..Profile::draw_members(0, rng)
+            };
+        }
+        Profile {
+            founders: 1,
+            newcomers: 4,
+            fault_ms: rng.random_range(1000..3000),
+            snapshot_log_bytes: 2 << 10,
+            replace_after_ms: None,
+            scenario: Scenario::Growing,
+            ..Profile::draw_members(7, rng)
+        }
+    }
+
     /// Draws a run in which the cluster's members change. The seed chooses the scenario, so that a few seeds have them all.
     pub fn draw_members(seed: u64, rng: &mut SmallRng) -> Profile {
         let drawn = Profile::draw(rng);
@@ -327,7 +355,9 @@ impl Profile {
 pub fn config(profile: &Profile) -> Config {
     let nodes = profile.founders;
     let mut config = Config::dev(nodes, profile.shards, 1, PathBuf::from("unused")).expect("a valid config");
-    config.cluster.replication = nodes.into();
+    if profile.scenario != Scenario::UsersCutOff {
+        config.cluster.replication = nodes.into();
+    }
     config.cluster.coordinators = profile.coordinators;
     config.cluster.virtual_nodes = 16;
     config.cluster.reads = profile.reads;

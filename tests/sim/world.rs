@@ -122,7 +122,9 @@ impl World<'_> {
     }
 
     fn start_clients(&mut self) {
-        let (seed, history) = (self.rng.random(), Rc::clone(&self.history));
+        let (seed, history): (u64, _) = (self.rng.random(), Rc::clone(&self.history));
+        // It chooses the node.
+        let seed = if self.profile.founders == 1 { 0 } else { seed };
         let opened = Rc::new(Cell::new(false));
         let opening = Rc::clone(&opened);
         self.sim.client("opening", async move {
@@ -188,6 +190,8 @@ impl World<'_> {
             Scenario::Returned | Scenario::ReturnedEmptied => self.have_a_replica_return(),
             Scenario::Revived => self.have_a_leader_revived(),
             Scenario::Candidate => self.have_a_candidate_wait(),
+            Scenario::Growing => self.have_the_cluster_grow(),
+            Scenario::UsersCutOff => self.have_the_users_cut_off(),
             Scenario::Spreading => self.have_shards_change(),
         }
         self.heal();

@@ -1,7 +1,8 @@
-//! `quorate nodes`, `quorate plan` and `quorate shards`: they ask any node for a list, or send it a change.
+//! `quorate nodes`, `plan`, `replicas` and `shards`: they ask any node for a list, or send it a change.
 
 pub mod nodes;
 pub mod plan;
+pub mod replicas;
 pub mod shards;
 
 use std::io::IsTerminal;

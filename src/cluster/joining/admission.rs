@@ -5,7 +5,7 @@ use crate::rpc::payloads::{Admission, Applicant, NotAdmitted};
 use crate::rpc::router::Router;
 use quorate_base::NodeId;
 use quorate_machine::map::{ClusterMap, MapChange, Member};
-use quorate_machine::{Body, Read, Request, Seen};
+use quorate_machine::{Body, Read, Request, Rules, Seen};
 use quorate_raft::Group;
 
 /// How often the map may change between a look at it and the newcomer's own change.
@@ -23,8 +23,8 @@ enum Step {
     Refuse(NotAdmitted),
 }
 
-/// Puts a node into the map, unless it is there. Safe to repeat.
-pub(crate) async fn admit(router: &Router, group: &Group, applicant: &Applicant) -> PeerReply {
+/// Puts a node into the map, unless it is there. Safe to repeat. `grows`: see [`entry_of`].
+pub(crate) async fn admit(router: &Router, group: &Group, applicant: &Applicant, grows: bool) -> PeerReply {
     let refused = |why| PeerReply::Admission(Admission::Refused(why));
     let mut running = router.linked();
     running.push(router.me());
@@ -38,7 +38,7 @@ pub(crate) async fn admit(router: &Router, group: &Group, applicant: &Applicant)
             Step::Done(id) => return PeerReply::Admission(Admission::Admitted(id, map)),
             Step::Refuse(why) => return refused(why),
             Step::Log(id, member) => {
-                let change = Body::Map(Box::new(MapChange::Node(id, member)));
+                let change = Body::Map(Box::new(entry_of(&map, id, member, grows)));
                 // If the change is refused, the next look at the map shows why.
                 if let Err(e) = group.propose(Request::anonymous(change)).await {
                     return PeerReply::Failed(e.into());
@@ -47,6 +47,17 @@ pub(crate) async fn admit(router: &Router, group: &Group, applicant: &Applicant)
         }
     }
     PeerReply::Failed(Failure::Busy)
+}
+
+/// The change that puts a node into the map. If the cluster `grows`, its third node also raises the number of replicas from 1 to 3. That
+/// happens only then, so an operator's later choice stays.
+fn entry_of(map: &ClusterMap, id: NodeId, member: Member, grows: bool) -> MapChange {
+    let is_third = !map.nodes.contains_key(&id) && map.staying() == 2;
+    let node = MapChange::Node(id, member);
+    if grows && is_third && map.replication == 1 && Rules::from(map.version) >= Rules::REPLICAS {
+        return MapChange::Planned(map.epoch, vec![node, MapChange::Replicas(3)]);
+    }
+    node
 }
 
 fn step(map: &ClusterMap, applicant: &Applicant, running: &[NodeId]) -> Step {
@@ -127,6 +138,24 @@ mod tests {
         assert_eq!(moved, Step::Log(3, member("d:1", 7)));
         let other = step(&map, &ask(None, "d:1", 8), &[1, 2]);
         assert_eq!(other, Step::Log(4, member("d:1", 8)));
+    }
+
+    #[test]
+    fn only_the_third_node_raises_the_number_of_replicas() {
+        let after = |mut map: ClusterMap, id, grows| {
+            let change = entry_of(&map, id, member("c:1", 0), grows);
+            assert_eq!(map.change(change), Ok(()));
+            map
+        };
+        let two = ClusterMap {
+            replication: 1,
+            version: Rules::REPLICAS.into(),
+            ..map()
+        };
+        assert_eq!(after(two.clone(), 3, true).replication, 3);
+        assert_eq!(after(two.clone(), 2, true).replication, 1);
+        assert_eq!(after(after(two.clone(), 3, false), 4, true).replication, 1);
+        assert_eq!(after(ClusterMap { version: 3, ..two }, 3, true).replication, 1);
     }
 
     #[test]

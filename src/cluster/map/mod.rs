@@ -7,4 +7,4 @@ pub(crate) mod view;
 
 pub use self::shards::{give_slots, set_shards, shards, stop_slots};
 pub use self::topology::{routes, topology};
-pub use self::view::{change_map, known_nodes, known_plan, nodes, plan, read_map};
+pub use self::view::{change_map, known_nodes, known_plan, nodes, plan, read_map, set_replicas};

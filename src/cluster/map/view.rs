@@ -105,6 +105,17 @@ pub async fn change_map(node: &Node, change: MapChange) -> Result<()> {
     }
 }
 
+/// Changes how many replicas each group is to have.
+///
+/// # Errors
+/// As for [`change_map`].
+pub async fn set_replicas(node: &Node, replicas: u16) -> Result<()> {
+    if node.agreed_rules() < quorate_machine::Rules::REPLICAS {
+        return Err(Error::Invalid(quorate_machine::NOT_FINAL.into()));
+    }
+    change_map(node, MapChange::Replicas(replicas)).await
+}
+
 /// All nodes of the cluster, in the order of their ids.
 ///
 /// # Errors

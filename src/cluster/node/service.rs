@@ -189,7 +189,8 @@ impl NodeState {
             PeerRequest::Holdings => Box::pin(holdings(group).map(reply_of)),
             PeerRequest::Moving => done(self.moving(&group)),
             PeerRequest::Admit(applicant) => {
-                Box::pin(async move { admission::admit(router, &group, &applicant).await })
+                let grows = self.grows_replicas;
+                Box::pin(async move { admission::admit(router, &group, &applicant, grows).await })
             }
             // The router answers proposals and reads, and `answer` what is for the node.
             _ => done(PeerReply::Failed(Failure::Stopped(

@@ -48,6 +48,8 @@ pub(crate) type Guards = Box<dyn Fn(&Node, &Bytes) -> Option<Guard> + Send + Syn
 #[derive(Clone)]
 pub(crate) struct NodeState {
     pub started: Instant,
+    /// Whether the cluster's third node gives each group three replicas.
+    pub grows_replicas: bool,
     /// Blocked clients that wait for keys of the shards led here.
     pub blocked_clients: BlockedClients,
     pub execution: Arc<ExecutionState>,
@@ -112,6 +114,7 @@ impl NodeState {
         );
         NodeState {
             started: Instant::now(),
+            grows_replicas: config.cluster.grow_replicas && config.founders().len() < 3,
             blocked_clients: BlockedClients::new(clock),
             execution: Arc::new(ExecutionState::new(me)),
             guards: Arc::default(),

@@ -1,5 +1,6 @@
 //! Reads and changes the users, which the first coordinator's group stores.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::known_users::{KnownUsers, LASTS};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::upkeep::rules::HOME;
-use quorate_base::Result;
+use quorate_base::{Error, Mutant, NodeId, Result, mutant};
 use quorate_machine::users::{Users, UsersChange};
 use quorate_machine::{Body, Read, Response, Seen};
 
@@ -68,38 +69,58 @@ impl Node {
     /// clients. Returns false, and changes nothing, if the change is about older users.
     ///
     /// # Errors
-    /// All but [`Error::Unknown`](quorate_base::Error::Unknown) mean that nothing was changed.
+    /// All but [`Error::Unknown`] mean that nothing was changed, unless they say that the change is stored.
     pub async fn change_users(&self, change: UsersChange) -> Result<bool> {
         match self.change(Body::Users(Box::new(change))).await? {
             Response::Done => {}
             Response::Conflict => return Ok(false),
             other => return Err(unexpected(&PeerReply::Response(other))),
         }
-        let silent_until = Instant::now() + LASTS + MARGIN;
-        match self.newest_users().await {
-            Ok(users) => self.spread(users, silent_until).await,
-            Err(error) => {
-                tracing::warn!(
-                    "the ACL users were changed, but the other nodes could not be notified and will pick up the change later: {error}"
-                );
-                tokio::time::sleep_until(silent_until).await;
-            }
-        }
+        let unconfirmed = |why: String| {
+            Error::Unavailable(format!(
+                "the change of the users is stored, but may not hold on all nodes yet: {why}"
+            ))
+        };
+        let users = self.newest_users().await;
+        self.spread(users.map_err(|e| unconfirmed(e.to_string()))?)
+            .await
+            .map_err(unconfirmed)?;
         Ok(true)
     }
 
-    /// Tells all nodes of newer users, and waits for each until it has taken them or the time is over.
-    async fn spread(&self, users: Arc<Users>, until: Instant) {
-        let ask = PeerRequest::NewUsers(Arc::clone(&users));
-        let map = self.router().map().get();
-        let peers = map.nodes.keys().copied().filter(|node| *node != self.id());
-        let told = join_all(peers.map(|node| self.tell(node, &ask, until)));
-        let (told, ()) = tokio::join!(told, self.users().enforced(users.version()));
-        let silent = told.iter().filter(|told| !**told).count();
-        if silent > 0 {
-            tracing::warn!(
-                "{silent} node(s) have not acknowledged the ACL change, and refuse their clients until they have it"
-            );
+    /// Tells all nodes of newer users, and waits until each has taken them or no longer relies on older ones. The error tells why some
+    /// may still do so.
+    async fn spread(&self, users: Arc<Users>) -> std::result::Result<(), String> {
+        let (ask, map) = (
+            &PeerRequest::NewUsers(Arc::clone(&users)),
+            self.router().map().get(),
+        );
+        let (begun, peers) = (
+            Instant::now(),
+            map.nodes.keys().filter(|node| **node != self.id()),
+        );
+        let tell = |&node| async move {
+            let has_taken = self.tell(node, ask, begun + LASTS).await;
+            has_taken.then(|| (Instant::now(), node))
+        };
+        let (told, ()) = tokio::join!(join_all(peers.map(tell)), self.users().enforced(users.version()));
+        let silent = told.iter().filter(|told| told.is_none()).count();
+        if silent == 0 {
+            return Ok(());
         }
+        tracing::warn!("{silent} node(s) have not acknowledged the ACL change");
+        // Until a quorum of every shard had the change, a silent node may have had its older users confirmed.
+        let mut told: BTreeSet<(Instant, NodeId)> = told.into_iter().flatten().collect();
+        let (mut since, mut have) = (begun, BTreeSet::from([self.id()]));
+        let lacking = |have: &BTreeSet<NodeId>| map.quorums(have).find(|(_, is_quorum)| !is_quorum);
+        while let Some((shard, _)) = lacking(&have).filter(|_| !mutant::is(Mutant::UsersIgnoreShards)) {
+            let (at, node) = told
+                .pop_first()
+                .ok_or_else(|| format!("no quorum of {shard} has confirmed it"))?;
+            since = at;
+            have.insert(node);
+        }
+        tokio::time::sleep_until(since + LASTS + MARGIN).await;
+        Ok(())
     }
 }

@@ -7,6 +7,10 @@
 //! A node relies on its users for [`LASTS`] after that moment, and refuses its clients afterwards. So a change of the users holds everywhere as
 //! soon as each node has either taken it or been silent for so long. The first users, who may do everything, don't run out: a cluster
 //! that has never had others depends on none of this.
+//!
+//! So that healthy shards stay usable without the first coordinator, a quorum of any shard can confirm the users too. In return, a change
+//! counts from when a quorum of every shard has it, and is not acknowledged without that. Only nodes that still rely on their users
+//! confirm them, because a restarted one may have forgotten the last change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -154,6 +154,22 @@ pub fn headline(problems: &[Problem]) -> String {
     }
 }
 
+/// Says how many node failures a cluster can survive whose groups should have so many `replicas`.
+#[must_use]
+pub fn survival(replicas: u64, survives: u64) -> String {
+    let failures = match survives {
+        0 => "no node failure".into(),
+        1 => "1 node failure".into(),
+        more => format!("{more} node failures"),
+    };
+    match replicas {
+        1 => format!(
+            "With one replica of each key, the cluster can survive {failures}. Three nodes allow `quorate replicas set 3`."
+        ),
+        _ => format!("With {replicas} replicas of each key, the cluster can survive {failures} right now."),
+    }
+}
+
 /// One problem for all groups that miss the same nodes. `count`: the number of the cluster's groups.
 fn outages(lost: &[LostGroup], count: usize) -> Vec<Problem> {
     let mut alike: BTreeMap<(bool, &[NodeId]), Vec<&str>> = BTreeMap::new();

@@ -26,6 +26,7 @@ use crate::settings::SettingStatus;
 use crate::upkeep::delays::Delay;
 use quorate_base::{GroupId, NodeId, Policy};
 use quorate_machine::Machine;
+use quorate_machine::map::ClusterMap;
 use quorate_raft::GroupStatus;
 
 #[derive(Debug, Clone, Serialize)]
@@ -37,6 +38,11 @@ pub struct NodeStatus {
     pub nodes: usize,
     /// Nodes that were removed from it.
     pub removed: Vec<NodeId>,
+    /// The client address of each node.
+    pub clients: BTreeMap<NodeId, String>,
+    /// How many replicas each group should have, and how many more nodes may fail now.
+    pub replication: u16,
+    pub survives: usize,
     pub connected: Vec<NodeId>,
     pub refilling: bool,
     pub groups: Vec<GroupStatus>,
@@ -117,6 +123,9 @@ pub fn of_node(node: &Node) -> NodeStatus {
         cluster_id: format!("{:032x}", node.cluster_id()),
         nodes: map.nodes.len(),
         removed: map.removed.iter().copied().collect(),
+        clients: (map.nodes.iter().map(|(&id, member)| (id, member.client.clone()))).collect(),
+        replication: map.replication,
+        survives: survives(node, &map),
         connected: node.connected(),
         refilling: node.is_refilling(),
         groups: node
@@ -149,6 +158,17 @@ pub fn of_node(node: &Node) -> NodeStatus {
         unarchived: unarchived(node),
         backup_age_s: backup_age_s(node),
     }
+}
+
+/// How many more nodes may fail before some group loses its quorum. Nodes that are not linked or are being refilled count as failed.
+#[must_use]
+pub fn survives(node: &Node, map: &ClusterMap) -> usize {
+    let (linked, hellos) = (node.connected(), node.inner.links.hellos());
+    let hellos = hellos.borrow();
+    map.survives(|id| match hellos.get(&id) {
+        _ if id == node.id() => !node.is_refilling(),
+        peer => linked.contains(&id) && peer.is_some_and(|peer| peer.formed),
+    })
 }
 
 /// The groups that no node archives, in a cluster with an archive.

@@ -30,7 +30,7 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::{LogEnd, Pulse};
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, NodeId};
-use quorate_machine::{Coordinator, Machine, Read};
+use quorate_machine::{Coordinator, Machine, Read, Rules};
 use quorate_raft::{ClockVerdict, Clocks, Group};
 
 /// How often the other nodes are asked.
@@ -206,13 +206,9 @@ impl LeaderWatch {
 
     async fn ask(&self, router: &Router) {
         let peers = async {
-            join_all(
-                router
-                    .linked()
-                    .into_iter()
-                    .map(|peer| self.ask_peer(peer, router)),
-            )
-            .await;
+            let (begun, linked) = (Instant::now(), router.linked());
+            let relying = join_all(linked.into_iter().map(|peer| self.ask_peer(peer, router))).await;
+            self.rely_on_shards(relying.into_iter().flatten().collect(), begun);
             match self.inner.clocks.compare() {
                 None => {}
                 Some(ClockVerdict::Off(by)) => tracing::error!("{}", clock_is_off(by)),
@@ -261,6 +257,26 @@ impl LeaderWatch {
         }
     }
 
+    /// Goes on relying on the users if a quorum of some shard did so after `begun`. `relying`: such peers, with their users' versions.
+    fn rely_on_shards(&self, relying: BTreeMap<NodeId, u64>, begun: Instant) {
+        let Inner {
+            me,
+            users,
+            map,
+            agreed,
+            ..
+        } = &*self.inner;
+        if !users.are_set() || !users.are_reliable() || map.is_old() || agreed.get() < Rules::USERS_AT_SHARDS
+        {
+            return;
+        }
+        let newest = relying.values().copied().max().unwrap_or(0);
+        let nodes = relying.into_keys().chain([*me]).collect();
+        if map.get().quorums(&nodes).any(|(_, is_quorum)| is_quorum) {
+            users.rely_until(newest, begun + known_users::LASTS);
+        }
+    }
+
     /// Takes the peer's users.
     async fn fetch_users(&self, peer: NodeId, router: &Router) {
         let ask = PeerRequest::Users(self.inner.users.version());
@@ -270,7 +286,8 @@ impl LeaderWatch {
         }
     }
 
-    async fn ask_peer(&self, peer: NodeId, router: &Router) {
+    /// Returns the peer with the version of its users, if it relies on them.
+    async fn ask_peer(&self, peer: NodeId, router: &Router) -> Option<(NodeId, u64)> {
         let begun = Instant::now();
         let ask = if router.understands(peer, &PeerRequest::PulseWithLoad) {
             PeerRequest::PulseWithLoad
@@ -284,7 +301,7 @@ impl LeaderWatch {
             Ok(Ok(PeerReply::PulseWithLoad(pulse, load))) => (pulse, load),
             Ok(Ok(PeerReply::Pulse(pulse))) => (pulse, None),
             // The peer did not answer in time, or is still starting.
-            _ => return,
+            _ => return None,
         };
         if let Some(percent) = load {
             self.inner.loads.note(peer, percent, Instant::now());
@@ -302,6 +319,7 @@ impl LeaderWatch {
                 self.note(group, peer, at);
             }
         }
+        (pulse.users_ms > 0).then_some((peer, pulse.users))
     }
 }
 

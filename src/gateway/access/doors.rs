@@ -123,7 +123,7 @@ fn tells_state(request: &[Bytes]) -> bool {
     index::called(request).is_some_and(|entry| match entry.name {
         "info" | "quorate|nodes" | "quorate|plan" | "quorate|slowlog" | "quorate|status" | "txn|list" => true,
         // With arguments, it changes them.
-        "quorate|shards" => request.len() == 2,
+        "quorate|shards" | "quorate|replicas" => request.len() == 2,
         _ => false,
     })
 }

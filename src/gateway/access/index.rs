@@ -53,6 +53,7 @@ const OTHERS: &[(&str, &[&str])] = &[
     ("quorate|pipeline", &["fast", "connection"]),
     ("quorate|plan", TELLS),
     ("quorate|remove", ADMIN),
+    ("quorate|replicas", ADMIN),
     ("quorate|routes", &["fast", "connection"]),
     ("quorate|settings", ADMIN),
     ("quorate|shards", ADMIN),

@@ -1,11 +1,11 @@
-//! `QUORATE NODES`, `PLAN`, `REMOVE`, `KEEP` and `CANCEL`: the nodes of the cluster, and the groups that change their replicas. The admin
-//! port has the two lists as JSON, with the same names. `QUORATE ROUTES` is for clients that look for the leaders.
+//! `QUORATE NODES`, `PLAN`, `REPLICAS`, `REMOVE`, `KEEP` and `CANCEL`: the cluster's nodes, and the groups that change their replicas. The
+//! admin port has the two lists as JSON, with the same names. `QUORATE ROUTES` is for clients that look for the leaders.
 
 use serde_json::Value;
 
 use crate::catalogue::errors::text;
 use quorate_base::{NodeId, Reply, Result};
-use quorate_cluster::{About, Node, NodeRow, PlanRow, Presence, Reason, map};
+use quorate_cluster::{About, Node, NodeRow, PlanRow, Presence, Reason, map, status};
 use quorate_machine::map::{MapChange, Why};
 
 /// The fields of a map.
@@ -44,6 +44,33 @@ pub(crate) async fn remove(node: &Node, id: &[u8], leaves: bool) -> Reply {
     match text(id).parse::<NodeId>() {
         Ok(id) => done(map::change_map(node, MapChange::Leaves(id, leaves)).await),
         Err(_) => Reply::err("ERR the node id must be a number"),
+    }
+}
+
+/// `QUORATE REPLICAS`: how many replicas groups should have, how many groups have another number, and how many nodes may fail now.
+/// `QUORATE REPLICAS SET n` changes the number.
+pub(crate) async fn replicas(node: &Node, args: &[bytes::Bytes]) -> Reply {
+    match args {
+        [] => {
+            // Without a leader to ask, the last known map tells best how things stand.
+            let map = map::read_map(node)
+                .await
+                .map_or_else(|_| node.known_map(), Into::into);
+            let changing = map
+                .groups
+                .values()
+                .filter(|voters| voters.len() != usize::from(map.replication));
+            Reply::Map(vec![
+                field("replicas", int(map.replication.into())),
+                field("changing", Reply::count(changing.count())),
+                field("survives", Reply::count(status::survives(node, &map))),
+            ])
+        }
+        [sub, number] if sub.eq_ignore_ascii_case(b"set") => match text(number).parse() {
+            Ok(replicas) => done(map::set_replicas(node, replicas).await),
+            Err(_) => Reply::err("ERR the number of replicas must be odd, such as 3"),
+        },
+        _ => Reply::err("ERR try QUORATE REPLICAS or QUORATE REPLICAS SET n"),
     }
 }
 

@@ -43,6 +43,9 @@ pub(super) async fn quorate(
         [sub, id] if sub.eq_ignore_ascii_case(b"remove") => nodes::remove(node, id, true).await,
         [sub, id] if sub.eq_ignore_ascii_case(b"keep") => nodes::remove(node, id, false).await,
         [sub, group] if sub.eq_ignore_ascii_case(b"cancel") => nodes::cancel(node, group).await,
+        [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"replicas") => {
+            Box::pin(nodes::replicas(node, rest)).await
+        }
         [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"shards") => Box::pin(shards::shards(node, rest)).await,
         [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"backup") => Box::pin(backup::backup(node, rest)).await,
         [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"settings") => {

@@ -48,6 +48,8 @@ pub enum MapChange {
     SlotsCalledOff { from: u16, id: u64 },
     /// No more slots begin to move: they are spread, or an operator stops it.
     SlotsSettled,
+    /// Each group is to have so many replicas.
+    Replicas(u16),
 }
 
 /// Why a change has no effect.
@@ -65,7 +67,7 @@ pub enum MapRefusal {
     Moves(GroupId),
     #[error("node {0} still has replicas")]
     HasReplicas(NodeId),
-    #[error("too few nodes would be left for {0} replicas")]
+    #[error("too few nodes would be left for {0} replicas: add one, or see `quorate replicas set`")]
     TooFewNodes(u16),
     #[error("another node has got the id {0}")]
     Taken(NodeId),
@@ -85,6 +87,10 @@ pub enum MapRefusal {
     NotItsSlots(u16),
     #[error("shard-{0} or the other one is moving slots already")]
     MovesSlots(u16),
+    #[error("{0} replicas: must be odd, for majorities")]
+    EvenReplicas(u16),
+    #[error("{0} replicas do not fit on {1} node(s): add nodes first")]
+    TooManyReplicas(u16, usize),
 }
 
 impl ClusterMap {
@@ -189,11 +195,23 @@ impl ClusterMap {
                     let _ = self.try_change(change);
                 }
             }
+            MapChange::Replicas(replicas) => self.set_replication(replicas)?,
             MapChange::Version(version) => self.version = self.version.max(version),
             MapChange::Create(group, members) => self.create(group, members)?,
             MapChange::Formed(group) => drop(self.fresh.remove(&group)),
             other => self.change_slots(other)?,
         }
+        Ok(())
+    }
+
+    fn set_replication(&mut self, replicas: u16) -> Result<(), MapRefusal> {
+        if replicas.is_multiple_of(2) {
+            return Err(MapRefusal::EvenReplicas(replicas));
+        }
+        if usize::from(replicas) > self.staying() {
+            return Err(MapRefusal::TooManyReplicas(replicas, self.staying()));
+        }
+        self.replication = replicas;
         Ok(())
     }
 

@@ -104,6 +104,35 @@ impl ClusterMap {
             .collect()
     }
 
+    /// The number of nodes that don't leave.
+    #[must_use]
+    pub fn staying(&self) -> usize {
+        self.nodes.values().filter(|node| !node.leaves).count()
+    }
+
+    /// How many more nodes may fail, whichever they are, before some group loses its quorum.
+    #[must_use]
+    pub fn survives(&self, is_healthy: impl Fn(NodeId) -> bool) -> usize {
+        let spare = |voters: &Vec<NodeId>| {
+            let healthy = voters.iter().filter(|&&node| is_healthy(node)).count();
+            healthy.saturating_sub(voters.len() / 2 + 1)
+        };
+        self.groups.values().map(spare).min().unwrap_or(0)
+    }
+
+    /// Each shard, and whether these nodes are a quorum of it, both before and after a move that is under way.
+    pub fn quorums<'a>(&'a self, nodes: &'a BTreeSet<NodeId>) -> impl Iterator<Item = (GroupId, bool)> + 'a {
+        let shards = self
+            .groups
+            .keys()
+            .filter(|group| matches!(group, GroupId::Shard(_)));
+        shards.map(|&shard| {
+            let replicas = self.replicas(shard);
+            let among = replicas.iter().filter(|node| nodes.contains(node)).count();
+            (shard, among * 2 > replicas.len())
+        })
+    }
+
     /// Notes the time of removals. To be called after each change.
     pub fn date_removals(&mut self, now: Millis) {
         for id in &self.removed {

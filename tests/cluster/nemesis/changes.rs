@@ -85,6 +85,21 @@ impl Cluster {
         format!("{what}, of {members:?}")
     }
 
+    /// Gives the groups five replicas, or one if there are too few nodes, and then three again. Describes that.
+    pub fn change_replicas(&mut self, world: &World) -> String {
+        self.finish_change(world);
+        let other = if self.members().len() >= 5 { "5" } else { "1" };
+        for replicas in [other, "3"] {
+            eventually(&format!("{replicas} replicas are accepted"), READY, || {
+                (self.nodes.command(&["replicas", "set", replicas]).code == Some(0)).then_some(())
+            });
+            eventually(&format!("the groups have {replicas} replicas"), 2 * OVER, || {
+                (self.nodes.command(&["replicas"]).code == Some(0)).then_some(())
+            });
+        }
+        format!("3 replicas become {other}, and 3 again")
+    }
+
     fn launch_newcomer(&mut self) -> u64 {
         let ip = self.network.as_ref().map_or(Ipv4Addr::LOCALHOST, |network| {
             network.add(self.nodes.next_id());

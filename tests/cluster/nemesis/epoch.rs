@@ -206,6 +206,11 @@ fn run_faults(
             changing = true;
             continue;
         }
+        if kind == Kind::Replicas {
+            println!("{:<9} {}", kind.name(), cluster.change_replicas(world));
+            report.count("changes of replicas", 1);
+            continue;
+        }
         cluster.look_after_change(world);
         let record = run_fault(cluster, world, loads, kind);
         println!("{record}");

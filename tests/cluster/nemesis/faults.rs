@@ -143,7 +143,10 @@ impl Cluster {
                 }
                 (format!("clock of {}", jumps.join(", ")), Vec::new())
             }
-            Kind::Members | Kind::Shards => unreachable!("epoch.rs begins these, and nothing heals them"),
+            Kind::Damage => self.damage(victims[0]),
+            Kind::Members | Kind::Shards | Kind::Replicas => {
+                unreachable!("epoch.rs begins these, and nothing heals them")
+            }
         };
         led.retain(|_, leader| hit.contains(leader));
         Fault {
@@ -153,6 +156,26 @@ impl Cluster {
             majority: self.majority_without(&hit),
             hit,
         }
+    }
+
+    /// Kills a node, and flips a bit on its disk if all other nodes are there to refill it.
+    fn damage(&mut self, node: u64) -> (String, Vec<u64>) {
+        self.nodes.kill(node);
+        let kind = *["journal", "snapshots"]
+            .choose(&mut self.rng)
+            .expect("there are some");
+        let files = self.nodes.data_files(node, kind);
+        let Some(file) = files.choose(&mut self.rng).filter(|_| self.change.is_none()) else {
+            return (format!("kill -9 of {node}"), vec![node]);
+        };
+        let mut bytes = fs::read(file).expect("it was listed");
+        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        bytes[self.rng.random_range(0..=used)] ^= 1 << self.rng.random_range(0..8);
+        fs::write(file, bytes).expect("a file can be written");
+        (
+            format!("kill -9 of {node}, and a bit flips in its {kind}"),
+            vec![node],
+        )
     }
 
     /// Cuts links. Returns a description, and the nodes that lose their majority or their clients.
@@ -228,7 +251,7 @@ impl Cluster {
     /// Ends a fault, so that the cluster can recover.
     pub fn heal(&mut self, fault: &Fault) {
         match fault.kind {
-            Kind::Kill => {
+            Kind::Kill | Kind::Damage => {
                 for &node in &fault.hit {
                     self.nodes.launch(node, None);
                 }
@@ -251,7 +274,7 @@ impl Cluster {
                     set_clock(&self.nodes, node, 0);
                 }
             }
-            Kind::Members | Kind::Shards => {}
+            Kind::Members | Kind::Shards | Kind::Replicas => {}
         }
     }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 pub const USAGE: &str = "\
 cargo test --release --test nemesis -- [--duration 35s] [--faults kill,pause,partition,clock] [--seed 7]
                                        [--min-rate 1000] [--feed]
-Others are `members`: nodes join, are removed, or are lost for good; and `shards`: the number of shards changes.
+Others are `members`: nodes join, are removed, or are lost for good; `shards`: the number of shards changes; `replicas`: the groups go to
+the most replicas that fit, or to one, and back to three; and `damage`: a bit flips in the journal or a snapshot of a node that is killed.
 With --feed, a consumer rebuilds the bank from an export and a change feed.";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,16 +17,20 @@ pub enum Kind {
     Clock,
     Members,
     Shards,
+    Replicas,
+    Damage,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 6] = [
+    pub const ALL: [Kind; 8] = [
         Kind::Kill,
         Kind::Pause,
         Kind::Partition,
         Kind::Clock,
         Kind::Members,
         Kind::Shards,
+        Kind::Replicas,
+        Kind::Damage,
     ];
     const DEFAULT: [Kind; 4] = [Kind::Kill, Kind::Pause, Kind::Partition, Kind::Clock];
 
@@ -37,6 +42,8 @@ impl Kind {
             Kind::Clock => "clock",
             Kind::Members => "members",
             Kind::Shards => "shards",
+            Kind::Replicas => "replicas",
+            Kind::Damage => "damage",
         }
     }
 }

@@ -1,0 +1,158 @@
+//! Scenarios of a cluster that grows and heals.
+//!
+//! - Growth: one node becomes three, and the groups get three replicas by themselves. Then they go to five and back, beside random faults.
+//!   Whenever they are whole, a bit flips in a node's journal or snapshots.
+//! - Lost users: the first coordinator has no quorum, or is cut off from a shard that has one.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate::base::GroupId;
+use quorate::machine::map::ClusterMap;
+use rand::RngExt;
+use redis_protocol::resp2::types::BytesFrame as Frame;
+
+use crate::client::{Client, Sent, command};
+use crate::profile::config;
+use crate::world::{World, client_address};
+
+/// How long anything may take that the scenarios wait for.
+const STEP: Duration = Duration::from_secs(60);
+/// Longer than a node relies on its users without a confirmation.
+const UNCONFIRMED: Duration = Duration::from_secs(13);
+
+fn host_of(node: u64) -> usize {
+    usize::try_from(node - 1).expect("few nodes")
+}
+
+impl World<'_> {
+    /// Lets faults strike while the groups change, and then waits until each has so many replicas.
+    fn settle_at(&mut self, replicas: usize) {
+        self.run_for(Duration::from_millis(self.profile.pace_ms));
+        self.strike_for(Duration::from_millis(self.profile.fault_ms));
+        self.heal();
+        let is_done = |map: &ClusterMap| map.groups.values().all(|voters| voters.len() == replicas);
+        let is_there = self.wait_for_map(STEP, |map| map.moves.is_empty() && is_done(map));
+        assert!(is_there, "not at {replicas} replicas: {:?}", self.map());
+    }
+
+    fn set_replicas(&mut self, replicas: usize) {
+        self.order(
+            &["QUORATE", "REPLICAS", "SET", &replicas.to_string()],
+            &self.running(),
+        );
+        self.settle_at(replicas);
+    }
+
+    fn flip_a_bit(&mut self, folder: &str) {
+        let running = self.running();
+        self.wait_until_refilled(&running);
+        let host = running[self.rng.random_range(0..running.len())];
+        self.crash(host);
+        let (disk, before) = (
+            self.hosts[host].disk.clone(),
+            self.hosts[host].disk.times_set_aside(),
+        );
+        self.tell(&format!("a bit flips in the {folder} of host {}", host + 1));
+        disk.flip_a_bit(folder);
+        self.start_node(host);
+        self.run_for(Duration::from_millis(100));
+        self.heal();
+        self.wait_until_refilled(&running);
+        // Otherwise the bit was in something that is no longer needed.
+        if disk.times_set_aside() > before {
+            self.history.count(if folder == "journal" {
+                "repaired journals"
+            } else {
+                "repaired snapshots"
+            });
+        }
+    }
+
+    /// The "growth" scenario.
+    pub fn have_the_cluster_grow(&mut self) {
+        for hosts in [1..3, 3..5] {
+            let nodes = hosts.end;
+            hosts.for_each(|host| self.begin(host));
+            assert!(
+                self.wait_for_map(STEP, |map| map.nodes.len() == nodes),
+                "nodes don't join"
+            );
+            if nodes == 3 {
+                self.settle_at(3);
+            } else {
+                self.set_replicas(5);
+            }
+            self.flip_a_bit("journal");
+        }
+        if self.rng.random_bool(0.5) {
+            self.set_replicas(1);
+        }
+        self.set_replicas(3);
+        self.flip_a_bit("snapshots");
+    }
+
+    /// Sends commands to a host's node, and returns whether the last one succeeds.
+    fn succeeds(&mut self, host: usize, commands: &[&[&str]]) -> bool {
+        let commands: Vec<Frame> = commands.iter().map(|words| command(words)).collect();
+        let sent = Rc::new(RefCell::new(None));
+        let sending = Rc::clone(&sent);
+        self.sim
+            .client(format!("once-{}", self.sim.elapsed().as_millis()), async move {
+                let mut client = Client::new(client_address(host));
+                client.timeout = STEP;
+                *sending.borrow_mut() = Some(client.send(&commands).await);
+                Ok(())
+            });
+        while sent.borrow().is_none() {
+            self.step();
+        }
+        matches!(sent.take(), Some(Sent::Replied(replies)) if !matches!(replies.last(), Some(Frame::Error(_))))
+    }
+
+    /// The "lost users" scenario.
+    pub fn have_the_users_cut_off(&mut self) {
+        let (config, all) = (config(&self.profile), self.running());
+        self.wait_until_refilled(&all);
+        let placement = config.placement();
+        let home = &placement[&GroupId::Coordinator(0)][..2];
+        let is_elsewhere = |key: &String| {
+            let voters = &placement[&GroupId::Shard(config.ring().shard_of(key.as_bytes()))];
+            voters.iter().filter(|node| home.contains(node)).count() < 2
+        };
+        let key = (0..100).map(|n| format!("guarded:{n}")).find(is_elsewhere);
+        let key = key.expect("some shard has a quorum without those two");
+        let home: Vec<usize> = home.iter().copied().map(host_of).collect();
+        let rest: Vec<usize> = all.into_iter().filter(|host| !home.contains(host)).collect();
+        assert!(self.succeeds(
+            home[0],
+            &[&["ACL", "SETUSER", "ann", "on", "nopass", "~*", "+@all"]]
+        ));
+        for &host in &home {
+            self.cut_off(host, &rest);
+        }
+        self.run_for(UNCONFIRMED);
+        let write: [&[&str]; 2] = [&["AUTH", "ann", "any"], &["INCR", &key]];
+        for &host in &rest {
+            assert!(
+                self.succeeds(host, &write),
+                "host {} refuses a healthy shard",
+                host + 1
+            );
+        }
+        let is_acknowledged = self.succeeds(home[0], &[&["ACL", "SETUSER", "ann", "-@all"]]);
+        let is_served = self.succeeds(rest[0], &write);
+        assert!(
+            !(is_acknowledged && is_served),
+            "a right is used after its removal was acknowledged"
+        );
+        self.history.count("shards served without the first coordinator");
+        self.heal();
+        self.run_for(Duration::from_secs(3));
+        assert!(
+            !self.succeeds(rest[0], &write),
+            "the stored change doesn't arrive"
+        );
+    }
+}
