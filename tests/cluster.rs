@@ -34,6 +34,8 @@ mod deadline;
 mod digests;
 #[path = "cluster/disk.rs"]
 mod disk;
+#[path = "cluster/environment.rs"]
+mod environment;
 #[path = "cluster/events.rs"]
 mod events;
 #[path = "cluster/eviction.rs"]

@@ -2,17 +2,17 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quorate::config::{ConfigFile, NodeSection, Port};
+use quorate::config::{NodeSection, Port};
 use quorate::host::tls::{Connector, TlsFiles};
 use quorate::host::{Network, Stream, Tcp};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::out;
+use super::source::{Role, Source};
 
 /// Time for the node's answer.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -22,12 +22,9 @@ pub struct HealthOptions {
     /// Which check to run.
     #[arg(value_enum, default_value_t = Check::Ready)]
     check: Check,
-    /// The config file with which the node runs.
-    #[arg(long, env = "QUORATE_CONFIG")]
-    config: PathBuf,
-    /// Id of the node, if the file describes a whole cluster.
-    #[arg(long, env = "QUORATE_NODE")]
-    node: Option<u64>,
+    /// The options with which the node runs.
+    #[command(flatten)]
+    source: Source,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -40,6 +37,8 @@ enum Check {
     Ready,
     /// Rolling restart: it is safe to start or stop the next node. This one is ready and caught up, or can't be until others start.
     Next,
+    /// Readiness for Kubernetes: the node is ready, and has caught up with its groups since it started.
+    CaughtUp,
 }
 
 impl Check {
@@ -49,6 +48,7 @@ impl Check {
             Check::Started => "/health/started",
             Check::Ready => "/health/ready",
             Check::Next => "/health/next",
+            Check::CaughtUp => "/health/caught-up",
         }
     }
 }
@@ -88,16 +88,13 @@ pub fn run(options: &HealthOptions) -> ExitCode {
 
 impl Door {
     fn find(options: &HealthOptions) -> Result<Door, String> {
-        let file = options.config.display();
-        let (id, section, tls) = match ConfigFile::load(&options.config).map_err(|e| e.to_string())? {
-            ConfigFile::Cluster(config) => {
-                let id = options
-                    .node
-                    .ok_or_else(|| format!("--node is missing: {file} describes several nodes"))?;
-                let section = config.node(id).map_err(|e| format!("{file}: {}", e.reason))?;
-                (id, section.clone(), config.tls)
-            }
-            ConfigFile::Node(node) => (0, node.section, node.tls),
+        let (id, section, tls) = match options.source.find()?.role {
+            Role::Bootstrap(config, id) => (
+                id,
+                config.node(id).map_err(|e| e.to_string())?.clone(),
+                config.tls,
+            ),
+            Role::Joins(node) => (0, node.section, node.tls),
         };
         let files = TlsFiles {
             authority: tls.authority.clone(),

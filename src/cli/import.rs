@@ -16,7 +16,7 @@ use super::nodes::{NodeOptions, Nodes};
 use super::{out, user};
 
 /// The environment variable with the old server's password.
-const PASSWORD: &str = "QUORATE_FROM_PASSWORD";
+pub const PASSWORD: &str = "QUORATE_FROM_PASSWORD";
 /// Time for one transaction, which includes elections of new leaders.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit code if the import is complete without some keys.
@@ -61,7 +61,7 @@ pub struct ImportOptions {
     #[arg(long, conflicts_with_all = ["follow", "until_caught_up"])]
     scan: bool,
     /// A file with the old server's password in its first line.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, env = "QUORATE_FROM_PASSWORD_FILE", value_name = "FILE")]
     from_password_file: Option<PathBuf>,
     /// The authority (PEM) that has issued the old server's certificate. Default: those that this system trusts.
     #[arg(long, value_name = "FILE")]

@@ -16,9 +16,13 @@ use quorate::base::limits::SHARDS_MAX;
 use quorate::config::{Config, NodeSection};
 use quorate::host::{look_up, random_u64};
 
-use super::{certificate, init_node, out};
+use super::redis_conf::RedisConf;
+use super::source::BASE_PORT;
+use super::{certificate, init_node, out, template};
 
 const FILE: &str = "quorate.toml";
+/// The users of a redis.conf.
+const USERS: &str = "users.acl";
 /// Explains every key.
 const TEMPLATE: &str = include_str!("../../cluster-configs/three-nodes.toml");
 const NODES_MAX: usize = 99;
@@ -47,8 +51,18 @@ pub struct InitOptions {
     #[arg(long, conflicts_with = "join", value_parser = clap::value_parser!(u16).range(1..=i64::from(SHARDS_MAX)))]
     shards: Option<u16>,
     /// Port of the first node for Redis clients. Ports for peers start at this + 100, admin ports at + 200.
-    #[arg(long, default_value_t = 7001)]
-    base_port: u16,
+    ///
+    /// Default: 7001, or the port in --from. For `quorate init node`: that of the other nodes, or the next free one.
+    #[arg(long)]
+    base_port: Option<u16>,
+    /// A config file of Redis or Valkey. What has a meaning here is converted, and the rest is listed.
+    #[arg(long, value_name = "REDIS_CONF", conflicts_with = "join")]
+    from: Option<PathBuf>,
+    /// For `quorate init node`: the config file of the cluster or of another node, whose ports and protection the new one gets.
+    ///
+    /// Without it, the first node of --join is asked for its ports, with the password in `QUORATE_PASSWORD`.
+    #[arg(long, value_name = "FILE", requires = "join")]
+    like: Option<PathBuf>,
     /// For `quorate init node`: peer addresses of running nodes, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PEER_PORT")]
     join: Vec<String>,
@@ -67,21 +81,22 @@ pub struct InitOptions {
 #[derive(Clone, Copy)]
 struct Protection {
     by_tls: bool,
+    /// A password is made.
     by_password: bool,
 }
 
 impl Protection {
-    fn of(hosts: &[String], options: &InitOptions) -> Protection {
+    fn of(hosts: &[String], options: &InitOptions, redis: &RedisConf) -> Protection {
         let is_open = !options.plain && !hosts.iter().all(|host| is_this_machine(host));
         Protection {
-            by_tls: options.tls || is_open,
-            by_password: is_open,
+            by_tls: options.tls || is_open || redis.has_tls() && !options.plain,
+            by_password: is_open && !redis.has_default_user(),
         }
     }
 }
 
 /// Whether only programs on this machine can reach a host.
-fn is_this_machine(host: &str) -> bool {
+pub fn is_this_machine(host: &str) -> bool {
     let ip = bare(host).parse::<IpAddr>();
     ip.map_or(host.eq_ignore_ascii_case("localhost"), |ip| ip.is_loopback())
 }
@@ -106,11 +121,21 @@ fn init(options: &InitOptions) -> Result<String, String> {
     if !options.join.is_empty() {
         return match options.arguments.split_first() {
             Some((what, rest)) if what == "node" => {
-                init_node::init(rest, &options.join, options.base_port, options.tls)
+                let wishes = init_node::Wishes {
+                    seeds: &options.join,
+                    like: options.like.as_deref(),
+                    base: options.base_port,
+                    by_tls: options.tls,
+                };
+                init_node::init(rest, &wishes)
             }
             _ => Err("--join is for a new node: quorate init node --join HOST:PEER_PORT DIR".into()),
         };
     }
+    init_cluster(options)
+}
+
+fn init_cluster(options: &InitOptions) -> Result<String, String> {
     let (hosts, dir) = split(&options.arguments);
     let count = if hosts.is_empty() {
         options.nodes
@@ -120,17 +145,29 @@ fn init(options: &InitOptions) -> Result<String, String> {
     if count == 0 || count > NODES_MAX {
         return Err(format!("{count} nodes: must be 1 to {NODES_MAX}"));
     }
-    let text = config(hosts, count, options.base_port)?;
-    let (shards, why) = match options.shards {
+    let from = options.from.as_deref().map(RedisConf::read).transpose()?;
+    let is_converted = from.is_some();
+    let redis = from.unwrap_or_default();
+    let protection = Protection::of(hosts, options, &redis);
+    let base = match options.base_port {
+        None if is_converted => redis.port(protection.by_tls)?,
+        given => given.unwrap_or(BASE_PORT),
+    };
+    let text = config(hosts, count, base, redis.is_cluster())?;
+    let (shards, mut why) = match options.shards {
         Some(given) => (given.into(), String::new()),
         None => choose_shards(processors_of_a_node(&text)?),
     };
     let mut text = text.replace("\nshards = 4\n", &format!("\nshards = {shards}\n"));
-    let protection = Protection::of(hosts, options);
     let mut certificates = Vec::new();
     if protection.by_tls {
         certificates = certificate::for_cluster(hosts, count)?;
         text = with_tls(&text);
+    }
+    if is_converted {
+        let report;
+        (text, report) = redis.convert(text, protection.by_tls)?;
+        let _ = write!(why, "\n{report}");
     }
     if protection.by_password {
         text = with_password(&text);
@@ -143,10 +180,20 @@ fn init(options: &InitOptions) -> Result<String, String> {
         text = with_data_in(&text, &dir);
     }
     let path = dir.join(FILE);
-    write(&path, &text, protection.by_password)?;
+    if let Some(users) = redis.users()?.filter(|_| !path.exists()) {
+        let file = std::path::absolute(dir.join(USERS)).map_err(|e| e.to_string())?;
+        write(&file, &users, true)?;
+        text = template::set(&text, "access", "acl_file", file.display().to_string());
+        let _ = writeln!(
+            why,
+            "The users are in {}. Each node needs this file.",
+            file.display()
+        );
+    }
+    write(&path, &text, protection.by_password || redis.has_default_user())?;
     certificate::write(&dir.join(certificate::DIR), &certificates)?;
     warn_of_unknown(hosts);
-    let next = next_steps(&path, hosts, count, options);
+    let next = next_steps(&path, hosts, count, base, protection);
     Ok(format!("Wrote {}.\n{why}\n{next}", path.display()))
 }
 
@@ -186,7 +233,7 @@ fn with_data_in(text: &str, dir: &Path) -> String {
 /// The text of a config file with a random password of 128 bits.
 fn with_password(text: &str) -> String {
     let password = format!("{:016x}{:016x}", random_u64(), random_u64());
-    text.replace("# requirepass = \"\"", &format!("requirepass = \"{password}\""))
+    template::set(text, "access", "requirepass", password)
 }
 
 /// The text of a config file whose ports all take only TLS.
@@ -235,11 +282,14 @@ fn address(host: &str, port: u16) -> Result<String, String> {
 }
 
 /// The text of the file. Fails if a cluster can't be made of it.
-fn config(hosts: &[String], count: usize, base: u16) -> Result<String, String> {
+fn config(hosts: &[String], count: usize, base: u16, for_cluster_clients: bool) -> Result<String, String> {
     let mut sections = TEMPLATE.split("[[node]]");
     let general = sections.next().unwrap_or_default();
     // Explains the keys of a node. The written file does so once.
-    let section = sections.next().unwrap_or_default();
+    let mut section = sections.next().unwrap_or_default().to_owned();
+    if for_cluster_clients {
+        section = section.replace("\n# redis_cluster = ", "\nredis_cluster = ");
+    }
     let general = general.split_once("#\n").map_or(general, |(_, rest)| rest);
     let mut text = format!("# A Quorate cluster. All nodes need the same file.\n#\n{general}")
         .replace("name = \"three-nodes\"", "name = \"quorate\"")
@@ -267,7 +317,7 @@ fn config(hosts: &[String], count: usize, base: u16) -> Result<String, String> {
             address(host, port)
         };
         text += "[[node]]";
-        text += &node_section(section, node, at)?;
+        text += &node_section(&section, node, at)?;
     }
     let text = format!("{}\n", text.trim_end());
     Config::parse(&text, FILE).map_err(|e| e.to_string())?;
@@ -288,6 +338,7 @@ fn node_section(
             "client" => format!("client = \"{}\"", at(0)?),
             "peer" => format!("peer = \"{}\"", at(100)?),
             "admin" => format!("admin = \"{}\"", at(200)?),
+            "redis_cluster" => format!("redis_cluster = \"{}\"", at(400)?),
             "# memcached" | "# redis_cluster" | "# tls_client" | "# tls_admin" | "# tls_memcached" => {
                 let offset = match key {
                     "# memcached" => 300,
@@ -325,9 +376,9 @@ fn write_new(path: &Path, text: &str, is_secret: bool) -> io::Result<()> {
     file.write_all(text.as_bytes())
 }
 
-fn next_steps(path: &Path, hosts: &[String], count: usize, options: &InitOptions) -> String {
-    let Protection { by_tls, by_password } = Protection::of(hosts, options);
-    let (file, base) = (path.display(), options.base_port);
+fn next_steps(path: &Path, hosts: &[String], count: usize, base: u16, protection: Protection) -> String {
+    let Protection { by_tls, by_password } = protection;
+    let file = path.display();
     let dir = path.with_file_name(certificate::DIR);
     let dir = dir.display();
     let mut text = String::new();
@@ -337,7 +388,7 @@ fn next_steps(path: &Path, hosts: &[String], count: usize, options: &InitOptions
         "Copy the file to each machine, and start the nodes. Each also needs the directory tls beside it, with authority.pem and the node's \
          own two files, such as node-1.pem and node-1.key.\n"
     } else {
-        "Copy the file to each machine, and start the nodes. They have no passwords, so allow only trusted machines to reach their ports.\n"
+        "Copy the file to each machine, and start the nodes. Nodes don't authenticate each other, so allow only trusted machines to reach their ports.\n"
     };
     for node in 0..count {
         let place = hosts.get(node).map_or(String::new(), |host| format!("{host}: "));
@@ -386,7 +437,9 @@ mod tests {
             arguments,
             nodes: 3,
             shards: None,
-            base_port: 7001,
+            base_port: None,
+            from: None,
+            like: None,
             join: Vec::new(),
             tls,
             plain: false,
@@ -415,9 +468,37 @@ mod tests {
     }
 
     #[test]
+    fn a_converted_cluster_keeps_the_port_the_users_and_the_mode_of_its_clients() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let from = dir.path().join("redis.conf");
+        let users = "user default on >old ~* +@all\nuser ann on nopass (+get ~a)\n";
+        fs::write(&from, format!("cluster-enabled yes\n{users}")).expect("it can be written");
+        let options = InitOptions {
+            from: Some(from),
+            ..options(vec!["192.0.2.1".into(), dir.path().display().to_string()], false)
+        };
+        let said = init(&options).expect("it is written");
+        assert!(
+            said.contains("Converted: cluster-enabled, user.\n") && said.contains(" -p 6379 "),
+            "{said}"
+        );
+        let config = Config::load(&dir.path().join(FILE)).expect("a valid config");
+        assert_eq!(config.nodes[0].redis_cluster, "192.0.2.1:6779".parse().ok());
+        assert_eq!(
+            fs::read_to_string(&config.access.acl_file).ok().as_deref(),
+            Some(users)
+        );
+        assert_eq!(
+            config.access.requirepass.reveal(),
+            "",
+            "it would replace the old password"
+        );
+    }
+
+    #[test]
     fn a_written_config_is_valid_for_any_number_of_nodes() {
         for count in [1, 2, 3, 5, 99] {
-            let text = config(&[], count, 7001).expect("a valid config");
+            let text = config(&[], count, 7001, false).expect("a valid config");
             assert_eq!(
                 text.matches("# zone = \"a\"").count(),
                 1,
@@ -427,7 +508,7 @@ mod tests {
             assert_eq!(config.nodes.len(), count);
             assert_eq!(config.cluster.replication, if count < 3 { 1 } else { 3 });
         }
-        assert!(config(&[], 3, 65_400).is_err_and(|why| why.contains("--base-port 65400")));
+        assert!(config(&[], 3, 65_400, false).is_err_and(|why| why.contains("--base-port 65400")));
     }
 
     #[test]
@@ -453,7 +534,7 @@ mod tests {
     #[test]
     fn nodes_on_machines_of_their_own_have_the_same_ports() {
         let hosts = ["a", "192.0.2.2", "2001:db8::3"].map(String::from);
-        let text = config(&hosts, 3, 7001).expect("a valid config");
+        let text = config(&hosts, 3, 7001, false).expect("a valid config");
         for node in [
             "\nclient = \"a:7001\"\n",
             "id = 2\nclient = \"192.0.2.2:7001\"\npeer = \"192.0.2.2:7101\"",
@@ -465,14 +546,18 @@ mod tests {
             Path::new("./quorate.toml"),
             &hosts,
             3,
-            &options(Vec::new(), false),
+            7001,
+            Protection {
+                by_tls: true,
+                by_password: true,
+            },
         );
         assert!(
             next.contains("  2001:db8::3: quorate server --config ./quorate.toml --node 3\n"),
             "{next}"
         );
         assert!(next.contains("redis-cli -h a -p 7001"), "{next}");
-        assert!(config(&["a:7001".into()], 1, 7001).is_err_and(|why| why.contains("--base-port")));
+        assert!(config(&["a:7001".into()], 1, 7001, false).is_err_and(|why| why.contains("--base-port")));
     }
 
     #[test]
@@ -538,7 +623,7 @@ mod tests {
         assert!(plain.access.requirepass.reveal().is_empty() && plain.tls.ports.is_empty());
         assert!(said.ends_with("redis-cli -h 192.0.2.1 -p 7001\n"), "{said}");
         let here = ["localhost", "127.0.0.2", "[::1]"].map(String::from);
-        let protection = Protection::of(&here, &options(Vec::new(), false));
+        let protection = Protection::of(&here, &options(Vec::new(), false), &RedisConf::default());
         assert!(!protection.by_tls && !protection.by_password);
     }
 }

@@ -1,5 +1,6 @@
 //! `quorate init node`: writes the config file of a node that joins a running cluster.
 
+use std::fmt::Write;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -7,8 +8,10 @@ use std::time::Duration;
 
 use quorate::config::{NodeFile, check_address};
 use quorate::host::look_up;
+use toml::Value;
 
-use super::{certificate, init};
+use super::init_model::Model;
+use super::{certificate, init, template};
 
 const FILE: &str = "node.toml";
 /// Explains every key.
@@ -17,61 +20,109 @@ const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many ports to try before giving up.
 const PORTS_TRIED: u16 = 99;
 
-/// Writes the file into the directory in `arguments`. `seeds` are peer addresses of running nodes, `base` is the first port to use. `by_tls`:
-/// the cluster's ports take only TLS.
-pub fn init(arguments: &[String], seeds: &[String], base: u16, by_tls: bool) -> Result<String, String> {
+/// The file with the secret of the peers, beside the config file.
+const SECRET: &str = "cluster.secret";
+
+/// What the user has said about the new node.
+pub struct Wishes<'a> {
+    /// Peer addresses of running nodes.
+    pub seeds: &'a [String],
+    /// The config file of another node.
+    pub like: Option<&'a Path>,
+    /// The first port to try for Redis clients.
+    pub base: Option<u16>,
+    /// All of the cluster's ports take only TLS.
+    pub by_tls: bool,
+}
+
+/// Writes the file into the directory in `arguments`.
+pub fn init(arguments: &[String], wishes: &Wishes<'_>) -> Result<String, String> {
     let dir = match arguments {
         [] => PathBuf::from("."),
         [dir] => PathBuf::from(dir),
         _ => return Err("give one directory: quorate init node --join HOST:PEER_PORT DIR".into()),
     };
-    for seed in seeds {
+    for seed in wishes.seeds {
         check_address(seed).map_err(|why| format!("--join: {why}"))?;
     }
-    let ip = own_ip(seeds)?;
-    let free = (base..base.saturating_add(PORTS_TRIED)).find(|base| are_free(ip, *base));
-    let base = free.ok_or_else(|| format!("--base-port {base}: no free ports for a node from here on"))?;
-    let path = dir.join(FILE);
-    let mut text = text(&path, ip, base, seeds)?;
-    // Of all nodes of the cluster, no other has this address and port.
-    let name = format!("node-{ip}-{base}").replace(':', "-");
-    if by_tls {
-        text = init::with_tls(&text).replace("tls/node-4.", &format!("tls/{name}."));
-        NodeFile::parse(&text, FILE).map_err(|e| e.to_string())?;
-    }
-    init::write(&path, &text, false)?;
-    let file = path.display();
-    let start = format!("Start the node:\n  quorate server --config {file}\n");
-    Ok(if by_tls {
-        let dir = path.with_file_name(certificate::DIR);
-        let dir = dir.display();
-        format!(
-            "Wrote {file}.\n\n\
-             Issue a certificate for the node on the machine that has the CA key (tls/authority.key):\n  quorate certificate {name} \
-             --hosts {ip}\n\
-             Copy authority.pem, {name}.pem and {name}.key from there to {dir}.\n\n{start}"
-        )
-    } else if ip.is_loopback() {
-        format!("Wrote {file}.\n\n{start}")
-    } else {
-        format!(
-            "Wrote {file}.\n\n\
-             {start}\n\
-             If the cluster uses TLS between nodes (the default of `quorate init HOST…`), remove the file and run this again with --tls.\n"
-        )
-    })
-}
-
-/// The IP address at which the cluster's nodes can reach this machine.
-fn own_ip(seeds: &[String]) -> Result<IpAddr, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| e.to_string())?;
+    let (ip, seed) = own_ip(&runtime, wishes.seeds)?;
+    let path = dir.join(FILE);
+    let mut said = format!("Wrote {}.\n\n", path.display());
+    let model = match wishes.like {
+        Some(file) => Model::of_file(file)?,
+        None => runtime.block_on(Model::ask(seed)).unwrap_or_else(|why| {
+            let _ = write!(
+                said,
+                "It has only the usual three ports, because the cluster didn't tell its own ({why}). If the nodes have further ports, TLS \
+                 or a secret, remove the file and run this again with --like and the config file of one of them.\n\n"
+            );
+            Model::usual(seed)
+        }),
+    };
+    let ports = free_ports(ip, &model, wishes.base, wishes.seeds)?;
+    let mut text = text(&path, ip, &ports, wishes.seeds);
+    // Of all nodes of the cluster, no other has this address and port.
+    let name = format!("node-{ip}-{}", ports[0].1).replace(':', "-");
+    text = with_security(text, &model)?;
+    if wishes.by_tls {
+        text = init::with_tls(&text);
+    }
+    let text = text.replace("tls/node-4.", &format!("tls/{name}."));
+    let node = NodeFile::parse(&text, FILE).map_err(|e| e.to_string())?;
+    init::write(&path, &text, false)?;
+    if node.tls.certificate.is_some() {
+        let _ = write!(
+            said,
+            "Issue a certificate for the node on the machine that has the CA key (tls/authority.key):\n  quorate certificate {name} \
+             --hosts {ip}\n\
+             Copy authority.pem, {name}.pem and {name}.key from there to {}.\n\n",
+            dir.join(certificate::DIR).display()
+        );
+    }
+    if node.peers.secret_file.is_some() {
+        let _ = write!(
+            said,
+            "Copy the `secret_file` of another node to {}.\n\n",
+            dir.join(SECRET).display()
+        );
+    }
+    Ok(format!(
+        "{said}Start the node:\n  quorate server --config {}\n",
+        path.display()
+    ))
+}
+
+/// The text with the model's settings for TLS and the secret. The files are the node's own.
+fn with_security(mut text: String, Model { tls, peers, .. }: &Model) -> Result<String, String> {
+    if tls.certificate.is_some() {
+        text = init::with_tls(&text);
+        text = template::set(&text, "tls", "node_name", tls.node_name.as_str());
+        for (key, value) in [
+            ("ports", Value::try_from(&tls.ports)),
+            ("client_certificates", Value::try_from(tls.client_certificates)),
+        ] {
+            text = template::set(&text, "tls", key, value.map_err(|e| e.to_string())?);
+        }
+    }
+    if peers.secret_file.is_some() {
+        text = template::set(&text, "peers", "secret_file", SECRET);
+    }
+    if peers.allow_unproven {
+        text = template::set(&text, "peers", "allow_unproven", true);
+    }
+    Ok(text)
+}
+
+/// The IP address at which the cluster's nodes can reach this machine, and the seed that it was found by.
+fn own_ip<'a>(runtime: &tokio::runtime::Runtime, seeds: &'a [String]) -> Result<(IpAddr, &'a str), String> {
     let mut failed = String::from("--join needs at least one address");
     for seed in seeds {
         let found = runtime.block_on(async { tokio::time::timeout(LOOK_UP_TIMEOUT, look_up(seed)).await });
         let found = found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         match found.and_then(|found| ip_towards(found[0])) {
-            Ok(ip) => return Ok(ip),
+            Ok(ip) => return Ok((ip, seed)),
             Err(e) => failed = format!("--join: no route to {seed}: {e}"),
         }
     }
@@ -90,95 +141,136 @@ fn ip_towards(other: SocketAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-/// The node's ports: for Redis clients, peers, monitoring, memcached clients, and Redis clients in cluster mode.
-fn ports(base: u16) -> Option<[u16; 5]> {
-    let last = base.checked_add(400)?;
-    (base > 0).then_some([base, base + 100, base + 200, base + 300, last])
-}
-
-fn are_free(ip: IpAddr, base: u16) -> bool {
-    let is_free = |port: u16| TcpListener::bind((ip, port)).is_ok();
-    ports(base).is_some_and(|ports| ports.into_iter().all(is_free))
-}
-
-fn text(path: &Path, ip: IpAddr, base: u16, seeds: &[String]) -> Result<String, String> {
-    let ports = ports(base).ok_or_else(|| format!("--base-port {base}: ports must be 1 to 65535"))?;
-    let [client, peer, admin, memcached, redis_cluster] = ports.map(|port| SocketAddr::new(ip, port));
-    let further = |line: &str, key: &str, offset: u16| match base.checked_add(offset) {
-        Some(port) => format!("{key} = \"{}\"", SocketAddr::new(ip, port)),
-        None => line.into(),
-    };
-    let mut text = String::new();
-    for line in TEMPLATE.lines() {
-        let key = line.split_once(" = ").map_or(line, |(key, _)| key);
-        let line = match key {
-            "join" => format!("join = {seeds:?}"),
-            "client" => format!("client = \"{client}\""),
-            "peer" => format!("peer = \"{peer}\""),
-            "admin" => format!("admin = \"{admin}\""),
-            "# memcached" => format!("# memcached = \"{memcached}\""),
-            "# redis_cluster" => format!("# redis_cluster = \"{redis_cluster}\""),
-            "# tls_client" => further(line, key, 500),
-            "# tls_admin" => further(line, key, 600),
-            "# tls_memcached" => further(line, key, 700),
-            "data_dir" => format!("data_dir = \"./quorate-node-{base}\""),
-            _ => line.replace("cluster-configs/new-node.toml", &path.display().to_string()),
+/// The model's ports, all moved by the same distance: to `base` if there is one, and on until they are free on this machine. That of a
+/// seed is not free, even while it is down.
+fn free_ports(
+    ip: IpAddr,
+    model: &Model,
+    base: Option<u16>,
+    seeds: &[String],
+) -> Result<Vec<(&'static str, u16)>, String> {
+    let client = model.ports[0].1;
+    let first = base.unwrap_or(client);
+    let moved = |base: u16| {
+        let free = |&(key, port): &(&'static str, u16)| {
+            let port = u16::try_from(i32::from(port) - i32::from(client) + i32::from(base)).ok()?;
+            let address = SocketAddr::new(ip, port);
+            (port > 0 && !seeds.contains(&address.to_string()) && TcpListener::bind(address).is_ok())
+                .then_some((key, port))
         };
-        text += &line;
-        text.push('\n');
+        model.ports.iter().map(free).collect()
+    };
+    let found = (first..first.saturating_add(PORTS_TRIED)).find_map(moved);
+    found.ok_or_else(|| {
+        format!("there are no free ports for a node from {first} on; choose others with --base-port")
+    })
+}
+
+fn text(path: &Path, ip: IpAddr, ports: &[(&str, u16)], seeds: &[String]) -> String {
+    let base = ports[0].1;
+    let mut text = TEMPLATE.replace("cluster-configs/new-node.toml", &path.display().to_string());
+    // The examples for further ports, which follow 7004 in steps of 100.
+    for offset in (300..=700).step_by(100) {
+        if let Some(port) = base.checked_add(offset) {
+            let example = format!("\"127.0.0.1:{}\"", 7004 + offset);
+            text = text.replace(&example, &format!("\"{}\"", SocketAddr::new(ip, port)));
+        }
     }
-    NodeFile::parse(&text, FILE).map_err(|e| e.to_string())?;
-    Ok(text)
+    for (key, port) in ports {
+        text = template::set(&text, "node", key, SocketAddr::new(ip, *port).to_string());
+    }
+    text = template::set(&text, "node", "join", seeds.to_vec());
+    template::set(&text, "node", "data_dir", format!("./quorate-node-{base}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate::config::{ClientCertificates, Port};
+
     use super::*;
+
+    const SHIPPED: &str = include_str!("../../cluster-configs/three-nodes.toml");
+
+    /// Writes the file of a node like those of a cluster. Returns what was said, and the file.
+    fn like(cluster: &str, dir: &Path, by_tls: bool) -> Result<(String, NodeFile), String> {
+        let file = dir.join("quorate.toml");
+        std::fs::write(&file, cluster).expect("it can be written");
+        let wishes = Wishes {
+            seeds: &["127.0.0.1:7101".into()],
+            like: Some(&file),
+            base: None,
+            by_tls,
+        };
+        let said = init(&[dir.join("new").display().to_string()], &wishes)?;
+        let text = std::fs::read_to_string(dir.join("new").join(FILE)).expect("it was written");
+        Ok((said, NodeFile::parse(&text, FILE).expect("valid")))
+    }
 
     #[test]
     fn a_written_file_is_valid_and_explains_its_keys() {
         let seeds = ["127.0.0.1:7101", "db2:7101"].map(String::from);
-        let ip = own_ip(&seeds[..1]).expect("this machine");
-        assert!(ip.is_loopback(), "{ip}");
-        let path = Path::new("new/node.toml");
-        for ip in [ip, Ipv6Addr::LOCALHOST.into()] {
-            let text = text(path, ip, 7004, &seeds).expect("valid");
+        let (path, model) = (Path::new("new/node.toml"), Model::usual("db2:6479"));
+        for ip in [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()] {
+            let text = text(path, ip, &model.ports, &seeds);
             let node = NodeFile::parse(&text, FILE).expect("valid");
             assert_eq!(node.join, seeds);
-            assert_eq!(node.section.peer, SocketAddr::new(ip, 7104));
+            assert_eq!(node.section.client, SocketAddr::new(ip, 6379));
             assert!(text.contains("quorate server --config new/node.toml"), "{text}");
-            assert!(text.contains("\n# zone = "), "{text}");
+            assert!(
+                text.contains("\n# zone = ") && text.contains(":6679\"\n"),
+                "{text}"
+            );
         }
-        assert!(text(path, ip, 65_400, &seeds).is_err_and(|why| why.contains("--base-port")));
+        let beyond = free_ports(Ipv4Addr::LOCALHOST.into(), &model, Some(65_400), &[]);
+        assert!(beyond.is_err_and(|why| why.contains("--base-port")));
     }
 
     #[test]
     fn the_file_goes_into_the_directory_and_replaces_none() {
         let dir = tempfile::tempdir().expect("a directory can be made");
-        let new = dir.path().join("new").display().to_string();
-        let seeds = ["127.0.0.1:7101".to_string()];
-        let said = init(std::slice::from_ref(&new), &seeds, 7004, false).expect("it is written");
-        assert!(said.contains(&format!("--config {new}/node.toml")), "{said}");
-        let again = init(&[new], &seeds, 7004, false);
-        assert!(again.is_err_and(|why| why.contains("exists already")));
-        let wrong = init(&[], &["db1".into()], 7001, false);
-        assert!(wrong.is_err_and(|why| why.contains("--join: \"db1\" is not an address")));
+        let (said, node) = like(SHIPPED, dir.path(), false).expect("it is written");
+        assert!(
+            said.ends_with("/new/node.toml\n") && node.tls.ports.is_empty(),
+            "{said}"
+        );
+        assert!(like(SHIPPED, dir.path(), false).is_err_and(|why| why.contains("exists already")));
+        let wishes = Wishes {
+            seeds: &["db1".into()],
+            like: None,
+            base: None,
+            by_tls: false,
+        };
+        assert!(init(&[], &wishes).is_err_and(|why| why.contains("--join: \"db1\" is not an address")));
     }
 
     #[test]
     fn the_node_of_a_cluster_with_tls_gets_a_certificate_of_its_own() {
         let dir = tempfile::tempdir().expect("a directory can be made");
-        let new = dir.path().join("new").display().to_string();
-        let seeds = ["127.0.0.1:7101".to_string()];
-        let said = init(std::slice::from_ref(&new), &seeds, 7004, true).expect("it is written");
-        let text = std::fs::read_to_string(dir.path().join("new").join(FILE)).expect("it was written");
-        let node = NodeFile::parse(&text, FILE).expect("valid");
+        let (said, node) = like(SHIPPED, dir.path(), true).expect("it is written");
         let name = format!("node-127.0.0.1-{}", node.section.client.port());
         let (certificate, _) = node.tls.certificate_of(1).expect("it has one");
         assert_eq!(certificate, Path::new("tls").join(format!("{name}.pem")));
         let command = format!("quorate certificate {name} --hosts 127.0.0.1\n");
+        assert!(said.contains(&command) && said.contains("/new/tls"), "{said}");
+    }
+
+    #[test]
+    fn a_node_gets_the_ports_and_the_protection_of_the_others() {
+        let mut cluster = template::set(&init::with_tls(SHIPPED), "tls", "ports", vec!["peer"]);
+        cluster = template::set(&cluster, "tls", "client_certificates", "optional");
+        for key in ["secret_file", "memcached", "tls_client"] {
+            cluster = cluster.replace(&format!("\n# {key} = "), &format!("\n{key} = "));
+        }
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let (said, node) = like(&cluster, dir.path(), false).expect("it is written");
+        let section = &node.section;
+        let further = [section.memcached, section.tls.client, section.redis_cluster];
+        let offsets = further.map(|address| address.map(|address| address.port() - section.client.port()));
+        assert_eq!(offsets, [Some(300), Some(500), None]);
+        assert_eq!(node.tls.ports, [Port::Peer]);
+        assert_eq!(node.tls.client_certificates, ClientCertificates::Optional);
         assert!(
-            said.contains(&command) && said.contains(&format!("{new}/tls")),
+            node.peers.secret_file.is_some() && said.contains("/new/cluster.secret"),
             "{said}"
         );
     }

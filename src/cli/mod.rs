@@ -13,6 +13,7 @@ mod fresh;
 mod health;
 mod import;
 mod init;
+mod init_model;
 mod init_node;
 mod manager;
 mod map;
@@ -22,14 +23,18 @@ mod nodes;
 mod otel;
 mod out;
 mod recover;
+mod redis_conf;
 mod reply;
 mod run;
+mod source;
 mod started;
 mod status;
 mod table;
+mod template;
 mod txn;
 mod upgrade;
 mod user;
+mod variables;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -86,11 +91,13 @@ enum Command {
     /// for TLS. The file is quorate.toml; it explains every setting.
     ///
     /// For a new node of a running cluster, on the machine that it will run on: `quorate init node --join HOST:PEER_PORT DIR`. The file is
-    /// node.toml. Add --tls if the cluster uses it.
+    /// node.toml. It gets the ports of the others. With --like and one of their config files, it gets their TLS settings, too.
     Init(init::InitOptions),
     /// Issue a client or node certificate, signed by the CA that `quorate init --tls` created.
     Certificate(certificate::CertificateOptions),
-    /// Run one node of the cluster in a config file, or join a new node to a running cluster.
+    /// Run a node: by itself, as one of a new cluster, or as one that joins a running cluster.
+    ///
+    /// It needs no config file: flags and `QUORATE_…` variables can set everything, and override a file. docs/containers.md has examples.
     ///
     /// Prints a line once clients can connect. SIGINT (Ctrl-C) or SIGTERM shuts down gracefully: the node transfers leadership and finishes
     /// running commands, which takes up to 25 seconds. A second signal exits immediately. Exit code: 0 if it was stopped, 1 if it failed, 2
@@ -192,25 +199,16 @@ struct DevOptions {
 
 #[derive(Debug, Args)]
 struct ServerOptions {
-    /// The config file of the cluster, or of this node alone. `quorate init` writes one that explains every key.
-    #[arg(long, env = "QUORATE_CONFIG")]
-    config: PathBuf,
-    /// Id of the node to run, as in the cluster's config file. A node with a file of its own gets an id from the cluster.
-    #[arg(long, env = "QUORATE_NODE")]
-    node: Option<u64>,
+    #[command(flatten)]
+    source: source::Source,
     /// Rack or availability zone of the node; overrides the config file.
     ///
     /// For machines that learn their zone only at startup. At bootstrap, replicas are placed by the zones in the config file.
     #[arg(long, env = "QUORATE_ZONE")]
     zone: Option<String>,
-    /// For a node with its own config file: peer addresses of running nodes (seeds) to join through, separated by commas.
-    ///
-    /// Overrides `join` in the file. Not needed once the node has joined.
-    #[arg(long, value_delimiter = ',', value_name = "HOST:PEER_PORT")]
-    join: Vec<String>,
-    /// This node's data directory, instead of `<data_dir>/node-<id>` with data_dir from the cluster's config file, or the one in its own.
+    /// Check the settings and exit, without starting the node.
     #[arg(long)]
-    data_dir: Option<PathBuf>,
+    check: bool,
     /// Test builds only: a file with the milliseconds to add to this node's clock. Changes take effect while the node runs.
     #[arg(long, hide = true)]
     clock_offset_file: Option<PathBuf>,

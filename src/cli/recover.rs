@@ -9,11 +9,11 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use quorate::cluster::{SalvageError, Salvaged, last_map, salvage};
-use quorate::config::ConfigFile;
 use quorate::host::{Network, Tcp};
 use quorate::storage::{DirectoryLock, Store, open_store};
 
 use super::out;
+use super::source::{Role, Source};
 use super::table::Table;
 
 /// Time for a node that may be alive to take a connection.
@@ -21,15 +21,9 @@ const ANSWER: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub struct RecoverOptions {
-    /// The config file with which the node runs.
-    #[arg(long, env = "QUORATE_CONFIG")]
-    config: PathBuf,
-    /// Id of the node, if the file describes a whole cluster.
-    #[arg(long, env = "QUORATE_NODE")]
-    node: Option<u64>,
-    /// The node's data directory, if it is started with --data-dir.
-    #[arg(long)]
-    data_dir: Option<PathBuf>,
+    /// The options with which the node runs.
+    #[command(flatten)]
+    source: Source,
     /// Ids of all permanently lost nodes, separated by commas. Without this option, nothing is changed.
     ///
     /// Writes that only they had are lost. Never start them with their old data again.
@@ -96,20 +90,11 @@ async fn recover(options: &RecoverOptions) -> Result<String, Failure> {
 
 /// The node's data directory.
 fn directory(options: &RecoverOptions) -> Result<PathBuf, String> {
-    let file = ConfigFile::load(&options.config).map_err(|e| e.to_string())?;
-    if let Some(dir) = &options.data_dir {
-        return Ok(dir.clone());
-    }
-    match file {
-        ConfigFile::Cluster(config) => {
-            let file = options.config.display();
-            let id = options
-                .node
-                .ok_or_else(|| format!("--node is missing: {file} describes several nodes"))?;
-            Ok(config.cluster.data_dir.join(format!("node-{id}")))
-        }
-        ConfigFile::Node(node) => Ok(node.data_dir),
-    }
+    let found = options.source.find()?;
+    Ok(found.data_dir.unwrap_or(match found.role {
+        Role::Bootstrap(config, id) => config.cluster.data_dir.join(format!("node-{id}")),
+        Role::Joins(node) => node.data_dir,
+    }))
 }
 
 /// Opens the store of a stopped node.

@@ -62,7 +62,18 @@ pub fn make_parent(dir: &Path) {
 }
 
 pub fn server(options: &super::ServerOptions) -> ExitCode {
-    let member = match member::find(options) {
+    let found = match options.source.find() {
+        Ok(found) => found,
+        Err(why) => return member::wrong(why),
+    };
+    for warning in &found.warnings {
+        tracing::warn!("{warning}");
+    }
+    if options.check {
+        return ExitCode::SUCCESS;
+    }
+    let file = found.file.clone();
+    let member = match member::enroll(found, options.zone()) {
         Ok(member) => member,
         Err(code) => return code,
     };
@@ -94,7 +105,7 @@ pub fn server(options: &super::ServerOptions) -> ExitCode {
         make_parent(dir);
     }
     let origin = Origin::File {
-        config: &options.config,
+        config: &file,
         data_dir: member.data_dir.as_deref(),
     };
     run(member.config, &[member.node], &origin, &machine)

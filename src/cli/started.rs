@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use quorate::config::Config;
+use quorate::config::{Config, NO_FILE};
 use quorate::gateway::ServerError;
 use quorate::host::LookAtMemory;
 use quorate::storage::{DirectoryLock, IN_USE};
@@ -14,7 +14,7 @@ pub enum Origin<'a> {
     Dev,
     /// The flags of `quorate server`.
     File {
-        config: &'a Path,
+        config: &'a str,
         data_dir: Option<&'a Path>,
     },
 }
@@ -33,6 +33,13 @@ impl Origin<'_> {
     /// What to change so that a node can start.
     pub fn advice(&self, error: &ServerError, node: u64, dir: &Path) -> Option<String> {
         let ServerError::Bind { what, source, .. } = error else {
+            if matches!(self, Origin::File { config: NO_FILE, .. })
+                && error.to_string().contains("it belongs to node")
+            {
+                return Some(
+                    "start a node with the --join, or the --bootstrap and --node, of its first start".into(),
+                );
+            }
             let in_use = error.to_string().contains(IN_USE);
             return in_use.then(|| "stop the other one, or choose another directory with --data-dir".into());
         };
@@ -42,7 +49,10 @@ impl Origin<'_> {
                 return Some("another `quorate dev` runs here: use that one, or start this one with other --base-port and --data-dir".into());
             }
             Origin::Dev => return Some("choose other ports with --base-port".into()),
-            Origin::File { config, .. } => format!("`{what}` of node {node} in {}", config.display()),
+            Origin::File { config: NO_FILE, .. } => {
+                format!("--bind, --base-port or QUORATE_{}", what.to_uppercase())
+            }
+            Origin::File { config, .. } => format!("`{what}` of node {node} in {config}"),
         };
         Some(match source.kind() {
             ErrorKind::AddrInUse if in_use => format!("node {node} is already running"),

@@ -10,7 +10,7 @@ use quorate::client::Credentials;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 /// The environment variable with the password.
-const PASSWORD: &str = "QUORATE_PASSWORD";
+pub const PASSWORD: &str = "QUORATE_PASSWORD";
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct UserOptions {
@@ -21,7 +21,7 @@ pub struct UserOptions {
     #[arg(long, global = true, env = "QUORATE_USER", value_name = "NAME")]
     user: Option<String>,
     /// A file with the user's password in its first line.
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, global = true, env = "QUORATE_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
 }
 
@@ -65,7 +65,7 @@ pub fn credentials(
     Ok(Some(Credentials::new(user, password)))
 }
 
-fn first_line(file: &Path) -> io::Result<String> {
+pub fn first_line(file: &Path) -> io::Result<String> {
     let text = std::fs::read_to_string(file)?;
     Ok(text.lines().next().unwrap_or_default().into())
 }

@@ -9,7 +9,7 @@ use super::check::{Wrong, bad};
 use super::settings::check_key;
 
 /// The keys of `[cluster]` that a node's own file may have. Where data is doesn't depend on them.
-const OF_CLUSTER: [&str; 6] = [
+pub(super) const OF_CLUSTER: [&str; 6] = [
     "reads",
     "leaders",
     "debug_commands",

@@ -19,8 +19,10 @@ mod addresses;
 mod archive;
 mod changes;
 mod check;
+mod keys;
 mod memory;
 mod node_file;
+mod overrides;
 mod security;
 mod settings;
 mod shared;
@@ -37,6 +39,8 @@ pub use archive::ArchiveSection;
 pub use changes::Changes;
 #[doc(hidden)]
 pub use node_file::{ConfigFile, NodeFile, Way};
+#[doc(hidden)]
+pub use overrides::{Base, NO_FILE, Override};
 pub use security::{ClientCertificates, PeersSection, Port, TlsSection};
 pub use settings::{Setting, SettingsSection};
 pub use shared::SharedSettings;
@@ -323,20 +327,22 @@ impl Config {
     }
 
     fn of_text(text: &str, file: &str, runs_nodes: bool) -> Result<Config, ConfigError> {
-        let mut config: Config = toml::from_str(text).map_err(|e| unparsable(text, file, &e))?;
+        let config: Config = toml::from_str(text).map_err(|e| unparsable(text, file, &e))?;
+        config
+            .checked(file, runs_nodes)
+            .map_err(|wrong| wrong.in_file(text, file))
+    }
+
+    /// Validates what was read from a file, and lets relative names start there.
+    fn checked(mut self, file: &str, runs_nodes: bool) -> Result<Config, Wrong> {
         let dir = Path::new(file).parent().unwrap_or(Path::new(""));
-        config.tls.start_at(dir);
-        config.peers.start_at(dir);
-        let checked = config.check();
-        let checked = checked.and_then(|()| {
-            if runs_nodes {
-                config.check_data_dir()
-            } else {
-                Ok(())
-            }
-        });
-        checked.map_err(|wrong| wrong.in_file(text, file))?;
-        Ok(config)
+        self.tls.start_at(dir);
+        self.peers.start_at(dir);
+        self.check()?;
+        if runs_nodes {
+            self.check_data_dir()?;
+        }
+        Ok(self)
     }
 
     /// The configuration for `quorate dev`: `nodes` nodes on this machine, with ports from `base`.

@@ -67,7 +67,7 @@ impl Way {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+pub(super) struct Written {
     node: WrittenOwn,
     #[serde(default)]
     tls: TlsSection,
@@ -156,7 +156,7 @@ impl From<Written> for NodeFile {
 
 /// Whether the text describes a single node. Text that isn't TOML counts as a cluster's. So does a `[node]` beside a `[cluster]` with a
 /// name, which is a mistyped `[[node]]`.
-fn is_of_one_node(text: &str) -> bool {
+pub(super) fn is_of_one_node(text: &str) -> bool {
     let file = toml::from_str::<toml::Table>(text);
     file.is_ok_and(|file| {
         let cluster = file.get("cluster");
@@ -174,13 +174,20 @@ impl ConfigFile {
         ConfigFile::of_text(&read(path)?, &path.display().to_string(), true)
     }
 
+    /// As [`ConfigFile::load`], for programs that run none of its nodes.
+    ///
+    /// # Errors
+    /// As [`Config::load_for_client`].
+    pub fn load_for_client(path: &Path) -> Result<ConfigFile, ConfigError> {
+        ConfigFile::of_text(&read(path)?, &path.display().to_string(), false)
+    }
+
     /// How Redis clients connect to the nodes in a file.
     ///
     /// # Errors
     /// As [`Config::load_for_client`].
     pub fn way_for_clients(path: &Path) -> Result<Way, ConfigError> {
-        let file = ConfigFile::of_text(&read(path)?, &path.display().to_string(), false)?;
-        Ok(match file {
+        Ok(match ConfigFile::load_for_client(path)? {
             ConfigFile::Cluster(config) => {
                 let nodes = config.nodes.iter().map(NodeSection::client_address);
                 let password = Some(config.access.requirepass.clone());
@@ -223,19 +230,20 @@ impl NodeFile {
 
     fn of_text(text: &str, file: &str, runs_node: bool) -> Result<NodeFile, ConfigError> {
         let written: Written = toml::from_str(text).map_err(|e| unparsable(text, file, &e))?;
-        let mut node = NodeFile::from(written);
+        let checked = NodeFile::from(written).checked(file, runs_node);
+        checked.map_err(|wrong| wrong.in_file(text, file))
+    }
+
+    /// Validates what was read from a file, and lets relative names start there.
+    pub(super) fn checked(mut self, file: &str, runs_node: bool) -> Result<NodeFile, Wrong> {
         let dir = Path::new(file).parent().unwrap_or(Path::new(""));
-        node.tls.start_at(dir);
-        node.peers.start_at(dir);
-        let checked = node.check().and_then(|()| {
-            if runs_node {
-                check_directory("node.data_dir", &node.data_dir)
-            } else {
-                Ok(())
-            }
-        });
-        checked.map_err(|wrong| wrong.in_file(text, file))?;
-        Ok(node)
+        self.tls.start_at(dir);
+        self.peers.start_at(dir);
+        self.check()?;
+        if runs_node {
+            check_directory("node.data_dir", &self.data_dir)?;
+        }
+        Ok(self)
     }
 
     /// Checks all values except the data directory.

@@ -35,6 +35,12 @@ impl Setting {
         self.names().first().copied().unwrap_or_default()
     }
 
+    /// False for settings that tune what only Redis has.
+    #[must_use]
+    pub fn has_effect(self) -> bool {
+        !(Setting::ActiveDefragCycleMax..=Setting::ZsetMaxListpackValue).contains(&self)
+    }
+
     #[must_use]
     pub fn default_value(self) -> u64 {
         TABLE[self as usize].2.cast_unsigned()
@@ -71,6 +77,16 @@ impl SettingsSection {
     pub(super) fn check(&self) -> Result<(), Wrong> {
         self.0.iter().try_for_each(|(key, value)| check_key(key, value))
     }
+}
+
+/// All keys of the section.
+pub(super) fn keys() -> impl Iterator<Item = String> {
+    let key = |setting: &Setting| {
+        let key = setting.name().replace('-', "_");
+        let is_here = parse(&key, &setting.show(setting.default_value()).into()).is_ok();
+        is_here.then_some(key)
+    };
+    Setting::ALL.iter().filter_map(key)
 }
 
 pub(super) fn check_key(key: &str, value: &Value) -> Result<(), Wrong> {

@@ -6,6 +6,7 @@
 //! | `/health/live` | the process answers | |
 //! | `/health/started` | the node has found a cluster that it can serve | what it waits for |
 //! | `/health/ready`, `/health` | clients can use at least half of the shards here | what prevents that, or that the node stops |
+//! | `/health/caught-up` | the node is ready, and has caught up since it started | what it needs |
 //! | `/health/next` | the next node may be started or stopped: this one is ready and has caught up, or waits for others | what it needs |
 //!
 //! While a node starts, the other routes return 503 with what it waits for. They need the rights of the Redis commands that tell the same:
@@ -76,7 +77,8 @@ impl Admin {
 /// The request of a Redis client that needs the same rights as a route. Health checks need none.
 fn as_redis(path: &str) -> Option<Vec<Bytes>> {
     let words: &[&'static str] = match path {
-        "/health" | "/health/live" | "/health/started" | "/health/ready" | "/health/next" => return None,
+        "/health" | "/health/live" | "/health/started" | "/health/ready" | "/health/next"
+        | "/health/caught-up" => return None,
         "/nodes" => &["quorate", "nodes"],
         "/plan" => &["quorate", "plan"],
         "/shards" => &["quorate", "shards"],
@@ -236,6 +238,7 @@ pub(crate) async fn serve(listener: Listener, address: SocketAddr, starting: Sta
         .route("/health/live", get(|| async { "alive\n" }))
         .route("/health/started", get(started))
         .route("/health/ready", get(ready))
+        .route("/health/caught-up", get(caught_up))
         .route("/health/next", get(next))
         .route("/status", get(node_status))
         .route("/nodes", get(nodes_list))
@@ -293,6 +296,11 @@ async fn next(State(admin): State<Admin>) -> Result<String, Unavailable> {
             admin.starting.waits_for()
         ));
     }
+    caught_up(State(admin)).await
+}
+
+/// For rolling updates that must not go on while this node is cut off from the others.
+async fn caught_up(State(admin): State<Admin>) -> Result<String, Unavailable> {
     let said = ready(State(admin.clone())).await?;
     if admin.starting.has_caught_up() {
         Ok(said)

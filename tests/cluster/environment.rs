@@ -1,0 +1,171 @@
+//! Nodes without a config file: one that others join, and a fixed list.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::process::{Child, Command, Stdio};
+
+use quorate::config::NodeFile;
+
+use crate::eventually;
+use crate::nodes::{READY, free_port};
+use crate::users::{call, ok};
+use crate::wire::Client;
+
+/// A node that has only variables.
+struct Node {
+    dir: tempfile::TempDir,
+    /// Its port for Redis clients.
+    base: u16,
+    variables: Vec<(String, String)>,
+    child: Option<Child>,
+}
+
+impl Node {
+    fn new() -> Node {
+        // Other tests take the ports that follow a free one, so these are far from them.
+        let is_free =
+            |base: &u16| (0..4).all(|step| TcpListener::bind(("127.0.0.1", base + 100 * step)).is_ok());
+        let base = std::iter::repeat_with(|| free_port() - 12_400).find(is_free);
+        let mut node = Node {
+            dir: tempfile::tempdir().expect("a directory can be made"),
+            base: base.expect("there is no end of tries"),
+            variables: Vec::new(),
+            child: None,
+        };
+        node.set("BASE_PORT", &node.base.to_string());
+        node
+    }
+
+    fn set(&mut self, name: &str, value: &str) {
+        self.variables.push((format!("QUORATE_{name}"), value.into()));
+    }
+
+    fn peer(&self) -> String {
+        format!("127.0.0.1:{}", self.base + 100)
+    }
+
+    fn quorate(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command
+            .args(args)
+            .current_dir(&self.dir)
+            .envs(self.variables.clone());
+        command.stdout(Stdio::null());
+        command
+    }
+
+    fn start(&mut self) {
+        let log = File::create(self.dir.path().join("log")).expect("a log can be written");
+        self.child = Some(
+            self.quorate(&["server"])
+                .stderr(log)
+                .spawn()
+                .expect("quorate can be run"),
+        );
+    }
+
+    fn said(&self) -> String {
+        fs::read_to_string(self.dir.path().join("log")).expect("it was started")
+    }
+
+    fn is(&self, check: &str) -> bool {
+        let output = self.quorate(&["health", check]).output();
+        output.expect("quorate can be run").status.success()
+    }
+
+    fn client(&self) -> Client {
+        eventually("the node has caught up", READY, || {
+            self.is("caught-up").then_some(())
+        });
+        Client::open(([127, 0, 0, 1], self.base).into()).expect("it is ready")
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            // Both fail if the process has already ended.
+            let _ = child.kill();
+            let _ = child.wait();
+            eprintln!("{}", self.said());
+        }
+    }
+}
+
+#[test]
+fn a_node_with_only_variables_has_its_password_and_lets_another_join() {
+    let mut first = Node::new();
+    fs::write(first.dir.path().join("password"), "sesame\n").expect("it can be written");
+    first.set("REQUIREPASS_FILE", "password");
+    first.set("MEMCACHED", &format!("127.0.0.1:{}", first.base + 300));
+    first.set("MAXMEMORY", "64mb");
+    first.set("MAX_MEMORY_POLICY", "allkeys-lru");
+    first.start();
+    let mut client = first.client();
+    assert!(format!("{:?}", call(&mut client, "GET k")).contains("NOAUTH"));
+    ok(&mut client, "AUTH sesame");
+    ok(&mut client, "SET k v");
+    assert!(first.said().contains("Did you mean QUORATE_MAXMEMORY_POLICY?"));
+
+    let mut init = first.quorate(&["init", "node", "--join", &first.peer()]);
+    let written = init.env("QUORATE_PASSWORD_FILE", "password").status();
+    assert!(written.expect("quorate can be run").success());
+    let text = fs::read_to_string(first.dir.path().join("node.toml")).expect("it was written");
+    let new = NodeFile::parse(&text, "node.toml").expect("valid").section;
+    assert_eq!(
+        new.memcached.map(|address| address.port()),
+        Some(new.client.port() + 300)
+    );
+
+    let mut second = Node::new();
+    second.set("JOIN", &first.peer());
+    second.start();
+    let mut client = second.client();
+    ok(&mut client, "AUTH sesame");
+    assert_eq!(call(&mut client, "GET k").text().as_deref(), Some("v"));
+    let info = call(&mut client, "INFO memory").text().expect("text");
+    assert!(info.contains("maxmemory:67108864"), "{info}");
+
+    // Without its seed, it must not begin a cluster of its own.
+    let mut running = second.child.take().expect("it was started");
+    running
+        .kill()
+        .and_then(|()| running.wait())
+        .expect("it can be killed");
+    let refused = second.quorate(&["server"]).env("QUORATE_JOIN", "").output();
+    let said = String::from_utf8(refused.expect("quorate can be run").stderr).expect("text");
+    assert!(said.contains("start a node with the --join"), "{said}");
+}
+
+#[test]
+fn nodes_form_a_cluster_from_a_list_and_tell_each_other_their_real_addresses() {
+    let mut nodes = [(); 3].map(|()| Node::new());
+    let list = nodes.each_ref().map(Node::peer).join(",");
+    for (id, node) in (1..).zip(&mut nodes) {
+        node.set("BOOTSTRAP", &list);
+        node.set("NODE", &u8::to_string(&id));
+    }
+    let admin = format!("127.0.0.1:{}", nodes[2].base + 300);
+    nodes[2].set("ADMIN", &admin);
+    nodes[0].start();
+    eventually("the first node runs", READY, || nodes[0].is("live").then_some(()));
+    assert!(!nodes[0].is("caught-up"));
+    nodes[1..].iter_mut().for_each(Node::start);
+    let mut client = nodes[0].client();
+    ok(&mut client, "SET k v");
+    assert_eq!(call(&mut nodes[2].client(), "GET k").text().as_deref(), Some("v"));
+    eventually("the cluster knows the admin port", READY, || {
+        let listed = nodes[0]
+            .quorate(&[
+                "nodes",
+                "--json",
+                "--addr",
+                &format!("127.0.0.1:{}", nodes[0].base),
+            ])
+            .stdout(Stdio::piped())
+            .output();
+        String::from_utf8_lossy(&listed.ok()?.stdout)
+            .contains(&admin)
+            .then_some(())
+    });
+}
