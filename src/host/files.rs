@@ -45,19 +45,22 @@ impl Drop for Share {
 
 fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
-    if limit.current == limit.maximum {
-        return;
-    }
-    let raised = Rlimit {
-        current: limit.maximum,
-        maximum: limit.maximum,
-    };
+    let Some(raised) = raised(limit) else { return };
     if let Err(e) = setrlimit(Resource::Nofile, raised) {
         tracing::warn!(
             "cannot raise the limit of open files from {:?}: {e}",
             limit.current
         );
     }
+}
+
+/// The highest limit that can be set. `None`: it is in effect already.
+fn raised(limit: Rlimit) -> Option<Rlimit> {
+    // macOS has no hard limit by default, and documents `OPEN_MAX` as the soft limit to ask for then.
+    const OPEN_MAX: u64 = 10_240;
+    let most = limit.maximum.unwrap_or(OPEN_MAX);
+    let current = Some(most);
+    (limit.current? < most).then_some(Rlimit { current, ..limit })
 }
 
 /// The process's limit of open files.
@@ -102,6 +105,14 @@ fn fits(descriptor: usize, caller: Caller, limit: usize, nodes: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_soft_limit_is_raised_to_a_number_and_never_lowered() {
+        let soft = |current, maximum| raised(Rlimit { current, maximum }).map(|limit| limit.current);
+        assert_eq!(soft(Some(1024), Some(4096)), Some(Some(4096)));
+        assert_eq!(soft(Some(256), None), Some(Some(10_240)));
+        assert_eq!([soft(Some(20_000), None), soft(None, None)], [None; 2]);
+    }
 
     #[test]
     fn nodes_of_one_process_share_its_files_and_keep_some_free() {

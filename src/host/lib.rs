@@ -159,8 +159,12 @@ pub enum Urgency {
 
 #[cfg(feature = "server")]
 impl Urgency {
-    /// Lowers the priority of the current thread.
+    /// Lowers the priority of the current thread. Only Linux has a nice value for each thread: elsewhere, `nice` would slow down the
+    /// whole process, and more with each call.
     fn apply(self) {
+        if !cfg!(target_os = "linux") {
+            return;
+        }
         let nice = match self {
             Urgency::Lower => 5,
             Urgency::Lowest => 15,

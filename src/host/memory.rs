@@ -19,13 +19,33 @@ pub struct Room {
 /// Measures the memory. `None`: unknown on this system.
 pub type LookAtMemory = Arc<dyn Fn() -> Option<Room> + Send + Sync>;
 
-/// Reads Linux's files below `root`, which is `/` except in tests.
+/// Reads Linux's files below `root`, which is `/` except in tests. Other systems are asked by system calls.
 #[must_use]
 pub fn system_memory(root: &Path) -> LookAtMemory {
+    #[cfg(not(target_os = "linux"))]
+    if root == Path::new("/") {
+        return Arc::new(without_proc);
+    }
     let root = root.to_path_buf();
     // Read once, because the list of mounts may be long. A process is in its groups before it starts.
     let groups = Hierarchy::all(&root);
     Arc::new(move || look(&root, &groups))
+}
+
+#[cfg(any(test, not(target_os = "linux")))]
+fn without_proc() -> Option<Room> {
+    use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System, get_current_pid};
+    let (mut system, me) = (System::new(), get_current_pid().ok()?);
+    system.refresh_memory();
+    let only_memory = ProcessRefreshKind::nothing().with_memory();
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[me]), false, only_memory);
+    let room = Room {
+        limit: system.total_memory(),
+        // What macOS calls available includes pages that are in use.
+        free: system.total_memory().saturating_sub(system.used_memory()),
+        own: system.process(me).map_or(0, sysinfo::Process::memory),
+    };
+    (room.limit > 0).then_some(room)
 }
 
 fn look(root: &Path, groups: &[Hierarchy]) -> Option<Room> {
@@ -168,6 +188,15 @@ mod tests {
             available / 1024
         );
         ("proc/meminfo", text)
+    }
+
+    #[test]
+    fn memory_is_known_on_systems_without_proc() {
+        let room = without_proc().expect("the system tells");
+        assert!(
+            room.own > 0 && room.free > 0 && room.own.max(room.free) < room.limit,
+            "{room:?}"
+        );
     }
 
     fn room(files: &[(&str, String)]) -> Option<Room> {
