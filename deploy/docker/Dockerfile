@@ -16,8 +16,9 @@ FROM gcr.io/distroless/cc-debian13:nonroot
 COPY --from=build --chown=65532:65532 /image/var/lib/quorate /var/lib/quorate
 COPY --from=build /image/usr/bin/quorate /usr/bin/quorate
 
-ENV QUORATE_CONFIG=/etc/quorate/quorate.toml
-# Relative paths in the config file start here.
+# Has no effect on a node with a config file, such as /etc/quorate/quorate.toml.
+ENV QUORATE_BIND=0.0.0.0
+# The default data directory is in here.
 WORKDIR /var/lib/quorate
 VOLUME /var/lib/quorate
 # Clients, other nodes, monitoring.

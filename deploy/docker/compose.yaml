@@ -5,39 +5,45 @@ name: quorate
 
 x-node: &node
   image: quorate
-  build:
-    context: ../..
-    dockerfile: deploy/docker/Dockerfile
+  # Only db1 builds the image. Several builds of one tag at the same time can fail.
+  pull_policy: never
   restart: unless-stopped
   # Docker's own limit of 10 s may be too short for running commands.
   stop_grace_period: 30s
-  configs:
-    - source: quorate.toml
-      target: /etc/quorate/quorate.toml
+
+x-settings: &settings
+  QUORATE_BOOTSTRAP: db1:7101,db2:7101,db3:7101
 
 services:
   db1:
     <<: *node
+    build:
+      context: ../..
+      dockerfile: deploy/docker/Dockerfile
     environment:
+      <<: *settings
       QUORATE_NODE: "1"
+      QUORATE_DATA_DIR: /var/lib/quorate/node-1
     ports: ["127.0.0.1:7001:7001", "127.0.0.1:7201:7201"]
     volumes: ["db1:/var/lib/quorate"]
   db2:
     <<: *node
+    depends_on: [db1]
     environment:
+      <<: *settings
       QUORATE_NODE: "2"
+      QUORATE_DATA_DIR: /var/lib/quorate/node-2
     ports: ["127.0.0.1:7002:7001", "127.0.0.1:7202:7201"]
     volumes: ["db2:/var/lib/quorate"]
   db3:
     <<: *node
+    depends_on: [db1]
     environment:
+      <<: *settings
       QUORATE_NODE: "3"
+      QUORATE_DATA_DIR: /var/lib/quorate/node-3
     ports: ["127.0.0.1:7003:7001", "127.0.0.1:7203:7201"]
     volumes: ["db3:/var/lib/quorate"]
-
-configs:
-  quorate.toml:
-    file: quorate.toml
 
 volumes:
   db1:

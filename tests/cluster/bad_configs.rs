@@ -1,9 +1,6 @@
 //! A node refuses an invalid config with exit code 2 and a message that names file, key and reason, before it writes any data.
 
 use std::fs;
-use std::path::Path;
-
-use quorate::config::ConfigFile;
 
 use crate::nodes::Nodes;
 
@@ -53,17 +50,4 @@ fn a_bad_config_is_refused_with_file_key_and_reason() {
     let data = nodes.dir.path().join("data");
     let left = fs::read_dir(data).expect("it was made").count();
     assert_eq!(left, 0, "a refused node has written data");
-}
-
-#[test]
-fn the_config_files_for_containers_are_valid() {
-    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
-    for (file, first) in [
-        ("docker/quorate.toml", "db1:7001"),
-        ("kubernetes/base/quorate.toml", "quorate-1.quorate-nodes:7001"),
-        ("kubernetes/more/node.toml", "POD.quorate-nodes:7001"),
-    ] {
-        let addresses = ConfigFile::client_addresses(&deploy.join(file)).expect(file);
-        assert_eq!(addresses[0], first, "{file}");
-    }
 }

@@ -2,14 +2,12 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: quorate-nodes
-  labels:
-    app.kubernetes.io/name: quorate
+  name: {{ .Release.Name }}-nodes
+  labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector:
-    app.kubernetes.io/name: quorate
+  selector: {{- include "quorate.labels" . | nindent 4 }}
   ports:
     - name: client
       port: 7001
@@ -22,12 +20,10 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: quorate
-  labels:
-    app.kubernetes.io/name: quorate
+  name: {{ .Release.Name }}
+  labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
-  selector:
-    app.kubernetes.io/name: quorate
+  selector: {{- include "quorate.labels" . | nindent 4 }}
   ports:
     - name: client
       port: 6379

@@ -1,0 +1,10 @@
+# Drained machines give up one node at a time. With three replicas, two nodes that are away could stop a group.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "quorate.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "quorate.labels" . | nindent 6 }}
