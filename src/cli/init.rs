@@ -194,7 +194,12 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
     certificate::write(&dir.join(certificate::DIR), &certificates)?;
     warn_of_unknown(hosts);
     let next = next_steps(&path, hosts, count, base, protection);
-    Ok(format!("Wrote {}.\n{why}\n{next}", path.display()))
+    let survives = if count < 3 {
+        "With one replica of each key, the cluster can survive no node failure. It goes to three replicas when a third node joins."
+    } else {
+        "With three replicas of each key, the cluster can survive the failure of one node."
+    };
+    Ok(format!("Wrote {}.\n{why}{survives}\n\n{next}", path.display()))
 }
 
 /// How many processors the first node of a config file would use on this machine.
@@ -295,7 +300,7 @@ fn config(hosts: &[String], count: usize, base: u16, for_cluster_clients: bool) 
         .replace("name = \"three-nodes\"", "name = \"quorate\"")
         .replace(
             "\ncoordinators = 3\n",
-            &format!("\ncoordinators = {}\n", count.min(64)),
+            &format!("\ncoordinators = {}\n", count.clamp(3, 64)),
         );
     if count < 3 {
         text = text.replace("\nreplication = 3\n", "\nreplication = 1\n");

@@ -3,13 +3,17 @@
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 
 use quorate::config::NodeFile;
 
+use crate::bank::StopAtEnd;
 use crate::eventually;
+use crate::nodes::members::quorate;
 use crate::nodes::{READY, free_port};
 use crate::users::{call, ok};
-use crate::wire::Client;
+use crate::wire::{Client, Reply, words};
 
 /// A node that has only variables.
 struct Node {
@@ -79,16 +83,20 @@ impl Node {
         });
         Client::open(([127, 0, 0, 1], self.base).into()).expect("it is ready")
     }
-}
 
-impl Drop for Node {
-    fn drop(&mut self) {
+    fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             // Both fail if the process has already ended.
             let _ = child.kill();
             let _ = child.wait();
             eprintln!("{}", self.said());
         }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.kill();
     }
 }
 
@@ -168,4 +176,77 @@ fn nodes_form_a_cluster_from_a_list_and_tell_each_other_their_real_addresses() {
             .contains(&admin)
             .then_some(())
     });
+}
+
+/// Moves money between accounts until told to stop, and returns how often. Every transfer must succeed.
+fn transfer(mut client: Client, stop: &AtomicBool) -> i64 {
+    let mut done = 0;
+    while !stop.load(Ordering::Relaxed) {
+        let [from, to] = [done % 7, done % 11].map(|account| format!("account:{account}"));
+        let commands = [["DECRBY", &from, "3"], ["INCRBY", &to, "3"], ["INCRBY", "transfers", "1"]];
+        let reply = client.multi(&commands.map(|command| words(&command)));
+        assert!(matches!(reply, Ok(Reply::Array(_))), "{reply:?}");
+        done += 1;
+    }
+    done
+}
+
+/// Waits until the groups have so many replicas, and kills as many nodes as the cluster says that it survives. Then starts them again.
+fn survive_at(nodes: &mut [Node], replicas: usize) {
+    let address = format!("127.0.0.1:{}", nodes[0].base);
+    let says = |command: &str, survives: &str| {
+        eventually(&format!("{command}: {survives}"), 2 * READY, || {
+            let ran = quorate(&[command, "--addr", &address]);
+            let is_over = command == "status" || ran.code == Some(0);
+            let wanted = format!("With {replicas} replicas of each key, the cluster can survive {survives}");
+            (is_over && ran.out.contains(&wanted)).then_some(ran.out)
+        })
+    };
+    let spare = replicas / 2;
+    says("replicas", &format!("{spare} node failure"));
+    let status = says("status", &format!("{spare} node failure"));
+    for node in nodes.iter() {
+        assert!(status.contains(&format!(":{} ", node.base)), "{status}");
+    }
+    nodes[1..=spare].iter_mut().for_each(Node::kill);
+    says("status", "no node failure");
+    ok(&mut nodes[0].client(), "MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1");
+    for node in &mut nodes[1..=spare] {
+        node.start();
+        node.client();
+    }
+}
+
+#[test]
+fn one_node_grows_to_five_replicas_and_back_while_a_client_sees_no_error() {
+    let mut nodes = vec![Node::new()];
+    nodes[0].start();
+    let (mut admin, client, stop) = (nodes[0].client(), nodes[0].client(), AtomicBool::new(false));
+    let done = thread::scope(|scope| {
+        let transferring = scope.spawn(|| transfer(client, &stop));
+        let end = StopAtEnd(&stop);
+        for (count, replicas) in [(3, 3), (5, 5), (5, 3)] {
+            while nodes.len() < count {
+                let mut new = Node::new();
+                new.set("JOIN", &nodes[0].peer());
+                new.start();
+                new.client();
+                nodes.push(new);
+            }
+            if count == 5 {
+                ok(&mut admin, &format!("QUORATE REPLICAS SET {replicas}"));
+            }
+            survive_at(&mut nodes, replicas);
+        }
+        drop(end);
+        transferring.join().expect("no transfer has failed")
+    });
+    for (wrong, why) in [("2", "must be odd"), ("7", "do not fit on 5"), ("x", "must be odd")] {
+        let refused = call(&mut admin, &format!("QUORATE REPLICAS SET {wrong}"));
+        assert!(format!("{refused:?}").contains(why), "{refused:?}");
+    }
+    let mut client = nodes[4].client();
+    let balances = (0..11).filter_map(|account| call(&mut client, &format!("GET account:{account}")).number());
+    assert_eq!(balances.sum::<i64>(), 0);
+    assert_eq!(call(&mut client, "GET transfers").number(), Some(done));
 }
