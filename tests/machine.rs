@@ -36,6 +36,8 @@ mod memcached;
 mod moving;
 #[path = "machine/mutants.rs"]
 mod mutants;
+#[path = "machine/options.rs"]
+mod options;
 #[path = "machine/parking.rs"]
 mod parking;
 #[path = "machine/past.rs"]

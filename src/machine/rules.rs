@@ -77,6 +77,9 @@ impl Rules {
     /// Consumer groups count entries and record consumers as in Redis 8, and streams have what queues need: acknowledgements as conditions,
     /// delayed entries and dead letters. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const QUEUES: Rules = Rules::WHOLE_REPLIES;
+    /// Options of Redis 8.8 and Valkey 9.1: `HSCAN … NOVALUES`, `ZSCAN … NOSCORES`, `BITOP DIFF` and its siblings, `BITCOUNT` without an
+    /// end, `HSETEX … NX | XX`, and `GEOSEARCH … BYPOLYGON`. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub(crate) const VALKEY_9: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

@@ -174,7 +174,7 @@ pub(crate) fn hrandfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 pub(crate) fn hscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
-    scan(a, read(view, &key), |value, cursor, count| {
+    scan(a, view.rules(), read(view, &key), |value, cursor, count| {
         let pair = |field: Item<'_>, value: Item<'_>| (field.to_bytes(), Some(Reply::Bulk(value.to_bytes())));
         match hash::large(value) {
             None => Scanned::all(hash::iter(value).map(|(field, value)| pair(field, value))),

@@ -296,8 +296,11 @@ pub(crate) fn sunioncard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 pub(crate) fn sscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
-    scan(a, read(view, &key), |value, cursor, count| {
-        match set::large(value) {
+    scan(
+        a,
+        view.rules(),
+        read(view, &key),
+        |value, cursor, count| match set::large(value) {
             None => Scanned::all(set::iter(value).map(|item| (item.to_bytes(), None))),
             Some(members) => {
                 let (page, next) = members.page(cursor, count);
@@ -309,6 +312,6 @@ pub(crate) fn sscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
                     next,
                 }
             }
-        }
-    })
+        },
+    )
 }

@@ -372,8 +372,11 @@ pub(crate) fn zscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     // Scans reply scores as text even in RESP3.
     let text = |score: Score| Some(Reply::bulk(quorate_base::float::general(score.into_inner())));
-    scan(a, read(view, &key), |value, cursor, count| {
-        match zset::large(value) {
+    scan(
+        a,
+        view.rules(),
+        read(view, &key),
+        |value, cursor, count| match zset::large(value) {
             None => Scanned::all(zset::iter(value).map(|(item, score)| (item.to_bytes(), text(score)))),
             Some(members) => {
                 let (page, next) = members.page(cursor, count);
@@ -385,8 +388,8 @@ pub(crate) fn zscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
                     next,
                 }
             }
-        }
-    })
+        },
+    )
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! `GEOADD`, `GEODIST`, `GEOSEARCH` and so on: positions on the map, stored as the scores of sorted sets.
 
 mod point;
+mod polygon;
 mod search;
 
 use bytes::Bytes;

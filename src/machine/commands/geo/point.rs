@@ -7,7 +7,7 @@ use libm::{asin, cos, sin};
 use quorate_base::Reply;
 
 /// In metres, as in Redis.
-const EARTH_RADIUS: f64 = 6_372_797.560_856;
+pub(super) const EARTH_RADIUS: f64 = 6_372_797.560_856;
 pub(crate) const LONGITUDE_MAX: f64 = 180.0;
 /// The limit of Web Mercator (EPSG:3857).
 pub(crate) const LATITUDE_MAX: f64 = 85.051_128_78;

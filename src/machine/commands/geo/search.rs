@@ -4,7 +4,9 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::point::Point;
+use super::polygon::Polygon;
 use super::{coordinates, distance, float, place, point, unit};
+use crate::Rules;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::{Done, View, zsets};
 use crate::overlay::Overlay;
@@ -19,10 +21,11 @@ enum From {
 }
 
 /// The area to search, in metres.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 enum By {
     Radius(f64),
     Box { width: f64, height: f64 },
+    Polygon(Polygon),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,6 +122,11 @@ impl Search {
                 let (width, height) = (width * self.unit, height * self.unit);
                 self.by = Some(By::Box { width, height });
             }
+            "BYPOLYGON" if self.from.is_none() && self.by.is_none() && view.rules() >= Rules::VALKEY_9 => {
+                let polygon = Polygon::parse(a)?;
+                self.from = Some(From::Point(polygon.center()));
+                self.by = Some(By::Polygon(polygon));
+            }
             _ => return Ok(false),
         }
         Ok(true)
@@ -177,13 +185,14 @@ impl Search {
     }
 
     fn found(&self, value: ValueRef<'_>, center: Point) -> Vec<Found> {
-        let (Some(by), enough) = (self.by, self.count.filter(|_| self.any)) else {
+        let (Some(by), enough) = (&self.by, self.count.filter(|_| self.any)) else {
             return Vec::new();
         };
         // A box lies within the circle whose radius is half the sum of its sides.
         let reach = match by {
-            By::Radius(radius) => radius,
-            By::Box { width, height } => f64::midpoint(width, height),
+            By::Radius(radius) => *radius,
+            By::Box { width, height } => f64::midpoint(*width, *height),
+            By::Polygon(polygon) => polygon.reach(center),
         };
         let mut found = Vec::new();
         for (from, to) in center.scores_around(reach) {
@@ -285,10 +294,11 @@ fn store(view: View<'_, '_>, to: &Bytes, found: &[Found], unit: Option<f64>) -> 
     Ok(Reply::count(found.len()))
 }
 
-fn within(by: By, center: Point, point: Point) -> Option<f64> {
+fn within(by: &By, center: Point, point: Point) -> Option<f64> {
     let distance = center.distance(point);
     match by {
-        By::Radius(radius) => (distance <= radius).then_some(distance),
+        By::Radius(radius) => (distance <= *radius).then_some(distance),
+        By::Polygon(polygon) => polygon.contains(point).then_some(distance),
         By::Box { width, height } => {
             if center.distance_north(point) > height / 2.0 {
                 return None;

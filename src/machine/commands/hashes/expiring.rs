@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use super::{View, bulk, read};
+use crate::Rules;
 use crate::commands::args::{Args, parse_i64, shown, wrong_arity};
 use crate::commands::{Done, expiry};
 use crate::values::{Kind, Value, hash};
@@ -230,6 +231,8 @@ pub(crate) fn hgetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 /// The options of `HSETEX`.
 struct SetOptions {
+    /// `NX` (`false`) and `XX` (`true`): whether the key must exist, or must not.
+    key_exists: Option<bool>,
     /// `FNX` (`false`) and `FXX` (`true`): whether all fields must exist, or none may.
     exist: Option<bool>,
     /// `None`: the fields lose their times.
@@ -238,13 +241,24 @@ struct SetOptions {
 
 impl SetOptions {
     /// Reads everything up to the word `FIELDS`.
-    fn parse(now: Millis, a: &mut Args<'_>) -> Result<SetOptions, Reply> {
-        let (mut exist, mut times) = (None, None);
+    fn parse(now: Millis, rules: Rules, a: &mut Args<'_>) -> Result<SetOptions, Reply> {
+        let (mut key_exists, mut exist, mut times) = (None, None, None);
         loop {
             let given = a.next()?;
             let word = String::from_utf8_lossy(given).to_ascii_uppercase();
             match word.as_str() {
-                "FIELDS" => return Ok(SetOptions { exist, times }),
+                "FIELDS" => {
+                    return Ok(SetOptions {
+                        key_exists,
+                        exist,
+                        times,
+                    });
+                }
+                "NX" | "XX" if rules >= Rules::VALKEY_9 => {
+                    if *key_exists.get_or_insert(word == "XX") != (word == "XX") {
+                        return Err(Reply::syntax());
+                    }
+                }
                 "FNX" | "FXX" if exist.is_some() => {
                     return Err(Reply::err(
                         "ERR Only one of FXX or FNX arguments can be specified",
@@ -273,8 +287,12 @@ impl SetOptions {
 
 pub(crate) fn hsetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
-    let now = view.now();
-    let SetOptions { exist, times } = SetOptions::parse(now, a)?;
+    let (now, rules) = (view.now(), view.rules());
+    let SetOptions {
+        key_exists,
+        exist,
+        times,
+    } = SetOptions::parse(now, rules, a)?;
     if a.remaining() < 3 {
         return Err(wrong_arity(a.name()));
     }
@@ -285,8 +303,12 @@ pub(crate) fn hsetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if a.remaining() != 2 * count {
         return Err(wrong_arity(a.name()));
     }
+    if let Some(wanted) = key_exists
+        && read(view, &key)?.is_some() != wanted
+    {
+        return Ok(Reply::Int(0));
+    }
     let pairs = a.all();
-    let rules = view.rules();
     let set = view.edit_or_new(&key, Kind::Hash, |value| {
         let mut fields = pairs.chunks_exact(2).map(|pair| &pair[0]);
         if exist.is_some_and(|exist| !fields.all(|field| hash::get(value.view(), field).is_some() == exist)) {

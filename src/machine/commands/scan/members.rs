@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::Rules;
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64};
 use crate::glob;
@@ -38,10 +39,11 @@ impl Scanned {
     }
 }
 
-/// Parses `cursor [MATCH pattern] [COUNT count]` and replies the page that `page(value, cursor, count)` returns. As in
-/// Redis, the options are not checked if there is no value.
+/// Parses `cursor [MATCH pattern] [COUNT count] [NOVALUES | NOSCORES]` and replies the page that `page(value, cursor, count)` returns. As
+/// in Redis, the options are not checked if there is no value.
 pub(crate) fn scan<'a>(
     args: &mut Args<'_>,
+    rules: Rules,
     value: Result<Option<ValueRef<'a>>, Reply>,
     page: impl FnOnce(ValueRef<'a>, Cursor, usize) -> Scanned,
 ) -> Done {
@@ -55,7 +57,7 @@ pub(crate) fn scan<'a>(
     let Some(value) = value? else {
         return Ok(Scanned::default().reply(None));
     };
-    let (mut pattern, mut count) = (None, 10);
+    let (mut pattern, mut count, mut only_names) = (None, 10, false);
     while let Some(word) = args.word() {
         match word.as_str() {
             "MATCH" => pattern = Some(args.value()?),
@@ -65,9 +67,22 @@ pub(crate) fn scan<'a>(
                     return Err(Reply::syntax());
                 }
             }
+            "NOVALUES" | "NOSCORES" if rules >= Rules::VALKEY_9 => {
+                let command = if word == "NOVALUES" { "HSCAN" } else { "ZSCAN" };
+                if !args.name().eq_ignore_ascii_case(command) {
+                    return Err(Reply::err(format!(
+                        "ERR {word} option can only be used in {command}"
+                    )));
+                }
+                only_names = true;
+            }
             _ => return Err(Reply::syntax()),
         }
     }
     let count = usize::try_from(count).unwrap_or(usize::MAX);
-    Ok(page(value, cursor, count).reply(pattern))
+    let mut page = page(value, cursor, count);
+    if only_names {
+        page.found.iter_mut().for_each(|(_, with)| *with = None);
+    }
+    Ok(page.reply(pattern))
 }

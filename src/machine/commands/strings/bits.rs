@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::overwrite;
+use crate::Rules;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::{Done, View};
 use crate::values::Text;
@@ -129,10 +130,10 @@ pub(crate) fn bitcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     };
     let span = if a.remaining() == 0 {
         Some((0, text.len() as u64 * 8))
-    } else if a.remaining() == 1 || a.remaining() > 3 {
+    } else if a.remaining() == 1 && view.rules() < Rules::VALKEY_9 || a.remaining() > 3 {
         return Err(Reply::syntax());
     } else {
-        let (start, end) = (a.int()?, a.int()?);
+        let (start, end) = (a.int()?, if a.remaining() > 0 { a.int()? } else { -1 });
         let in_bits = unit(a)?;
         // In `BITPOS`, by contrast, such a range isn't empty if both ends lie before the string.
         let backwards = start < 0 && end < 0 && start > end;
@@ -197,38 +198,64 @@ fn position(bytes: &[u8], wanted: bool, first: u64, beyond: u64) -> Option<u64> 
     None
 }
 
+/// Changes each byte of `result` by the one at its place in `source`, which zeros follow.
+fn join_into(result: &mut [u8], source: &[u8], join: fn(u8, u8) -> u8) {
+    let padded = source.iter().chain(std::iter::repeat(&0));
+    for (byte, other) in result.iter_mut().zip(padded) {
+        *byte = join(*byte, *other);
+    }
+}
+
+/// Joins strings as `BITOP` does. `op` must be one of its operations.
+fn joined(op: &str, first: Text<'_>, others: &[Text<'_>], len: usize) -> Vec<u8> {
+    let mut result = vec![if op == "AND" { u8::MAX } else { 0 }; len];
+    if op == "ONE" {
+        let mut seen = vec![0; len];
+        for source in others.iter().chain([&first]) {
+            for ((once, seen), byte) in result.iter_mut().zip(&mut seen).zip(source.whole().iter()) {
+                *once = *once & !byte | byte & !*seen;
+                *seen |= byte;
+            }
+        }
+        return result;
+    }
+    let join: fn(u8, u8) -> u8 = match op {
+        "AND" => |a, b| a & b,
+        "XOR" => |a, b| a ^ b,
+        _ => |a, b| a | b,
+    };
+    for source in others {
+        join_into(&mut result, &source.whole(), join);
+    }
+    let with_first: fn(u8, u8) -> u8 = match op {
+        "NOT" => |_, first| !first,
+        "DIFF" => |others, first| first & !others,
+        "DIFF1" => |others, first| others & !first,
+        "ANDOR" => |others, first| others & first,
+        _ => join,
+    };
+    join_into(&mut result, &first.whole(), with_first);
+    result
+}
+
 pub(crate) fn bitop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let op = a.word().unwrap_or_default();
     let (to, from) = (a.key()?, a.all());
-    let join: fn(u8, u8) -> u8 = match op.as_str() {
-        "AND" => |a, b| a & b,
-        "OR" => |a, b| a | b,
-        "XOR" => |a, b| a ^ b,
-        "NOT" if from.len() == 1 => |_, b| !b,
-        "NOT" => {
-            return Err(Reply::err(
-                "ERR BITOP NOT must be called with a single source key.",
-            ));
-        }
+    let needs = |keys: &str| Err(Reply::err(format!("ERR BITOP {op} must be called with {keys}.")));
+    match op.as_str() {
+        "DIFF" | "DIFF1" | "ANDOR" | "ONE" if view.rules() < Rules::VALKEY_9 => return Err(Reply::syntax()),
+        "DIFF" | "DIFF1" | "ANDOR" if from.len() < 2 => return needs("at least two source keys"),
+        "NOT" if from.len() != 1 => return needs("a single source key"),
+        "AND" | "OR" | "XOR" | "NOT" | "DIFF" | "DIFF1" | "ANDOR" | "ONE" => {}
         _ => return Err(Reply::syntax()),
-    };
+    }
     let mut strings = Vec::new();
     for key in &from {
         strings.push(view.get_str(key)?.unwrap_or_default());
     }
     let len = strings.iter().copied().map(Text::len).max().unwrap_or(0);
-    let mut result = vec![0; len];
-    for (n, source) in strings.iter().enumerate() {
-        let source = source.whole();
-        let padded = source.iter().chain(std::iter::repeat(&0));
-        for (byte, other) in result.iter_mut().zip(padded) {
-            *byte = if n == 0 && op != "NOT" {
-                *other
-            } else {
-                join(*byte, *other)
-            };
-        }
-    }
+    let (first, others) = strings.split_first().ok_or_else(Reply::syntax)?;
+    let result = joined(&op, *first, others, len);
     if result.is_empty() {
         view.remove(&to);
     } else {

@@ -197,8 +197,8 @@ commands! {
     "geodist" -4 ReadOnly ONE, "Returns the distance between two members.", geo::geodist;
     "geohash" -2 ReadOnly ONE, "Returns the geohashes of members.", geo::geohash;
     "geopos" -2 ReadOnly ONE, "Returns longitude and latitude of members.", geo::geopos;
-    "geosearch" -7 ReadOnly ONE, "Returns members within a circle or a box.", geo::geosearch;
-    "geosearchstore" -8 Write TWO, "Stores members within a circle or a box.", geo::geosearchstore;
+    "geosearch" -7 ReadOnly ONE, "Returns members within a circle, a box or a polygon.", geo::geosearch;
+    "geosearchstore" -8 Write TWO, "Stores members within a circle, a box or a polygon.", geo::geosearchstore;
     "georadius" -6 Write ((1, 1, 1), Some(Movable::StoredNear)), "Returns members around a place; may store them.",
         geo::georadius;
     "georadius_ro" -6 ReadOnly ONE, "Returns members around a place.", geo::georadius_ro;
