@@ -52,6 +52,8 @@ pub(crate) struct Shared {
     pub next_client: AtomicU64,
     /// The slots of the last `SCAN` that began at the port for clients in cluster mode.
     pub scanned: Mutex<Option<Arc<SlotSet>>>,
+    /// The slots whose keyspace events subscribers get at that port, and when they were computed.
+    pub event_slots: Mutex<Option<(Instant, SlotSet)>>,
     /// Notified when a client sends `SHUTDOWN`.
     pub shutdown: Notify,
     /// Cancelled when the node begins to stop. From then on, it takes no new connections, and is not ready.
@@ -134,6 +136,7 @@ impl Shared {
             certificate: OnceLock::new(),
             next_client: AtomicU64::new(1),
             scanned: Mutex::default(),
+            event_slots: Mutex::default(),
             shutdown: Notify::new(),
             stopping: CancellationToken::new(),
         }

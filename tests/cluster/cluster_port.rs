@@ -168,6 +168,68 @@ fn every_node_serves_all_keys() {
     });
 }
 
+#[test]
+fn what_clients_send_to_every_master_has_its_effect_once() {
+    let nodes = start();
+    libraries_are_changed_at_every_master(&nodes);
+    assert!(call(&nodes, 1, &["CONFIG", "SET", "notify-keyspace-events", "KE$"]).is_ok());
+    let keys = nodes.key_per_shard("k");
+    // Again if a leader has changed meanwhile.
+    eventually("each event comes from one master", TIMEOUT, || {
+        let ports = settled(&nodes, &NODES);
+        let masters = NODES
+            .into_iter()
+            .filter(|node| ports.contains(&port_of(&nodes, *node).port()));
+        let mut subscribers: Vec<Client> = masters.map(|node| client(&nodes, node)).collect();
+        for subscriber in &mut subscribers {
+            subscriber.call(&["PSUBSCRIBE", "*"]).ok()?;
+        }
+        for key in &keys {
+            assert!(call(&nodes, 1, &["SET", key, "v"]).is_ok());
+        }
+        call(&nodes, 1, &["PUBLISH", "end", "of events"]);
+        let mut heard = Vec::new();
+        for subscriber in &mut subscribers {
+            while let [_, _, channel, message] = &texts(subscriber.receive().ok()?)[..]
+                && channel != "end"
+            {
+                heard.push(format!("{channel} {message}"));
+            }
+        }
+        let events = |key| {
+            [
+                format!("__keyspace@0__:{key} set"),
+                format!("__keyevent@0__:set {key}"),
+            ]
+        };
+        let mut expected: Vec<String> = keys.iter().flat_map(events).collect();
+        heard.sort_unstable();
+        expected.sort_unstable();
+        (ports.len() > 1 && heard == expected).then_some(())
+    });
+}
+
+fn libraries_are_changed_at_every_master(nodes: &Nodes) {
+    let code = "#!lua name=shop\nredis.register_function('f', function() return 1 end)";
+    for node in NODES {
+        assert_eq!(
+            call(nodes, node, &["FUNCTION", "LOAD", code]).text().as_deref(),
+            Some("shop")
+        );
+    }
+    let exists = Reply::Error("ERR Library 'shop' already exists".into());
+    assert_eq!(
+        call(nodes, 1, &["FUNCTION", "LOAD", &code.replace('1', "2")]),
+        exists
+    );
+    let at_ordinary_port = nodes.client(1).call(&["FUNCTION", "LOAD", code]);
+    assert_eq!(at_ordinary_port.expect("it answers"), exists);
+    for node in NODES {
+        assert!(call(nodes, node, &["FUNCTION", "DELETE", "shop"]).is_ok());
+    }
+    assert_eq!(items(call(nodes, 1, &["FUNCTION", "LIST"])), []);
+}
+
 /// Lettuce reads only from replicas whose offset isn't 0.
 #[test]
 fn a_node_that_leads_nothing_is_a_replica_that_clients_read_from() {

@@ -29,7 +29,10 @@ const SUBCOMMANDS: &[(&str, usize, usize)] = &[
 ];
 
 /// `FUNCTION LOAD [REPLACE] code | DELETE name | LIST … | DUMP | RESTORE bytes [policy] | FLUSH [ASYNC|SYNC] | KILL | STATS | HELP`.
-pub(crate) async fn function(node: &Node, args: &[Bytes]) -> Reply {
+///
+/// Clients in cluster mode send a change to every master, and all of these share the libraries. So `is_repeated` makes a change succeed
+/// whose effect is there already.
+pub(crate) async fn function(node: &Node, args: &[Bytes], is_repeated: bool) -> Reply {
     let (sub, rest) = (text(&args[0].to_ascii_lowercase()), &args[1..]);
     let known = SUBCOMMANDS.iter().find(|(name, ..)| *name == sub);
     let Some(&(_, least, most)) = known else {
@@ -42,14 +45,14 @@ pub(crate) async fn function(node: &Node, args: &[Bytes]) -> Reply {
         return arity(&format!("function|{sub}"));
     }
     let done = match sub.as_str() {
-        "load" => load(node, rest).await,
+        "load" => load(node, rest, is_repeated).await,
         "delete" => {
             let name = rest[0].clone();
-            change(node, FunctionChange::Delete { name }).await
+            change(node, FunctionChange::Delete { name }, is_repeated).await
         }
         "list" => list(node, rest).await,
         "dump" => dump(node).await,
-        "restore" => restore(node, args).await,
+        "restore" => restore(node, args, is_repeated).await,
         "flush" => flush(node, args).await,
         "stats" => stats(node).await,
         "kill" => Ok(match node.scripts().kill(true) {
@@ -74,11 +77,30 @@ fn failed(error: Error) -> Reply {
     Reply::err(error.to_string())
 }
 
-async fn change(node: &Node, change: FunctionChange) -> Answer {
-    node.change_libraries(change).await.map_err(failed)
+async fn change(node: &Node, change: FunctionChange, is_repeated: bool) -> Answer {
+    let reply = node.change_libraries(change.clone()).await.map_err(failed)?;
+    if !is_repeated || !reply.is_error() {
+        return Ok(reply);
+    }
+    // Only now, because the other masters may get the change at the same time.
+    let stored = node.libraries().await.map_err(failed)?;
+    let has = |library: &Library| {
+        stored
+            .get(&library.name)
+            .is_some_and(|old| old.code == library.code)
+    };
+    Ok(match change {
+        FunctionChange::Load { library, .. } if has(&library) => Reply::bulk(library.name),
+        FunctionChange::Delete { name } if stored.get(&text(&name)).is_none() => Reply::ok(),
+        FunctionChange::Restore {
+            libraries,
+            policy: RestorePolicy::Append,
+        } if libraries.iter().all(has) => Reply::ok(),
+        _ => reply,
+    })
 }
 
-async fn load(node: &Node, args: &[Bytes]) -> Answer {
+async fn load(node: &Node, args: &[Bytes], is_repeated: bool) -> Answer {
     let Some((code, options)) = args.split_last() else {
         return Err(Reply::err("ERR Function code is missing"));
     };
@@ -92,12 +114,16 @@ async fn load(node: &Node, args: &[Bytes]) -> Answer {
     if !replace {
         // As in Redis, this error precedes errors in the code. The state machine checks again, since the library may appear meanwhile.
         let name = quorate_script::library_name(code)?;
-        if node.libraries().await.map_err(failed)?.get(&name).is_some() {
+        let stored = node.libraries().await.map_err(failed)?;
+        if stored
+            .get(&name)
+            .is_some_and(|old| !is_repeated || old.code != code)
+        {
             return Err(Reply::err(format!("ERR Library '{name}' already exists")));
         }
     }
     let library = try_library(node, code).await?;
-    change(node, FunctionChange::Load { library, replace }).await
+    change(node, FunctionChange::Load { library, replace }, is_repeated).await
 }
 
 async fn try_library(node: &Node, code: &Bytes) -> Result<Library, Reply> {
@@ -173,7 +199,7 @@ fn too_many(args: &[Bytes]) -> Reply {
     ))
 }
 
-async fn restore(node: &Node, args: &[Bytes]) -> Answer {
+async fn restore(node: &Node, args: &[Bytes], is_repeated: bool) -> Answer {
     let policy = match args {
         [_, _] => RestorePolicy::Append,
         [_, _, word] if word.eq_ignore_ascii_case(b"append") => RestorePolicy::Append,
@@ -199,7 +225,7 @@ async fn restore(node: &Node, args: &[Bytes]) -> Answer {
         }
         libraries.push(library);
     }
-    change(node, FunctionChange::Restore { libraries, policy }).await
+    change(node, FunctionChange::Restore { libraries, policy }, is_repeated).await
 }
 
 async fn flush(node: &Node, args: &[Bytes]) -> Answer {
@@ -209,7 +235,7 @@ async fn flush(node: &Node, args: &[Bytes]) -> Answer {
         [_, _] => return Err(Reply::err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")),
         _ => return Err(too_many(args)),
     }
-    change(node, FunctionChange::Flush).await
+    change(node, FunctionChange::Flush, false).await
 }
 
 async fn stats(node: &Node) -> Answer {

@@ -94,6 +94,7 @@ impl Session {
     pub(crate) fn in_cluster_mode(mut self) -> Session {
         self.state.in_cluster_mode = true;
         self.order.is_by_shard = true;
+        self.subscriptions.confine_to(self.node.clone());
         self
     }
 
@@ -455,7 +456,7 @@ impl Session {
             "client" => self.client_command(args).await,
             "command" => command::command(args),
             "script" => scripts::script(&self.node, args).await,
-            "function" => functions::function(&self.node, args).await,
+            "function" => functions::function(&self.node, args, self.state.in_cluster_mode).await,
             "publish" | "spublish" => pubsub::publish(&self.node, name, args).await,
             "pubsub" => pubsub::pubsub(&self.node, args, self.state.in_cluster_mode).await,
             "time" => scripts::time(&self.node),

@@ -8,6 +8,7 @@ use futures::FutureExt;
 
 use super::replies::Replies;
 use crate::catalogue::errors::text;
+use crate::commands::cluster::is_event_of_other;
 use crate::connections::clients::Client;
 use crate::shared::Shared;
 use quorate_base::Reply;
@@ -48,6 +49,8 @@ pub(super) struct Subscriptions {
     listener: Option<Listener>,
     /// Set by `MONITOR`. Then `listener` gets the requests of all clients.
     monitors: bool,
+    /// In cluster mode, the node to whose slots keyspace events are confined.
+    master: Option<Node>,
 }
 
 impl Subscriptions {
@@ -58,6 +61,21 @@ impl Subscriptions {
             id,
             listener: None,
             monitors: false,
+            master: None,
+        }
+    }
+
+    /// From now on, the client gets keyspace events only for the node's share of the slots.
+    pub(super) fn confine_to(&mut self, node: Node) {
+        self.master = Some(node);
+    }
+
+    fn send(&self, message: Message, replies: &mut Replies, protocol: Protocol) {
+        let is_withheld = |node| is_event_of_other(node, &self.shared, &message);
+        if self.monitors {
+            replies.send(&Reply::Simple(text(&message.message).into()), protocol);
+        } else if !self.master.as_ref().is_some_and(is_withheld) {
+            replies.send(&shown(message), protocol);
         }
     }
 
@@ -217,12 +235,7 @@ impl Subscriptions {
                 replies.out.forget();
                 return false;
             };
-            let line = if self.monitors {
-                Reply::Simple(text(&heard.message).into())
-            } else {
-                shown(heard)
-            };
-            replies.send(&line, protocol);
+            self.send(heard, replies, protocol);
             if replies.out.unwritten() >= WRITE_BYTES {
                 return true;
             }
@@ -240,7 +253,7 @@ impl Subscriptions {
             .map(Listener::take_queued)
             .unwrap_or_default()
         {
-            replies.send(&shown(message), protocol);
+            self.send(message, replies, protocol);
         }
     }
 

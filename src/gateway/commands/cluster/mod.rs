@@ -1,6 +1,6 @@
 //! The commands that answer otherwise at the port for clients in cluster mode: `CLUSTER`, `READONLY`, `READWRITE`, `ASKING`, `ROLE` and
 //! `INFO`. The shape of the replies is Redis 7.0's; `cluster/map/topology.rs` decides who is a master. `share` has the
-//! commands on all keys.
+//! commands on all keys, and keyspace events.
 
 mod keys;
 mod replies;
@@ -17,7 +17,7 @@ use crate::shared::Shared;
 use quorate_base::{GroupId, Reply};
 use quorate_cluster::{Node, map, status};
 use replies::Shown;
-pub(crate) use share::confined;
+pub(crate) use share::{confined, is_event_of_other};
 
 /// Checks the arguments of `CLUSTER`. Here it also knows `MYSHARDID`, which came with Redis 7.2.
 ///

@@ -1,12 +1,33 @@
 //! Commands on all keys, such as `DBSIZE` and `SCAN`. Clients in cluster mode send them to every master and put the replies together, so
-//! each node answers for its share: the slots of which `CLUSTER SLOTS` shows it as the master or as a replica.
+//! each node answers for its share: the slots of which `CLUSTER SLOTS` shows it as the master or as a replica. The same goes for
+//! keyspace events, to which they subscribe at every master.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::burst::Item;
 use crate::shared::Shared;
-use quorate_cluster::{Node, map};
+use quorate_base::slot::slot_of_name;
+use quorate_cluster::{Message, Node, map};
 use quorate_machine::{Command, SlotSet};
+
+/// How long the share for keyspace events is used before it is computed again, which takes a look at every slot.
+const SHARE_LASTS: Duration = Duration::from_millis(50);
+
+/// Whether a message is a keyspace event of a key outside this node's share.
+pub(crate) fn is_event_of_other(node: &Node, shared: &Shared, message: &Message) -> bool {
+    let key = match message.channel.strip_prefix(b"__keyspace@0__:") {
+        Some(key) => key,
+        None if message.channel.starts_with(b"__keyevent@0__:") => &message.message,
+        None => return false,
+    };
+    let mut known = shared.event_slots.lock();
+    known.take_if(|(at, _)| at.elapsed() >= SHARE_LASTS);
+    let (_, slots) = known.get_or_insert_with(|| (Instant::now(), map::topology(node).slots_at(node.id())));
+    !slots.contains(slot_of_name(key))
+}
 
 /// The command, confined to this node's share if it reads all keys.
 pub(crate) fn confined(node: &Node, shared: &Shared, mut command: Command) -> Item {
