@@ -385,10 +385,23 @@ fn save_writes_snapshots_and_shutdown_ends_the_node() {
         call(&mut me, &["BGSAVE"]),
         Reply::Simple("Background saving started".into())
     );
-    me.send(&encode(&["SHUTDOWN"])).expect("sent");
+    assert!(
+        call(&mut me, &["INFO", "persistence"])
+            .text()
+            .is_some_and(|info| info.contains("aof_enabled:1"))
+    );
+    me.send(&encode(&["SHUTDOWN", "SAFE", "FAILOVER"])).expect("sent");
     assert_ended(&mut me);
     let ended = nodes.wait_end(2, Duration::from_secs(20));
     assert_eq!(ended.code(), Some(0), "{}", nodes.said(2));
+    eventually("node 1 has noticed", Duration::from_secs(20), || {
+        (nodes.status(1)?["connected"] == serde_json::json!([3])).then_some(())
+    });
+    let refused = call(&mut nodes.client(1), &["SHUTDOWN", "SAFE"]);
+    assert!(
+        matches!(&refused, Reply::Error(why) if why.contains("no quorum")),
+        "{refused:?}"
+    );
     nodes.start_node(2);
     assert_eq!(call(&mut nodes.client(2), &["DBSIZE"]), Reply::Int(50));
 }

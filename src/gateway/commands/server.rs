@@ -52,11 +52,17 @@ pub(crate) async fn run_for_script(node: Node, shared: Arc<Shared>, request: Vec
     }
 }
 
-/// `BGSAVE [SCHEDULE]`.
+/// `BGSAVE [SCHEDULE | CANCEL]`.
 fn bgsave(node: &Node, shared: &Arc<Shared>, args: &[Bytes]) -> Reply {
     match args {
         [] => {}
         [word] if word.eq_ignore_ascii_case(b"schedule") => {}
+        [word] if word.eq_ignore_ascii_case(b"cancel") => {
+            return Reply::err(match shared.save_asked_for().running {
+                Some(_) => "ERR BGSAVE CANCEL is not supported: a snapshot that has begun is completed",
+                None => "ERR Background saving is currently not in progress or scheduled",
+            });
+        }
         _ => return Reply::syntax(),
     }
     let Some(turn) = shared.saving() else {

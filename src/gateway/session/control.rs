@@ -11,9 +11,9 @@ use super::debug::debug;
 use super::requests::Session;
 use crate::catalogue::errors::text;
 use crate::commands::{cluster, sentinel, server};
-use quorate_base::Reply;
 use quorate_base::limits::WAIT_MS_MAX;
-use quorate_cluster::{ClientPause, status};
+use quorate_base::{GroupId, Reply};
+use quorate_cluster::{ClientPause, Node, status};
 use quorate_machine::commands::parse_i64;
 
 impl Session {
@@ -175,17 +175,28 @@ impl Session {
         }
     }
 
-    /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`: stops this node gracefully. There is no reply; the connection is closed.
+    /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT] [SAFE] [FAILOVER]`: stops this node gracefully. There is no reply; the connection is
+    /// closed. A node always hands over its groups first, which is what `FAILOVER` asks for.
     pub(super) async fn shut_down(&mut self, args: &[Bytes]) -> Reply {
         let mut words: Vec<String> = args.iter().map(|arg| text(&arg.to_ascii_lowercase())).collect();
         words.sort_unstable();
-        let known = |word: &String| ["abort", "force", "nosave", "now", "save"].contains(&word.as_str());
+        let known = |word: &String| {
+            ["abort", "failover", "force", "nosave", "now", "safe", "save"].contains(&word.as_str())
+        };
         let has = |word: &str| words.iter().any(|other| other == word);
         if !words.iter().all(known) || (has("save") && has("nosave")) || (has("abort") && words.len() > 1) {
             return Reply::syntax();
         }
         if has("abort") {
             return Reply::err("ERR No shutdown in progress.");
+        }
+        if has("safe")
+            && !has("force")
+            && let Some(group) = needing(&self.node)
+        {
+            return Reply::err(format!(
+                "ERR Errors trying to SHUTDOWN: {group} would have no quorum without this node. Add FORCE to stop it anyway"
+            ));
         }
         // Acknowledged writes are on disk even without new snapshots.
         if has("save") {
@@ -200,4 +211,14 @@ impl Session {
         self.shared.shutdown.notify_one();
         Reply::Nil
     }
+}
+
+/// A group of this node whose other replicas on linked nodes are no majority.
+fn needing(node: &Node) -> Option<GroupId> {
+    let (map, linked) = (node.known_map(), node.connected());
+    node.all_groups().into_iter().find(|group| {
+        let replicas = map.replicas(*group);
+        let others = replicas.iter().filter(|id| linked.contains(id)).count();
+        replicas.contains(&node.id()) && others <= replicas.len() / 2
+    })
 }

@@ -66,7 +66,8 @@ pub(crate) fn persistence(source: &Source<'_>) -> Vec<Line> {
             "rdb_current_bgsave_time_sec",
             save.running.map_or(-1, |time| time.as_secs().cast_signed()),
         ),
-        line("aof_enabled", 0),
+        // Tools take this for whether writes are durable. The journal does the job of Redis's append-only file.
+        line("aof_enabled", 1),
         line("aof_rewrite_in_progress", 0),
         line("aof_rewrite_scheduled", 0),
         line("aof_last_rewrite_time_sec", -1),
@@ -74,6 +75,9 @@ pub(crate) fn persistence(source: &Source<'_>) -> Vec<Line> {
         line("aof_last_bgrewrite_status", "ok"),
         // In Redis, this is "err" when it refuses writes because it can't persist them.
         line("aof_last_write_status", if disk.refuses { "err" } else { "ok" }),
+        line("aof_current_size", saved.unsaved_bytes),
+        line("aof_pending_rewrite", 0),
+        line("aof_delayed_fsync", 0),
         line("disk_free_bytes", disk.free),
         line("disk_reserve_bytes", disk.reserve),
         line("disk_refuses_writes", u8::from(disk.refuses)),
