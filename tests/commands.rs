@@ -11,6 +11,8 @@ mod client;
 mod deadline;
 #[path = "commands/limits.rs"]
 mod limits;
+#[path = "commands/newer.rs"]
+mod newer;
 #[path = "differential/redis.rs"]
 #[allow(dead_code)]
 mod redis;
@@ -136,11 +138,12 @@ fn page() -> String {
     // Subcommands that work on data have rows beside their container, and aren't counted.
     let whole = COMMANDS.iter().filter(|spec| !spec.name.contains('|'));
     let here = whole.count() + GATEWAY_COMMANDS.len();
-    let missing: usize = MISSING.iter().map(|(_, _, names)| names.len()).sum();
+    let missing = MISSING.iter().flat_map(|(_, _, names)| *names);
+    let missing = missing.filter(|name| !name.ends_with('*')).count();
     let _ = write!(
         page,
-        "\n## Not supported\n\nQuorate has {here} commands. {missing} commands and subcommands of Redis 8 and Valkey 9 are missing; they \
-         reply with an error that says so.\n\n\
+        "\n## Not supported\n\nQuorate has {here} commands. {missing} commands and subcommands of Redis 8 and Valkey 9 are missing, as \
+         are those of modules; they reply with an error that says so.\n\n\
          | what | why | commands |\n|---|---|---|\n"
     );
     for (what, why, names) in MISSING {
@@ -151,7 +154,22 @@ fn page() -> String {
         let _ = writeln!(page, "| {what} | {why} | {} |", names.join(" "));
     }
     page.push_str(
-        "\n## Differences from Redis 7.0\n\n\
+        "\nThe other commands have all options that `COMMAND DOCS` of Redis 8.8 and Valkey 9.1 lists, except these:\n\n\
+         | command | option | why |\n|---|---|---|\n",
+    );
+    for (name, options, why) in newer::MISSING_OPTIONS {
+        let _ = writeln!(
+            page,
+            "| `{}` | `{options}` | {why} |",
+            name.replace('|', " ").to_uppercase()
+        );
+    }
+    page.push_str(
+        "| `SCRIPT DEBUG` | `YES`, `SYNC`, an engine's name | there is no debugger for scripts |\n\
+         | `ACL SETUSER` | Valkey's rules for databases | users are as in Redis 7 |\n\n\
+         Some replies lack newer fields: the id and the timestamps of an entry in `ACL LOG`, `watch` and `io-thread` in `CLIENT LIST`, \
+         and Valkey's ids of shards and availability zones in `CLUSTER SHARDS`, `CLUSTER SLOTS` and `HELLO`.\n\
+         \n## Differences from Redis 7.0\n\n\
          - `INCRBYFLOAT`, `HINCRBYFLOAT` and `INCREX` add decimal numbers exactly, and refuse results that a double cannot hold. Redis rounds to 64 \
          bits of mantissa and goes up to 1e4932.\n\
          - A key is gone from the millisecond of its expiry time on; in Redis only after that millisecond.\n\
@@ -174,6 +192,7 @@ fn page() -> String {
          it does not.\n\
          - `GEOSEARCH` and similar commands find members beyond the 180th meridian. Redis misses them if the center's own square is at \
          the edge of the map.\n\
+         - `BYPOLYGON` takes at most 10,000 vertices. Its edges don't cross the 180th meridian.\n\
          - For `GEOPOS` and similar commands, a member of a sorted set whose score is not a position lies at the edge of the map. In \
          Redis its position is undefined.\n\
          - `SORT … ALPHA` compares all bytes. Redis compares by the locale of its process and up to a zero byte, unless it stores the \
@@ -193,6 +212,9 @@ fn page() -> String {
          and `DBSIZE` concern the cluster. Memory and processor time are those of the process. `expired_keys` and similar fields count on \
          all replicas of the node. `keyspace_hits` and `keyspace_misses` count where a read is answered, usually at the shard's leader. \
          `rdb_changes_since_last_save` is in bytes of log.\n\
+         - `INFO` says `aof_enabled:1`, because the journal makes writes durable. There is no file in Redis's format, so the setting \
+         `appendonly` is `no`.\n\
+         - `SHUTDOWN` always hands the node's groups over, as with `FAILOVER`. `SAFE` refuses if a group would be left without a quorum.\n\
          - Pipelined commands that arrive together are timed together. `LATENCY HISTOGRAM` and `SLOWLOG` show the time of all for each of them, \
          and `SLOWLOG` has one entry for all; `usec` in `# Commandstats` is a command's share.\n\
          - `MONITOR` shows requests when they arrive, also in MULTI, but no commands of scripts. `CLIENT PAUSE` does not delay `CLIENT` \

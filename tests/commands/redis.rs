@@ -20,6 +20,10 @@ const KNOWN: &[(&str, &str)] = &[
     ("zrevrank", "WITHSCORE, as since Redis 7.2"),
 ];
 
+/// Commands that have got options since Redis 7.0, which `newer.rs` checks.
+const EXTENDED: &str = "bitcount bitop client|kill client|list geosearch geosearchstore hscan set shutdown xadd xread xreadgroup xtrim \
+                        zinter zinterstore zscan zunion zunionstore";
+
 fn words(text: &str) -> Vec<Vec<u8>> {
     text.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
@@ -127,6 +131,10 @@ fn docs(reply: Reply, all: &mut BTreeMap<String, Vec<String>>) {
             match render(&field).trim_matches('"') {
                 "subcommands" => docs(value, all),
                 "summary" => {}
+                "arguments"
+                    if EXTENDED
+                        .split(' ')
+                        .any(|other| other == render(&name).trim_matches('"')) => {}
                 field => fields.push(format!("{field}: {}", render(&value))),
             }
         }

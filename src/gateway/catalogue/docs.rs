@@ -8,22 +8,26 @@ use std::sync::LazyLock;
 
 use quorate_base::Reply;
 
-/// Each command's paragraph. If both files have one, that of `own_docs.txt` counts.
-static PARAGRAPHS: LazyLock<BTreeMap<&str, &str>> = LazyLock::new(|| {
-    let redis = include_str!("docs.txt").split("\n\n");
-    let own = include_str!("own_docs.txt").split("\n\n");
-    let named = redis
-        .chain(own)
-        .filter_map(|paragraph| paragraph.split_once('\n'));
-    named.filter(|(name, _)| !name.starts_with('#')).collect()
+/// Each command's paragraph in `own_docs.txt`, and that in `docs.txt`.
+static PARAGRAPHS: LazyLock<[BTreeMap<&str, &str>; 2]> = LazyLock::new(|| {
+    [include_str!("own_docs.txt"), include_str!("docs.txt")].map(|file| {
+        let named = file
+            .split("\n\n")
+            .filter_map(|paragraph| paragraph.split_once('\n'));
+        named.filter(|(name, _)| !name.starts_with('#')).collect()
+    })
 });
 
-/// The values of a field, in their order.
+/// The values of a field, in their order, from the first file that has any.
 fn values(name: &str, field: &str) -> Vec<&'static str> {
-    let lines = PARAGRAPHS.get(name).copied().unwrap_or_default().lines();
-    let fields = lines.filter_map(|line| line.split_once(' '));
-    let wanted = fields.filter(|(known, _)| *known == field);
-    wanted.map(|(_, value)| value).collect()
+    let in_file = |file: &BTreeMap<&str, &'static str>| -> Vec<&'static str> {
+        let lines = file.get(name).copied().unwrap_or_default().lines();
+        let fields = lines.filter_map(|line| line.split_once(' '));
+        let wanted = fields.filter(|(known, _)| *known == field);
+        wanted.map(|(_, value)| value).collect()
+    };
+    let mut found = PARAGRAPHS.iter().map(in_file);
+    found.find(|values| !values.is_empty()).unwrap_or_default()
 }
 
 /// What a subcommand does. Commands have their summaries in the command tables.

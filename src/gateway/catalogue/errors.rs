@@ -5,8 +5,8 @@ use bytes::Bytes;
 
 use quorate_base::Reply;
 
-/// Unsupported commands of Redis 8 and Valkey 9, as (feature, reason, names), without those of modules. A newer subcommand has the name of
-/// its command in front. `docs/commands.md` lists them.
+/// Unsupported commands of Redis 8 and Valkey 9, as (feature, reason, names). A newer subcommand has the name of its command in front,
+/// and `name.*` stands for all commands of a module. `docs/commands.md` lists them.
 pub const MISSING: &[(&str, &str, &[&str])] = &[
     (
         "looking into HyperLogLog",
@@ -91,6 +91,39 @@ pub const MISSING: &[(&str, &str, &[&str])] = &[
         ],
     ),
     (
+        "vector sets",
+        "a data type that only Redis has, from 8.0 on",
+        &[
+            "vadd",
+            "vcard",
+            "vdim",
+            "vemb",
+            "vgetattr",
+            "vinfo",
+            "vismember",
+            "vlinks",
+            "vrandmember",
+            "vrange",
+            "vrem",
+            "vsetattr",
+            "vsim",
+        ],
+    ),
+    (
+        "JSON, search, time series and probabilistic types",
+        "they are modules, and Quorate loads none",
+        &[
+            "json.*",
+            "ft.*",
+            "ts.*",
+            "bf.*",
+            "cf.*",
+            "cms.*",
+            "topk.*",
+            "tdigest.*",
+        ],
+    ),
+    (
         "path hashes",
         "a data type that only Valkey has, from 9.2 on",
         &[
@@ -143,13 +176,14 @@ pub const MISSING: &[(&str, &str, &[&str])] = &[
 ];
 
 fn missing(name: &[u8]) -> Option<Reply> {
-    let holds = |names: &[&str]| {
-        names
-            .iter()
-            .any(|other| other.as_bytes().eq_ignore_ascii_case(name))
+    // Longer names are no commands of any module.
+    let name = text(&name[..name.len().min(128)]).to_ascii_lowercase();
+    let is_named = |other: &&str| {
+        other
+            .strip_suffix('*')
+            .map_or(*other == name, |module| name.starts_with(module))
     };
-    let (what, why, _) = MISSING.iter().find(|(_, _, names)| holds(names))?;
-    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+    let (what, why, _) = MISSING.iter().find(|(_, _, names)| names.iter().any(is_named))?;
     Some(Reply::err(format!(
         "ERR command '{name}' is not supported ({what}: {why})"
     )))
