@@ -82,6 +82,9 @@ impl Rules {
     pub const REPLICAS: Rules = Rules::WHOLE_REPLIES;
     /// A change of the users is acknowledged only when a quorum of each shard has it. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const USERS_AT_SHARDS: Rules = Rules::WHOLE_REPLIES;
+    /// Options of Redis 8.8 and Valkey 9.1: `HSCAN … NOVALUES`, `ZSCAN … NOSCORES`, `BITOP DIFF` and its siblings, `BITCOUNT` without an
+    /// end, `HSETEX … NX | XX`, and `GEOSEARCH … BYPOLYGON`. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub(crate) const VALKEY_9: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

@@ -183,7 +183,11 @@ fn transfer(mut client: Client, stop: &AtomicBool) -> i64 {
     let mut done = 0;
     while !stop.load(Ordering::Relaxed) {
         let [from, to] = [done % 7, done % 11].map(|account| format!("account:{account}"));
-        let commands = [["DECRBY", &from, "3"], ["INCRBY", &to, "3"], ["INCRBY", "transfers", "1"]];
+        let commands = [
+            ["DECRBY", &from, "3"],
+            ["INCRBY", &to, "3"],
+            ["INCRBY", "transfers", "1"],
+        ];
         let reply = client.multi(&commands.map(|command| words(&command)));
         assert!(matches!(reply, Ok(Reply::Array(_))), "{reply:?}");
         done += 1;
@@ -241,12 +245,17 @@ fn one_node_grows_to_five_replicas_and_back_while_a_client_sees_no_error() {
         drop(end);
         transferring.join().expect("no transfer has failed")
     });
-    for (wrong, why) in [("2", "must be odd"), ("7", "do not fit on 5"), ("x", "must be odd")] {
+    for (wrong, why) in [
+        ("2", "must be odd"),
+        ("7", "do not fit on 5"),
+        ("x", "must be odd"),
+    ] {
         let refused = call(&mut admin, &format!("QUORATE REPLICAS SET {wrong}"));
         assert!(format!("{refused:?}").contains(why), "{refused:?}");
     }
     let mut client = nodes[4].client();
-    let balances = (0..11).filter_map(|account| call(&mut client, &format!("GET account:{account}")).number());
+    let balances =
+        (0..11).filter_map(|account| call(&mut client, &format!("GET account:{account}")).number());
     assert_eq!(balances.sum::<i64>(), 0);
     assert_eq!(call(&mut client, "GET transfers").number(), Some(done));
 }
