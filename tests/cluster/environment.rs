@@ -253,7 +253,11 @@ fn one_node_grows_to_five_replicas_and_back_while_a_client_sees_no_error() {
         let refused = call(&mut admin, &format!("QUORATE REPLICAS SET {wrong}"));
         assert!(format!("{refused:?}").contains(why), "{refused:?}");
     }
-    let mut client = nodes[4].client();
+    // The first node's variables name no other, but it must not begin a new cluster on an empty disk.
+    nodes[0].kill();
+    fs::remove_dir_all(nodes[0].dir.path().join("quorate-node")).expect("it has data");
+    nodes[0].start();
+    let mut client = nodes[0].client();
     let balances =
         (0..11).filter_map(|account| call(&mut client, &format!("GET account:{account}")).number());
     assert_eq!(balances.sum::<i64>(), 0);

@@ -1,14 +1,13 @@
 //! Tells the cluster where this node is reached. From the answer the node learns whether it was removed.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, pending};
 use tokio::sync::watch;
 
 use super::StartError;
-use crate::joining::newcomer::announce;
+use crate::joining::newcomer::{CALL_EVERY, announce};
 use crate::joining::remembered::{known_nonce, member_of};
 use crate::rpc::known_map::KnownMap;
 use quorate_base::NodeId;
@@ -17,9 +16,6 @@ use quorate_host::Network;
 use quorate_machine::map::{ClusterMap, Member};
 use quorate_raft::Links;
 use quorate_storage::{Identity, Store};
-
-/// Pause between two looks at the links.
-const LOOK: Duration = Duration::from_secs(1);
 
 /// The newest cluster map, or the text for a node that was removed or has the id of another one.
 pub(crate) type Answer = Shared<BoxFuture<'static, Result<ClusterMap, String>>>;
@@ -106,7 +102,7 @@ impl Announcing {
 async fn until_alone(links: &Links, map: &KnownMap) {
     let mut looks = 0;
     while looks < 2 {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CALL_EVERY).await;
         let (map, linked, missing) = (map.get(), links.connected(), links.missing());
         let is_founder = |node: &NodeId| map.nodes.get(node).is_some_and(|member| member.nonce == 0);
         let founders = map.nodes.keys().filter(|node| is_founder(node)).count();

@@ -96,7 +96,7 @@ async fn find_healthy_peers(
     if let Some(group) = lacks_quorum(map, me, |_| true) {
         return Err(format!(
             "As far as this node knows, {group} has too few other replicas to refill it. Keep the directory, and restore a backup into \
-             a new cluster. If the cluster has got more replicas since, `quorate nodes remove {me}` and join as a new node"
+             a new cluster. If the cluster has got more replicas since, start this node with an empty directory while the others run"
         ));
     }
     // The map in another cluster's data directory leads to that cluster, so the config file has precedence.

@@ -78,13 +78,8 @@ pub(crate) async fn identify(
     let mut barred = Box::pin(barred(network, config, section));
     let mut hellos = links.hellos();
     let limit = Instant::now() + MEET;
-    // A cluster of one node has no other that could have kept its data.
-    let listens_until = Instant::now()
-        + if config.nodes.len() > 1 {
-            3 * CALL_EVERY
-        } else {
-            Duration::ZERO
-        };
+    // Also in a cluster of one node, since others may have joined it.
+    let listens_until = Instant::now() + 4 * CALL_EVERY;
     let identity = loop {
         let (late, listens) = (Instant::now() >= limit, Instant::now() < listens_until);
         let peers = hellos.borrow_and_update().clone();

@@ -185,7 +185,7 @@ async fn open_or_repair(
     links: &Links,
     listener: &mut Option<Listener>,
 ) -> Result<Opened, StartError> {
-    let why = match Opened::from(env, config, id) {
+    let why = match Opened::from(env, config, id).await {
         Err(StartError::Damaged(why)) => why,
         opened => return opened,
     };
@@ -194,7 +194,7 @@ async fn open_or_repair(
         .into_iter()
         .for_each(|listener| links.start(listener));
     damage::repair(&why, env, config, id, links).await?;
-    Opened::from(env, config, id)
+    Opened::from(env, config, id).await
 }
 
 async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
@@ -206,6 +206,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
         known,
         journal,
         snapshots,
+        verified,
         pending,
     } = open_or_repair(&env, &config, id, &links, &mut listener).await?;
     let refilling = known.as_ref().is_some_and(|identity| identity.refilling);
@@ -255,6 +256,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
         }),
     };
     let replicas = start_groups(&node, &journal, &snapshots, env.uptime).await?;
+    drop(verified);
     watch_disk(&node, journal);
     tasks::measure_load(&node, env.busy_time);
     tasks::follow_map(&node, &replicas, &store, &fatal_tx, announcing, answer);

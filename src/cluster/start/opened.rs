@@ -3,15 +3,19 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
+use futures::future::join_all;
+
 use super::StartError;
 use super::env::{Env, tell_here};
 use super::salvage::Pending;
 use crate::joining::remembered::{last_map, last_users};
 use quorate_base::NodeId;
 use quorate_config::Config;
-use quorate_storage::{Disk, Identity, IdentityError, Journal, Snapshots, Store};
+use quorate_host::blocking;
+use quorate_storage::{Claim, Disk, Identity, IdentityError, Journal, Snapshots, Store};
 
-fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<Snapshots> {
+/// Opens the snapshots, and verifies the current ones at the same time. Returns claims on them.
+async fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<(Snapshots, Vec<Claim>)> {
     let current = |group| {
         journal
             .with(group, |log| log.snapshot.clone())
@@ -19,8 +23,13 @@ fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<Snapshot
     };
     let current: Vec<String> = journal.groups().into_iter().filter_map(current).collect();
     let snapshots = Snapshots::open(disk, &current)?;
-    let verified = current.iter().try_for_each(|name| snapshots.claim(name).verify());
-    verified.map(|()| snapshots)
+    let verify = |name: &String| {
+        let claim = snapshots.claim(name);
+        blocking(move || claim.verify().map(|()| claim))
+    };
+    // All have to end, so that no file is open if they are set aside.
+    let verified = join_all(current.iter().map(verify)).await;
+    Ok((snapshots, verified.into_iter().collect::<io::Result<_>>()?))
 }
 
 /// Reads the records without which a node doesn't start.
@@ -43,11 +52,13 @@ pub(crate) struct Opened {
     pub known: Option<Identity>,
     pub journal: Journal,
     pub snapshots: Snapshots,
+    /// Keeps the snapshots open until they are loaded. Opening one takes longer than reading it.
+    pub verified: Vec<Claim>,
     pub(super) pending: Option<Pending>,
 }
 
 impl Opened {
-    pub(crate) fn from(env: &Env, config: &Config, id: NodeId) -> Result<Opened, StartError> {
+    pub(crate) async fn from(env: &Env, config: &Config, id: NodeId) -> Result<Opened, StartError> {
         let disk = (env.open_disk)().map_err(|e| StartError::Storage(e.to_string()))?;
         let place = disk.place();
         let storage = |e: io::Error| failure(&e, format!("{place}: {e}"));
@@ -67,13 +78,14 @@ impl Opened {
             let why = "there is a journal but no identity: store/db is truncated or missing";
             return Err(StartError::Damaged(format!("{place}: {why}")));
         }
-        let snapshots = open_snapshots(disk, &journal).map_err(storage)?;
+        let (snapshots, verified) = open_snapshots(disk, &journal).await.map_err(storage)?;
         Ok(Opened {
             pending: Pending::load(&store).map_err(storage)?,
             store,
             known,
             journal,
             snapshots,
+            verified,
         })
     }
 }
