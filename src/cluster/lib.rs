@@ -80,7 +80,7 @@ pub use node::Node;
 pub use pubsub::{Listener, Message, PubSub};
 pub use quorate_txn::can_join;
 pub use rpc::known_users::KnownUsers;
-pub use rpc::payloads::{About, ClientPause, Kind, Release, ShardLoad, Size};
+pub use rpc::payloads::{About, ClientPause, Kind, Release, ShardLoad, Size, TrafficPoint};
 pub use rpc::{sent, traces};
 pub use settings::{Setting, SettingStatus, Settings};
 pub use start::env::{Env, OpenDisk};

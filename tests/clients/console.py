@@ -7,6 +7,7 @@ With QUORATE_SCREENSHOTS=FOLDER it saves pictures there. The last line is "N pas
 `redis`, and Debian's chromium and chromium-driver.
 """
 
+import contextlib
 import os
 import pathlib
 import re
@@ -14,6 +15,8 @@ import socket
 import sys
 import tempfile
 import traceback
+import urllib.error
+import urllib.parse
 
 import redis
 
@@ -26,6 +29,7 @@ MARKUP = "<img src=x onerror=\"window.owned = 1\"><b>key</b>"
 USES = 5000
 # More than the console lets pass.
 UNREAD_BYTES = 140 << 20
+PASSWORD = "p@ss:wörd"
 PHONE = {"width": 360, "height": 740, "deviceScaleFactor": 2, "mobile": True}
 DESK = {"width": 1280, "height": 1700, "deviceScaleFactor": 1, "mobile": False}
 
@@ -35,15 +39,18 @@ class Page:
 
     def __init__(self, nodes, browser):
         self.nodes, self.browser = nodes, browser
-        admin = re.findall(r'(?m)^admin\s*=\s*"(127\.0\.0\.1:\d+)"', nodes.config.read_text())
+        self.port = re.findall(r'(?m)^admin\s*=\s*"127\.0\.0\.1:(\d+)"', nodes.config.read_text())[0]
         browser.devtools("Emulation.setDeviceMetricsOverride", **DESK)
-        browser.open(f"http://{admin[0]}/console")
+        browser.open(f"http://127.0.0.1:{self.port}/")
 
     def save(self, name):
         folder = os.environ.get("QUORATE_SCREENSHOTS")
         if folder:
             pathlib.Path(folder).mkdir(parents=True, exist_ok=True)
             self.browser.picture(pathlib.Path(folder) / f"{name}.png")
+
+    def open_with_password(self, host):
+        self.browser.open(f"http://default:{urllib.parse.quote(PASSWORD)}@{host}:{self.port}/console")
 
     def says(self, *parts):
         """Waits until the sentence at the top has these parts."""
@@ -56,11 +63,36 @@ def a_healthy_cluster_is_shown_with_all_nodes_and_groups(page):
     assert rows == ["up"] * 3, rows
     groups = page.browser.text("#groups tbody")
     assert "shard-3" in groups and "coordinator-0" in groups, groups
+    assert "3 of 3" in page.browser.text("#live"), page.browser.text("#overview")
+
+
+def charts_have_axes_and_the_load_of_other_nodes(page):
+    client = redis.Redis(port=page.nodes.ports[1])
+
+    def is_shown():
+        for _ in range(50):
+            client.get("k")
+        return page.browser.text("#nodes tbody tr:nth-child(2) td:nth-of-type(3)").endswith("s")
+
+    wait_until("node 2 has a latency", is_shown, 30)
+    assert page.browser.run("return document.querySelector('#latency path.node-2').getAttribute('d')")
+    marks = page.browser.run("return ['value', 'time'].map(axis => document.querySelectorAll(`#rate text.${axis}`).length)")
+    assert min(marks) >= 2, marks
+
+
+def survivable_failures_and_stuck_transactions_are_shown(page):
+    shown = """show({...known, status: arguments[0], transactions: arguments[1].map(age => ({id: `t${age}`, state: "staged", "age-ms": age}))});
+        return ["survives", "transactions"].map(id => document.getElementById(id)).map(part => part.hidden ? null : part.innerText);"""
+    assert page.browser.run(shown, {}, [3]) == [None, None]
+    for survives, words in ((2, "2 failures"), (0, "no failure"), (None, "unknown")):
+        tile, stuck = page.browser.run(shown, {"survives": survives}, [3, 4000])
+        assert words in tile and "t4000" in stuck and "t3" not in stuck, (tile, stuck)
 
 
 def names_of_keys_stay_text(page):
     client = redis.Redis(port=page.nodes.ports[0])
     client.config_set("slowlog-log-slower-than", 0)
+    client.slowlog_reset()
     for _ in range(0, USES, 500):
         with client.pipeline(transaction=False) as pipe:
             for _ in range(500):
@@ -68,6 +100,8 @@ def names_of_keys_stay_text(page):
             pipe.execute()
     wait_until("the hot key is shown", lambda: MARKUP in page.browser.text("#hot tbody"), 30)
     wait_until("the slow command is shown", lambda: MARKUP in page.browser.text("#slow tbody"), 30)
+    names = page.browser.run("return [...document.querySelectorAll('#slow tbody th')].map(cell => cell.innerText)")
+    assert names.count("GET") == 1, names
     made = page.browser.run("return [document.images.length, document.querySelectorAll('b').length, typeof window.owned]")
     assert made == [0, 0, "undefined"], made
     wait_until("the throughput is shown", lambda: "p50" in page.browser.text("#traffic"), 30)
@@ -107,6 +141,12 @@ def a_client_that_takes_no_replies_is_named(page):
     page.says("All nodes answer")
 
 
+def a_password_in_the_address_works(page):
+    redis.Redis(port=page.nodes.ports[0]).config_set("requirepass", PASSWORD)
+    page.open_with_password("127.0.0.1")
+    page.says("All nodes answer")
+
+
 def a_killed_node_is_named(page):
     page.nodes.kill(3)
     page.says("No answer from node 3")
@@ -121,6 +161,24 @@ def the_last_node_says_which_groups_have_no_quorum(page):
     page.save("no-quorum")
 
 
+def a_node_that_is_cut_off_shows_users_what_it_knows(page):
+    # Under this name, the browser has never been asked for a password.
+    address = f"http://localhost:{page.port}/console"
+    opener = page.browser.opener
+
+    def asks_for_no_password():
+        with contextlib.suppress(urllib.error.HTTPError), opener.open(address):
+            return True
+        return False
+
+    wait_until("the node can't check users", asks_for_no_password, 60)
+    page.browser.open(address)
+    page.says("No quorum for all groups")
+    assert page.browser.run("return ['login', 'nodes'].map(id => document.getElementById(id).hidden)") == [False, True]
+    page.open_with_password("localhost")
+    wait_until("the nodes are shown", lambda: "1 of 3" in page.browser.text("#live"), 30)
+
+
 def the_page_outlives_its_node(page):
     page.nodes.kill(1)
     page.says("This node doesn't answer")
@@ -130,12 +188,16 @@ def the_page_outlives_its_node(page):
 # In this order, because the later ones kill nodes.
 TESTS = [
     a_healthy_cluster_is_shown_with_all_nodes_and_groups,
+    charts_have_axes_and_the_load_of_other_nodes,
+    survivable_failures_and_stuck_transactions_are_shown,
     names_of_keys_stay_text,
     the_page_fits_a_phone_and_the_dark,
     all_parts_can_be_reached_by_keyboard,
     a_client_that_takes_no_replies_is_named,
+    a_password_in_the_address_works,
     a_killed_node_is_named,
     the_last_node_says_which_groups_have_no_quorum,
+    a_node_that_is_cut_off_shows_users_what_it_knows,
     the_page_outlives_its_node,
 ]
 

@@ -175,9 +175,24 @@ fn console_of_a_node_that_is_cut_off(nodes: &mut Nodes) {
         (code == 200 && told.contains("No quorum for")).then_some(told)
     });
     let told: serde_json::Value = serde_json::from_str(&told).expect("it is JSON");
-    for part in ["groups", "hour", "nodes", "plan", "transactions", "slow", "hot"] {
+    for part in [
+        "groups",
+        "status",
+        "hour",
+        "others",
+        "nodes",
+        "plan",
+        "transactions",
+        "slow",
+        "hot",
+    ] {
         assert!(told[part].is_null(), "{part}: {told}");
     }
+    assert_eq!(
+        admin(nodes, 1, "/console/login").0,
+        401,
+        "a browser must be able to log in"
+    );
     let mut client = logged_in(nodes, 1, "AUTH second");
     let state = call(&mut client, "QUORATE STATUS").text();
     assert!(state.is_some_and(|state| state.contains("shard-0")));

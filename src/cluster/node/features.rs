@@ -73,6 +73,12 @@ impl Node {
         let _ = self.node_state().certificate.set(certificate);
     }
 
+    /// Lets the consoles of other nodes show how busy this one is.
+    pub fn tell_traffic_by(&self, traffic: super::state::Traffic) {
+        // Can't fail: this is called once.
+        let _ = self.node_state().traffic.set(traffic);
+    }
+
     /// Lets scripts call commands about the server.
     pub fn answer_scripts_by(&self, commands: ServerCommands) {
         // Can't fail: this is called once.

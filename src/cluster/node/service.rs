@@ -98,6 +98,9 @@ impl NodeState {
                 PeerReply::PulseWithLoad(self.leader_watch.pulse(), self.leader_watch.own_load())
             }
             PeerRequest::About => PeerReply::About(Box::new(self.about(router))),
+            PeerRequest::Traffic(steps) => {
+                PeerReply::Traffic(self.traffic.get().map_or_else(Vec::new, |newest| newest(*steps)))
+            }
             PeerRequest::Users(known) => PeerReply::Users(self.users.newer_than(*known)),
             PeerRequest::StoredSettings(known) => PeerReply::StoredSettings(
                 Some(self.settings.stored()).filter(|stored| stored.version() > *known),

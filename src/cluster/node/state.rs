@@ -17,7 +17,7 @@ use crate::pubsub::events::{self, Missed};
 use crate::pubsub::{PubSub, directory, gaps};
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::known_users::KnownUsers;
-use crate::rpc::payloads::ClientPause;
+use crate::rpc::payloads::{ClientPause, TrafficPoint};
 use crate::rpc::router::Router;
 use crate::scripts::Scripts;
 use crate::settings::Settings;
@@ -44,6 +44,9 @@ pub(crate) type ServerCommands = Box<dyn Fn(Node, Vec<Bytes>) -> BoxFuture<'stat
 /// Makes the guard for scripts of the user with this name. `None`: there is no such user.
 pub(crate) type Guards = Box<dyn Fn(&Node, &Bytes) -> Option<Guard> + Send + Sync>;
 
+/// Tells how busy the node was in so many of the last steps.
+pub(crate) type Traffic = Box<dyn Fn(usize) -> Vec<TrafficPoint> + Send + Sync>;
+
 /// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct NodeState {
@@ -59,6 +62,8 @@ pub(crate) struct NodeState {
     pub server_commands: Arc<OnceLock<ServerCommands>>,
     /// Set at the same time.
     pub guards: Arc<OnceLock<Guards>>,
+    /// Set at the same time.
+    pub traffic: Arc<OnceLock<Traffic>>,
     /// Subscriptions of this node's clients.
     pub pubsub: PubSub,
     /// Gateways that get reports of writes, for `CLIENT TRACKING`.
@@ -115,6 +120,7 @@ impl NodeState {
             blocked_clients: BlockedClients::new(clock),
             execution: Arc::new(ExecutionState::new(me)),
             guards: Arc::default(),
+            traffic: Arc::default(),
             scripts: Scripts::default(),
             pauser: Arc::default(),
             server_commands: Arc::default(),

@@ -16,6 +16,7 @@ use super::payloads::Release;
 use super::payloads::ScriptRequest;
 use super::payloads::ShardLoad;
 use super::payloads::Size;
+use super::payloads::TrafficPoint;
 use super::payloads::WaiterId;
 use super::payloads::{Admission, Applicant, ClientPause};
 use super::payloads::{CopyReply, CopyRequest};
@@ -166,6 +167,8 @@ pub enum PeerRequest {
         feed: u64,
         from: u64,
     },
+    /// Any node: how busy it was in so many of the last steps.
+    Traffic(usize),
 }
 
 /// Whether a setting or its value came with wire version 18.
@@ -219,6 +222,7 @@ impl PeerRequest {
             | PeerRequest::BeginBatch(..)
             | PeerRequest::Visit(_)
             | PeerRequest::PulseWithLoad
+            | PeerRequest::Traffic(_)
             | PeerRequest::Memory(MemoryRequest::Uses(_))
             | PeerRequest::Holdings => 18,
             PeerRequest::Settings(all) if all.iter().any(|&(one, value)| is_since_18(one, value)) => 18,
@@ -359,6 +363,7 @@ pub enum PeerReply {
     Visited(Visited),
     /// With the percentage of time in which the node's threads have worked lately. `None`: it has only just started.
     PulseWithLoad(Pulse, Option<u8>),
+    Traffic(Vec<TrafficPoint>),
 }
 
 impl PeerReply {
@@ -449,7 +454,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 23] = [
+        let cases: [(PeerRequest, &[u8]); 24] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -473,6 +478,7 @@ mod tests {
             (PeerRequest::ClusterState, &[1, 3, 40]),
             (PeerRequest::Holdings, &[1, 3, 41]),
             (PeerRequest::PulseWithLoad, &[1, 3, 44]),
+            (PeerRequest::Traffic(9), &[1, 3, 46, 9]),
         ];
         for (ask, bytes) in cases {
             assert_eq!(of(ask), bytes);

@@ -49,6 +49,23 @@ pub struct Release {
     pub follows: Option<Rules>,
 }
 
+/// The figures of a node in a step of some seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrafficPoint {
+    /// When the step ended, by the node's clock.
+    pub at: Millis,
+    /// Commands and error replies a second.
+    pub commands: u64,
+    pub errors: u64,
+    /// Connections at the end of the step.
+    pub clients: usize,
+    /// Bytes of keys and values at that moment.
+    pub memory: u64,
+    /// Half of the data commands took at most so many microseconds, and 99 of 100 so many. `None`: there were none.
+    pub p50_us: Option<u64>,
+    pub p99_us: Option<u64>,
+}
+
 /// What a node tells about itself in answer to [`PeerRequest::About`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {

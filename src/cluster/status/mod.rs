@@ -5,6 +5,7 @@ pub(crate) mod figures;
 pub(crate) mod measured;
 pub(crate) mod readiness;
 pub(crate) mod slow;
+mod traffic;
 pub(crate) mod transactions;
 pub(crate) mod upgrade;
 
@@ -18,6 +19,7 @@ pub use self::figures::{replicated, save, saved, sizes, tallies};
 pub use self::measured::{log_figures, moves, outcomes, replica_figures, sent_home, take_longest};
 pub use self::readiness::{lacks_nodes, readiness};
 pub use self::slow::slow_steps;
+pub use self::traffic::traffic_of_others;
 pub use self::transactions::overview;
 pub use self::upgrade::{finalize_upgrade, upgrade};
 use crate::node::Node;

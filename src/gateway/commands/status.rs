@@ -2,16 +2,15 @@
 
 use serde::Serialize;
 
-use crate::observe::history::Point;
 use crate::shared::Shared;
-use quorate_cluster::{Node, NodeStatus, status};
+use quorate_cluster::{Node, NodeStatus, TrafficPoint, status};
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Status {
     #[serde(flatten)]
     pub node: NodeStatus,
     /// How busy and how slow the node was in the last seconds. `None`: it has just started.
-    pub traffic: Option<Point>,
+    pub traffic: Option<TrafficPoint>,
     /// Bytes of replies that wait for clients to take them.
     pub unread_replies: usize,
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
-use serde::Serialize;
 use tokio::time::Instant;
 
 use super::stats::Stats;
 use quorate_base::Millis;
+use quorate_cluster::TrafficPoint;
 
 /// Length of a step.
 const STEP: Duration = Duration::from_secs(5);
@@ -20,21 +20,6 @@ const POINTS_MAX: usize = 720;
 /// Range of the latencies, in microseconds.
 const MICROS_MIN: u64 = 1;
 const MICROS_MAX: u64 = 60_000_000;
-
-/// The figures of one step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub(crate) struct Point {
-    /// When the step ended, by the node's clock.
-    pub at: Millis,
-    /// Commands and error replies a second.
-    pub commands: u64,
-    pub errors: u64,
-    /// Connections at the end of the step.
-    pub clients: usize,
-    /// Half of the data commands took at most so many microseconds, and 99 of 100 so many. `None`: there were none.
-    pub p50_us: Option<u64>,
-    pub p99_us: Option<u64>,
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
@@ -47,7 +32,7 @@ pub(crate) struct History {
 struct Steps {
     /// When the current step began, and the totals of commands and errors at that moment.
     begun: Option<(Instant, [u64; 2])>,
-    points: VecDeque<Point>,
+    points: VecDeque<TrafficPoint>,
 }
 
 impl History {
@@ -67,7 +52,7 @@ impl History {
     }
 
     /// Ends the step if it is time. To be called several times a second.
-    pub(crate) fn sample(&self, stats: &Stats, clients: &AtomicUsize, at: Millis) {
+    pub(crate) fn sample(&self, stats: &Stats, clients: &AtomicUsize, memory: u64, at: Millis) {
         let now = Instant::now();
         let mut steps = self.steps.lock();
         let due = steps.begun.is_none_or(|(begun, _)| now - begun >= STEP);
@@ -85,11 +70,12 @@ impl History {
         if steps.points.len() >= POINTS_MAX {
             steps.points.pop_front();
         }
-        steps.points.push_back(Point {
+        steps.points.push_back(TrafficPoint {
             at,
             commands: a_second(0),
             errors: a_second(1),
             clients: clients.load(Ordering::Relaxed),
+            memory,
             p50_us: latencies.map(|(half, _)| half),
             p99_us: latencies.map(|(_, most)| most),
         });
@@ -109,14 +95,18 @@ impl History {
 
     /// The last complete step.
     #[must_use]
-    pub(crate) fn last(&self) -> Option<Point> {
+    pub(crate) fn last(&self) -> Option<TrafficPoint> {
         self.steps.lock().points.back().copied()
     }
 
-    /// The steps of the last hour.
+    /// The newest steps, at most those of an hour.
     #[must_use]
-    pub(crate) fn hour(&self) -> Vec<Point> {
-        self.steps.lock().points.iter().copied().collect()
+    pub(crate) fn newest(&self, steps: usize) -> Vec<TrafficPoint> {
+        let points = &self.steps.lock().points;
+        points
+            .range(points.len().saturating_sub(steps)..)
+            .copied()
+            .collect()
     }
 }
 
@@ -127,14 +117,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn steps_have_rates_and_latencies_of_their_own_and_an_hour_of_them_is_kept() {
         let (history, stats, clients) = (History::default(), Stats::new(), AtomicUsize::new(3));
-        history.sample(&stats, &clients, 0);
+        history.sample(&stats, &clients, 0, 0);
         stats.commands.add(500);
         history.took(Duration::from_millis(1), 99);
         history.took(Duration::from_millis(80), 1);
-        history.sample(&stats, &clients, 1);
+        history.sample(&stats, &clients, 0, 1);
         assert_eq!(history.last(), None, "the step isn't over");
         tokio::time::advance(STEP).await;
-        history.sample(&stats, &clients, 5_000);
+        history.sample(&stats, &clients, 0, 5_000);
         let first = history.last().expect("the step is over");
         assert_eq!(
             (first.at, first.commands, first.errors, first.clients),
@@ -144,9 +134,10 @@ mod tests {
         assert!(near(first.p50_us) && near(first.p99_us), "{first:?}");
         for _ in 0..POINTS_MAX {
             tokio::time::advance(STEP).await;
-            history.sample(&stats, &clients, 9_000);
+            history.sample(&stats, &clients, 0, 9_000);
         }
-        let hour = history.hour();
+        let hour = history.newest(usize::MAX);
+        assert_eq!(history.newest(2).len(), 2);
         assert_eq!((hour.len(), hour[0].at), (POINTS_MAX, 9_000));
         assert_eq!((hour[0].commands, hour[0].p99_us), (0, None));
     }

@@ -1,5 +1,5 @@
 //! The admin port: `/health` and its parts, `/status`, `/nodes`, `/plan` and `/shards` (JSON), `/metrics` (Prometheus text), `/console`
-//! (for people).
+//! (for people; `/` leads there).
 //!
 //! | route | 200 | 503 |
 //! |---|---|---|
@@ -73,10 +73,13 @@ impl Admin {
     }
 }
 
-/// The request of a Redis client that needs the same rights as a route. Health checks need none.
+/// The request of a Redis client that needs the same rights as a route. Health checks need none, nor does the way from `/` to
+/// the console.
 fn as_redis(path: &str) -> Option<Vec<Bytes>> {
     let words: &[&'static str] = match path {
-        "/health" | "/health/live" | "/health/started" | "/health/ready" | "/health/next" => return None,
+        "/" | "/health" | "/health/live" | "/health/started" | "/health/ready" | "/health/next" => {
+            return None;
+        }
         "/nodes" => &["quorate", "nodes"],
         "/plan" => &["quorate", "plan"],
         "/shards" => &["quorate", "shards"],
@@ -139,7 +142,9 @@ async fn guard(
     match checked {
         Ok(()) => next.run(request).await,
         // The console then shows only what the health checks tell everybody.
-        Err(Refused::Stranger) if is_console && !is_named && users.may_be_outdated() => {
+        Err(Refused::Stranger)
+            if !is_named && users.may_be_outdated() && console::is_open_in_outage(request.uri().path()) =>
+        {
             next.run(request).await
         }
         Err(Refused::Unsure) => unavailable("this node is cut off").into_response(),

@@ -421,12 +421,14 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
             request,
         ))
     }));
+    let asked = Arc::clone(&shared);
+    node.tell_traffic_by(Box::new(move |steps| asked.history.newest(steps)));
     loop {
         tick.tick().await;
         shared.stats.sample();
         shared
             .history
-            .sample(&shared.stats, &shared.connections, node.now());
+            .sample(&shared.stats, &shared.connections, node.memory_used(), node.now());
         shared.pause.end_if_over();
         let (sync, commit) = status::take_longest(&node);
         if let Some(millis) = node.settings().latency_monitor_threshold() {

@@ -3,9 +3,11 @@
 //! It must help in an outage, so the data come without a leader. If the node is cut off, the console shows people who haven't logged in
 //! what the health checks tell everybody.
 
+use std::collections::BTreeMap;
+
 use axum::extract::State;
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use bytes::Bytes;
@@ -14,26 +16,40 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::{Admin, Unavailable};
-use crate::commands::{nodes, txn};
-use crate::observe::history::Point;
+use crate::commands::status::Status;
+use crate::commands::{self, nodes, txn};
 use crate::observe::hot_keys::HotKey;
 use quorate_base::{GroupId, Millis, NodeId, Policy};
-use quorate_cluster::{Fault, Node, NodeRow, Presence, Problem, Signs, headline, map, problems, status};
+use quorate_cluster::{
+    Fault, Node, NodeRow, Presence, Problem, ShardShare, Signs, TrafficPoint, headline, map, problems, status,
+};
 
 const PAGE: &str = include_str!("console/page.html");
 const STYLE: &str = include_str!("console/style.css");
-const SCRIPT: &str = include_str!("console/script.js");
+/// The scripts share their names, and the last one starts the page.
+const SCRIPT: &str = concat!(
+    include_str!("console/elements.js"),
+    include_str!("console/charts.js"),
+    include_str!("console/script.js")
+);
 /// The page has texts of clients in it. So it runs only its own script, loads nothing from elsewhere, and can't be put into a frame.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; \
                       form-action 'none'; frame-ancestors 'none'";
-/// Slow commands on the page.
-const SLOW_MAX: usize = 20;
+/// The slow commands that the page groups, and the words of each.
+const SLOW_MAX: usize = 128;
+const SLOW_WORDS_MAX: usize = 4;
+/// Always asks for a password, which makes a browser send it with later requests, and then leads to the page.
+const LOGIN: &str = "/console/login";
 
 pub(super) fn routes() -> Router<Admin> {
     let page = || async { file("text/html; charset=utf-8", PAGE) };
     let style = || async { file("text/css; charset=utf-8", STYLE) };
     let script = || async { file("text/javascript; charset=utf-8", SCRIPT) };
     Router::new()
+        // The addresses are relative, so that they also work behind a proxy that adds a prefix.
+        .route("/", get(|| async { Redirect::temporary("console") }))
+        .route("/console/", get(|| async { Redirect::temporary("../console") }))
+        .route(LOGIN, get(|| async { Redirect::temporary("../console") }))
         .route("/console", get(page))
         .route("/console/style.css", get(style))
         .route("/console/script.js", get(script))
@@ -44,6 +60,12 @@ pub(super) fn routes() -> Router<Admin> {
 #[must_use]
 pub(crate) fn has(path: &str) -> bool {
     path.starts_with("/console")
+}
+
+/// Whether a node that is cut off serves a route to people who haven't logged in.
+#[must_use]
+pub(crate) fn is_open_in_outage(path: &str) -> bool {
+    has(path) && path != LOGIN
 }
 
 fn file(kind: &'static str, text: &'static str) -> Response {
@@ -117,8 +139,12 @@ struct Data {
     headline: String,
     problems: Vec<Problem>,
     groups: Option<Vec<GroupRow>>,
-    /// This node's last hour.
-    hour: Option<Vec<Point>>,
+    /// As `/status`.
+    status: Option<Status>,
+    /// This node's last hour, or as many steps of it as `?steps=` asks for.
+    hour: Option<Vec<TrafficPoint>>,
+    /// The same for the other nodes that answer.
+    others: Option<BTreeMap<NodeId, Vec<TrafficPoint>>>,
     /// As `/nodes`.
     nodes: Option<Value>,
     /// Whether keys are evicted when memory is full, which is then no fault.
@@ -143,15 +169,38 @@ struct GroupRow {
     keys: Option<usize>,
 }
 
-async fn data(State(admin): State<Admin>, sight: Option<Extension<Sight>>) -> Result<Response, Unavailable> {
+/// How many steps of the charts a request asks for.
+fn steps(uri: &Uri) -> Result<usize, Unavailable> {
+    let given = uri
+        .query()
+        .unwrap_or_default()
+        .split('&')
+        .find_map(|pair| pair.strip_prefix("steps="));
+    let wrong = |_| {
+        (
+            StatusCode::BAD_REQUEST,
+            "steps must be a whole number\n".to_owned(),
+        )
+    };
+    given.map_or(Ok(usize::MAX), str::parse).map_err(wrong)
+}
+
+async fn data(
+    State(admin): State<Admin>,
+    uri: Uri,
+    sight: Option<Extension<Sight>>,
+) -> Result<Response, Unavailable> {
+    let steps = steps(&uri)?;
     let node = admin.free_node().await?;
     let sight = sight.map(|Extension(sight)| sight).unwrap_or_default();
-    let (rows, plan, transactions) = futures::join!(
+    let sees_groups = sight.has(Part::Groups);
+    let own = sees_groups.then(|| commands::status::status(node, &admin.shared));
+    let (others, rows, plan, transactions) = futures::join!(
+        OptionFuture::from(sees_groups.then(|| status::traffic_of_others(node, steps))),
         OptionFuture::from(sight.has(Part::Nodes).then(|| map::known_nodes(node))),
         OptionFuture::from(sight.has(Part::Plan).then(|| map::known_plan(node))),
         OptionFuture::from(sight.has(Part::Transactions).then(|| txn::unfinished(node))),
     );
-    let sees_groups = sight.has(Part::Groups);
     let mut signs = signs(node, rows.as_deref().unwrap_or_default());
     let unread = Fault::of_replies(admin.shared.outputs.bytes() as u64).filter(|_| sees_groups);
     signs
@@ -166,13 +215,16 @@ async fn data(State(admin): State<Admin>, sight: Option<Extension<Sight>>) -> Re
         at: node.now(),
         headline: headline(&problems),
         problems,
-        groups: sees_groups.then(|| groups(node)),
-        hour: sees_groups.then(|| admin.shared.history.hour()),
+        groups: own.as_ref().map(|own| groups(node, &own.node.ring)),
+        status: own,
+        hour: sees_groups.then(|| admin.shared.history.newest(steps)),
+        others,
         nodes: rows.map(|rows| nodes::as_json(&nodes::listed_nodes(&rows))),
         evicts: evicts(node),
         plan: plan.map(|rows| nodes::as_json(&nodes::listed_plan(&rows))),
         transactions: transactions.map(|list| nodes::as_json(&list)),
-        slow: sees_commands.then(|| nodes::as_json(&admin.shared.slowlog.explained(SLOW_MAX, usize::MAX))),
+        slow: sees_commands
+            .then(|| nodes::as_json(&admin.shared.slowlog.explained(SLOW_MAX, SLOW_WORDS_MAX))),
         hot: sees_commands.then(|| admin.shared.hot_keys.hottest()),
     };
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(data)).into_response())
@@ -240,8 +292,8 @@ fn signs(node: &Node, rows: &[NodeRow]) -> Signs {
 }
 
 /// All groups of the cluster, coordinators first.
-fn groups(node: &Node) -> Vec<GroupRow> {
-    let (map, ring) = (node.known_map(), status::of_node(node).ring);
+fn groups(node: &Node, ring: &[ShardShare]) -> Vec<GroupRow> {
+    let map = node.known_map();
     let row = |group: GroupId| {
         let shard = match group {
             GroupId::Shard(number) => ring.get(usize::from(number)),

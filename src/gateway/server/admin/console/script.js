@@ -1,101 +1,20 @@
-"use strict";
-
-// Shows what `console/data` tells, every few seconds. Names of keys, clients and commands come from strangers: they only ever become text
-// nodes, never markup.
+// Shows what `console/data` tells, every few seconds.
 
 const POLL_MS = 2000;
 /** Longer than a node takes that waits for others. */
 const ANSWER_MS = 8000;
-const HOUR_MS = 3600 * 1000;
-/** Least width of the charts, for nodes that have just started. */
-const CHART_MS = 5 * 60 * 1000;
-/** What one point of the charts stands for. */
-const STEP_MS = 5000;
 const ROWS_MAX = 30;
-const COLOURS = 6;
-const SVG = "http://www.w3.org/2000/svg";
+/** Groups that are listed until all are asked for, unless more have a problem. */
+const GROUPS_SHOWN = 8;
+/** Kinds of slow commands, and hot keys. */
+const COMMANDS_SHOWN = 5;
+/** Younger transactions are only on their way. */
+const STUCK_MS = 1000;
 
 /** The last answer, and when it came. */
 let known = null;
 let knownAt = null;
 let showsAllGroups = false;
-
-const byId = (id) => document.getElementById(id);
-const numbers = new Intl.NumberFormat("en");
-const count = (n) => (n === null || n === undefined ? "–" : numbers.format(n));
-const clock = (ms) => new Date(ms).toLocaleTimeString();
-
-/** A number in the largest unit that leaves at least 1. */
-function inUnits(n, units, none = "–") {
-  if (n === null || n === undefined) return none;
-  const [size, name] = units.find(([unit]) => n >= unit) ?? units[units.length - 1];
-  const value = n / size;
-  return `${value < 10 && !Number.isInteger(value) ? value.toFixed(1) : numbers.format(Math.round(value))} ${name}`;
-}
-
-const bytes = (n) => inUnits(n, [[2 ** 40, "TiB"], [2 ** 30, "GiB"], [2 ** 20, "MiB"], [2 ** 10, "KiB"], [1, "B"]]);
-const micros = (n) => inUnits(n, [[1e6, "s"], [1e3, "ms"], [1, "µs"]]);
-const span = (ms) => inUnits(ms, [[864e5, "d"], [36e5, "h"], [6e4, "min"], [1e3, "s"], [1, "ms"]]);
-
-/** Changes nothing that is right already, so that screen readers, selections and the focus are left in peace. */
-function setText(element, text) {
-  if (element.textContent !== text) element.textContent = text;
-}
-
-function setClass(element, name) {
-  if (element.getAttribute("class") !== name) element.setAttribute("class", name);
-}
-
-/** Gives `parent` this number of children. `create` makes one. */
-function resize(parent, length, create) {
-  while (parent.children.length > length) parent.lastElementChild.remove();
-  while (parent.children.length < length) parent.append(create());
-  return [...parent.children];
-}
-
-/** A cell is a text, or a text with a class and perhaps the address of a link. */
-function fillCell(cell, content) {
-  const { text, look = "", href = null } = typeof content === "object" ? content : { text: content };
-  setClass(cell, look);
-  let link = cell.querySelector("a");
-  if (href === null) {
-    if (link) link.remove();
-    setText(cell, text);
-    return;
-  }
-  if (!link) {
-    cell.textContent = "";
-    link = document.createElement("a");
-    cell.append(link);
-  }
-  if (link.getAttribute("href") !== href) link.setAttribute("href", href);
-  setText(link, text);
-}
-
-/** Fills the table of a section, or says `nothing`. Hides the section if the user may not see it. */
-function fill(id, rows, nothing) {
-  const section = byId(id);
-  section.hidden = rows === null;
-  if (rows === null) return;
-  const none = section.querySelector(".nothing");
-  none.hidden = rows.length > 0;
-  setText(none, nothing);
-  section.querySelector(".scroll").hidden = rows.length === 0;
-  const lines = resize(section.querySelector("tbody"), rows.length, () => document.createElement("tr"));
-  rows.forEach((row, at) => {
-    const cells = resize(lines[at], row.length, () => {
-      const isFirst = lines[at].children.length === 0;
-      const cell = document.createElement(isFirst ? "th" : "td");
-      if (isFirst) cell.scope = "row";
-      return cell;
-    });
-    row.forEach((content, column) => fillCell(cells[column], content));
-  });
-}
-
-const number = (text) => ({ text, look: "number" });
-const words = (text) => ({ text, look: "words" });
-const code = (text) => ({ text, look: "code" });
 
 // ---------------------------------------------------------------------------------------------------------------- parts
 
@@ -103,7 +22,7 @@ const code = (text) => ({ text, look: "code" });
 function impactOf(groups) {
   const lost = groups.filter((group) => group.leader === null);
   if (lost.length === 0) return groups.length > 0 ? "All groups have leaders." : "";
-  const share = lost.reduce((sum, group) => sum + (group.share ?? 0), 0);
+  const share = sum(lost.map((group) => group.share));
   if (share === 0) return "";
   return share > 99.9 ? "All keys are unavailable." : `${share.toFixed(1)} % of the keys are unavailable.`;
 }
@@ -128,14 +47,59 @@ function showState(data) {
   // A node that is cut off answers so to people who haven't logged in.
   const isCutOff = data.groups === null;
   byId("elsewhere").hidden = !isCutOff;
-  const less = "This node is cut off from the cluster, and shows only its public health checks. To see more, open /status and log in there.";
-  setText(byId("elsewhere"), isCutOff ? less : "");
+  byId("login").hidden = !isCutOff;
+  setText(byId("elsewhere"), isCutOff ? "This node is cut off from the cluster, and shows only its public health checks." : "");
   const impact = worst === "good" ? "" : impactOf(data.groups ?? []);
   byId("impact").hidden = impact === "";
   setText(byId("impact"), impact);
   document.title = `${worst === "good" ? "" : `${headline} – `}${data.cluster} – Quorate`;
-  setText(byId("place"), `Quorate ${data.version}, cluster ${data.cluster}, seen by node ${data.node}`);
+  setText(byId("place"), `Cluster ${data.cluster}, seen by node ${data.node}, version ${data.version}`);
   setText(byId("fresh"), `Updated ${clock(data.at)}`);
+}
+
+/** A figure of the overview, with a line that explains it. Without a figure, it is hidden. */
+function showTile(id, figure, note = "", look = "") {
+  const tile = byId(id);
+  tile.hidden = figure === null;
+  if (figure === null) return;
+  const [value, explained] = tile.querySelectorAll("dd");
+  setText(value, figure);
+  setClass(value, look);
+  setText(explained, note);
+}
+
+function showSurvival(survives) {
+  if (survives === undefined) showTile("survives", null);
+  else if (survives === null) showTile("survives", "unknown", "this node can't tell now", "warn");
+  else if (survives <= 0) showTile("survives", "no failure", "no node can be spared", "bad");
+  else showTile("survives", `${survives} ${survives === 1 ? "failure" : "failures"}`, "of nodes, right now", "good");
+}
+
+/** The replicas of a group on nodes that are down or unreachable. */
+const missingReplicas = (data, group) => group.replicas.filter((id) => data.nodes?.some((node) => node.id === id && node.state !== "up"));
+
+function showOverview(data) {
+  byId("overview").hidden = data.groups === null;
+  if (data.groups === null) return;
+  showSurvival(data.status?.survives);
+  const [nodes, groups] = [data.nodes ?? [], data.groups];
+  const up = nodes.filter((node) => node.state === "up");
+  const down = nodes.length - up.length;
+  showTile("live", data.nodes && `${up.length} of ${nodes.length}`, down > 0 ? `${down} not reachable` : "all answer", down > 0 ? "bad" : "");
+  const led = groups.filter((group) => group.leader !== null).length;
+  const short = groups.filter((group) => missingReplicas(data, group).length > 0).length;
+  const look = led < groups.length ? "bad" : short > 0 ? "warn" : "";
+  showTile("available", `${led} of ${groups.length}`, data.nodes ? `${short} under-replicated` : "", look);
+  const shards = groups.filter((group) => group.share !== null);
+  const counted = shards.filter((shard) => shard.keys !== null);
+  const [keys, share] = [sum(counted.map((shard) => shard.keys)), sum(counted.map((shard) => shard.share))];
+  const figure = counted.length === shards.length ? count(keys) : `about ${compact((keys * 100) / share)}`;
+  showTile("keys", share > 0 ? figure : null, `in ${shards.length} ${shards.length === 1 ? "shard" : "shards"}`);
+  const fullest = up.reduce((most, node) => (node.memory.used > (most?.memory.used ?? -1) ? node : most), null);
+  const limit = fullest?.memory.limit > 0 ? `of ${bytes(fullest.memory.limit)} ` : "";
+  showTile("used", fullest && bytes(fullest.memory.used), `${limit}on the fullest node`);
+  const age = data.status?.backup_age_s ?? null;
+  showTile("backup", age === null ? "none" : `${span(age * 1000)} ago`, age === null ? "is recorded" : "the newest complete one");
 }
 
 function consoleOf(node) {
@@ -162,59 +126,19 @@ function nodeRow(data, node) {
   // Without a quorum, a node may still take itself for a leader.
   const leads = data.groups === null ? node.leads : data.groups.filter((group) => group.leader === node.id).length;
   return [
-    { text: `node ${node.id}${node.zone ? ` in ${node.zone}` : ""}`, href },
+    { text: `node ${node.id}${node.zone ? ` in ${node.zone}` : ""}`, href, look: `swatch ${colour(node.id)}` },
     stateOf(data, node),
+    number(count(newest(node.id)?.commands)),
+    number(micros(newest(node.id)?.p99_us)),
     number(count(leads)),
     number(count(node.replicas)),
     number(bytes(node.memory?.used)),
     number(bytes(node.disk?.free)),
     number(span(node.uptime_ms)),
+    node.version ?? "–",
     node.client,
   ];
 }
-
-function line(points, data, width, most, value, look) {
-  const x = (point) => (600 * (1 - (data.at - point.at) / width)).toFixed(1);
-  const y = (point) => (98 - (95 * value(point)) / Math.max(most, 1)).toFixed(1);
-  const drawn = document.createElementNS(SVG, "polyline");
-  drawn.setAttribute("class", look);
-  drawn.setAttribute("points", points.map((point) => `${x(point)},${y(point)}`).join(" "));
-  return drawn;
-}
-
-function showTraffic(data) {
-  byId("traffic").hidden = data.hour === null;
-  if (data.hour === null) return;
-  const others = (data.nodes ?? []).length > 1 ? " For other nodes, see their consoles." : "";
-  setText(byId("traffic-of"), `Commands that clients sent to node ${data.node}.${others}`);
-  const points = data.hour.filter((point) => data.at - point.at <= HOUR_MS && point.at <= data.at);
-  const last = data.hour[data.hour.length - 1];
-  // One point alone would be no line.
-  if (points.length > 0) points.unshift({ ...points[0], at: points[0].at - STEP_MS });
-  const width = Math.min(HOUR_MS, Math.max(CHART_MS, data.at - (points[0]?.at ?? data.at)));
-  document.querySelectorAll(".axis .since").forEach((since) => setText(since, `${span(width)} ago`));
-  const highest = (value) => Math.max(0, ...points.map((point) => value(point) ?? 0));
-  const rate = highest((point) => point.commands);
-  setText(byId("rate-now"), last ? count(last.commands) : "–");
-  setText(byId("rate-errors"), last?.errors > 0 ? `${count(last.errors)} errors/s` : "");
-  setText(byId("rate-most"), `1 h peak ${count(rate)}, connected clients ${count(last?.clients)}`);
-  byId("rate").replaceChildren(line(points, data, width, rate, (point) => point.commands, ""));
-  const slow = highest((point) => point.p99_us);
-  // Logarithmic, because one command that took 10 s would make all others a flat line.
-  const height = (us) => Math.log2(Math.max(us ?? 0, 64) / 64);
-  const isUsed = last && last.p99_us !== null;
-  setClass(byId("latency-half"), isUsed ? "half" : "");
-  setText(byId("latency-half"), isUsed ? `p50 ${micros(last.p50_us)}` : "");
-  setClass(byId("latency-most-of"), isUsed ? "most-of" : "");
-  setText(byId("latency-most-of"), isUsed ? `p99 ${micros(last.p99_us)}` : "no commands now");
-  setText(byId("latency-most"), `1 h peak p99 ${micros(slow)}; log scale`);
-  byId("latency").replaceChildren(
-    line(points, data, width, height(slow), (point) => height(point.p99_us), "most"),
-    line(points, data, width, height(slow), (point) => height(point.p50_us), ""),
-  );
-}
-
-const colour = (leader) => (leader === null ? "led-none" : `led-${leader % COLOURS}`);
 
 function showRing(groups) {
   const shards = groups.filter((group) => group.share !== null);
@@ -238,26 +162,44 @@ function showRing(groups) {
   });
 }
 
-function showGroups(groups) {
-  if (groups === null) {
-    fill("groups", null, "");
-    return;
-  }
-  showRing(groups);
-  const sorted = [...groups.filter((group) => group.leader === null), ...groups.filter((group) => group.leader !== null)];
-  const shown = showsAllGroups ? sorted : sorted.slice(0, ROWS_MAX);
-  const rows = shown.map((group) => [
+function groupRow(data, group) {
+  const missing = missingReplicas(data, group);
+  const replicas = group.replicas.map((id) => (missing.includes(id) ? `${id} (missing)` : id)).join(", ");
+  return [
     group.group,
     group.leader === null ? { text: "none", look: "bad" } : `node ${group.leader}`,
-    group.replicas.join(", "),
+    { text: replicas, look: missing.length > 0 ? "warn" : "" },
     number(group.share === null ? "–" : `${group.share.toFixed(1)} %`),
     number(count(group.keys)),
-  ]);
-  fill("groups", rows, "No groups are known yet.");
+  ];
+}
+
+function showGroups(data) {
+  if (data.groups === null) {
+    fill("groups", null);
+    return;
+  }
+  showRing(data.groups);
+  const trouble = (group) => (group.leader === null ? 2 : Math.min(1, missingReplicas(data, group).length));
+  const sorted = [...data.groups].sort((one, other) => trouble(other) - trouble(one) || (one.share === null) - (other.share === null));
+  const few = Math.min(ROWS_MAX, Math.max(GROUPS_SHOWN, sorted.filter(trouble).length));
+  const shown = showsAllGroups ? sorted : sorted.slice(0, few);
+  fill("groups", shown.map((group) => groupRow(data, group)), "No groups are known yet.");
   const button = byId("more-groups");
-  button.hidden = groups.length <= ROWS_MAX;
+  button.hidden = sorted.length <= few;
   button.setAttribute("aria-expanded", String(showsAllGroups));
-  setText(button, showsAllGroups ? "Show fewer groups" : `Show all ${groups.length} groups`);
+  setText(button, showsAllGroups ? "Show fewer groups" : `Show all ${sorted.length} groups`);
+}
+
+/** The rows of `TXN LIST` that need a look. */
+function stuck(data) {
+  // The headline names these groups already.
+  const lost = new Set((data.groups ?? []).filter((group) => group.leader === null).map((group) => group.group));
+  // Without an age, its coordinator has lost it.
+  const age = (row) => row["age-ms"] ?? Number.MAX_SAFE_INTEGER;
+  const old = data.transactions.filter((row) => row.id && age(row) >= STUCK_MS).sort((one, other) => age(other) - age(one));
+  const silent = data.transactions.filter((row) => row.error && !lost.has(row.group));
+  return [...old, ...silent, ...data.transactions.filter((row) => row["left-out"] && old.length > 0)];
 }
 
 function transactionRow(row) {
@@ -273,27 +215,36 @@ function planRow(row) {
   return [row.group ?? "–", `${from}${to}`.trim() || "–", row.why, number(span(row.age_ms)), words(progress), words(row.waits_for ?? "–")];
 }
 
-function slowRow(row) {
-  const client = row.name ? `${row.client} (${row.name})` : row.client;
-  return [clock(row.at_ms), number(micros(row.took_us)), code(row.command.join(" ")), words(row.where ?? "–"), words(client)];
+/** A row for each command's name, with its slowest call. Those that took the most time in all come first. */
+function slowRows(slow) {
+  const kinds = new Map();
+  for (const entry of slow) {
+    const name = entry.command[0].toUpperCase();
+    kinds.set(name, [...(kinds.get(name) ?? []), entry]);
+  }
+  const time = (entries) => sum(entries.map((entry) => entry.took_us));
+  const worst = [...kinds].sort(([, one], [, other]) => time(other) - time(one)).slice(0, COMMANDS_SHOWN);
+  return worst.map(([name, entries]) => {
+    const slowest = entries.reduce((most, entry) => (entry.took_us > most.took_us ? entry : most));
+    const call = [clipped(slowest.command.slice(1).join(" "), "code"), clipped(slowest.where ?? "–"), clipped(slowest.name || slowest.client)];
+    return [name, number(count(entries.length)), clock(entries[0].at_ms), number(micros(slowest.took_us)), ...call];
+  });
 }
 
 function show(data) {
   document.body.classList.remove("stale");
+  learnSteps(data);
   showState(data);
+  showOverview(data);
+  fill("transactions", data.transactions && stuck(data).slice(0, ROWS_MAX).map(transactionRow));
+  fill("plan", data.plan && data.plan.slice(0, ROWS_MAX).map(planRow));
   fill("nodes", data.nodes && data.nodes.map((node) => nodeRow(data, node)), "This node knows no others yet.");
-  showTraffic(data);
-  showGroups(data.groups);
-  // The headline names these groups already.
-  const lost = new Set((data.groups ?? []).filter((group) => group.leader === null).map((group) => group.group));
-  const open = data.transactions && data.transactions.filter((row) => !(row.error && lost.has(row.group)));
-  const none = lost.size > 0 ? "None known; groups without a leader can't report theirs." : "None.";
-  fill("transactions", open && open.slice(0, ROWS_MAX).map(transactionRow), none);
-  fill("plan", data.plan && data.plan.slice(0, ROWS_MAX).map(planRow), "None.");
-  const hot = data.hot && data.hot.map((key) => [code(key.key), number(`${key.share} %`), number(`${key.writes} %`)]);
-  fill("hot", hot, `No hot keys among the commands sent to node ${data.node}.`);
-  const longer = "None longer than slowlog-log-slower-than.";
-  fill("slow", data.slow && data.slow.map(slowRow), longer);
+  showCharts(data);
+  showGroups(data);
+  const hot = data.hot?.slice(0, COMMANDS_SHOWN).map((key) => [clipped(key.key, "code"), number(`${key.share} %`), number(`${key.writes} %`)]);
+  fill("hot", hot ?? null, "None.");
+  fill("slow", data.slow && slowRows(data.slow), "None took longer than slowlog-log-slower-than.");
+  document.querySelectorAll(".here").forEach((here) => setText(here, `of node ${data.node}'s clients`));
 }
 
 // --------------------------------------------------------------------------------------------------------------- asking
@@ -306,6 +257,7 @@ function fail(headline, why) {
   document.title = `${headline} – Quorate`;
   byId("problems").hidden = true;
   byId("impact").hidden = true;
+  byId("login").hidden = true;
   const elsewhere = byId("elsewhere");
   elsewhere.hidden = false;
   const old = knownAt === null ? "" : ` The data below is from ${clock(knownAt)}.`;
@@ -322,10 +274,19 @@ function fail(headline, why) {
   });
 }
 
+/** The header for a user and a password in the page's address. A browser sends them only when asked, and a node that is cut off doesn't ask. */
+function credentials() {
+  const { username, password } = new URL(document.URL);
+  const decoded = `${username}:${password}`.replace(/%([0-9a-f]{2})/gi, (_, code) => String.fromCharCode(parseInt(code, 16)));
+  return username || password ? { Authorization: `Basic ${btoa(decoded)}` } : {};
+}
+
 async function ask() {
+  // A relative address would inherit the page's password, and `fetch` refuses addresses that have one.
+  const address = new URL(`console/data${stepsQuery(knownAt)}`, location.origin + location.pathname);
   let answer;
   try {
-    answer = await fetch("console/data", { cache: "no-store", signal: AbortSignal.timeout(ANSWER_MS) });
+    answer = await fetch(address, { cache: "no-store", headers: credentials(), signal: AbortSignal.timeout(ANSWER_MS) });
     if (answer.ok) {
       known = await answer.json();
       knownAt = Date.now();
@@ -353,7 +314,9 @@ async function askForEver() {
 
 byId("more-groups").addEventListener("click", () => {
   showsAllGroups = !showsAllGroups;
-  if (known) showGroups(known.groups);
+  if (known) showGroups(known);
 });
+byId("period").addEventListener("change", () => known && showCharts(known));
+addEventListener("resize", () => known && showCharts(known));
 
 askForEver();
