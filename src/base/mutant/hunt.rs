@@ -1,0 +1,44 @@
+//! Names the tests that have to find a [`Mutant`](super::Mutant).
+
+/// The simulation that has to find a fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hunt {
+    /// `tests/txn_sim`: the deterministic layers, with logs that never fail.
+    Logs,
+    /// `tests/txn_sim`, in the runs with schedulers.
+    Batches,
+    /// `tests/sim`: whole nodes, with Raft and disks.
+    Nodes,
+    /// `tests/sim`, in the runs in which the cluster's members change.
+    Members,
+    /// `tests/sim`, in the runs in which scripts of all nodes use the same keys.
+    Homes,
+    /// `tests/sim`, in the runs in which a node loses its disk.
+    Emptied,
+    /// `tests/sim`, in the runs in which a cluster grows from one node.
+    Growing,
+    /// `tests/sim`, in the runs in which clients send pipelines.
+    Pipelines,
+    /// `tests/sim`, in the runs in which transactions publish messages.
+    Messages,
+    /// `tests/sim`, in the runs in which all nodes read under leases.
+    Leases,
+    /// `tests/machine/large_replies.rs`.
+    Replies,
+    /// `tests/machine/queues.rs`.
+    Queues,
+    /// `tests/machine/past.rs` and `tests/machine/recovery.rs`.
+    Restores,
+    /// `tests/machine/feeds.rs`.
+    Feeds,
+    /// [`Hunt::Logs`] and [`Hunt::Nodes`].
+    Both,
+    /// `tests/machine/moving.rs`: slots that move from one state machine to another.
+    Slots,
+    /// [`Hunt::Slots`] and [`Hunt::Logs`].
+    SlotsAndLogs,
+    /// [`Hunt::Slots`], and both simulations in the runs in which slots move.
+    Moves,
+    /// None; see [`Mutant::Inert`](super::Mutant::Inert).
+    Nobody,
+}
