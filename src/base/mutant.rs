@@ -30,6 +30,7 @@
 //! - P15: messages follow commits.
 //! - P16: a restore that succeeds has all the data that it claims to have.
 //! - P17: a feed has each committed transaction once, whole and in order.
+//! - P18: once a change of the users is acknowledged, no node serves by older ones.
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 use std::sync::atomic::{AtomicUsize, Ordering};

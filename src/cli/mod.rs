@@ -40,7 +40,7 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 /// Quorate: a Raft-replicated, transactional key-value cache that any Redis client can use.
 #[derive(Debug, Parser)]
@@ -236,7 +236,8 @@ impl ServerOptions {
 /// `nodes`, `plan`, `shards` and `upgrade` have more, for what isn't over yet, and `feed` for changes that are lost.
 #[must_use]
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let matches = variables::without_empty(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
     if let Err(why) = start_log(&cli.log) {
         out::error(format_args!("--log: {why}"));
         return ExitCode::from(2);
@@ -296,7 +297,14 @@ fn with_crate_names(filter: &str) -> String {
 }
 
 fn start_log(options: &LogOptions) -> Result<(), String> {
-    let filter = tracing_subscriber::EnvFilter::try_new(without_openraft(&with_crate_names(&options.log)))
+    // These are Redis's levels. The filter would take them for modules, and log nothing.
+    let filter = match options.log.to_lowercase().as_str() {
+        "warning" => "warn",
+        "notice" => "info",
+        "verbose" => "debug",
+        _ => &options.log,
+    };
+    let filter = tracing_subscriber::EnvFilter::try_new(without_openraft(&with_crate_names(filter)))
         .map_err(|e| e.to_string())?;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)

@@ -21,6 +21,14 @@ const REASONS: &[(&[&str], &str)] = &[
         "THESE COMMANDS KEEP THEIR NAMES; deny them by ACL rules (docs/security.md)",
     ),
     (
+        &["requirepass"],
+        "as in Redis, the rules of the user `default` replace it",
+    ),
+    (
+        &["acl-pubsub-default"],
+        "if it is `allchannels`, add that rule to the users in the ACL file",
+    ),
+    (
         &["bind", "protected-mode", "unixsocket"],
         "nodes listen only at the addresses in their sections",
     ),
@@ -199,16 +207,34 @@ impl RedisConf {
 
     /// Whether the file decides how the user `default` logs in.
     pub fn has_default_user(&self) -> bool {
+        let is_set = |name| self.last(name).is_some_and(|directive| !directive.is(""));
+        is_set("requirepass") || is_set("aclfile") || self.has_rules_for_default()
+    }
+
+    /// Whether a `user` line or the ACL file describes the user `default`. Redis then ignores `requirepass`.
+    fn has_rules_for_default(&self) -> bool {
         let is_default = |line: &Directive| {
             line.name == "user" && line.values.first().is_some_and(|name| name == "default")
         };
-        let is_set = |name| self.last(name).is_some_and(|directive| !directive.is(""));
-        is_set("requirepass") || is_set("aclfile") || self.0.iter().any(is_default)
+        let file = self.acl_file().and_then(Result::ok).unwrap_or_default();
+        let in_file = file
+            .lines()
+            .any(|line| line.split_whitespace().take(2).eq(["user", "default"]));
+        in_file || self.0.iter().any(is_default)
+    }
+
+    /// The text of the ACL file, if there is one.
+    fn acl_file(&self) -> Option<std::io::Result<String>> {
+        let name = self.last("aclfile")?.value().ok().filter(|name| !name.is_empty());
+        name.map(std::fs::read_to_string)
     }
 
     /// The `user` lines as an ACL file. `None`: there are none.
     pub fn users(&self) -> Result<Option<String>, String> {
         let mut text = String::new();
+        let has_channels = self
+            .last("acl-pubsub-default")
+            .is_some_and(|rule| rule.is("allchannels"));
         for user in self.0.iter().filter(|directive| directive.name == "user") {
             if self.last("aclfile").is_some_and(|file| !file.is("")) {
                 return Err(
@@ -224,7 +250,12 @@ impl RedisConf {
                     user.error("an ACL file can't have spaces in a rule; give such a password as #<SHA-256>")
                 );
             }
-            let _ = writeln!(text, "user {}", user.values.join(" "));
+            let mut words: Vec<&str> = user.values.iter().map(String::as_str).collect();
+            // A user with patterns of its own resets the channels first, or Redis would refuse it.
+            if has_channels && !words.is_empty() {
+                words.insert(1, "allchannels");
+            }
+            let _ = writeln!(text, "user {}", words.join(" "));
         }
         Ok(Some(text).filter(|text| !text.is_empty()))
     }
@@ -237,12 +268,14 @@ impl RedisConf {
         let by_its_tls = by_tls && self.has_tls();
         for directive in &self.0 {
             let name = directive.name.as_str();
-            let names = if let Some((section, key, value)) = directive.as_key()? {
+            let is_replaced = name == "requirepass" && self.has_rules_for_default();
+            let names = if let Some((section, key, value)) = directive.as_key()?.filter(|_| !is_replaced) {
                 text = template::set(&text, section, &key, value);
                 Config::parse(&text, "").map_err(|e| directive.error(e.reason))?;
                 &mut converted
             } else if port == Some(name)
                 || ["user", "cluster-enabled"].contains(&name)
+                || name == "acl-pubsub-default" && self.acl_file().is_none()
                 || by_its_tls && name == "tls-auth-clients"
             {
                 &mut converted
@@ -267,6 +300,12 @@ impl RedisConf {
             let (shown, lines) = self.client_certificates();
             text = template::set(&text, "tls", "client_certificates", shown);
             report += lines;
+        }
+        if let Some(Err(e)) = self.acl_file() {
+            let _ = writeln!(
+                report,
+                "The ACL file can't be read here: {e}. Each node needs it at that path."
+            );
         }
         if self.is_cluster() {
             report += "Clients in cluster mode use the port `redis_cluster`.\n";
@@ -350,6 +389,26 @@ mod tests {
                 "{line}: {report}"
             );
         }
+    }
+
+    #[test]
+    fn users_log_in_and_publish_as_they_did_in_redis() {
+        let conf = read("requirepass aaa\nacl-pubsub-default allchannels\nuser default on >bbb ~* +@all\n")
+            .expect("valid");
+        let (text, report) = conf.convert(SHIPPED.into(), false).expect("valid");
+        let config = Config::parse(&text, "q.toml").expect("valid");
+        assert_eq!(config.access.requirepass.reveal(), "");
+        assert!(report.contains("\n  requirepass: as in Redis"), "{report}");
+        assert_eq!(
+            conf.users(),
+            Ok(Some("user default allchannels on >bbb ~* +@all\n".into()))
+        );
+        let conf = read("requirepass aaa\naclfile /nowhere/users.acl\n").expect("valid");
+        let (text, report) = conf.convert(SHIPPED.into(), false).expect("valid");
+        assert!(
+            text.contains("aaa") && report.contains("The ACL file can't be read"),
+            "{report}"
+        );
     }
 
     #[test]

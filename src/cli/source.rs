@@ -128,6 +128,7 @@ impl Source {
             ConfigFile::load_with(Base::Text(&text), node, &overrides)
         };
         let role = role(loaded.map_err(|e| e.to_string())?, &file, node, seeds)?;
+        warnings.extend(variables.empty_secrets());
         warnings.extend(role.in_vain(&overrides, variables));
         Ok(Found {
             role,

@@ -67,6 +67,7 @@ pub fn credentials(
 
 pub fn first_line(file: &Path) -> io::Result<String> {
     let text = std::fs::read_to_string(file)?;
+    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     Ok(text.lines().next().unwrap_or_default().into())
 }
 

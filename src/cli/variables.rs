@@ -26,20 +26,37 @@ const OF_OTHERS: [&str; 8] = [
 const SIMILAR: f64 = 0.6;
 
 /// The `QUORATE_…` variables, without that prefix. Empty ones count as not set, since templates often leave them so.
-pub struct Variables(BTreeMap<String, OsString>);
+pub struct Variables {
+    set: BTreeMap<String, OsString>,
+    empty: Vec<String>,
+}
 
 impl Variables {
     pub fn new(all: impl IntoIterator<Item = (OsString, OsString)>) -> Variables {
-        let ours = all.into_iter().filter_map(|(name, value)| {
-            let name = name.to_string_lossy().strip_prefix(PREFIX)?.to_owned();
-            (!value.is_empty()).then_some((name, value))
-        });
-        Variables(ours.collect())
+        let named = |(name, value): (OsString, _)| {
+            Some((name.to_string_lossy().strip_prefix(PREFIX)?.to_owned(), value))
+        };
+        let (empty, set): (BTreeMap<_, OsString>, _) = all
+            .into_iter()
+            .filter_map(named)
+            .partition(|(_, value): &(_, OsString)| value.is_empty());
+        Variables {
+            set,
+            empty: empty.into_keys().collect(),
+        }
+    }
+
+    /// A warning for each password or secret that is empty, since a template has probably failed to fill it in.
+    pub fn empty_secrets(&self) -> impl Iterator<Item = String> {
+        let is_secret =
+            |name: &&String| ["REQUIREPASS", "PEERS_SECRET"].contains(&name.trim_end_matches(FILE));
+        let secrets = self.empty.iter().filter(is_secret);
+        secrets.map(|name| format!("{PREFIX}{name} is empty, so it counts as not set and protects nothing"))
     }
 
     /// Whether there is a password for tools, which is easily mistaken for that of the node.
     pub fn has_password_of_tools(&self) -> bool {
-        self.0
+        self.set
             .keys()
             .any(|name| name.trim_end_matches(FILE) == "PASSWORD")
     }
@@ -70,7 +87,7 @@ impl Variables {
     fn setting(&self, name: &str) -> Result<Option<Override>, String> {
         let plain = name.to_uppercase();
         let by_file = format!("{plain}{FILE}");
-        let (variable, value) = match (self.0.get(&plain), self.0.get(&by_file)) {
+        let (variable, value) = match (self.set.get(&plain), self.set.get(&by_file)) {
             (None, None) => return Ok(None),
             (Some(_), Some(_)) => {
                 return Err(format!("set only one of {PREFIX}{plain} and {PREFIX}{by_file}"));
@@ -109,7 +126,7 @@ impl Variables {
             OF_OTHERS.iter().any(fits) || self.is_of_kubernetes(name)
         };
         let unknown = self
-            .0
+            .set
             .keys()
             .filter(|name| !known.contains(name) && !is_of_others(name));
         let warning = |name: &String| match closest(&name.to_uppercase(), &known) {
@@ -123,10 +140,23 @@ impl Variables {
 
     /// For each service `x`, Kubernetes sets `X_SERVICE_HOST`, and others that begin with `X_SERVICE_` or `X_PORT`.
     fn is_of_kubernetes(&self, name: &str) -> bool {
-        let services = self.0.keys().filter_map(|host| host.strip_suffix("SERVICE_HOST"));
+        let services = self
+            .set
+            .keys()
+            .filter_map(|host| host.strip_suffix("SERVICE_HOST"));
         let mut rests = services.filter_map(|service| name.strip_prefix(service));
         rests.any(|rest| rest.starts_with("SERVICE_") || rest.starts_with("PORT"))
     }
+}
+
+/// Lets the options of a command and its subcommands ignore variables that are empty.
+pub fn without_empty(command: clap::Command) -> clap::Command {
+    let is_empty = |name: &std::ffi::OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
+    let ignore = |arg: clap::Arg| match arg.get_env() {
+        Some(name) if is_empty(name) => arg.env(None),
+        _ => arg,
+    };
+    command.mut_args(ignore).mut_subcommands(without_empty)
 }
 
 /// The variables that stand for options of a command or its subcommands.

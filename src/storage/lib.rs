@@ -81,6 +81,11 @@ impl Store {
         Ok(!self.disk.files("journal")?.is_empty())
     }
 
+    /// Whether the file is there that tells how much of the journal was acknowledged. Opening the journal creates it.
+    pub fn has_watermark(&self) -> io::Result<bool> {
+        Ok(self.disk.read(watermark::NAME)?.is_some())
+    }
+
     /// Opens the node's database `store`, or creates it.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use std::io;
 
 use super::disk::{Disk, DiskFile, is_full};
 
-const NAME: &str = "watermark";
+pub(super) const NAME: &str = "watermark";
 /// Frames between two syncs: about a second under load.
 const SYNC_EVERY: u64 = 1000;
 

@@ -207,6 +207,11 @@ fn damaged_files_stay_while_no_quorum_of_peers_has_the_data() {
 #[test]
 fn the_only_copy_is_never_set_aside() {
     let mut nodes = Nodes::start(|text| text.replace("replication = 3", "replication = 1"));
+    // A node keeps the map a moment after it has learned of it.
+    eventually("the victim has kept the map", FULL, || {
+        let store = fs::read(nodes.node_dir(VICTIM).join("store/db")).ok()?;
+        store.windows(4).any(|name| name == b"map/").then_some(())
+    });
     nodes.kill(VICTIM);
     nodes
         .data_files(VICTIM, "journal")
@@ -214,6 +219,11 @@ fn the_only_copy_is_never_set_aside() {
         .for_each(|file| cut_to(file, 0));
     let (code, said) = Nodes::refused(VICTIM, nodes.config_file(), None);
     assert!(code == Some(1) && said.contains("restore a backup"), "{said}");
+    let dir = nodes.node_dir(VICTIM);
+    fs::remove_dir_all(dir.join("journal")).expect("it is there");
+    fs::remove_file(dir.join("watermark")).expect("it is there");
+    let (code, said) = Nodes::refused(VICTIM, nodes.config_file(), None);
+    assert!(code == Some(1) && said.contains("watermark is missing"), "{said}");
 }
 
 #[test]
@@ -224,7 +234,9 @@ fn a_snapshot_that_is_damaged_at_rest_is_replaced() {
     assert!(client.call(&["SAVE"]).is_ok_and(|reply| reply.is_ok()));
     let files = nodes.data_files(VICTIM, "snapshots");
     assert!(!files.is_empty());
-    files.iter().for_each(|file| write_over(file));
+    for file in &files {
+        write_over(file);
+    }
     eventually("the damaged snapshots are gone", FULL, || {
         files.iter().all(|file| !file.exists()).then_some(())
     });

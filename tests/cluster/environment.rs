@@ -263,3 +263,19 @@ fn one_node_grows_to_five_replicas_and_back_while_a_client_sees_no_error() {
     assert_eq!(balances.sum::<i64>(), 0);
     assert_eq!(call(&mut client, "GET transfers").number(), Some(done));
 }
+
+#[test]
+fn empty_variables_count_as_not_set_and_warnings_show_at_redis_level_warning() {
+    let mut node = Node::new();
+    for name in ["NODE", "BIND", "CONFIG", "DATA_DIR", "LOG_FORMAT", "REQUIREPASS"] {
+        node.set(name, "");
+    }
+    node.set("LOG", "warning");
+    let checked = node.quorate(&["server", "--check"]).output();
+    let checked = checked.expect("quorate can be run");
+    let said = String::from_utf8_lossy(&checked.stderr);
+    assert!(
+        checked.status.success() && said.contains("QUORATE_REQUIREPASS is empty"),
+        "{said}"
+    );
+}

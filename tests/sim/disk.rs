@@ -148,12 +148,12 @@ impl SimDisk {
         if let Some(byte) = bytes.choose_mut(rng) {
             **byte ^= 1 << rng.random_range(0..8);
         }
-        files
-            .values_mut()
-            .for_each(|file| file.synced.clone_from(&file.now));
-        databases
-            .values_mut()
-            .for_each(|tables| tables.synced = Some(tables.now.clone()));
+        for file in files.values_mut() {
+            file.synced.clone_from(&file.now);
+        }
+        for tables in databases.values_mut() {
+            tables.synced = Some(tables.now.clone());
+        }
     }
 
     pub fn times_set_aside(&self) -> u64 {

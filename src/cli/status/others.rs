@@ -35,9 +35,10 @@ pub async fn add(nodes: &Nodes, answers: &mut Vec<(String, Result<Value, String>
     for ((id, address), answer) in others.into_iter().zip(more) {
         // From here, the address may lead to a node of another cluster.
         let is_ours = |new: &Value| statuses(answers).any(|old| old["cluster_id"] == new["cluster_id"]);
-        let answer = answer.and_then(|new| match is_ours(&new) {
-            true => Ok(new),
-            false => Err("a node of another cluster answers".into()),
+        let answer = answer.and_then(|new| {
+            is_ours(&new)
+                .then_some(new)
+                .ok_or("a node of another cluster answers".into())
         });
         let is_linked = |status: &Value| {
             status["connected"]

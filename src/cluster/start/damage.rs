@@ -95,8 +95,8 @@ async fn find_healthy_peers(
 ) -> Result<(), String> {
     if let Some(group) = lacks_quorum(map, me, |_| true) {
         return Err(format!(
-            "As far as this node knows, {group} has too few other replicas to refill it. Keep the directory, and restore a backup into \
-             a new cluster. If the cluster has got more replicas since, start this node with an empty directory while the others run"
+            "As far as this node knows, {group} has too few other replicas to refill it. Keep the directory. If the cluster has got more \
+             replicas since, start this node with an empty one while the others run. Otherwise restore a backup into a new cluster"
         ));
     }
     // The map in another cluster's data directory leads to that cluster, so the config file has precedence.

@@ -177,6 +177,13 @@ pub fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, StartError
     Box::pin(open_and_join(options))
 }
 
+/// Starts the links, unless that was done.
+fn start_links(links: &Links, listener: &mut Option<Listener>) {
+    if let Some(listener) = listener.take() {
+        links.start(listener);
+    }
+}
+
 /// Opens the data directory. If it is damaged, this starts the links with `listener`, and tries to repair it.
 async fn open_or_repair(
     env: &Env,
@@ -189,10 +196,7 @@ async fn open_or_repair(
         Err(StartError::Damaged(why)) => why,
         opened => return opened,
     };
-    listener
-        .take()
-        .into_iter()
-        .for_each(|listener| links.start(listener));
+    start_links(links, listener);
     damage::repair(&why, env, config, id, links).await?;
     Opened::from(env, config, id).await
 }
@@ -217,7 +221,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
         links.introduce(identity.cluster_id, data_of(identity, &journal, &last));
     }
     let callers = Callers::listen(&links, &last);
-    listener.into_iter().for_each(|listener| links.start(listener));
+    start_links(&links, &mut listener);
     // Can't fail: nothing else sets it.
     let _ = options.joining.set(links.clone());
     let identity = join::identify(&store, &links, &config, id, env.network.as_ref()).await?;

@@ -38,6 +38,22 @@ pub(super) fn check_records(store: &Store) -> io::Result<()> {
     read.map(drop)
 }
 
+/// Fails if a voter lacks its watermark. Without it, a journal that has lost its end, or is gone altogether, would count as complete.
+fn check_watermark(store: &Store, identity: &Identity) -> io::Result<()> {
+    let map = last_map(store)?.unwrap_or_default();
+    let votes = !identity.refilling
+        && map
+            .groups
+            .values()
+            .flatten()
+            .any(|voter| *voter == identity.node_id);
+    if votes && !store.has_watermark()? {
+        let why = "the file watermark is missing, so the journal may be incomplete";
+        return Err(io::Error::new(ErrorKind::NotFound, why));
+    }
+    Ok(())
+}
+
 /// Tells damage from errors that a refill would not cure, such as a full disk or missing rights.
 fn failure(error: &io::Error, text: String) -> StartError {
     match error.kind() {
@@ -72,6 +88,9 @@ impl Opened {
             },
         })?;
         check_records(&store).map_err(storage)?;
+        if let Some(identity) = &known {
+            check_watermark(&store, identity).map_err(storage)?;
+        }
         let journal = Journal::open_with(store.clone(), env.start_flusher.as_ref(), tell_here());
         let journal = journal.map_err(storage)?;
         if known.is_none() && !journal.groups().is_empty() {

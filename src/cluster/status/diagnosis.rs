@@ -164,7 +164,7 @@ pub fn survival(replicas: u64, survives: u64) -> String {
     };
     match replicas {
         1 => format!(
-            "With one replica of each key, the cluster can survive {failures}. Three nodes allow `quorate replicas set 3`."
+            "With one replica of each key, the cluster can survive {failures}. With three nodes or more, run `quorate replicas set 3`."
         ),
         _ => format!("With {replicas} replicas of each key, the cluster can survive {failures} right now."),
     }
