@@ -222,6 +222,7 @@ fn survive_at(nodes: &mut [Node], replicas: usize) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn one_node_grows_to_five_replicas_and_back_while_a_client_sees_no_error() {
     let mut nodes = vec![Node::new()];
     nodes[0].start();
