@@ -73,7 +73,7 @@ fn nodes_are_named_in_the_same_way_to_all_commands_and_in_the_earlier_ways() {
     let asked = |address: &String| ran.out.contains(address.as_str());
     assert_eq!(
         [0, 1, 2].map(|i| asked(&addresses[i])),
-        [true, true, false],
+        [true; 3],
         "{ran:?}"
     );
     // Each column starts at the same place in all rows.

@@ -177,7 +177,9 @@ fn start(network: Option<Network>, options: &Options) -> Cluster {
     let mut nodes = Nodes::prepare(|text| {
         let text = text
             .replace("# request_ms = 10000", "request_ms = 3000")
-            .replace("# txn_ms = 5000", "txn_ms = 2000");
+            .replace("# txn_ms = 5000", "txn_ms = 2000")
+            // Otherwise five nodes that restart at once on two cores replay their logs for longer than a start may take.
+            .replace("# snapshot_log_bytes = 16777216", "snapshot_log_bytes = 2097152");
         let text = if replaces {
             let after = format!("replace_after_ms = {}", changes::REPLACE_AFTER_MS);
             text.replace("# replace_after_ms = 900000", &after)
