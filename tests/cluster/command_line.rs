@@ -71,11 +71,7 @@ fn nodes_are_named_in_the_same_way_to_all_commands_and_in_the_earlier_ways() {
     let ran = quorate(&["status", &addresses[0], &addresses[1]]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     let asked = |address: &String| ran.out.contains(address.as_str());
-    assert_eq!(
-        [0, 1, 2].map(|i| asked(&addresses[i])),
-        [true; 3],
-        "{ran:?}"
-    );
+    assert_eq!([0, 1, 2].map(|i| asked(&addresses[i])), [true; 3], "{ran:?}");
     // Each column starts at the same place in all rows.
     let rows: Vec<&str> = ran.out.lines().take(3).collect();
     let places = rows.iter().map(|row| {
