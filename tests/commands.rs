@@ -61,6 +61,7 @@ fn sample(spec: &'static Spec) -> Command {
         "xreadgroup" => &["GROUP", "g", "c", "STREAMS", "k1", "k2", ">", ">"],
         "xgroup" => &["DESTROY", "k1", "g"],
         "xinfo" => &["STREAM", "k1"],
+        "json.debug" => &["MEMORY", "k1"],
         "object" => &["ENCODING", "k1"],
         "bitop" => &["AND", "k1", "k2"],
         "xadd" => &["*", "f", "v"],
@@ -143,7 +144,7 @@ fn page() -> String {
     let _ = write!(
         page,
         "\n## Not supported\n\nQuorate has {here} commands. {missing} commands and subcommands of Redis 8 and Valkey 9 are missing, as \
-         are those of modules; they reply with an error that says so.\n\n\
+         are those of modules other than JSON; they reply with an error that says so.\n\n\
          | what | why | commands |\n|---|---|---|\n"
     );
     for (what, why, names) in MISSING {

@@ -11,6 +11,18 @@ pub const DUMPED_BYTES_MAX: usize = 256 << 20;
 pub const IMPORTED_BYTES_MAX: usize = 16 << 30;
 /// Approximate overhead of an element.
 pub const DUMPED_ELEMENT_BYTES: usize = 32;
+/// The text of a JSON document without whitespace. One argument can carry any document.
+pub const JSON_BYTES_MAX: usize = BULK_BYTES_MAX;
+/// How deep the objects and arrays of a document are nested, as in Redis.
+pub const JSON_DEPTH_MAX: usize = 127;
+/// The work of one command on one document. A step scans about 16 bytes.
+pub const JSON_STEPS_MAX: usize = 32 << 20;
+/// A path into a document.
+pub const JSON_PATH_BYTES_MAX: usize = 256 << 10;
+/// How deep the filters and parentheses of a path are nested.
+pub const JSON_FILTER_DEPTH_MAX: usize = 32;
+/// A regular expression in a filter.
+pub const JSON_PATTERN_BYTES_MAX: usize = 4 << 10;
 /// One key.
 pub const KEY_BYTES_MAX: usize = 1 << 20;
 /// Arguments of one command.

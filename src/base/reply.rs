@@ -12,11 +12,14 @@ const TOO_LARGE: &str = "ERR the reply would have more than";
 pub const LONG_KEY: &str = "ERR key exceeds the limit of";
 /// The start of the error for a value that is too large to be packed or unpacked.
 pub const LARGE_DUMP: &str = "ERR the value is too large for DUMP and RESTORE:";
+/// The start of the errors for the limits of JSON documents and paths.
+pub const JSON_LIMIT: &str = "ERR JSON limit exceeded:";
 /// The starts of the errors for limits that Redis doesn't have, or that are higher there.
-const OVER_LIMIT: [&str; 8] = [
+const OVER_LIMIT: [&str; 9] = [
     TOO_LARGE,
     LONG_KEY,
     LARGE_DUMP,
+    JSON_LIMIT,
     "ERR a reply of ",
     "ERR this read was not run",
     "ERR string exceeds maximum allowed size",

@@ -12,6 +12,8 @@ pub struct Args {
     /// Encoded as the protocol wants them.
     pub(super) encoded: Vec<u8>,
     pub(super) count: usize,
+    /// Why an argument could not be encoded. The request is not sent then.
+    pub(super) error: Option<Box<str>>,
 }
 
 /// Digits of the largest `u64`.

@@ -39,6 +39,8 @@ const CACHED: &[&str] = &[
     "HMGET",
     "HSTRLEN",
     "HVALS",
+    "JSON.GET",
+    "JSON.MGET",
     "LINDEX",
     "LLEN",
     "LPOS",

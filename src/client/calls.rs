@@ -223,7 +223,7 @@ impl Client {
             Kind::Write => self.ask(request, 0, true).instrument(span).await,
             Kind::Lease => self.ask(request, 0, false).instrument(span).await,
             Kind::WaitingRead | Kind::WaitingWrite => {
-                request.check_size()?;
+                request.check()?;
                 Box::pin(self.wait_with(|| request)).instrument(span).await
             }
         }
@@ -258,7 +258,7 @@ impl Client {
 
     /// Sends a request on a shared connection until it is answered. Of its replies, the one after `skips` others counts.
     pub(super) async fn ask(&self, request: &Request, skips: usize, is_write: bool) -> Result<Value> {
-        request.check_size()?;
+        request.check()?;
         let mut now = Instant::now();
         let nodes = self.nodes();
         let mut tries = Tries::new(self, now, is_write);
@@ -307,7 +307,7 @@ impl Client {
     /// execute it again.
     pub(super) async fn send(&self, requests: &[&Request], is_write: bool) -> Result<Value> {
         let _writes = self.note_writes(requests.iter().copied().filter(|_| is_write));
-        requests.iter().try_for_each(|request| request.check_size())?;
+        requests.iter().try_for_each(|request| request.check())?;
         let span = tracing::debug_span!("quorate", command = requests.last().map(|last| last.name()));
         let tries = Tries::new(self, Instant::now(), is_write);
         self.send_alone(requests, tries).instrument(span).await

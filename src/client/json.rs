@@ -1,4 +1,4 @@
-//! Values that serde knows: as JSON in one string, or as the fields of a hash.
+//! Values that serde knows: as JSON in a string or document, or as the fields of a hash.
 
 use std::collections::HashMap;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use serde_json::Value as Tree;
 use super::{Args, FromReply, ToArgs, Value};
 use crate::base::{Error, Result};
 
-/// A value that is stored as JSON, in one string:
+/// A value that is stored as JSON, in one string or in a document:
 ///
 /// ```no_run
 /// # async fn example(client: quorate::client::Client) -> Result<(), quorate::client::Error> {
@@ -20,17 +20,23 @@ use crate::base::{Error, Result};
 ///
 /// client.set_as("sizes", Json([38, 39, 40])).await?;
 /// let Json(sizes): Json<Vec<u8>> = client.get_as("sizes").await?;
+///
+/// client.json_set("shoe", "$", Json(&sizes)).await?;
+/// client.json_set("shoe", "$[0]", Json(37)).await?;
+/// let Json(small): Json<Vec<u8>> = client.json_get("shoe", "$[?(@ < 40)]").await?;
 /// # Ok(()) }
 /// ```
 ///
-/// A value that serde can't write, such as a map whose keys are maps, becomes `null`.
+/// A value that serde can't write, such as a map whose keys are maps, fails its request with [`Error::Invalid`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Json<T>(pub T);
 
 impl<T: Serialize> ToArgs for Json<T> {
     fn to_args(&self, args: &mut Args) {
-        let text = serde_json::to_vec(&self.0);
-        args.push(&text.unwrap_or_else(|_| b"null".to_vec()));
+        match serde_json::to_vec(&self.0) {
+            Ok(text) => args.push(&text),
+            Err(e) => args.error = Some(format!("the value can't be written as JSON: {e}").into()),
+        }
     }
 }
 

@@ -154,7 +154,7 @@ impl Holder {
                 .arg((lease.as_millis(), wait))
         };
         let first = request();
-        first.check_size()?;
+        first.check()?;
         let _writes = self.client.note_writes([&first]);
         let span = tracing::debug_span!("quorate", command = "LOCK");
         let waiting = self.client.wait_with(request).instrument(span);

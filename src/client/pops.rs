@@ -69,7 +69,7 @@ impl BlockingConnection {
         let connection = match &mut self.connection {
             Some(connection) => connection,
             none => {
-                request.check_size()?;
+                request.check()?;
                 let deadline = Instant::now() + self.client.inner.options.timeout;
                 let opened = self.client.open_any(deadline).await?;
                 self.due = None;

@@ -151,7 +151,8 @@ impl FromReply for bool {
             Value::Int(number) => Ok(number != 0),
             Value::Nil => Ok(false),
             Value::Status(_) => Ok(true),
-            Value::Text(text) if matches!(&text[..], b"0" | b"1") => Ok(text == "1"),
+            Value::Text(text) if matches!(&text[..], b"0" | b"false") => Ok(false),
+            Value::Text(text) if matches!(&text[..], b"1" | b"true") => Ok(true),
             other => Err(unexpected(&other, "a boolean")),
         }
     }

@@ -54,7 +54,7 @@ impl Request {
     fn new(name: &'static str, kind: Kind) -> Request {
         let mut args = Args {
             encoded: Vec::with_capacity(USUAL_BYTES),
-            count: 0,
+            ..Args::default()
         };
         // `MEMORY USAGE` and the like are two words.
         for word in name.split(' ') {
@@ -215,8 +215,11 @@ impl Request {
     /// Checks that nodes accept the request. Otherwise they would close the connection, which others may share.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if it is too large.
-    pub(super) fn check_size(&self) -> Result<()> {
+    /// [`Error::Invalid`] if it is too large, or an argument could not be encoded.
+    pub(super) fn check(&self) -> Result<()> {
+        if let Some(why) = &self.args.error {
+            return Err(Error::Invalid(why.to_string()));
+        }
         if self.args.count + STAMP_WORDS > COMMAND_ARGS_MAX {
             let why = format!("a command may have {COMMAND_ARGS_MAX} arguments at the most");
             return Err(Error::Invalid(why));
@@ -266,6 +269,7 @@ impl ToArgs for Encoded {
     fn to_args(&self, args: &mut Args) {
         args.encoded.extend_from_slice(&self.0.encoded);
         args.count += self.0.count;
+        args.error = args.error.take().or_else(|| self.0.error.clone());
     }
 }
 
@@ -316,10 +320,10 @@ mod tests {
     #[test]
     fn requests_that_no_node_accepts_are_refused() {
         let set = |bytes: usize| Request::write("SET").key("k").arg(vec![0_u8; bytes]);
-        assert_eq!(set(BULK_BYTES_MAX).check_size(), Ok(()));
-        assert!(set(BULK_BYTES_MAX + 1).check_size().is_err());
+        assert_eq!(set(BULK_BYTES_MAX).check(), Ok(()));
+        assert!(set(BULK_BYTES_MAX + 1).check().is_err());
         let many = Request::write("DEL").key(vec!["k"; COMMAND_ARGS_MAX]);
-        assert!(many.check_size().is_err());
+        assert!(many.check().is_err());
     }
 
     #[test]

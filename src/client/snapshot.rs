@@ -57,7 +57,7 @@ impl Client {
                 "{name} is not read-only, so it can't be part of a snapshot"
             )));
         }
-        reads.requests.iter().try_for_each(Request::check_size)?;
+        reads.requests.iter().try_for_each(Request::check)?;
         let multi = Request::read("MULTI");
         // Together on a shared connection, so that no other request gets between them.
         let exec = Request::read("EXEC").after([&multi].into_iter().chain(&reads.requests));

@@ -228,7 +228,7 @@ impl<T> Committed<T> {
             strict,
             ..
         } = transaction;
-        queue.iter().try_for_each(Request::check_size)?;
+        queue.iter().try_for_each(Request::check)?;
         let mut number = client.number();
         // In front of MULTI, which would queue it. The id applies to EXEC.
         let once = number.stamp.once();

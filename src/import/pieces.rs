@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::target::command;
 use crate::base::limits::{BULK_BYTES_MAX, IMPORTED_BYTES_MAX};
 use crate::base::{Millis, float};
+use crate::machine::json;
 use crate::machine::rdb::{self, Refused};
 use crate::machine::values::list::{self, End};
 use crate::machine::values::stream::{self, Stream};
@@ -90,6 +91,13 @@ impl Pieces {
                     ]))
                 });
                 Box::new(adding("HSET", key, fields).chain(expiries))
+            }
+            Some(Kind::Json) => {
+                let text = json::text(value.view());
+                Box::new(
+                    text.map(|text| command(&[b"JSON.SET", key, b"$", &text]))
+                        .into_iter(),
+                )
             }
             Some(Kind::Stream) | None => Box::new(
                 value

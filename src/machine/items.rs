@@ -1,6 +1,6 @@
 //! Estimates how long work takes by counting keys and arguments. Callers move long work to another thread.
 
-use super::commands::{Command, Memcached};
+use super::commands::{Command, Memcached, json};
 use super::locks::Scope;
 use super::read::Read;
 use super::request::{Batch, Body, Condition, Request};
@@ -23,6 +23,12 @@ impl Command {
             | Command::Touch { keys }
             | Command::Fetch { keys } => keys.len(),
             Command::MSet { pairs } | Command::MSetNx { pairs } => pairs.len(),
+            Command::Call(call) if call.is_json() => json::items(call),
+            Command::Redo(redo) => redo
+                .commands
+                .iter()
+                .map(Command::items)
+                .fold(0, usize::saturating_add),
             Command::Call(call) | Command::Page(call) => call.parts().1.len(),
             Command::Eval(eval) => eval.keys.len(),
             Command::Set(set) => 1 + set.value.len() / ITEM_BYTES,
@@ -114,11 +120,42 @@ impl Batch {
 impl Shard {
     fn has_long_work(&self) -> bool {
         let prepared = self.head.prepared.values().any(|intent| intent.scope.is_long());
-        prepared || self.head.parked.iter().any(|parked| parked.scope.is_long())
+        prepared
+            || self
+                .head
+                .parked
+                .iter()
+                .any(|parked| parked.scope.is_long() || parked.request.is_long())
     }
 }
 
 impl Machine {
+    /// As [`Read::is_long`], knowing that paths into small documents take little time.
+    #[must_use]
+    pub fn takes_long(&self, read: &Read) -> bool {
+        let (Machine::Shard(shard), Read::Run { commands, .. } | Read::Pipeline { commands, .. }) =
+            (self, read)
+        else {
+            return read.is_long();
+        };
+        let items = commands.iter().map(|command| match command {
+            Command::Call(call) if call.is_json() && command.items() > LONG_WORK_ITEMS => {
+                let found = call
+                    .keys()
+                    .into_iter()
+                    .filter_map(|key| shard.keyspace().get(key));
+                let bytes: usize = found.map(|document| document.value().weight()).sum();
+                (bytes + call.weight()) * call.parts().1.len() / json::ITEM_BYTES
+            }
+            _ => command.items(),
+        });
+        let conditions = match read {
+            Read::Run { conditions, .. } => conditions.len(),
+            _ => 0,
+        };
+        items.fold(conditions, usize::saturating_add) > LONG_WORK_ITEMS
+    }
+
     /// Whether a prepared or parked request takes long. Then even a short entry may, because it can finish that request.
     #[must_use]
     pub fn has_long_work(&self) -> bool {

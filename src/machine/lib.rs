@@ -25,6 +25,7 @@ mod footprint;
 mod functions;
 pub mod glob;
 mod items;
+pub mod json;
 pub mod keyspace;
 pub mod locks;
 pub mod map;

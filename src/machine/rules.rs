@@ -85,6 +85,8 @@ impl Rules {
     /// Options of Redis 8.8 and Valkey 9.1: `HSCAN … NOVALUES`, `ZSCAN … NOSCORES`, `BITOP DIFF` and its siblings, `BITCOUNT` without an
     /// end, `HSETEX … NX | XX`, and `GEOSEARCH … BYPOLYGON`. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub(crate) const VALKEY_9: Rules = Rules::WHOLE_REPLIES;
+    /// JSON documents and their commands. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const JSON: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -99,8 +101,7 @@ impl Rules {
     /// Whether logs may contain a command with this name.
     #[must_use]
     pub fn allow_command(self, name: &str) -> bool {
-        let is_later = |(other, since): &(&str, Rules)| *since > self && *other == name;
-        !LATER_COMMANDS.iter().any(is_later)
+        self >= Rules::NEWEST || self >= first_with(name, LATER_COMMANDS)
     }
 
     /// Whether this program can apply entries under these rules.
@@ -132,8 +133,10 @@ impl From<Rules> for u32 {
     }
 }
 
-/// Data commands that came after wire version 16, in lower case, each with the rules since which logs may contain it.
+/// Data commands that came after wire version 16, in lower case, each with the rules since which logs may contain it. A name that ends with
+/// a dot stands for all that begin with it.
 const LATER_COMMANDS: &[(&str, Rules)] = &[
+    ("json.", Rules::JSON),
     ("mrestore", Rules::MRESTORE),
     ("xackcheck", Rules::QUEUES),
     ("xdeadletter", Rules::QUEUES),
@@ -188,7 +191,13 @@ fn since(command: &Command, later: &[(&str, Rules)]) -> Rules {
         }
         _ => return Rules::FIRST,
     };
-    let found = later.iter().find(|(name, _)| *name == call.parts().0);
+    first_with(call.parts().0, later)
+}
+
+/// The first rules that have a command.
+fn first_with(name: &str, later: &[(&str, Rules)]) -> Rules {
+    let is_meant = |other: &str| other == name || other.ends_with('.') && name.starts_with(other);
+    let found = later.iter().find(|(other, _)| is_meant(other));
     found.map_or(Rules::FIRST, |(_, rules)| *rules)
 }
 

@@ -202,7 +202,13 @@ impl<'a, 'b> Calls<'a, 'b> {
     }
 
     fn perform(&mut self, spec: &'static Spec, args: &[Bytes]) -> Result<Reply, Reply> {
-        let command = commands::parse_plain_in(spec, args, self.at)?;
+        if !self.view.rules().allow_command(spec.name) {
+            return Err(Reply::err(format!("ERR {}", quorate_machine::NOT_FINAL)));
+        }
+        let mut command = commands::parse_plain_in(spec, args, self.at)?;
+        if self.resp3 {
+            command.use_resp3();
+        }
         if command.is_write() {
             self.count(command.weight())?;
             let is_refused = self.when_full != WhenFull::None && command.grows();

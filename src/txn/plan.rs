@@ -262,7 +262,12 @@ impl Plan {
                 shares.insert(at, (shard, self.push(shard, call.share(at)?)));
             }
         }
-        Some(Gather::Keyed(shares.into_values().collect()))
+        let gather = match call.parts().0 {
+            "json.mget" => Gather::Concat,
+            "json.mset" => Gather::Ok,
+            _ => Gather::Keyed,
+        };
+        Some(gather(shares.into_values().collect()))
     }
 
     fn push(&mut self, shard: u16, command: Command) -> usize {

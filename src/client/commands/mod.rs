@@ -100,6 +100,7 @@ mod bits;
 mod common;
 mod geo;
 mod hashes;
+mod json;
 mod keys;
 mod lists;
 mod scripts;
@@ -116,6 +117,7 @@ pub const COMMANDS: &[&[(&str, &str)]] = &[
     common::NAMES,
     geo::NAMES,
     hashes::NAMES,
+    json::NAMES,
     keys::NAMES,
     lists::NAMES,
     scripts::NAMES,

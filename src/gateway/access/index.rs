@@ -32,6 +32,7 @@ pub(crate) const CATEGORIES: &[&str] = &[
     "connection",
     "transaction",
     "scripting",
+    "json",
 ];
 
 const ADMIN: &[&str] = &["admin", "slow", "dangerous"];

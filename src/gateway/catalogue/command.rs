@@ -290,6 +290,7 @@ fn list(args: &[Bytes]) -> Reply {
         [filter, by, wanted] if filter.eq_ignore_ascii_case(b"filterby") => {
             let wanted = wanted.to_ascii_lowercase();
             match by.to_ascii_lowercase().as_slice() {
+                b"module" if wanted == b"rejson" => in_category("json"),
                 b"module" => Vec::new(),
                 b"aclcat" => in_category(&String::from_utf8_lossy(&wanted)),
                 b"pattern" => all()

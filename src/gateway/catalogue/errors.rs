@@ -110,18 +110,9 @@ pub const MISSING: &[(&str, &str, &[&str])] = &[
         ],
     ),
     (
-        "JSON, search, time series and probabilistic types",
+        "search, time series and probabilistic types",
         "they are modules, and Quorate loads none",
-        &[
-            "json.*",
-            "ft.*",
-            "ts.*",
-            "bf.*",
-            "cf.*",
-            "cms.*",
-            "topk.*",
-            "tdigest.*",
-        ],
+        &["ft.*", "ts.*", "bf.*", "cf.*", "cms.*", "topk.*", "tdigest.*"],
     ),
     (
         "path hashes",

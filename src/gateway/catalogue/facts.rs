@@ -100,6 +100,7 @@ pub(super) fn is_container(name: &str) -> bool {
             | "config"
             | "feed"
             | "function"
+            | "json.debug"
             | "latency"
             | "memory"
             | "module"

@@ -59,7 +59,7 @@ own! {
     "config" -2 false "GET, SET, REWRITE, RESETSTAT: settings, which the cluster stores for all nodes.";
     "slowlog" -2 false "GET, LEN, RESET: slow commands of this node's clients.";
     "latency" -2 false "LATEST, HISTORY, RESET, GRAPH, DOCTOR, HISTOGRAM: how long this node's commands take.";
-    "module" -2 false "LIST: none, for there are no modules.";
+    "module" -2 false "LIST: names ReJSON, whose commands are built in.";
     "memory" -2 false "USAGE key; STATS, DOCTOR, PURGE, MALLOC-STATS of the process.";
     "debug" -2 false "For tests of clients, with debug_commands = true in the config file.";
     "monitor" 1 false "Shows every request that comes to this node.";

@@ -12,10 +12,26 @@ pub(crate) fn cluster() -> Reply {
     Reply::err("ERR This instance has cluster support disabled")
 }
 
-/// `MODULE LIST | LOAD | LOADEX | UNLOAD | HELP`: there are no modules.
+/// The name and version of the module whose commands are built in. Libraries look for it before they use JSON.
+pub(crate) const JSON_MODULE: (&str, i64) = ("ReJSON", 80800);
+
+/// The modules, as `MODULE LIST` and `HELLO` show them.
+pub(crate) fn modules() -> Reply {
+    let (name, version) = JSON_MODULE;
+    let fields = [
+        ("name", Reply::bulk(name)),
+        ("ver", Reply::Int(version)),
+        ("path", Reply::bulk("")),
+        ("args", Reply::Array(Vec::new())),
+    ];
+    let fields = fields.map(|(field, value)| (Reply::bulk(field), value));
+    Reply::Array(vec![Reply::Map(fields.into())])
+}
+
+/// `MODULE LIST | LOAD | LOADEX | UNLOAD | HELP`: no module can be loaded.
 pub(crate) fn module(args: &[Bytes]) -> Reply {
     match args[0].to_ascii_lowercase().as_slice() {
-        b"list" => Reply::Array(Vec::new()),
+        b"list" => modules(),
         b"help" => help::reply("module"),
         _ => Reply::err("ERR modules are not supported. Scripts and functions are"),
     }

@@ -194,7 +194,7 @@ impl ClientState {
             pair("id", Reply::Int(i64::try_from(self.id).unwrap_or(i64::MAX))),
             pair("mode", Reply::bulk(mode)),
             pair("role", Reply::bulk("master")),
-            pair("modules", Reply::Array(Vec::new())),
+            pair("modules", crate::commands::unsupported::modules()),
         ])
     }
 }

@@ -27,6 +27,7 @@ use crate::connections::tracking_options::ToRemember;
 use crate::observe::stats::StatsSlot;
 use crate::shared::Shared;
 use quorate_base::Reply;
+use quorate_base::resp::Protocol;
 use quorate_cluster::{Execution, Node, run_for_client};
 use quorate_machine::Command;
 use quorate_machine::commands::{self, Where};
@@ -208,6 +209,9 @@ impl Session {
             return Err(Reply::err(format!("ERR {}", quorate_machine::NOT_FINAL)));
         }
         let mut command = commands::parse_in(spec, args, self.at())?;
+        if self.state.protocol == Protocol::Resp3 {
+            command.use_resp3();
+        }
         if let Command::Scan(scan) = command.plain_mut() {
             let ring = self.node.first_ring();
             scan.find_shard(ring.shards(), |slot| ring.shard_of_slot(slot));

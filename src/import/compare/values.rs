@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use crate::base::Millis;
 use crate::machine::commands::hll_registers;
-use crate::machine::rdb;
 use crate::machine::values::list::{self, End};
 use crate::machine::values::stream::{self, Id, Stream};
 use crate::machine::values::{Kind, hash, set, zset};
+use crate::machine::{json, rdb};
 
 /// By how much expiries may differ if the old server tells how much time is left, and not until when.
 pub(crate) const ROUNDED_MS: Millis = 2000;
@@ -112,6 +112,10 @@ fn items(payload: &[u8], now: Millis) -> Vec<Vec<u8>> {
             each.map(|(field, text)| joined(&[&field, &text, &expiry(&field)]))
                 .collect()
         }
+        Some(Kind::Json) => vec![
+            b"JSON".to_vec(),
+            json::sorted_text(value.view()).unwrap_or_default(),
+        ],
         Some(Kind::Stream) | None => stream::of(value.view()).map(of_stream).unwrap_or_default(),
     };
     items.sort_unstable();

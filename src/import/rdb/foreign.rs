@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::input::Input;
-use super::values::{self, ARRAY, EARLY_HASH_LISTPACK_EX, EARLY_HASH_METADATA, MODULE, VALKEY_HASH};
+use super::values::{self, ARRAY, EARLY_HASH_LISTPACK_EX, EARLY_HASH_METADATA, VALKEY_HASH};
 use super::{code, payload};
-use crate::machine::rdb::{form, trailer};
+use crate::machine::rdb::{form, is_json, trailer};
 
 /// The first version that Valkey's own format has.
 const VALKEY_VERSION: u16 = 80;
@@ -17,9 +17,9 @@ const EARLIEST: [u8; 8] = 1_u64.to_le_bytes();
 const LONG_NUMBER: u8 = 0x81;
 
 /// Why the cluster has no values of this type, if so.
-pub(crate) fn lacking(form: u8) -> Option<&'static str> {
+pub(crate) fn lacking(form: u8, stored: &[u8]) -> Option<&'static str> {
     match form {
-        MODULE => Some("a module of the old server has made it"),
+        form::MODULE if !is_json(stored) => Some("a module of the old server has made it"),
         ARRAY => Some("it is an array, and the cluster has none"),
         _ => None,
     }
@@ -74,7 +74,7 @@ pub fn for_restore(dumped: Bytes) -> Result<Bytes, String> {
     let Some((&form, stored)) = body[attached..].split_first() else {
         return Ok(dumped);
     };
-    if let Some(why) = lacking(form) {
+    if let Some(why) = lacking(form, stored) {
         return Err(why.into());
     }
     let stripped = || (attached > 0).then(|| payload(form, Cow::Borrowed(stored)));

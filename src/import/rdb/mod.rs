@@ -216,7 +216,7 @@ impl<R: Read + Seek> Dump<R> {
                     name: &self.name,
                     expires,
                     form,
-                    value: refusal(form, bytes).map_or(Ok(value), Err),
+                    value: refusal(form, &value, bytes).map_or(Ok(value), Err),
                     is_valkey: self.is_valkey,
                 })
             }
@@ -340,8 +340,8 @@ struct Passed {
 }
 
 /// Why the cluster can't take a value of this type and size, if it can't.
-fn refusal(form: u8, bytes: u64) -> Option<String> {
-    if let Some(why) = foreign::lacking(form) {
+fn refusal(form: u8, stored: &[u8], bytes: u64) -> Option<String> {
+    if let Some(why) = foreign::lacking(form, stored) {
         Some(why.into())
     } else if form == form::STRING && bytes > BULK_BYTES_MAX as u64 + LENGTH_BYTES {
         Some(format!(

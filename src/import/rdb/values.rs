@@ -7,7 +7,6 @@ use crate::machine::rdb::form;
 
 /// A value of a module, in a form that only the module can read.
 const MODULE_1: u8 = 6;
-pub(crate) const MODULE: u8 = 7;
 const HASH_ZIPMAP: u8 = 9;
 /// Valkey's form for hashes with fields that expire.
 pub(crate) const VALKEY_HASH: u8 = 22;
@@ -100,7 +99,7 @@ pub(crate) fn skip<R: Read>(input: &mut Input<R>, code: u8, is_valkey: bool) -> 
         | form::STREAM_LISTPACKS_3
         | form::STREAM_LISTPACKS_4
         | form::STREAM_LISTPACKS_5 => stream(input, code),
-        MODULE => module(input),
+        form::MODULE => module(input),
         MODULE_1 => Err(damaged(
             "it has a value of a module, in a form that can't be skipped",
         )),

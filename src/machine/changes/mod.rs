@@ -7,6 +7,7 @@
 //! deleted and created again.
 
 mod groups;
+mod json;
 mod lists;
 mod members;
 mod streams;
@@ -78,6 +79,7 @@ fn edit(before: Option<ValueRef<'_>>, after: ValueRef<'_>, out: &mut Output<'_>)
         Kind::Zset => members::zset(old, after, out),
         Kind::Hash => members::hash(old, after, out),
         Kind::Stream => streams::change(old, after, before.is_some(), out),
+        Kind::Json => json::change(before, after, out),
     }
 }
 

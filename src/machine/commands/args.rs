@@ -14,6 +14,8 @@ pub struct Args<'a> {
     rest: std::slice::Iter<'a, Bytes>,
     /// The kind of cursors that scans of a collection use.
     cursors: fn(u64) -> Cursor,
+    /// See [`Command::use_resp3`](super::Command::use_resp3).
+    pub(super) is_resp3: bool,
 }
 
 impl<'a> Args<'a> {
@@ -23,6 +25,7 @@ impl<'a> Args<'a> {
             name,
             rest: args.iter(),
             cursors: Cursor::Short,
+            is_resp3: false,
         }
     }
 

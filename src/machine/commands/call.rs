@@ -12,7 +12,7 @@ use super::args::{Args, parse_i64};
 use super::blocking::Waits;
 use super::table::{self, Flag, Movable, Spec};
 use super::{Command, Done};
-use super::{geo, hashes, sort, streams, strings};
+use super::{geo, hashes, json, sort, streams, strings};
 use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
 use quorate_base::Reply;
@@ -21,18 +21,28 @@ use quorate_base::database::split;
 /// The function that executes a command of the table.
 pub(crate) type Run = fn(&mut Overlay<'_>, &mut Args<'_>) -> Done;
 
+/// Follows the name in the encoding of a command that replies as in RESP3.
+const RESP3: &str = "/3";
+
 #[derive(Debug, Clone)]
 pub struct Call {
     spec: &'static Spec,
     run: Run,
     args: Vec<Bytes>,
+    /// See [`Command::use_resp3`].
+    pub(super) is_resp3: bool,
 }
 
 impl Call {
     /// # Errors
     /// The arguments are wrong: they name no keys. The reply is the command's own error.
     pub fn new(spec: &'static Spec, run: Run, args: Vec<Bytes>) -> Result<Call, Reply> {
-        let call = Call { spec, run, args };
+        let call = Call {
+            spec,
+            run,
+            args,
+            is_resp3: false,
+        };
         if call.keys().is_empty() {
             let nothing = Keyspace::default();
             let said = call.run(&mut Overlay::new(&nothing, 0, 0));
@@ -72,9 +82,9 @@ impl Call {
     /// The command's part for only the key at this position; `None` if the command can't be split.
     #[must_use]
     pub fn share(&self, at: usize) -> Option<Command> {
-        let args = streams::share(self.spec, &self.args, at)?;
-        let (spec, run) = (self.spec, self.run);
-        Some(Command::Call(Call { spec, run, args }))
+        let args = streams::share(self.spec, &self.args, at);
+        let args = args.or_else(|| json::share(self.spec.name, &self.args, at))?;
+        Some(Command::Call(Call { args, ..*self }))
     }
 
     /// Approximate size in bytes, for limits.
@@ -101,15 +111,24 @@ impl Call {
         }
     }
 
+    pub(crate) fn is_json(&self) -> bool {
+        self.spec.group == "json"
+    }
+
+    fn args(&self) -> Args<'_> {
+        let mut args = Args::new(self.spec.name, &self.args);
+        args.is_resp3 = self.is_resp3;
+        args
+    }
+
     pub(super) fn run(&self, view: &mut Overlay<'_>) -> Done {
-        (self.run)(view, &mut Args::new(self.spec.name, &self.args))
+        (self.run)(view, &mut self.args())
     }
 
     /// Runs the command as in the first release, whose scans had other cursors.
     pub(super) fn run_like_first_release(&self, view: &mut Overlay<'_>) -> Done {
         streams::guard(view, self.spec.name, &self.args)?;
-        let args = Args::new(self.spec.name, &self.args);
-        (self.run)(view, &mut args.with_long_cursors())
+        (self.run)(view, &mut self.args().with_long_cursors())
     }
 }
 
@@ -153,13 +172,14 @@ impl Spec {
 
 impl PartialEq for Call {
     fn eq(&self, other: &Call) -> bool {
-        self.spec.name == other.spec.name && self.args == other.args
+        self.spec.name == other.spec.name && self.args == other.args && self.is_resp3 == other.is_resp3
     }
 }
 
 impl Serialize for Call {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        (self.spec.name, &self.args).serialize(serializer)
+        let marked = self.is_resp3.then(|| [self.spec.name, RESP3].concat());
+        (marked.as_deref().unwrap_or(self.spec.name), &self.args).serialize(serializer)
     }
 }
 
@@ -167,8 +187,14 @@ impl<'de> Deserialize<'de> for Call {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (name, args) = <(String, Vec<Bytes>)>::deserialize(deserializer)?;
         let unknown = || D::Error::custom(format!("unknown command {name:?}"));
-        let spec = table::find(name.as_bytes()).ok_or_else(unknown)?;
+        let plain = name.strip_suffix(RESP3);
+        let spec = table::find(plain.unwrap_or(&name).as_bytes()).ok_or_else(unknown)?;
         let run = spec.run().ok_or_else(unknown)?;
-        Ok(Call { spec, run, args })
+        Ok(Call {
+            spec,
+            run,
+            args,
+            is_resp3: plain.is_some(),
+        })
     }
 }

@@ -377,6 +377,11 @@ pub(super) fn run_recorded(command: &Command, view: &mut Overlay<'_>) -> Reply {
             if name == "zadd" {
                 let event = if zadd_increments(args) { "zincr" } else { "zadd" };
                 events.simple(Events::ZSET, event, touched);
+            } else if name.starts_with("json.") {
+                // As in Redis, no `del` follows if the key is gone.
+                let event = if name == "json.forget" { "json.del" } else { name };
+                events.appears(touched);
+                events.add(Events::MODULE, event, &touched.key);
             } else if let Some((class, event)) = rule(SIMPLE, name) {
                 events.simple(class, event, touched);
             } else if let Some((class, event)) = rule(STORING, name) {

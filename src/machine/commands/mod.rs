@@ -22,6 +22,7 @@ mod expiry;
 mod float;
 mod geo;
 mod hashes;
+pub(crate) mod json;
 mod keys;
 mod lists;
 pub mod memcached;
@@ -349,7 +350,14 @@ impl Command {
     /// Whether an error on one shard must keep the command from taking effect on the others.
     #[must_use]
     pub fn is_all_or_nothing(&self) -> bool {
-        matches!(self, Command::Call(call) if call.parts().0 == "xreadgroup")
+        matches!(self, Command::Call(call) if matches!(call.parts().0, "json.mset" | "xreadgroup"))
+    }
+
+    /// Tells the command that its client speaks RESP3, in which a few commands reply with other contents.
+    pub fn use_resp3(&mut self) {
+        if let Command::Call(call) = self {
+            call.is_resp3 = json::BY_PROTOCOL.contains(&call.parts().0);
+        }
     }
 
     /// Runs the command. Deterministic: everything it depends on, time and randomness included, is in the overlay.

@@ -62,6 +62,7 @@ fn encoding(value: ValueRef<'_>) -> &'static str {
         Some(Kind::Set | Kind::Hash) => "hashtable",
         Some(Kind::Zset) => "skiplist",
         Some(Kind::Stream) => "stream",
+        Some(Kind::Json) => "raw",
     }
 }
 

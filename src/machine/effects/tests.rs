@@ -65,6 +65,7 @@ fn large_values(rules: Rules) -> Keyspace {
             ),
             format!("XADD x{n} 3-1 f v; XGROUP CREATE x{n} g 0; XREADGROUP GROUP g c COUNT 1 STREAMS x{n} >"),
             format!("XDELAY x{n} AT 1 f v; XDELAY x{n} AFTER 50 f v"),
+            format!(r#"JSON.SET j{n} $ {{"long":"{long}","a":[1,2],"n":1,"s":"x","t":true}}"#),
         ];
         run(&mut keyspace, &lines.each_ref().map(String::as_str));
     }
@@ -90,6 +91,9 @@ const EDITS: &[&str] = &[
     "XNACK x g FAIL IDS 1 1-1", "XCFGSET x IDMP-MAXSIZE 5", "XIDMPRECORD x p m 1-1", "XGROUP CREATE x other $",
     "XREADGROUP GROUP g d STREAMS x x2 > >", "XREADGROUP GROUP g d CLAIM 0 STREAMS x >",
     "XACKCHECK x g c 1-1", "XDELAY x AFTER 5 f v", "XPROMOTE x", "XDEADLETTER x g TO d MAXDELIVERIES 1",
+    "JSON.SET j $.b 1", "JSON.MSET j $.b 1 j2 $.n 2 j $.c 3", "JSON.MERGE j $ {\"n\":null}", "JSON.DEL j $.n", "JSON.FORGET j $.n",
+    "JSON.CLEAR j $.a", "JSON.TOGGLE j $.t", "JSON.NUMINCRBY j $.n 1", "JSON.NUMMULTBY j $.n 2", "JSON.NUMPOWBY j $.a[1] 2",
+    "JSON.STRAPPEND j $.s \"y\"", "JSON.ARRAPPEND j $.a 3", "JSON.ARRINSERT j $.a 0 3", "JSON.ARRPOP j $.a", "JSON.ARRTRIM j $.a 0 0",
 ];
 
 /// Their results are new values, which take as long to make as to commit; or their values are always small; or they only remove keys.

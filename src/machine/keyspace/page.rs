@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  heads      16 bytes for each key, sorted by a few bits of the name's hash: version, uses, and where the rest is
-//!  records    names and values one after another, if both are short and the value is a string or a packed collection
+//!  records    names and values one after another, if both are short and the value is a string, a document or a packed collection
 //!  apart      all other keys
 //!  expiries   a time for each head, or nothing if no key of the page has had one
 //! ```
@@ -28,7 +28,7 @@ use quorate_base::Millis;
 pub(super) type Expiries = BTreeSet<(Millis, Key)>;
 
 /// The number after the forms of [`ValueRef::to_record`]: the key is stored apart.
-const APART: u32 = 6;
+const APART: u32 = 7;
 const AT_BITS: u32 = 21;
 /// A page is split long before it has that many bytes of records, unless its keys' hashes collide.
 const AT_MAX: usize = (1 << AT_BITS) - 1;

@@ -14,11 +14,12 @@
 //!
 //! `file.rs` writes whole RDB files with the same values.
 //!
-//! Not supported: zipmaps (Redis before 2.6) and module types.
+//! Not supported: zipmaps (Redis before 2.6) and module types other than JSON.
 
 pub mod file;
 mod hashes;
 mod intset;
+mod json;
 mod listpack;
 mod lists;
 mod packing;
@@ -35,6 +36,7 @@ use std::borrow::Cow;
 use super::Rules;
 use super::values::{Blob, Kind, Value, stream as streams};
 use crate::values::ValueRef;
+pub use json::is_json;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
 use reader::Reader;
 pub(crate) use stream::{DELAYED, is_reserved_group};
@@ -60,6 +62,7 @@ pub mod form {
     pub const ZSET: u8 = 3;
     pub const HASH: u8 = 4;
     pub const ZSET_2: u8 = 5;
+    pub const MODULE: u8 = 7;
     pub const LIST_ZIPLIST: u8 = 10;
     pub const SET_INTSET: u8 = 11;
     pub const ZSET_ZIPLIST: u8 = 12;
@@ -112,7 +115,7 @@ pub(crate) fn is_packed(value: ValueRef<'_>) -> bool {
         Some(Kind::Set) => sets::is_packed(value),
         Some(Kind::Hash) => hashes::is_packed(value),
         Some(Kind::Zset) => zsets::is_packed(value),
-        Some(Kind::List | Kind::Stream) | None => false,
+        Some(Kind::List | Kind::Stream | Kind::Json) | None => false,
     }
 }
 
@@ -137,6 +140,7 @@ fn save(w: &mut Writer, value: ValueRef<'_>) -> Result<(), Refused> {
         (_, Some(Kind::Set)) => sets::save(w, value),
         (_, Some(Kind::Zset)) => zsets::save(w, value),
         (_, Some(Kind::Hash)) => hashes::save(w, value),
+        (_, Some(Kind::Json)) => json::save(w, value),
         (_, Some(Kind::Stream) | None) => stream::save(w, streams::of(value).ok_or(Refused::Format)?),
     }
 }
@@ -210,6 +214,7 @@ fn load_from(payload: &[u8], budget: &mut Budget, rules: Rules) -> Result<Value,
             zsets::load(&mut r, form)?
         }
         form @ (form::HASH | form::HASH_ZIPLIST | form::HASH_LISTPACK) => hashes::load(&mut r, form)?,
+        form::MODULE if rules >= Rules::JSON => json::load(&mut r)?,
         form::HASH_METADATA => hashes::load_expiring(&mut r)?,
         form::HASH_LISTPACK_EX => hashes::load_packed_expiring(&mut r)?,
         form @ (form::STREAM_LISTPACKS

@@ -27,6 +27,7 @@ const REPLY_PER_VALUE: usize = 32;
 #[rustfmt::skip]
 const SHORT: &[&str] = &[
     "bitfield", "getbit", "hdel", "hexists", "hincrby", "hincrbyfloat", "hlen", "hmset", "hset", "hsetnx",
+    "json.clear", "json.del", "json.forget", "json.merge", "json.mset", "json.set",
     "linsert", "llen", "lock", "lockcheck", "lpush", "lpushx", "lrem", "lset", "ltrim", "mrestore",
     "pfadd", "rpush", "rpushx", "sadd", "scard", "setbit", "sismember", "smove", "srem",
     "unlock", "xack", "xackcheck", "xadd", "xdeadletter", "xdel", "xdelay", "xlen", "xpromote", "xtrim",
@@ -132,11 +133,11 @@ pub(super) fn may_be_too_large(commands: &[Command], keyspace: &Keyspace) -> boo
     values.sum::<usize>() > 1
 }
 
-/// Whether a command may fail because a string would get too long.
+/// Whether a command may fail because a string or a document would get too long, or a path takes too many steps.
 fn may_outgrow(command: &Command) -> bool {
     match command {
         Command::Append { .. } | Command::SetRange { .. } => true,
-        Command::Call(call) => matches!(call.parts().0, "bitfield" | "setbit"),
+        Command::Call(call) => call.is_json() || matches!(call.parts().0, "bitfield" | "setbit"),
         _ => false,
     }
 }

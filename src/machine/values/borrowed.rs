@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::integers::Integers;
 use super::packed::Items;
 use super::{Blob, Kind, Large, Packed, Text, Value, hash};
+use crate::json::Short;
 use quorate_base::Millis;
 
 /// What a key holds, to be read.
@@ -17,21 +18,22 @@ pub struct ValueRef<'a>(Form<'a>);
 
 #[derive(Debug, Clone, Copy)]
 enum Form<'a> {
-    /// A string, or the items of a packed collection.
+    /// A string, a JSON text, or the items of a packed collection.
     Flat(Option<Kind>, &'a [u8]),
     Integers(Integers<'a>),
     Whole(&'a Value),
 }
 
 /// The kinds of flat values, by the number of their form. The next number is that of [`Integers`].
-const FLAT: [Option<Kind>; 5] = [
+const FLAT: [Option<Kind>; 6] = [
     None,
     Some(Kind::List),
     Some(Kind::Set),
     Some(Kind::Zset),
     Some(Kind::Hash),
+    Some(Kind::Json),
 ];
-const INTEGERS: u32 = 5;
+const INTEGERS: u32 = 6;
 
 impl Value {
     #[must_use]
@@ -46,7 +48,7 @@ impl<'a> ValueRef<'a> {
         ValueRef(Form::Flat(kind, bytes))
     }
 
-    /// The number of a form, below 6, and the bytes with which a page stores the value. `None` if it is long, or more than bytes.
+    /// The number of a form, below 7, and the bytes with which a page stores the value. `None` if it is long, or more than bytes.
     pub(crate) fn to_record(self) -> Option<(u32, Cow<'a, [u8]>)> {
         if let Some(integers) = self.integers() {
             return Some((INTEGERS, integers.0.into()));
@@ -81,6 +83,7 @@ impl<'a> ValueRef<'a> {
             Form::Flat(kind, bytes) => Some((kind, bytes)),
             Form::Whole(Value::Str(blob)) => Some((None, blob)),
             Form::Whole(Value::Packed(kind, packed)) => Some((Some(*kind), packed.as_bytes())),
+            Form::Whole(Value::Json(Short(text))) => Some((Some(Kind::Json), text)),
             Form::Integers(_) | Form::Whole(_) => None,
         }
     }
@@ -98,6 +101,7 @@ impl<'a> ValueRef<'a> {
     pub fn to_value(self) -> Value {
         match self.0 {
             Form::Flat(None, bytes) => Value::Str(Blob::from(bytes)),
+            Form::Flat(Some(Kind::Json), text) => Value::Json(Short(Blob::from(text))),
             Form::Flat(Some(kind), bytes) => Value::Packed(kind, Packed::from_bytes(bytes)),
             Form::Integers(integers) => Value::Packed(Kind::Set, Packed::from_bytes(&integers.packed())),
             Form::Whole(value) => value.clone(),
@@ -107,9 +111,15 @@ impl<'a> ValueRef<'a> {
     /// The items of a packed collection. Other values have none, nor has a set that is stored as integers.
     pub(super) fn items(self) -> Items<'a> {
         match self.flat() {
-            Some((Some(_), bytes)) => Items::of(bytes),
+            Some((Some(kind), bytes)) if kind != Kind::Json => Items::of(bytes),
             _ => Items::of(&[]),
         }
+    }
+
+    /// The text of a document that is no rope.
+    pub(crate) fn short_json(self) -> Option<&'a [u8]> {
+        let (kind, text) = self.flat()?;
+        (kind == Some(Kind::Json)).then_some(text)
     }
 
     pub(crate) fn large(self) -> Option<&'a Large> {
@@ -185,6 +195,7 @@ impl<'a> ValueRef<'a> {
             Some(Kind::Zset) => "zset",
             Some(Kind::Hash) => "hash",
             Some(Kind::Stream) => "stream",
+            Some(Kind::Json) => "ReJSON-RL",
         }
     }
 
@@ -193,10 +204,10 @@ impl<'a> ValueRef<'a> {
     pub fn len(self) -> usize {
         match (self.large(), self.kind()) {
             (Some(large), _) => large.len(),
+            (None, None | Some(Kind::Json)) => 1,
             (None, Some(kind)) => self
                 .integers()
                 .map_or_else(|| self.items().count() / kind.stride(), Integers::len),
-            (None, None) => 1,
         }
     }
 
@@ -276,6 +287,7 @@ impl Serialize for ValueRef<'_> {
         }
         match self.0 {
             Form::Flat(None, bytes) => Encoded::Str(Text::Slice(bytes)).serialize(serializer),
+            Form::Flat(Some(Kind::Json), _) => self.to_value().serialize(serializer),
             Form::Flat(Some(kind), bytes) => Encoded::Packed(kind, Text::Slice(bytes)).serialize(serializer),
             Form::Integers(integers) => {
                 Encoded::Packed(Kind::Set, Text::Slice(&integers.packed())).serialize(serializer)
@@ -298,7 +310,7 @@ mod tests {
         let others = ["9", "", "00", "07", "-1", "+1", "1a", "18446744073709551616"];
         let sets = others
             .map(|other| crate::values::set::of(integers.into_iter().chain([other]).map(str::as_bytes)));
-        let strings = [Value::Str(Blob::from(&b"abc"[..]))];
+        let strings = [Value::Str(Blob::from(&b"abc"[..])), crate::json::value_of(b"[1]")];
         for value in kinds.map(packed).into_iter().chain(strings).chain(sets.clone()) {
             let (form, bytes) = value.view().to_record().expect("it is small");
             assert_eq!(form == INTEGERS, value == sets[0]);

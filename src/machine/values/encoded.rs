@@ -7,6 +7,7 @@ use super::stream::{More, Queueing, Stream};
 use super::zset::Scored;
 use super::{Blob, Expiring, Large, Members};
 use crate::feed::Feed;
+use crate::json::Rope;
 
 #[derive(Serialize)]
 enum Encoded<'a> {
@@ -20,6 +21,7 @@ enum Encoded<'a> {
     ExpiringHash(&'a Expiring),
     Queue(&'a Stream, More, Queueing),
     Feed(&'a Stream, More, Queueing, &'a Feed),
+    Json(&'a Rope),
 }
 
 /// The same, to be decoded.
@@ -34,6 +36,7 @@ pub(super) enum Decoded {
     ExpiringHash(Expiring),
     Queue(Stream, More, Queueing),
     Feed(Stream, More, Queueing, Box<Feed>),
+    Json(Rope),
 }
 
 impl Serialize for Large {
@@ -52,6 +55,7 @@ impl Serialize for Large {
                 }
             },
             Large::ExpiringHash(it) => Encoded::ExpiringHash(it),
+            Large::Json(it) => Encoded::Json(it),
         };
         encoded.serialize(serializer)
     }
@@ -69,6 +73,7 @@ impl TryFrom<Decoded> for Large {
             Decoded::Stream(it) => Large::Stream(it),
             Decoded::StreamAndMore(it, more) => Large::Stream(it.with_more(more)?),
             Decoded::ExpiringHash(it) => Large::ExpiringHash(it),
+            Decoded::Json(it) => Large::Json(it),
             Decoded::Queue(it, more, queueing) => Large::Stream(it.with_more(more)?.with_queueing(queueing)?),
             Decoded::Feed(mut it, more, queueing, feed) => {
                 it.set_feed(Some(*feed));

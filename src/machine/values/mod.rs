@@ -6,7 +6,8 @@
 //!         ├─ Large(Arc<Large>)      persistent trees: a copy shares everything, a change costs O(log n)
 //!         ├─ Flagged(Box<Flagged>)  a string with the metadata of memcached clients
 //!         ├─ Locked(Box<Locked>)    a string that is a lock with a fencing token
-//!         └─ Chunked(Arc<Chunks>)   a long string of which parts were changed
+//!         ├─ Chunked(Arc<Chunks>)   a long string of which parts were changed
+//!         └─ Json(Short)            a short JSON document; long ones are `Large`
 //! ```
 //!
 //! As in Redis, a collection that has become large stays large until its key is removed. A collection is never stored
@@ -39,6 +40,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::json;
 use quorate_base::Millis;
 
 pub use borrowed::ValueRef;
@@ -64,6 +66,7 @@ pub enum Kind {
     Zset,
     Hash,
     Stream,
+    Json,
 }
 
 /// What a key holds.
@@ -80,6 +83,7 @@ pub enum Value {
     Locked(Box<Locked>),
     /// A long string of which parts were changed.
     Chunked(Arc<Chunks>),
+    Json(json::Short),
 }
 
 const _: () = assert!(size_of::<Value>() == 16);
@@ -95,6 +99,7 @@ pub enum Large {
     Stream(Stream),
     /// A hash of any size with fields that expire.
     ExpiringHash(Expiring),
+    Json(json::Rope),
 }
 
 impl Value {
@@ -103,6 +108,7 @@ impl Value {
     pub fn empty(kind: Kind) -> Value {
         match kind {
             Kind::Stream => Value::Large(Arc::new(Large::Stream(Stream::default()))),
+            Kind::Json => json::value_of(b"null"),
             _ => Value::Packed(kind, Packed::default()),
         }
     }
@@ -114,6 +120,7 @@ impl Value {
             Value::Str(_) | Value::Flagged(_) | Value::Locked(_) | Value::Chunked(_) => None,
             Value::Packed(kind, _) => Some(*kind),
             Value::Large(large) => Some(large.kind()),
+            Value::Json(_) => Some(Kind::Json),
         }
     }
 
@@ -125,7 +132,7 @@ impl Value {
             Value::Flagged(flagged) => Some(Text::Blob(&flagged.data)),
             Value::Locked(locked) => Some(Text::Blob(&locked.owner)),
             Value::Chunked(chunks) => Some(Text::Chunks(chunks)),
-            Value::Packed(..) | Value::Large(_) => None,
+            Value::Packed(..) | Value::Large(_) | Value::Json(_) => None,
         }
     }
 
@@ -133,7 +140,7 @@ impl Value {
     #[must_use]
     pub fn weight(&self) -> usize {
         match self {
-            Value::Str(blob) => blob.len(),
+            Value::Str(blob) | Value::Json(json::Short(blob)) => blob.len(),
             Value::Packed(_, packed) => packed.bytes(),
             Value::Large(large) => large.weight(),
             Value::Flagged(flagged) => flagged.weight(),
@@ -147,6 +154,7 @@ impl Value {
         match self {
             Value::Large(large) => match &**large {
                 Large::Stream(stream) => size_of::<Large>() + stream.memory(),
+                Large::Json(rope) => json::memory(rope.weight()),
                 _ => size_of::<Large>() + large.weight(),
             },
             Value::Chunked(chunks) => chunks.len(),
@@ -164,7 +172,9 @@ impl Value {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         match self {
-            Value::Str(_) | Value::Flagged(_) | Value::Locked(_) | Value::Chunked(_) => false,
+            Value::Str(_) | Value::Flagged(_) | Value::Locked(_) | Value::Chunked(_) | Value::Json(_) => {
+                false
+            }
             Value::Packed(_, packed) => packed.bytes() == 0,
             Value::Large(large) => large.len() == 0 && large.kind() != Kind::Stream,
         }
@@ -185,6 +195,7 @@ impl Value {
             Value::Flagged(flagged) => flagged.mix(flagged.data.hash()),
             Value::Locked(locked) => locked.mix(locked.owner.hash()),
             Value::Chunked(chunks) => chunks.digest(),
+            Value::Json(short) => Kind::Json.seed() ^ short.0.hash(),
         }
     }
 
@@ -198,6 +209,7 @@ impl Value {
             Value::Flagged(flagged) => flagged.mix(xxh3_64(&flagged.data)),
             Value::Locked(locked) => locked.mix(xxh3_64(&locked.owner)),
             Value::Chunked(chunks) => chunks.digest_by_walk(),
+            Value::Json(short) => Kind::Json.seed() ^ xxh3_64(&short.0),
         }
     }
 
@@ -225,7 +237,7 @@ impl Kind {
     #[must_use]
     pub(crate) fn stride(self) -> usize {
         match self {
-            Kind::List | Kind::Set | Kind::Stream => 1,
+            Kind::List | Kind::Set | Kind::Stream | Kind::Json => 1,
             Kind::Zset | Kind::Hash => 2,
         }
     }
@@ -246,6 +258,7 @@ macro_rules! each {
             Large::Hash($it) => $do,
             Large::Stream($it) => $do,
             Large::ExpiringHash($it) => $do,
+            Large::Json($it) => $do,
         }
     };
 }
@@ -258,6 +271,7 @@ impl Large {
             Large::Zset(_) => Kind::Zset,
             Large::Hash(_) | Large::ExpiringHash(_) => Kind::Hash,
             Large::Stream(_) => Kind::Stream,
+            Large::Json(_) => Kind::Json,
         }
     }
 
@@ -292,6 +306,8 @@ impl Large {
             Large::Hash(it) => Box::new(it.pieces(bytes).map(Large::Hash)),
             Large::Stream(it) => Box::new(it.pieces(bytes).map(Large::Stream)),
             Large::ExpiringHash(it) => it.pieces(bytes),
+            // A document is no longer than a string, which is one piece, too.
+            Large::Json(_) => Box::new(std::iter::once(self.clone())),
         }
     }
 

@@ -31,7 +31,7 @@ pub struct Blob(ThinArc<u64, u8>);
 
 impl Blob {
     /// The reference count, the hash and the length.
-    pub(super) const HEADER_BYTES: usize = 24;
+    pub(crate) const HEADER_BYTES: usize = 24;
 
     /// XXH3 of the bytes, computed when they were stored.
     #[must_use]

@@ -228,16 +228,15 @@ impl Group {
     #[must_use]
     pub fn read_under_lease(&self, read: &Read) -> Option<Seen> {
         let shared = &self.inner.shared;
-        if !read.is_of_data()
-            || !self.may_hold_lease(|| self.is_leader())
-            || self.is_occupied()
-            || read.is_long()
-        {
+        if !read.is_of_data() || !self.may_hold_lease(|| self.is_leader()) || self.is_occupied() {
             return None;
         }
         shared.with(|state| {
             // Nodes of earlier releases give no promises, and forget them if a node goes back to such a release.
             if state.machine.rules() < Rules::READ_LEASES {
+                return None;
+            }
+            if state.machine.takes_long(read) {
                 return None;
             }
             shared.leases.holding.note_use();

@@ -27,15 +27,12 @@ use crate::state::outbox::Pending;
 use crate::waiter::Waiter;
 use crate::{LogId, StoredMembership};
 use quorate_base::codec::{self, CodecError};
-use quorate_base::limits::{DIGESTS_KEPT, LONG_WORK_ITEMS};
+use quorate_base::limits::DIGESTS_KEPT;
 use quorate_base::{GroupId, Millis, NodeId};
 use quorate_machine::{Batch, Body, Digest, Machine, Origin, Response, Shard, Ticket, WriteWatch};
 use quorate_storage::archive::Archive;
 
 mod retiring;
-
-/// Smaller entries cannot name [`LONG_WORK_ITEMS`] keys.
-const LONG_ENTRY_BYTES_MIN: usize = 2 * LONG_WORK_ITEMS;
 
 /// The largest replicated time of all replicas of a node. Every request needs it, so it is stored here instead of being computed from all
 /// replicas. Clones share it.
@@ -355,7 +352,7 @@ impl Shared {
             )
         };
         let (batch, proposed) = self.decode(payload).map_err(damaged)?;
-        let takes_long = payload.len() > LONG_ENTRY_BYTES_MIN && batch.is_long();
+        let takes_long = batch.is_long();
         Ok(Opened {
             id,
             bytes: payload.len() as u64,

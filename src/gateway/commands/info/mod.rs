@@ -55,7 +55,11 @@ const SECTIONS: &[Section] = &[
     section("Stats", true, server::stats),
     section("Replication", true, replication::replication),
     section("CPU", true, server::cpu),
-    section("Modules", true, |_| Vec::new()),
+    section("Modules", true, |_| {
+        let (name, version) = super::unsupported::JSON_MODULE;
+        let facts = format!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]");
+        vec![line("module", facts)]
+    }),
     section("Commandstats", false, commands::commandstats),
     section("Errorstats", true, commands::errorstats),
     section("Latencystats", false, commands::latencystats),

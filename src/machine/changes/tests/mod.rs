@@ -90,6 +90,7 @@ fn shown(state: &Owned, is_ordered: bool) -> (Vec<String>, Option<Millis>) {
             .map(|(name, score)| format!("{} {score:?}", word(&name)))
             .collect(),
         Some(Kind::Hash) => hash::iter(value).map(|(name, is)| field(&name, &is)).collect(),
+        Some(Kind::Json) => vec![word(&crate::json::text(value).unwrap())],
         Some(Kind::Stream) => vec![shown_stream(stream::of(value).unwrap())],
     };
     if !is_ordered && matches!(value.kind(), Some(Kind::Set | Kind::Hash)) {

@@ -9,7 +9,7 @@ use crate::commands::strings::{
     parse_incr_by_float, parse_pairs, parse_set, parse_set_ex, parse_set_nx, parse_set_range,
 };
 use crate::commands::zsets::{self, aggregates, ranges};
-use crate::commands::{Command, blocking, dump, geo, hashes, lists, object, sets, sort, streams};
+use crate::commands::{Command, blocking, dump, geo, hashes, json, lists, object, sets, sort, streams};
 
 const fn spec(
     group: &'static str,
@@ -186,6 +186,35 @@ commands! {
         (sort::sort, sort::as_script);
     "sort_ro" -2 ReadOnly ((1, 1, 1), Some(Movable::Stored)),
         "Sorts a list, a set or a sorted set, also by what other keys hold.", (sort::sort, sort::as_script);
+    }
+    Called "json" {
+    "json.set" -4 Write ONE, "Sets a JSON document, or values in it.", json::writing::set;
+    "json.mset" -4 Write TRIPLES, "Atomically sets values in several documents.", json::writing::mset;
+    "json.merge" -4 Write ONE, "Applies a merge patch (RFC 7396) to values in a document.", json::writing::merge;
+    "json.get" -2 ReadOnly ONE, "Returns a document, or values in it, as JSON text.", json::reading::get;
+    "json.mget" -3 ReadOnly ALL_BUT_LAST, "Atomically returns the values at a path in several documents.", json::reading::mget;
+    "json.del" -2 Write ONE, "Removes a document, or values in it.", json::writing::del;
+    "json.forget" -2 Write ONE, "Another name for JSON.DEL.", json::writing::del;
+    "json.clear" -2 Write ONE, "Empties objects and arrays, and sets numbers to 0.", json::writing::clear;
+    "json.type" -2 ReadOnly ONE, "Returns the types of values.", json::reading::kind;
+    "json.toggle" 3 Write ONE, "Negates booleans.", json::scalars::toggle;
+    "json.numincrby" 4 Write ONE, "Adds to numbers.", json::scalars::num_incr_by;
+    "json.nummultby" 4 Write ONE, "Multiplies numbers.", json::scalars::num_mult_by;
+    "json.numpowby" 4 Write ONE, "Raises numbers to a power.", json::scalars::num_pow_by;
+    "json.strappend" -3 Write ONE, "Appends to strings.", json::scalars::str_append;
+    "json.strlen" -2 ReadOnly ONE, "Returns the lengths of strings in bytes.", json::reading::str_len;
+    "json.arrappend" -3 Write ONE, "Appends values to arrays.", json::arrays::append;
+    "json.arrindex" -4 ReadOnly ONE, "Returns the first index of a value in arrays.", json::reading::arr_index;
+    "json.arrinsert" -5 Write ONE, "Inserts values into arrays.", json::arrays::insert;
+    "json.arrlen" -2 ReadOnly ONE, "Returns the lengths of arrays.", json::reading::arr_len;
+    "json.arrpop" -2 Write ONE, "Returns and removes one value of each array.", json::arrays::pop;
+    "json.arrtrim" 5 Write ONE, "Keeps only a range of each array.", json::arrays::trim;
+    "json.objkeys" -2 ReadOnly ONE, "Returns the keys of objects.", json::reading::obj_keys;
+    "json.objlen" -2 ReadOnly ONE, "Returns the numbers of keys in objects.", json::reading::obj_len;
+    "json.resp" -2 ReadOnly ONE, "Returns values as nested replies.", json::reading::resp;
+    }
+    Container "json" {
+    "json.debug" -2 ReadOnly SECOND, "MEMORY: returns the bytes that values take.", (json::reading::debug, json::reading::DEBUG);
     }
     Called "hyperloglog" {
     "pfadd" -2 Write ONE, "Adds elements to those whose number is estimated.", hll::pfadd;

@@ -1,0 +1,177 @@
+//! The change of a JSON document as `JSON.SET`, `JSON.DEL`, `JSON.ARRAPPEND` and `JSON.ARRINSERT` with paths. Where these would be longer
+//! than an object or array itself, that is set as a whole.
+
+use bytes::Bytes;
+
+use super::{ELEMENTS_MAX, Output, Replaced};
+use crate::json::{Element, Type};
+use crate::values::ValueRef;
+use quorate_base::limits::JSON_PATH_BYTES_MAX;
+
+/// What a command counts for besides its arguments.
+const COMMAND_BYTES: usize = 32;
+
+pub(super) fn change(
+    before: Option<ValueRef<'_>>,
+    after: ValueRef<'_>,
+    out: &mut Output<'_>,
+) -> Result<(), Replaced> {
+    let new = Element::root(after).ok_or(Replaced)?;
+    let mut commands = Commands::default();
+    match before.and_then(Element::root) {
+        Some(old) => commands.value(&old, &new, b"$"),
+        None => commands.add("JSON.SET", b"$", [text(&new)]),
+    }
+    for (name, arguments) in commands.all {
+        out.command(name, arguments);
+    }
+    Ok(())
+}
+
+fn text(element: &Element<'_>) -> Bytes {
+    element.text().into_owned().into()
+}
+
+/// The path of an object's member; `None` if a server would refuse or misread it. Redis skips the spaces with which a key begins.
+fn member_path(parent: &[u8], member: &Element<'_>) -> Option<Vec<u8>> {
+    let (name, mut path) = (member.name(), [parent, b"[\""].concat());
+    for &byte in name.iter() {
+        path.extend(matches!(byte, b'"' | b'\\').then_some(b'\\'));
+        path.push(byte);
+    }
+    path.extend_from_slice(b"\"]");
+    (!name.starts_with(b" ") && path.len() < JSON_PATH_BYTES_MAX / 2).then_some(path)
+}
+
+fn indexed(parent: &[u8], index: impl std::fmt::Display) -> Vec<u8> {
+    [parent, format!("[{index}]").as_bytes()].concat()
+}
+
+/// How many bytes two objects or arrays have in common from the members with these indexes on.
+fn common_bytes((old, from): (&Element<'_>, usize), (new, to): (&Element<'_>, usize)) -> usize {
+    let members = old.nth(from).zip(new.nth(to));
+    members.map_or(0, |(one, other)| {
+        old.common(one.member_start(), new, other.member_start())
+    })
+}
+
+/// How many members are equal from these indexes on, at least.
+fn common_members((old, from): (&Element<'_>, usize), (new, to): (&Element<'_>, usize)) -> usize {
+    let bytes = common_bytes((old, from), (new, to));
+    old.nth(from)
+        .map_or(0, |first| old.index_at(first.member_start() + bytes) - from)
+}
+
+fn is_same(old: &Element<'_>, new: &Element<'_>) -> bool {
+    old.bytes() == new.bytes() && old.common(old.range().start, new, new.range().start) == old.bytes()
+}
+
+#[derive(Default)]
+struct Commands {
+    all: Vec<(&'static str, Vec<Bytes>)>,
+    bytes: usize,
+}
+
+impl Commands {
+    fn add(&mut self, name: &'static str, path: &[u8], rest: impl IntoIterator<Item = Bytes>) {
+        let arguments: Vec<Bytes> = [Bytes::copy_from_slice(path)].into_iter().chain(rest).collect();
+        self.bytes += COMMAND_BYTES + arguments.iter().map(Bytes::len).sum::<usize>();
+        self.all.push((name, arguments));
+    }
+
+    fn value(&mut self, old: &Element<'_>, new: &Element<'_>, path: &[u8]) {
+        if is_same(old, new) {
+            return;
+        }
+        let (count, bytes) = (self.all.len(), self.bytes);
+        let most = bytes + COMMAND_BYTES + path.len() + new.bytes();
+        let edited = match (old.kind(), new.kind()) {
+            (Type::Object, Type::Object) if new.has_members() => self.object(old, new, path, most),
+            (Type::Array, Type::Array) if new.has_members() => self.array(old, new, path, most),
+            _ => None,
+        };
+        if edited.is_none() || self.bytes > most {
+            self.all.truncate(count);
+            self.bytes = bytes;
+            self.add("JSON.SET", path, [text(new)]);
+        }
+    }
+
+    /// A new key can only be added at the end, so a key that is out of order is deleted and added again. `None` if the commands exceed
+    /// `most` bytes, or would empty the object on the way, for which Redis removes a document.
+    fn object(&mut self, old: &Element<'_>, new: &Element<'_>, path: &[u8], most: usize) -> Option<()> {
+        let (mut from, mut to) = (0, 0);
+        while self.bytes <= most {
+            let same = common_members((old, from), (new, to));
+            (from, to) = (from + same, to + same);
+            match (old.nth(from), new.nth(to)) {
+                (None, None) => return Some(()),
+                (None, Some(_)) if to == 0 => return None,
+                (None, Some(added)) => {
+                    self.add("JSON.SET", &member_path(path, &added)?, [text(&added)]);
+                    to += 1;
+                }
+                (Some(before), Some(after)) if before.key() == after.key() => {
+                    self.value(&before, &after, &member_path(path, &after)?);
+                    (from, to) = (from + 1, to + 1);
+                }
+                (Some(gone), _) => {
+                    self.add("JSON.DEL", &member_path(path, &gone)?, []);
+                    from += 1;
+                }
+            }
+        }
+        None
+    }
+
+    /// Finds changes of members, and one place where members were inserted or removed. `None` if the commands exceed `most` bytes.
+    fn array(&mut self, old: &Element<'_>, new: &Element<'_>, path: &[u8], most: usize) -> Option<()> {
+        let (old_len, new_len) = (old.len(), new.len());
+        let (mut from, mut to) = (0, 0);
+        while self.bytes <= most {
+            let same = common_members((old, from), (new, to));
+            (from, to) = (from + same, to + same);
+            let (old_left, new_left) = (old_len - from, new_len - to);
+            let (removed, added) = (
+                old_left.saturating_sub(new_left),
+                new_left.saturating_sub(old_left),
+            );
+            // It compares how much is equal behind a change of this member, and behind a change of the length here.
+            let shifts = |before: &Element<'_>, after: &Element<'_>| {
+                let changed =
+                    common_bytes((old, from + 1), (new, to + 1)) + common_bytes((old, from), (new, to));
+                let shifted = common_bytes((old, from + removed), (new, to + added));
+                old_left != new_left && !is_same(before, after) && shifted > changed
+            };
+            match (old.nth(from), new.nth(to)) {
+                (None, None) => return Some(()),
+                (Some(before), Some(after)) if !shifts(&before, &after) => {
+                    self.value(&before, &after, &indexed(path, to));
+                    (from, to) = (from + 1, to + 1);
+                }
+                _ if removed > 0 => {
+                    self.add(
+                        "JSON.DEL",
+                        &indexed(path, format_args!("{to}:{}", to + removed)),
+                        [],
+                    );
+                    from += removed;
+                }
+                (next, _) => {
+                    let count = added.min(ELEMENTS_MAX);
+                    let values = new.members_from(to).take(count).map(|member| text(&member));
+                    match next {
+                        Some(_) => self.add(
+                            "JSON.ARRINSERT",
+                            path,
+                            [super::text(&to)].into_iter().chain(values),
+                        ),
+                        None => self.add("JSON.ARRAPPEND", path, values),
+                    }
+                    to += count;
+                }
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,227 @@
+//! The commands that set and remove values of any type.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::super::args::{Args, wrong_arity};
+use super::{Done, View, document, edit_each, optional_path, store};
+use crate::json::{Edits, Element, Last, Parsed, Path, Type, Work};
+use crate::values::{Kind, Value, ValueRef};
+use quorate_base::Reply;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Set,
+    /// `NX`
+    OnlyNew,
+    /// `XX`
+    OnlyExisting,
+    Merge,
+}
+
+/// The arguments `key path value`.
+struct Write<'a> {
+    key: &'a Bytes,
+    path: Path,
+    value: Parsed,
+}
+
+/// What a [`Write`] comes to.
+enum Outcome {
+    /// Its condition doesn't hold, or the parent of a new member is missing.
+    Refused,
+    /// A patch has changed nothing.
+    Same,
+    Changed(Value),
+}
+
+impl<'a> Write<'a> {
+    fn parse(a: &mut Args<'a>) -> Result<Write<'a>, Reply> {
+        let (key, path, value) = (a.next()?, Path::parse(a.next()?)?, Parsed::of(a.next()?)?);
+        Ok(Write { key, path, value })
+    }
+
+    fn onto(&self, old: Option<ValueRef<'_>>, mode: Mode) -> Result<Outcome, Reply> {
+        let Some((old, root)) = old.and_then(|old| Some((old, Element::root(old)?))) else {
+            return match mode {
+                Mode::OnlyExisting => Ok(Outcome::Refused),
+                _ if self.path.is_root() => Ok(Outcome::Changed(self.value.value())),
+                _ => Err(Reply::err("ERR new objects must be created at the root")),
+            };
+        };
+        let work = &mut Work::default();
+        let targets = self.path.select(root, work)?;
+        let changed = match (mode, targets.is_empty()) {
+            (Mode::OnlyExisting, true) => return Ok(Outcome::Refused),
+            (Mode::OnlyNew, false) if self.path.is_root() || self.path.last().is_some() => {
+                return Ok(Outcome::Refused);
+            }
+            (Mode::OnlyNew, _) | (_, true) => return self.add(old, root, work),
+            (Mode::Set | Mode::OnlyExisting, false) if self.path.is_root() => Some(self.value.value()),
+            (_, false) => {
+                let edit = |target: &Element<'_>, edits: &mut Edits, work: &mut Work| {
+                    self.value.fits(target.depth)?;
+                    match mode {
+                        Mode::Merge => edits.merge(target, &self.value.root(), work)?,
+                        _ => edits.replace(target.range(), self.value.text.clone()),
+                    }
+                    Ok(Some(()))
+                };
+                Edits::of_each(old, &targets, work, edit)?.0
+            }
+        };
+        Ok(changed.map_or(Outcome::Same, Outcome::Changed))
+    }
+
+    /// Adds the member that the path names to its object.
+    fn add(&self, old: ValueRef<'_>, root: Element<'_>, work: &mut Work) -> Result<Outcome, Reply> {
+        let key = match self.path.last() {
+            Some(Last::Key(key)) => key,
+            Some(Last::Index) => return Err(Reply::err("ERR array index out of range")),
+            None => {
+                return Err(Reply::err(
+                    "ERR wrong static path: a new value needs a path without wildcards, slices, lists and filters",
+                ));
+            }
+        };
+        let mut edits = Edits::default();
+        if let Some(parent) = self
+            .path
+            .parent(root, work)?
+            .filter(|parent| parent.kind() == Type::Object)
+        {
+            self.value.fits(parent.depth + 1)?;
+            edits.append(
+                &parent,
+                &[key, b":", &self.value.text].concat(),
+                parent.has_members(),
+            );
+        }
+        Ok(edits.apply(old)?.map_or(Outcome::Refused, Outcome::Changed))
+    }
+
+    fn run(&self, view: View<'_, '_>, mode: Mode) -> Done {
+        let (old, expires) = existing(view, self.key)?;
+        match self.onto(old, mode)? {
+            Outcome::Refused => return Ok(Reply::Nil),
+            Outcome::Same => {}
+            // Another thread frees a large document that is replaced this way.
+            Outcome::Changed(new) if old.is_none() || self.path.is_root() && mode != Mode::Merge => {
+                view.put(self.key, new, expires);
+            }
+            Outcome::Changed(new) => store(view, self.key, Some(new))?,
+        }
+        Ok(Reply::ok())
+    }
+}
+
+/// The document at a key and its expiry, which all commands keep.
+fn existing<'a>(
+    view: &'a crate::overlay::Overlay<'_>,
+    key: &[u8],
+) -> Result<(Option<ValueRef<'a>>, Option<u64>), Reply> {
+    match view.get(key) {
+        None => Ok((None, None)),
+        Some((value, expires)) if value.kind() == Some(Kind::Json) => Ok((Some(value), expires)),
+        Some(_) => Err(Reply::wrong_type()),
+    }
+}
+
+/// Parses the argument after `FORMAT`.
+fn check_format(a: &mut Args<'_>) -> Result<(), Reply> {
+    match &a.next()?[..] {
+        b"JSON" | b"STRING" => Ok(()),
+        _ => Err(Reply::err("ERR wrong format: values must be JSON text")),
+    }
+}
+
+/// `JSON.SET key path value [NX | XX] [FPHA type]`. With `FPHA`, Redis rounds arrays of floats to save memory; here they stay exact.
+pub(crate) fn set(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+    let (write, mut mode) = (Write::parse(a)?, Mode::Set);
+    while let Some(word) = a.word() {
+        match word.as_str() {
+            "NX" if mode == Mode::Set => mode = Mode::OnlyNew,
+            "XX" if mode == Mode::Set => mode = Mode::OnlyExisting,
+            "FORMAT" => check_format(a)?,
+            "FPHA" => match &a.next()?.to_ascii_uppercase()[..] {
+                b"BF16" | b"FP16" | b"FP32" | b"FP64" => {}
+                _ => return Err(Reply::err("ERR invalid FPHA type")),
+            },
+            _ => return Err(Reply::syntax()),
+        }
+    }
+    write.run(view, mode)
+}
+
+/// `JSON.MERGE key path patch`
+pub(crate) fn merge(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+    let write = Write::parse(a)?;
+    while let Some(word) = a.word() {
+        match word.as_str() {
+            "FORMAT" => check_format(a)?,
+            _ => return Err(Reply::syntax()),
+        }
+    }
+    write.run(view, Mode::Merge)
+}
+
+/// `JSON.MSET key path value [key path value …]`: as one `JSON.SET` after another. After an error, nothing is written.
+pub(crate) fn mset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+    if !a.remaining().is_multiple_of(3) {
+        return Err(wrong_arity(a.name()));
+    }
+    let (mut written, mut order) = (BTreeMap::<&Bytes, (Value, _)>::new(), Vec::new());
+    while a.remaining() > 0 {
+        let write = Write::parse(a)?;
+        let (old, expires) = match written.get(write.key) {
+            Some((value, expires)) => (Some(value.view()), *expires),
+            None => existing(view, write.key)?,
+        };
+        if let Outcome::Changed(new) = write.onto(old, Mode::Set)? {
+            order.push(write.key);
+            written.insert(write.key, (new, expires));
+        }
+    }
+    for key in order {
+        if let Some((value, expires)) = written.remove(key) {
+            view.put(key, value, expires);
+        }
+    }
+    Ok(Reply::ok())
+}
+
+/// `JSON.DEL key [path]`. As in Redis, it removes the key if it leaves an empty object or array.
+pub(crate) fn del(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+    let (key, path) = (a.next()?, optional_path(a)?);
+    let Some((old, root)) = document(view, key)? else {
+        return Ok(Reply::Int(0));
+    };
+    if path.is_root() {
+        return Ok(Reply::count(view.remove(key).into()));
+    }
+    let mut edits = Edits::default();
+    let count = edits.remove(path.select(root, &mut Work::default())?.into_vec());
+    match edits.apply(old)? {
+        Some(new) if Element::root(new.view()).is_some_and(|root| !root.has_members()) => {
+            drop(view.remove(key))
+        }
+        changed => store(view, key, changed)?,
+    }
+    Ok(Reply::count(count))
+}
+
+/// `JSON.CLEAR key [path]`: empties objects and arrays, and sets numbers to 0. Replies with how many it has changed.
+pub(crate) fn clear(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+    let (key, path) = (a.next()?, optional_path(a)?);
+    if a.remaining() > 0 {
+        return Err(wrong_arity(a.name()));
+    }
+    let cleared = edit_each(view, key, &path, |target, edits, _| {
+        Ok(match target.number() {
+            Some(number) => (number.float() != 0.0).then(|| edits.replace(target.range(), "0")),
+            None => target.has_members().then(|| edits.replace(target.inside(), "")),
+        })
+    })?;
+    Ok(Reply::count(cleared.into_iter().flatten().count()))
+}
