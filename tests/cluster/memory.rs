@@ -102,8 +102,10 @@ fn without_maxmemory_writes_are_refused_before_a_nodes_memory_is_full_and_taken_
     for key in &keys {
         assert!(matches!(call(client, &["GET", key]), Reply::Bulk(_)));
         assert_eq!(call(client, &["DEL", key]).number(), Some(1));
-        let set = call(client, &["SET", key, "short"]);
-        assert!(set.is_ok(), "there is room for it: {set:?}");
+        // On a busy machine, the full node may be several reports behind.
+        eventually("there is room for it", TIMEOUT, || {
+            call(client, &["SET", key, "short"]).is_ok().then_some(())
+        });
     }
     let maxmemory = call(client, &["CONFIG", "GET", "maxmemory"]);
     let words = ["maxmemory", "0"].map(|word| Reply::Bulk(word.into()));

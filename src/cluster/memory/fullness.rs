@@ -41,12 +41,36 @@ impl Fullness {
 /// The last report of another node.
 #[derive(Debug, Clone, Copy)]
 struct Heard {
-    used: u64,
-    limit: u64,
-    by_machine: bool,
+    report: Fullness,
     at: Instant,
     /// Memory in use on this node at that time. Changes since then happened there as well.
     here: u64,
+    /// What this node has freed since the report before, and the other one had not yet. A follower applies a deletion after its leader.
+    lag: u64,
+}
+
+impl Heard {
+    fn new(report: Fullness, here: u64, before: Option<&Heard>) -> Heard {
+        let lag = before
+            .filter(|before| before.at.elapsed() < HEARD_LASTS)
+            .map_or(0, |before| {
+                before
+                    .here
+                    .saturating_sub(here)
+                    .saturating_sub(before.report.used.saturating_sub(report.used))
+            });
+        Heard {
+            report,
+            at: Instant::now(),
+            here,
+            lag,
+        }
+    }
+
+    fn by_now(&self, here: u64) -> Fullness {
+        let used = (self.report.used + here).saturating_sub(self.here + self.lag);
+        Fullness { used, ..self.report }
+    }
 }
 
 /// Held while something uses the current settings. A change of settings waits until it is dropped.
@@ -115,25 +139,15 @@ impl Fullnesses {
         let here = self.used.get();
         let heard = self.heard.lock();
         let others = members.filter_map(|node| heard.get(node));
-        let others = others.filter(|heard| heard.at.elapsed() < HEARD_LASTS && heard.limit > 0);
-        let by_now = |heard: &Heard| Fullness {
-            used: (heard.used + here).saturating_sub(heard.here),
-            limit: heard.limit,
-            by_machine: heard.by_machine,
-        };
-        others.map(by_now).max_by_key(Fullness::share)
+        let others = others.filter(|heard| heard.at.elapsed() < HEARD_LASTS && heard.report.limit > 0);
+        others.map(|heard| heard.by_now(here)).max_by_key(Fullness::share)
     }
 
     /// Takes in a report of another node.
     pub(crate) fn hear(&self, node: NodeId, report: Fullness) {
-        let heard = Heard {
-            used: report.used,
-            limit: report.limit,
-            by_machine: report.by_machine,
-            at: Instant::now(),
-            here: self.used.get(),
-        };
-        self.heard.lock().insert(node, heard);
+        let mut all = self.heard.lock();
+        let heard = Heard::new(report, self.used.get(), all.get(&node));
+        all.insert(node, heard);
     }
 
     /// Drops the last report of another node.
@@ -210,6 +224,30 @@ impl Fullnesses {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_report_that_crosses_a_deletion_leaves_the_room_that_it_has_made() {
+        let hear = |used, here, before: Option<Heard>| {
+            Heard::new(
+                Fullness {
+                    used,
+                    limit: 100,
+                    by_machine: true,
+                },
+                here,
+                before.as_ref(),
+            )
+        };
+        let full = Some(hear(100, 50, None));
+        let crossing = hear(100, 40, full);
+        assert_eq!(crossing.by_now(40).used, 90);
+        assert_eq!(hear(90, 40, full).by_now(40).used, 90, "it counts once");
+        assert_eq!(
+            hear(100, 40, Some(crossing)).by_now(40).used,
+            100,
+            "it was in a shard that the node lacks"
+        );
+    }
 
     #[test]
     fn the_log_says_once_that_memory_is_full_and_once_that_there_is_room() {
