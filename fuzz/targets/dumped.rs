@@ -11,10 +11,14 @@ fuzz_target!(|data: &[u8]| {
     let sealed = trailer::seal(data.to_vec());
     let _ = dumped_codes(&sealed);
     let Ok(value) = load(&sealed) else { return };
-    let Ok(dumped) = dump(&value) else { return };
+    let Ok(dumped) = dump(value.view()) else { return };
     let Ok(again) = load(&dumped) else {
         panic!("the payload of {value:?} cannot be loaded");
     };
     // Compares payloads, since the first one may have had the elements of a set in another order.
-    assert_eq!(dump(&again).ok(), Some(dumped), "{value:?} became {again:?}");
+    assert_eq!(
+        dump(again.view()).ok(),
+        Some(dumped),
+        "{value:?} became {again:?}"
+    );
 });

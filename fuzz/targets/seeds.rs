@@ -118,7 +118,7 @@ fn main() -> io::Result<()> {
             .map(|shard| shard.keyspace().clone())
             .unwrap_or_default();
         let objects = keyspace.databases().flat_map(|(_, database)| database.iter());
-        for (at, (_, object)) in objects.take(8).enumerate() {
+        for (at, object) in objects.take(8).enumerate() {
             if let Ok(mut payload) = dump(object.value()) {
                 // Without version and checksum, 10 bytes, which the target adds.
                 payload.truncate(payload.len() - 10);
@@ -147,6 +147,27 @@ fn main() -> io::Result<()> {
             let frames = [frame(opcode, extras, key, value), frame(0x0a, 0, "", "")];
             put("memcached", &format!("frame-{opcode}-{n}"), &frames.concat())?;
         }
+    }
+    documents()
+}
+
+/// A short and a long document, each with several paths and values.
+fn documents() -> io::Result<()> {
+    let short = r#"{"a":[1,2.5,{"a":"x\n","b":[true,null]}],"b":{"a":-3,"c":{}}}"#;
+    let long = format!(r#"{{"a":[{}],"b":{short}}}"#, [short; 40].join(","));
+    let rests = [
+        "$..a\n2",
+        ".b['a','c']\n\"y\"",
+        "$.a[1:-1:2].*\n{\"a\":null,\"d\":[]}",
+        "$..[?(@.a=~'^x'||@.a<$.a[0]&&@.c)]\n1e3",
+    ];
+    for (n, rest) in rests.into_iter().enumerate() {
+        put(
+            "json",
+            &format!("short-{n}"),
+            format!("{short}\n{rest}").as_bytes(),
+        )?;
+        put("json", &format!("long-{n}"), format!("{long}\n{rest}").as_bytes())?;
     }
     Ok(())
 }

@@ -77,7 +77,10 @@ const REASONS: &[(&[&str], &str)] = &[
         &["io-threads"],
         "a node uses all processors, unless its section has `threads`",
     ),
-    (&["loadmodule"], "Quorate loads no modules (docs/commands.md)"),
+    (
+        &["loadmodule"],
+        "JSON is built in, and Quorate loads no modules (docs/commands.md)",
+    ),
 ];
 
 /// A line that sets something.

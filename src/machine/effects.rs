@@ -64,7 +64,7 @@ fn steps_for(command: &Command, reply: &Reply, rules: Rules) -> Option<Vec<Comma
         // It may read keys that are not among its arguments.
         Command::Call(call) if call.parts().0 == "sort" => None,
         _ if has_one_key(command) => Some(vec![command.clone()]),
-        Command::Call(call) => (0..command.keys()).map(|at| call.share(at)).collect(),
+        Command::Call(call) => Some(call.shares(command.keys())?.map(|(_, share)| share).collect()),
         Command::Rename { .. } | Command::Move { .. } | Command::Copy(_) => {
             let keys = keys_of(command);
             (slot_of(keys[0]) == slot_of(keys[1])).then(|| vec![command.clone()])

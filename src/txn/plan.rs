@@ -256,18 +256,19 @@ impl Plan {
 
     /// Makes one part per key, so that the error reported is the first in the order of the keys.
     fn split_call(&mut self, call: &Call, by_shard: BTreeMap<u16, Vec<usize>>) -> Option<Gather> {
-        let mut shares = BTreeMap::new();
-        for (shard, places) in by_shard {
-            for at in places {
-                shares.insert(at, (shard, self.push(shard, call.share(at)?)));
-            }
-        }
+        let places = by_shard
+            .into_iter()
+            .flat_map(|(shard, places)| places.into_iter().map(move |at| (at, shard)));
+        let shards: BTreeMap<usize, u16> = places.collect();
+        let shares = call
+            .shares(shards.len())?
+            .map(|(at, share)| (shards[&at], self.push(shards[&at], share)));
         let gather = match call.parts().0 {
             "json.mget" => Gather::Concat,
             "json.mset" => Gather::Ok,
             _ => Gather::Keyed,
         };
-        Some(gather(shares.into_values().collect()))
+        Some(gather(shares.collect()))
     }
 
     fn push(&mut self, shard: u16, command: Command) -> usize {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use quorate::client::{Client, Credentials, Error, Fields, Frame, Options, Reads, Request, Value, blocking};
+use quorate::client::{
+    Client, Credentials, Error, Fields, Frame, Json, Options, Reads, Request, Value, blocking,
+};
 use quorate::testing::Cluster;
 
 use crate::{run, until};
@@ -376,5 +378,28 @@ fn each_slot_has_a_leader_whose_address_works() {
             let address = format!("{host}:{port}");
             assert_eq!(address, CLUSTER.addrs()[id as usize - 1].to_string());
         }
+    });
+}
+
+#[test]
+fn documents_and_paths_are_read_and_written_through_serde() {
+    run(async {
+        let (client, key) = (connect().await, "typed:json");
+        let stock = BTreeMap::from([("apples".to_string(), vec![1, 2])]);
+        assert_eq!(client.json_set(key, "$", Json(&stock)).await, Ok(true));
+        assert_eq!(client.json_set_nx(key, "$.apples", Json(0)).await, Ok(false));
+        // As `null`, it would replace the document.
+        let unwritable = client
+            .json_merge(key, "$", Json(BTreeMap::from([((1, 2), 3)])))
+            .await;
+        assert!(matches!(unwritable, Err(Error::Invalid(_))), "{unwritable:?}");
+        assert_eq!(client.json_get(key, ".").await, Ok(Json(stock)));
+        assert_eq!(client.json_numincrby(key, "$.apples[*]", 5).await, Ok(vec![6, 7]));
+        assert_eq!(client.json_arrpop(key, ".apples", -1).await, Ok(Json(7)));
+        let both = [(key, "$.open", Json(true)), ("typed:json2", "$", Json(true))];
+        assert_eq!(client.json_mset(both).await, Ok(()));
+        assert_eq!(client.json_toggle(key, ".open").await, Ok(false));
+        let found = client.json_mget([key, "typed:absent"], "$..[?(@ > 5)]").await;
+        assert_eq!(found, Ok(vec![Some(Json([6])), None]));
     });
 }

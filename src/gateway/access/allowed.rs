@@ -103,6 +103,10 @@ impl Allowed {
     fn best_category(&self, adds: bool, used: &[usize]) -> Option<usize> {
         let mut best: Option<(usize, usize, usize)> = None;
         for category in (0..CATEGORIES.len()).filter(|category| !used.contains(category)) {
+            // Nodes of release 0.1.0 read these rules too, and forbid everything for a category that they don't know.
+            if !adds && CATEGORIES[category] == "json" {
+                continue;
+            }
             let inside = entries().iter().filter(|entry| entry.is_in(category));
             let (mut same, mut different) = (0, 0);
             for entry in inside {

@@ -390,3 +390,12 @@ fn dead_letters_go_only_where_their_user_may_write() {
         assert!(!is_allowed(&limited, request) && is_allowed(&user("on +@all ~*"), request));
     }
 }
+
+#[test]
+fn stored_rules_forbid_no_category_that_the_release_before_lacks() {
+    for rules in ["+@all -@json", "+@all -@read -@write +get +set"] {
+        let stored = user(rules).rules();
+        assert!(!stored.0.contains(&"-@json".into()), "{stored:?}");
+        assert_eq!(User::of(&stored), user(rules));
+    }
+}

@@ -79,12 +79,20 @@ impl Call {
             }
     }
 
-    /// The command's part for only the key at this position; `None` if the command can't be split.
+    /// The parts of a command with so many keys: each has one key, whose position comes with it. `None` if it can't be split.
     #[must_use]
-    pub fn share(&self, at: usize) -> Option<Command> {
-        let args = streams::share(self.spec, &self.args, at);
-        let args = args.or_else(|| json::share(self.spec.name, &self.args, at))?;
-        Some(Command::Call(Call { args, ..*self }))
+    pub fn shares(&self, keys: usize) -> Option<impl Iterator<Item = (usize, Command)>> {
+        let of_streams = || {
+            (0..keys)
+                .map(|at| Some((at, streams::share(self.spec, &self.args, at)?)))
+                .collect()
+        };
+        let shares = json::shares(self.spec.name, &self.args).or_else(of_streams)?;
+        Some(
+            shares
+                .into_iter()
+                .map(|(at, args)| (at, Command::Call(Call { args, ..*self }))),
+        )
     }
 
     /// Approximate size in bytes, for limits.

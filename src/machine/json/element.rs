@@ -252,6 +252,31 @@ impl<'a> Element<'a> {
         self.search(Goal::CommaFrom(position)).1
     }
 
+    /// The value that the same keys and indexes lead to in another version of its document.
+    pub(crate) fn counterpart<'b>(
+        &self,
+        mut root: Element<'a>,
+        mut other: Element<'b>,
+        work: &mut Work,
+    ) -> Result<Option<Element<'b>>, Reply> {
+        for _ in 0..self.depth {
+            work.visit(&root)?;
+            work.visit(&other)?;
+            let index = root.index_at(self.range().start);
+            let Some(member) = root.nth(index).filter(|_| root.kind == other.kind) else {
+                return Ok(None);
+            };
+            let found = if root.kind == Type::Object {
+                other.get(member.key)
+            } else {
+                other.nth(index)
+            };
+            let Some(found) = found else { return Ok(None) };
+            (root, other) = (member, found);
+        }
+        Ok(Some(other))
+    }
+
     /// How many bytes from position `at` on equal those of `other` from `other_at` on, up to the end of either element. Takes no time
     /// for parts that their documents share.
     pub(crate) fn common(&self, at: usize, other: &Element<'_>, other_at: usize) -> usize {

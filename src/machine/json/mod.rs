@@ -22,6 +22,7 @@ mod keys;
 mod number;
 mod parse;
 mod path;
+mod precision;
 mod rope;
 mod scan;
 #[cfg(test)]
@@ -39,6 +40,7 @@ pub(crate) use indent::Indentation;
 pub(crate) use number::{Number, Operation};
 pub(crate) use parse::{Parsed, quoted};
 pub(crate) use path::{Last, Path};
+pub(crate) use precision::Precision;
 pub use rope::Rope;
 pub(crate) use work::{Work, too_deep};
 

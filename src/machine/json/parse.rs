@@ -8,7 +8,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::work::check_size;
-use super::{Element, Number, too_deep, value_of};
+use super::{Element, Number, Precision, too_deep, value_of};
 use crate::values::Value;
 use quorate_base::Reply;
 use quorate_base::limits::JSON_DEPTH_MAX;
@@ -26,12 +26,18 @@ impl Parsed {
     /// # Errors
     /// It is no valid JSON, or exceeds a limit.
     pub(crate) fn of(json: &[u8]) -> Result<Parsed, Reply> {
+        Parsed::rounded(json, None)
+    }
+
+    /// With a precision, the numbers at the start of each array become such floats.
+    pub(crate) fn rounded(json: &[u8], precision: Option<Precision>) -> Result<Parsed, Reply> {
         let json = std::str::from_utf8(json).map_err(|e| Reply::err(format!("ERR the JSON text has {e}")))?;
         let mut writer = Writer {
             out: Vec::with_capacity(json.len()),
             keys: Vec::new(),
             depth: 0,
             height: 0,
+            precision,
         };
         // It allows as many levels as `JSON_DEPTH_MAX`.
         let mut parser = serde_json::Deserializer::from_str(json);
@@ -78,6 +84,7 @@ struct Writer {
     keys: Vec<u64>,
     depth: u8,
     height: u8,
+    precision: Option<Precision>,
 }
 
 impl Writer {
@@ -92,6 +99,20 @@ impl Writer {
         self.out.pop_if(|last| *last == b',');
         self.out.push(bracket);
         self.depth -= 1;
+    }
+
+    /// Rounds the value at the end of the text. `false` if that is no number.
+    fn round<E: Error>(&mut self, start: usize, precision: Precision) -> Result<bool, E> {
+        let Some(number) = Element::of(&self.out[start..]).number() else {
+            return Ok(false);
+        };
+        let rounded = precision.round(number.float());
+        if !rounded.is_finite() {
+            return Err(E::custom(format!("value out of range for {precision:?}")));
+        }
+        self.out.truncate(start);
+        Number::Float(rounded).write(&mut self.out);
+        Ok(true)
     }
 
     /// Rewrites the object at the end of the text: a repeated key keeps its first place, and gets its last value.
@@ -164,8 +185,15 @@ impl<'de> Visitor<'de> for &mut Writer {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
         self.open(b'[');
+        let (mut start, mut precision) = (self.out.len(), self.precision);
         while members.next_element_seed(&mut *self)?.is_some() {
+            if let Some(wanted) = precision
+                && !self.round(start, wanted)?
+            {
+                precision = None;
+            }
             self.out.push(b',');
+            start = self.out.len();
         }
         self.close(b']');
         Ok(())

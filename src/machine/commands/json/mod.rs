@@ -9,6 +9,8 @@ mod replies;
 pub(super) mod scalars;
 pub(super) mod writing;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::args::Args;
@@ -28,11 +30,27 @@ pub(super) const BY_PROTOCOL: &[&str] = &[
     "json.type",
 ];
 
-/// The arguments of `JSON.MGET` or `JSON.MSET` for only the key at this position.
-pub(super) fn share(name: &str, args: &[Bytes], at: usize) -> Option<Vec<Bytes>> {
-    match name {
-        "json.mget" => Some(vec![args.get(at)?.clone(), args.last()?.clone()]),
-        "json.mset" => args.chunks(3).nth(at).map(<[Bytes]>::to_vec),
+/// The arguments of `JSON.MGET` or `JSON.MSET` for each key alone, by its position.
+pub(super) fn shares(name: &str, args: &[Bytes]) -> Option<BTreeMap<usize, Vec<Bytes>>> {
+    match (name, args) {
+        ("json.mget", [keys @ .., path]) => Some(
+            keys.iter()
+                .map(|key| vec![key.clone(), path.clone()])
+                .enumerate()
+                .collect(),
+        ),
+        // The paths of a repeated key stay together, since they must not see each other's changes.
+        ("json.mset", _) => {
+            let mut by_key = BTreeMap::new();
+            for (at, triple) in args.chunks(3).enumerate() {
+                by_key
+                    .entry(&triple[0])
+                    .or_insert((at, Vec::new()))
+                    .1
+                    .extend_from_slice(triple);
+            }
+            Some(by_key.into_values().collect())
+        }
         _ => None,
     }
 }

@@ -47,6 +47,8 @@ pub(crate) fn get(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
             () if is("indent") => indentation.indent = a.next()?,
             () if is("newline") => indentation.newline = a.next()?,
             () if is("space") => indentation.space = a.next()?,
+            // After a path, Redis ignores the option in RESP2.
+            () if is("format") && !a.is_resp3 && !paths.is_empty() => _ = a.next()?,
             () if is("format") => format = Format::parse(a, "STRING")?,
             () if is("noescape") => {}
             () => {

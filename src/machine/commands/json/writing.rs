@@ -1,12 +1,13 @@
 //! The commands that set and remove values of any type.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::super::args::{Args, wrong_arity};
 use super::{Done, View, document, edit_each, optional_path, store};
-use crate::json::{Edits, Element, Last, Parsed, Path, Type, Work};
+use crate::json::{Edits, Element, Last, Parsed, Path, Precision, Type, Work};
 use crate::values::{Kind, Value, ValueRef};
 use quorate_base::Reply;
 
@@ -42,7 +43,13 @@ impl<'a> Write<'a> {
         Ok(Write { key, path, value })
     }
 
-    fn onto(&self, old: Option<ValueRef<'_>>, mode: Mode) -> Result<Outcome, Reply> {
+    /// The path selects values of `old`. If the command has made a `newer` version already, their counterparts in that are changed.
+    fn onto(
+        &self,
+        old: Option<ValueRef<'_>>,
+        newer: Option<ValueRef<'_>>,
+        mode: Mode,
+    ) -> Result<Outcome, Reply> {
         let Some((old, root)) = old.and_then(|old| Some((old, Element::root(old)?))) else {
             return match mode {
                 Mode::OnlyExisting => Ok(Outcome::Refused),
@@ -57,7 +64,7 @@ impl<'a> Write<'a> {
             (Mode::OnlyNew, false) if self.path.is_root() || self.path.last().is_some() => {
                 return Ok(Outcome::Refused);
             }
-            (Mode::OnlyNew, _) | (_, true) => return self.add(old, root, work),
+            (Mode::OnlyNew, _) | (_, true) => return self.add(old, root, newer, work),
             (Mode::Set | Mode::OnlyExisting, false) if self.path.is_root() => Some(self.value.value()),
             (_, false) => {
                 let edit = |target: &Element<'_>, edits: &mut Edits, work: &mut Work| {
@@ -68,14 +75,21 @@ impl<'a> Write<'a> {
                     }
                     Ok(Some(()))
                 };
-                Edits::of_each(old, &targets, work, edit)?.0
+                let targets = carried(&targets, root, newer, work)?;
+                Edits::of_each(newer.unwrap_or(old), &targets, work, edit)?.0
             }
         };
         Ok(changed.map_or(Outcome::Same, Outcome::Changed))
     }
 
     /// Adds the member that the path names to its object.
-    fn add(&self, old: ValueRef<'_>, root: Element<'_>, work: &mut Work) -> Result<Outcome, Reply> {
+    fn add(
+        &self,
+        old: ValueRef<'_>,
+        root: Element<'_>,
+        newer: Option<ValueRef<'_>>,
+        work: &mut Work,
+    ) -> Result<Outcome, Reply> {
         let key = match self.path.last() {
             Some(Last::Key(key)) => key,
             Some(Last::Index) => return Err(Reply::err("ERR array index out of range")),
@@ -86,10 +100,10 @@ impl<'a> Write<'a> {
             }
         };
         let mut edits = Edits::default();
-        if let Some(parent) = self
-            .path
-            .parent(root, work)?
-            .filter(|parent| parent.kind() == Type::Object)
+        let parent = self.path.parent(root, work)?;
+        if let [parent] = carried(parent.as_slice(), root, newer, work)?[..]
+            && parent.kind() == Type::Object
+            && parent.get(key).is_none()
         {
             self.value.fits(parent.depth + 1)?;
             edits.append(
@@ -98,12 +112,14 @@ impl<'a> Write<'a> {
                 parent.has_members(),
             );
         }
-        Ok(edits.apply(old)?.map_or(Outcome::Refused, Outcome::Changed))
+        Ok(edits
+            .apply(newer.unwrap_or(old))?
+            .map_or(Outcome::Refused, Outcome::Changed))
     }
 
     fn run(&self, view: View<'_, '_>, mode: Mode) -> Done {
         let (old, expires) = existing(view, self.key)?;
-        match self.onto(old, mode)? {
+        match self.onto(old, None, mode)? {
             Outcome::Refused => return Ok(Reply::Nil),
             Outcome::Same => {}
             // Another thread frees a large document that is replaced this way.
@@ -114,6 +130,22 @@ impl<'a> Write<'a> {
         }
         Ok(Reply::ok())
     }
+}
+
+/// The counterparts of values in a newer version of their document, if there is one.
+fn carried<'a, 'b>(
+    values: &'b [Element<'a>],
+    root: Element<'a>,
+    newer: Option<ValueRef<'a>>,
+    work: &mut Work,
+) -> Result<Cow<'b, [Element<'a>]>, Reply> {
+    let Some(newer) = newer.and_then(Element::root) else {
+        return Ok(values.into());
+    };
+    values
+        .iter()
+        .filter_map(|value| value.counterpart(root, newer, work).transpose())
+        .collect()
 }
 
 /// The document at a key and its expiry, which all commands keep.
@@ -136,20 +168,28 @@ fn check_format(a: &mut Args<'_>) -> Result<(), Reply> {
     }
 }
 
-/// `JSON.SET key path value [NX | XX] [FPHA type]`. With `FPHA`, Redis rounds arrays of floats to save memory; here they stay exact.
+/// `JSON.SET key path value [NX | XX] [FPHA type]`
 pub(crate) fn set(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    let (write, mut mode) = (Write::parse(a)?, Mode::Set);
+    let (mut write, mut mode) = (Write::parse(a)?, Mode::Set);
+    let mut precision = None;
     while let Some(word) = a.word() {
         match word.as_str() {
             "NX" if mode == Mode::Set => mode = Mode::OnlyNew,
             "XX" if mode == Mode::Set => mode = Mode::OnlyExisting,
             "FORMAT" => check_format(a)?,
             "FPHA" => match &a.next()?.to_ascii_uppercase()[..] {
-                b"BF16" | b"FP16" | b"FP32" | b"FP64" => {}
+                b"BF16" => precision = Some(Precision::BF16),
+                b"FP16" => precision = Some(Precision::F16),
+                b"FP32" => precision = Some(Precision::F32),
+                b"FP64" => precision = Some(Precision::F64),
+
                 _ => return Err(Reply::err("ERR invalid FPHA type")),
             },
             _ => return Err(Reply::syntax()),
         }
+    }
+    if precision.is_some() {
+        write.value = Parsed::rounded(&write.value.text, precision)?;
     }
     write.run(view, mode)
 }
@@ -166,7 +206,7 @@ pub(crate) fn merge(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     write.run(view, Mode::Merge)
 }
 
-/// `JSON.MSET key path value [key path value …]`: as one `JSON.SET` after another. After an error, nothing is written.
+/// `JSON.MSET key path value [key path value …]`. All paths select from the documents as they were before. After an error, nothing is written.
 pub(crate) fn mset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if !a.remaining().is_multiple_of(3) {
         return Err(wrong_arity(a.name()));
@@ -174,11 +214,9 @@ pub(crate) fn mset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (mut written, mut order) = (BTreeMap::<&Bytes, (Value, _)>::new(), Vec::new());
     while a.remaining() > 0 {
         let write = Write::parse(a)?;
-        let (old, expires) = match written.get(write.key) {
-            Some((value, expires)) => (Some(value.view()), *expires),
-            None => existing(view, write.key)?,
-        };
-        if let Outcome::Changed(new) = write.onto(old, Mode::Set)? {
+        let (old, expires) = existing(view, write.key)?;
+        let newer = written.get(write.key).map(|(value, _)| value.view());
+        if let Outcome::Changed(new) = write.onto(old, newer, Mode::Set)? {
             order.push(write.key);
             written.insert(write.key, (new, expires));
         }
@@ -204,7 +242,7 @@ pub(crate) fn del(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let count = edits.remove(path.select(root, &mut Work::default())?.into_vec());
     match edits.apply(old)? {
         Some(new) if Element::root(new.view()).is_some_and(|root| !root.has_members()) => {
-            drop(view.remove(key))
+            view.remove(key);
         }
         changed => store(view, key, changed)?,
     }

@@ -5,7 +5,7 @@ use ciborium_ll::{Decoder, Header, simple};
 use half::{bf16, f16};
 
 use super::{Refused, check_limits, write_string};
-use crate::json::Number;
+use crate::json::{Number, Precision};
 
 pub(super) fn text(mut cbor: &[u8]) -> Result<Vec<u8>, Refused> {
     let mut text = Vec::with_capacity(cbor.len());
@@ -33,7 +33,7 @@ fn value(rest: &mut &[u8], depth: usize, out: &mut Vec<u8>) -> Result<(), Refuse
         Header::Simple(simple::FALSE) => out.extend_from_slice(b"false"),
         Header::Positive(number) => Number::Unsigned(number).write(out),
         Header::Negative(number) => {
-            Number::Integer(!i64::try_from(number).map_err(|_| Refused::Format)?).write(out)
+            Number::Integer(!i64::try_from(number).map_err(|_| Refused::Format)?).write(out);
         }
         Header::Float(number) => Number::Float(number).write(out),
         Header::Text(Some(len)) => write_string(take(rest, len)?, out)?,
@@ -61,6 +61,7 @@ fn value(rest: &mut &[u8], depth: usize, out: &mut Vec<u8>) -> Result<(), Refuse
 
 fn typed_array(tag: u64, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Refused> {
     let signed = |number: i64| Number::Integer(number);
+    let float = |precision: Precision, number| Number::Float(precision.round(number));
     match tag {
         64 => numbers(bytes, out, |it| signed(u8::from_le_bytes(it).into())),
         69 => numbers(bytes, out, |it| signed(u16::from_le_bytes(it).into())),
@@ -71,15 +72,14 @@ fn typed_array(tag: u64, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Refused>
         78 => numbers(bytes, out, |it| signed(i32::from_le_bytes(it).into())),
         79 => numbers(bytes, out, |it| signed(i64::from_le_bytes(it))),
         84 => numbers(bytes, out, |it| {
-            shortest(f16::from_le_bytes(it), f16::from_f64_const)
+            float(Precision::F16, f16::from_le_bytes(it).into())
         }),
         85 => numbers(bytes, out, |it| {
-            let float = f32::from_le_bytes(it);
-            Number::Float(ryu::Buffer::new().format(float).parse().unwrap_or(float.into()))
+            float(Precision::F32, f32::from_le_bytes(it).into())
         }),
         86 => numbers(bytes, out, |it| Number::Float(f64::from_le_bytes(it))),
         0x1_0000 => numbers(bytes, out, |it| {
-            shortest(bf16::from_le_bytes(it), bf16::from_f64_const)
+            float(Precision::BF16, bf16::from_le_bytes(it).into())
         }),
         _ => Err(Refused::Format),
     }
@@ -103,9 +103,15 @@ fn numbers<const N: usize>(
     Ok(())
 }
 
-/// The number with the fewest digits that becomes `float` when it is narrowed. The conversions in software are the same on all processors.
-fn shortest<T: Copy + PartialEq + Into<f64>>(float: T, narrow: fn(f64) -> T) -> Number {
-    let exact: f64 = float.into();
-    let mut rounded = (0..5).filter_map(|digits| format!("{exact:.digits$e}").parse().ok());
-    Number::Float(rounded.find(|it| narrow(*it) == float).unwrap_or(exact))
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn typed_arrays_get_the_digits_that_redis_shows() {
+        let cbor = b"\xa2\x61a\xd8\x54\x44\xcd\x34\x00\x70\x61b\x83\xf6\x21\xd8\x48\x42\x01\xff";
+        assert_eq!(
+            super::text(cbor).unwrap(),
+            br#"{"a":[0.3,8192.0],"b":[null,-2,[1,-1]]}"#
+        );
+        assert!((0..cbor.len()).all(|len| super::text(&cbor[..len]).is_err()));
+    }
 }
