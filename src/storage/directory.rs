@@ -24,7 +24,7 @@ pub const IN_USE: &str = "another quorate uses it";
 pub const ASIDE: &str = "damaged";
 
 /// The folders of a data directory. The files beside them have no keys and no passwords.
-const FOLDERS: [&str; 3] = ["store", "journal", "snapshots"];
+const FOLDERS: [&str; 4] = ["store", super::COPIES, "journal", "snapshots"];
 const OWNER_ONLY: u32 = 0o700;
 
 /// Creates a folder and those above it, unless they exist. Only the owner can open them.

@@ -9,7 +9,8 @@ use quorate_base::{NodeId, codec};
 
 /// Version of all on-disk formats. Other versions are refused.
 const FORMAT_VERSION: u32 = 2;
-const KEY: &[u8] = b"identity";
+pub(super) const NAME: &str = "identity";
+const KEY: &[u8] = NAME.as_bytes();
 
 /// What a data directory stores about its node and cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +76,7 @@ impl Identity {
             return Err(IdentityError::Format { found: format });
         }
         let found = codec::decode(&bytes).map_err(io::Error::other)?;
+        store.update_copy(NAME, &bytes);
         Ok(Some(found))
     }
 
@@ -106,10 +108,15 @@ impl Identity {
     /// # Errors
     /// I/O errors.
     pub fn save(&self, store: &Store) -> io::Result<()> {
-        store
-            .db
-            .put(KEY, &codec::encode(self).map_err(io::Error::other)?)?;
-        store.db.sync()
+        store.keep_identity(&codec::encode(self).map_err(io::Error::other)?)
+    }
+}
+
+impl Store {
+    pub(super) fn keep_identity(&self, encoded: &[u8]) -> io::Result<()> {
+        self.copy(NAME, encoded)?;
+        self.db.put(KEY, encoded)?;
+        self.db.sync()
     }
 }
 

@@ -4,6 +4,7 @@
 //! ```text
 //!  <node dir>/
 //!    store/          one sled database with the node's identity, and small records of what it knows of its cluster
+//!    store-copy/     the same in plain files, from which a damaged store is rebuilt
 //!    journal/        logs and votes of all groups on this node, in preallocated segments
 //!    watermark       number of the newest acknowledged journal frame
 //!    start-reserve   disk space reserved for a start on a full disk
@@ -20,6 +21,7 @@
 #![warn(unreachable_pub)]
 
 pub mod archive;
+mod copies;
 mod directory;
 mod disk;
 mod flusher;
@@ -49,6 +51,7 @@ mod spares;
 mod start_reserve;
 mod watermark;
 
+pub use copies::COPIES;
 pub use directory::{ASIDE, Directory, IN_USE};
 pub use disk::{Create, Database, Disk, DiskFile, DiskReader, Space};
 pub use flusher::Flusher;
@@ -86,12 +89,16 @@ impl Store {
         Ok(self.disk.read(watermark::NAME)?.is_some())
     }
 
-    /// Opens the node's database `store`, or creates it.
+    /// Opens the node's database `store`, or creates it. A damaged one is rebuilt from its copy.
     ///
     /// # Errors
     /// An unwritable directory, a damaged file, or a database that another process has open. The message
     /// includes the directory.
     pub fn open(disk: Arc<dyn Disk>) -> io::Result<Store> {
+        Store::or_rebuilt(Store::as_it_is(Arc::clone(&disk)), disk)
+    }
+
+    fn as_it_is(disk: Arc<dyn Disk>) -> io::Result<Store> {
         let named =
             |e: io::Error, what: &str| io::Error::new(e.kind(), format!("{what} {}: {e}", disk.place()));
         start_reserve::give_up(disk.as_ref()).map_err(|e| named(e, "cannot free the start reserve in"))?;

@@ -37,6 +37,10 @@ impl Store {
     /// # Errors
     /// I/O errors, and `InvalidData` for a damaged record.
     pub fn record(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.stored(name)?.inspect(|value| self.update_copy(name, value)))
+    }
+
+    pub(super) fn stored(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let Some(head) = self.head(name)? else {
             return Ok(None);
         };
@@ -61,6 +65,7 @@ impl Store {
     /// # Errors
     /// I/O errors.
     pub fn keep(&self, name: &str, value: &[u8]) -> io::Result<()> {
+        self.copy(name, value)?;
         // With a damaged head, neither copy counts.
         let before = self.head(name).ok().flatten();
         let copy = before.map_or(0, |head| u8::from(head.copy == 0));

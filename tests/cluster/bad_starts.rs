@@ -131,6 +131,9 @@ fn repairs(damage: &dyn Fn(&Path)) {
             .pop()
             .expect("there is such a file");
         damage(&file);
+        if kind == "store" {
+            fs::remove_dir_all(nodes.node_dir(VICTIM).join("store-copy")).expect("it is there");
+        }
         write_all(&mut nodes.client(1), round);
         nodes.start_node(VICTIM);
         nodes.wait_member(VICTIM);

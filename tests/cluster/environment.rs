@@ -84,6 +84,13 @@ impl Node {
         Client::open(([127, 0, 0, 1], self.base).into()).expect("it is ready")
     }
 
+    /// Unlike a kill, it interrupts no write.
+    fn stop(&mut self) {
+        self.client().send(b"SHUTDOWN\r\n").expect("the node is up");
+        let mut child = self.child.take().expect("it runs");
+        assert!(child.wait().expect("it ends").success());
+    }
+
     fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             // Both fail if the process has already ended.
@@ -279,4 +286,25 @@ fn empty_variables_count_as_not_set_and_warnings_show_at_redis_level_warning() {
         checked.status.success() && said.contains("QUORATE_REQUIREPASS is empty"),
         "{said}"
     );
+}
+
+/// Neither the first node's variables nor those of a joined node tell its id and its peers.
+#[test]
+fn the_nodes_of_a_cluster_that_has_grown_survive_damage_to_their_stores() {
+    let mut nodes = [(); 2].map(|()| Node::new());
+    // All nodes that join may have the same list.
+    let seeds = format!("{},{}", nodes[1].peer(), nodes[0].peer());
+    nodes[1].set("JOIN", &seeds);
+    for node in &mut nodes {
+        node.start();
+        ok(&mut node.client(), "MSET a 1 b 1 c 1 d 1 e 1");
+    }
+    for (node, rest) in nodes.iter_mut().zip([&[][..], &[0x55; 4096]]) {
+        let data = node.dir.path().join("quorate-node");
+        node.stop();
+        fs::write(data.join("store/db"), rest).expect("it can be written");
+        node.start();
+        assert_eq!(call(&mut node.client(), "EXISTS a b c d e"), Reply::Int(5));
+        assert!(node.said().contains("rebuilt from its copy") && data.join("damaged/store").is_dir());
+    }
 }

@@ -6,6 +6,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate::base::GroupId;
@@ -21,6 +22,8 @@ use crate::world::{World, client_address};
 const STEP: Duration = Duration::from_secs(60);
 /// Longer than a node relies on its users without a confirmation.
 const UNCONFIRMED: Duration = Duration::from_secs(13);
+/// Longer than a damaged node waits for its peers.
+const GIVES_UP: Duration = Duration::from_secs(7);
 
 fn host_of(node: u64) -> usize {
     usize::try_from(node - 1).expect("few nodes")
@@ -56,6 +59,9 @@ impl World<'_> {
         );
         self.tell(&format!("a bit flips in the {folder} of host {}", host + 1));
         disk.flip_a_bit(folder);
+        if running.len() == 3 {
+            self.start_without_quorum(host, (host + 1) % 3);
+        }
         self.start_node(host);
         self.run_for(Duration::from_millis(100));
         self.heal();
@@ -68,6 +74,24 @@ impl World<'_> {
                 "repaired snapshots"
             });
         }
+    }
+
+    /// Its files may have the last copy of a write while another node is down, so it must leave them where they are.
+    fn start_without_quorum(&mut self, host: usize, down: usize) {
+        let before = self.hosts[host].disk.times_set_aside();
+        self.crash(down);
+        self.start_node(host);
+        self.hosts[host].may_end.store(true, Ordering::Relaxed);
+        self.run_for(GIVES_UP);
+        assert_eq!(
+            self.hosts[host].disk.times_set_aside(),
+            before,
+            "files are set aside without a quorum of peers"
+        );
+        self.crash(host);
+        self.hosts[host].may_end.store(false, Ordering::Relaxed);
+        self.start_node(down);
+        self.run_for(Duration::from_secs(1));
     }
 
     /// The "growth" scenario.
@@ -86,6 +110,10 @@ impl World<'_> {
             }
             self.flip_a_bit("journal");
         }
+        assert!(
+            self.wait_for_map(STEP, |map| map.coordinators() == 5),
+            "no coordinator for each node"
+        );
         if self.rng.random_bool(0.5) {
             self.set_replicas(1);
         }

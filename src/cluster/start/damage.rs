@@ -12,12 +12,12 @@ use super::announcing::Announcing;
 use super::opened::check_records;
 use super::{Env, StartError, first_map};
 use crate::upkeep::bootstrap;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_config::Config;
 use quorate_machine::Rules;
 use quorate_machine::map::ClusterMap;
 use quorate_raft::{ClusterData, Links, PeerHello};
-use quorate_storage::{ASIDE, Disk, Identity, Store};
+use quorate_storage::{ASIDE, COPIES, Disk, Identity, Store};
 
 /// How long to wait for the peers. One that is up is linked by then.
 const MEET: Duration = Duration::from_secs(3);
@@ -76,7 +76,7 @@ pub(super) async fn repair(
             identity.refilling = true;
             identity.save(&store).map_err(failed)?;
         }
-        None => names.insert(0, "store"),
+        None => drop(names.splice(..0, [COPIES, "store"])),
     }
     disk.set_aside(&names).map_err(failed)?;
     tracing::error!(
@@ -105,7 +105,7 @@ async fn find_healthy_peers(
     links.set_peers(mapped.chain(configured).collect());
     let lacking = |hellos: &BTreeMap<NodeId, PeerHello>| {
         let is_healthy = |node| hellos.get(&node).is_some_and(|peer| peer.formed && !peer.foreign);
-        lacks_quorum(map, me, is_healthy)
+        lacks_quorum(map, me, is_healthy).filter(|_| !mutant::is(Mutant::RepairWithoutPeers))
     };
     let mut hellos = links.hellos();
     // What is missing after the wait tells whether it was in vain.
