@@ -78,6 +78,8 @@ pub const BURST_BYTES_MAX: usize = 1 << 20;
 
 /// Shards of a cluster.
 pub const SHARDS_MAX: u16 = 1024;
+/// Coordinators of a cluster.
+pub const COORDINATORS_MAX: u16 = 64;
 
 /// Keys, arguments or commands beyond which work counts as long. It takes milliseconds, so another thread does it.
 pub const LONG_WORK_ITEMS: usize = 2048;

@@ -6,6 +6,7 @@ use std::path::Path;
 use super::threads::THREADS_MAX;
 use super::{Config, ConfigError, NodeSection, check_address};
 use quorate_base::database::DATABASES_MAX;
+use quorate_base::limits::COORDINATORS_MAX;
 use quorate_base::limits::{BULK_BYTES_MAX, SHARDS_MAX};
 
 const ARCHIVE_DAYS_MAX: u32 = 3650;
@@ -117,10 +118,10 @@ impl Config {
                 format!("{}: must be 1 to {SHARDS_MAX}", cluster.shards),
             );
         }
-        if !(1..=64).contains(&cluster.coordinators) {
+        if !(1..=COORDINATORS_MAX).contains(&cluster.coordinators) {
             return bad(
                 "cluster.coordinators",
-                format!("{}: must be 1 to 64", cluster.coordinators),
+                format!("{}: must be 1 to {COORDINATORS_MAX}", cluster.coordinators),
             );
         }
         if !(1..=8192).contains(&cluster.virtual_nodes) {

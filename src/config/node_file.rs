@@ -268,7 +268,8 @@ impl NodeFile {
         }
         for seed in &self.join {
             check_address(seed).or_else(|reason| bad("join", reason))?;
-            if seed.eq_ignore_ascii_case(&peer) {
+            // All nodes may share one list.
+            if self.join.iter().all(|seed| seed.eq_ignore_ascii_case(&peer)) {
                 return bad("join", format!("{seed} is the address of this node itself"));
             }
         }

@@ -78,7 +78,7 @@ impl Rules {
     /// Consumer groups count entries and record consumers as in Redis 8, and streams have what queues need: acknowledgements as conditions,
     /// delayed entries and dead letters. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const QUEUES: Rules = Rules::WHOLE_REPLIES;
-    /// [`MapChange::Replicas`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`MapChange::Replicas`], and coordinators for nodes that join. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const REPLICAS: Rules = Rules::WHOLE_REPLIES;
     /// A change of the users is acknowledged only when a quorum of each shard has it. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const USERS_AT_SHARDS: Rules = Rules::WHOLE_REPLIES;

@@ -182,6 +182,12 @@ fn grow_and_shrink(nodes: &mut Nodes, load: &Load) {
         nodes.start_node(node);
         load.addresses.set(nodes.addresses());
     }
+    eventually("each node has a coordinator", REST, || {
+        nodes
+            .members()
+            .into_iter()
+            .find_map(|node| nodes.leader(node, "coordinator-4"))
+    });
     wait_at_rest(nodes, "with five nodes");
 
     load.leave(nodes, 3);

@@ -253,12 +253,13 @@ impl Node {
     }
 
     /// Chooses the coordinator of a transaction over `shards`. If the client has numbered the transaction, only the
-    /// number counts, so that a retry reaches the same coordinator.
+    /// number counts, so that a retry reaches the same coordinator. That is one of the first ones, since nodes learn of added ones at
+    /// different times.
     pub(crate) fn coordinator_of(&self, id: Option<RequestId>, shards: impl Iterator<Item = u16>) -> GroupId {
         let count = self.inner.config.cluster.coordinators;
         let chosen = match id {
             Some(id) => u16::try_from((id.session ^ u128::from(id.seq)) % u128::from(count)).unwrap_or(0),
-            None => self.router().nearest_coordinator(count, shards),
+            None => self.router().nearest_coordinator(shards),
         };
         GroupId::Coordinator(chosen)
     }

@@ -265,8 +265,9 @@ impl Router {
         local.or_else(|| self.inner.hints.of(group.number()).get(&group).copied())
     }
 
-    /// Which of the `count` coordinators should run a transaction over `shards`. See [`nearest`].
-    pub(crate) fn nearest_coordinator(&self, count: u16, shards: impl Iterator<Item = u16>) -> u16 {
+    /// Which coordinator should run a transaction over `shards`. See [`nearest`].
+    pub(crate) fn nearest_coordinator(&self, shards: impl Iterator<Item = u16>) -> u16 {
+        let count = self.inner.map.get().coordinators();
         let coordinators: SmallVec<[_; 8]> =
             (0..count).map(|n| self.leader(GroupId::Coordinator(n))).collect();
         let shards: SmallVec<[_; 8]> = shards.map(|n| self.leader(GroupId::Shard(n))).collect();

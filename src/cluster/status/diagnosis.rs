@@ -131,7 +131,14 @@ pub fn problems(signs: &Signs) -> Vec<Problem> {
     let mut faults: Vec<_> = signs.faults.iter().collect();
     faults.sort_by(|(_, one), (_, other)| one.cmp(other));
     let faults = faults.into_iter().map(|(node, fault)| of_node(node, fault));
-    let outages = outages(&signs.lost, signs.groups).into_iter();
+    let is_intact = |node: &&NodeId| !signs.faults.contains(&(format!("node {node}"), Fault::Refilling));
+    let (lost, emptied): (Vec<_>, Vec<_>) = signs.lost.iter().cloned().partition(|group| {
+        group.replicas.is_empty()
+            || group.replicas.iter().filter(is_intact).count() * 2 > group.replicas.len()
+    });
+    let outages = data_loss(&emptied)
+        .into_iter()
+        .chain(outages(&lost, signs.groups));
     let unarchived = (!signs.unarchived.is_empty()).then(|| Problem {
         severity: Severity::Warning,
         what: format!("No node archives {}, so point-in-time restore is not possible", listed(&signs.unarchived)),
@@ -205,6 +212,16 @@ fn outages(lost: &[LostGroup], count: usize) -> Vec<Problem> {
         }
     };
     alike.into_iter().map(problem).collect()
+}
+
+/// One problem for all groups that no refill can bring back.
+fn data_loss(emptied: &[LostGroup]) -> Option<Problem> {
+    let groups: Vec<&str> = emptied.iter().map(|group| &*group.group).collect();
+    (!groups.is_empty()).then(|| Problem {
+severity: Severity::Outage,
+what: format!("Too many replicas of {} have lost their data for a refill", listed(&groups)),
+look: "Start the emptied nodes with their old data directories. If those are gone, see `quorate recover --help`, or restore a backup.".into(),
+})
 }
 
 /// One problem for all groups that refuse writes.
@@ -343,6 +360,26 @@ mod tests {
             ..Signs::default()
         };
         problems(&signs).into_iter().map(|problem| problem.what).collect()
+    }
+
+    #[test]
+    fn the_loss_of_the_only_copy_is_not_called_an_election() {
+        let said = |replicas: &[NodeId]| {
+            let lost = LostGroup {
+                group: "shard-1".into(),
+                replicas: replicas.into(),
+                absent: Vec::new(),
+            };
+            let faults = vec![("node 2".into(), Fault::Refilling)];
+            headline(&problems(&Signs {
+                lost: vec![lost],
+                groups: 5,
+                faults,
+                ..Signs::default()
+            }))
+        };
+        assert!(said(&[2]).starts_with("Too many replicas of shard-1 have lost their data"));
+        assert!(said(&[1, 2, 3]).starts_with("No leader for shard-1"));
     }
 
     #[test]

@@ -104,6 +104,13 @@ impl ClusterMap {
             .collect()
     }
 
+    /// The number of coordinators up to the first that has had no leader yet.
+    #[must_use]
+    pub fn coordinators(&self) -> u16 {
+        let all = self.groups.range(..GroupId::Shard(0));
+        all.take_while(|(group, _)| !self.fresh.contains(group)).count() as u16
+    }
+
     /// The number of nodes that don't leave.
     #[must_use]
     pub fn staying(&self) -> usize {

@@ -1,17 +1,36 @@
-//! Plans the groups of shards that the cluster should have and doesn't have yet.
+//! Plans the groups that the cluster should have and doesn't have yet.
 
 use super::Plan;
 use super::sketch::{At, Group, Sketch, Standing};
 use super::waiting::Waiting;
 use quorate_base::GroupId;
+use quorate_base::limits::COORDINATORS_MAX;
+use quorate_machine::Rules;
 use quorate_machine::map::{ClusterMap, MapChange, Why};
 
 /// Groups that one call creates. They start on their nodes and elect their leaders at the same time.
 const CREATES_MAX: usize = 64;
 
 impl Plan {
+    /// A cluster that nodes have joined gets a coordinator for each, as `quorate init` gives a new one. None is ever removed, so they are
+    /// added only while all nodes are there to stay.
+    fn coordinators(&self, map: &ClusterMap) -> u16 {
+        let nodes = &self.sketch.nodes;
+        let grows = Rules::from(map.version) >= Rules::REPLICAS
+            && map.nodes.values().any(|member| member.nonce != 0)
+            && nodes
+                .iter()
+                .all(|node| node.standing == Standing::Stays && !node.away);
+        if grows {
+            nodes.len().min(COORDINATORS_MAX.into()) as u16
+        } else {
+            0
+        }
+    }
+
     pub(crate) fn create(&mut self, map: &ClusterMap) {
         let wanted = (0..map.slots.wanted).map(GroupId::Shard);
+        let wanted = wanted.chain((0..self.coordinators(map)).map(GroupId::Coordinator));
         let missing = wanted.filter(|group| !map.groups.contains_key(group));
         let missing: Vec<GroupId> = missing.take(CREATES_MAX).collect();
         if missing.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use super::sketch::{At, Sketch, Standing};
+use super::sketch::{At, Node, Sketch, Standing};
 use super::waiting::Waiting;
 use super::{Plan, RECEIVES_MAX, STEPS_MAX, Step};
 use quorate_machine::map::Why;
@@ -91,6 +91,16 @@ impl Sketch {
             Some(Standing::Leaves) => Why::Leaves,
             Some(Standing::Stays) => Why::Balance,
         };
+        // Two replicas need each other, so a single one waits for a node that is away if that is to get the third.
+        let is_awaited = |node: &Node| node.away && node.standing == Standing::Stays;
+        if need == Need::Add
+            && voters.len() == 1
+            && self.replication > 2
+            && self.open.len() < 3
+            && self.nodes.iter().any(is_awaited)
+        {
+            return Err(Waiting::NoNode { group: id, why });
+        }
         // A group with too many replicas needs no new one.
         let to = if from.is_some() && voters.len() > self.replication {
             None

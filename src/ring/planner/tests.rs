@@ -532,3 +532,38 @@ fn nodes_with_equally_many_shards_get_equally_much_data() {
     world.seen.sizes.learn(gib([5, 5, 0, 0, 5, 5, 0, 0]));
     assert!(!next_changes(&world.map, &world.seen).is_empty());
 }
+
+#[test]
+fn single_replicas_grow_only_when_three_nodes_are_there() {
+    let mut world = World::new(3, 1, 0);
+    world.seen.away.insert(3, 0);
+    world.change(MapChange::Replicas(3));
+    world.plan();
+    assert_eq!(world.map.moves, BTreeMap::new());
+    world.seen.away.clear();
+    world.settle();
+    assert!(world.map.groups.values().all(|voters| voters.len() == 3));
+}
+
+#[test]
+fn a_cluster_that_has_grown_gets_a_coordinator_for_each_node_once_its_upgrade_is_final() {
+    let mut world = World::new(3, 3, 0);
+    let created = |world: &mut World, version| {
+        world.map.version = version;
+        world.plan();
+        world.map.fresh.len()
+    };
+    assert_eq!(created(&mut world, 4), 0, "its config has asked for one");
+    world.change(MapChange::Node(
+        4,
+        Member {
+            nonce: 7,
+            ..member(None)
+        },
+    ));
+    assert_eq!((created(&mut world, 3), created(&mut world, 4)), (0, 3));
+    for (formed, usable) in [(2, 1), (1, 3), (3, 4)] {
+        world.change(MapChange::Formed(GroupId::Coordinator(formed)));
+        assert_eq!(world.map.coordinators(), usable);
+    }
+}
