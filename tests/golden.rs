@@ -178,7 +178,7 @@ fn replay(script: &Script, addrs: &[SocketAddr], first: usize, in_way: (Protocol
 /// Intended differences from Redis 7.0. An entry that no longer differs is a failure, too.
 const KNOWN: &[(&str, &str)] = &[
     (
-        "acl.script:29:",
+        "acl.script:27:",
         "there are newer commands than those of Redis 7.0",
     ),
     (

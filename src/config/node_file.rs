@@ -341,7 +341,7 @@ mod tests {
         ),
         ("db4:17104", "db4:0", "line 5: node.announce_peer: db4:0: a port"),
         (
-            "db1:7101",
+            "db1:7101\", \"[2001:db8::2]:7101",
             "DB4:17104",
             "line 7: node.join: DB4:17104 is the address of this",
         ),

@@ -211,7 +211,7 @@ async fn begin(source: &Source, censuses: &[Census], further: bool, job: &Job<'_
     let masters = Masters {
         each: vec![first; censuses.len()],
         databases: databases.iter().copied().collect(),
-        has_expiring_fields: censuses.iter().any(|census| census.facts.has_expiring_fields),
+        may_drift: censuses.iter().any(|census| census.facts.has_expiring_fields),
     };
     let follows = job.how.follow != Follow::No;
     let new = Mark {

@@ -61,7 +61,8 @@ pub(crate) struct Masters {
     /// The databases that the import has written to.
     pub databases: BTreeSet<u16>,
     /// Whether the source has had fields of hashes that expire. They have no hold, so a change may come after they have expired here.
-    pub has_expiring_fields: bool,
+    /// Or it has changed JSON documents, whose floats may differ here.
+    pub may_drift: bool,
 }
 
 /// Whether the key is the mark of an import that was under way when the dump was written.

@@ -1,7 +1,8 @@
 //! Keeps a second copy of the node's identity and of each record, in plain files, and rebuilds a damaged store from them. Without its store,
 //! a node that has joined would know neither its id nor its peers, so they could not refill it.
 //!
-//! A copy is written before the store is, so it is never older. Release 0.1.0 writes none, so a read brings the copy up to date, too.
+//! A copy is written before the store is, so it is never older. Release 0.1.0 writes none, so a read brings the copy up to date, too. The store
+//! notes the checksum of the last copy that it has caught up with, which tells which of the two is newer if they differ.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -14,10 +15,18 @@ pub const COPIES: &str = "store-copy";
 /// Not 0, or a file of zeros would be a valid copy of an empty value.
 const CHECKSUM_SEED: u32 = 1;
 
-fn sealed(value: &[u8]) -> Vec<u8> {
+fn checksum(value: &[u8]) -> [u8; 4] {
     let mut checksum = crc32fast::Hasher::new_with_initial(CHECKSUM_SEED);
     checksum.update(value);
-    [value, &checksum.finalize().to_le_bytes()].concat()
+    checksum.finalize().to_le_bytes()
+}
+
+fn sealed(value: &[u8]) -> Vec<u8> {
+    [value, &checksum(value)].concat()
+}
+
+fn note_key(name: &str) -> Vec<u8> {
+    format!("{name}/copied").into_bytes()
 }
 
 /// `None` if the copy is missing, torn or damaged.
@@ -55,19 +64,50 @@ impl Store {
         file.sync()
     }
 
+    /// Notes that the store has caught up with this copy, and syncs it.
+    pub(super) fn note_copy(&self, name: &str, value: &[u8]) -> io::Result<()> {
+        self.db.put(&note_key(name), &checksum(value))?;
+        self.db.sync()
+    }
+
+    fn has_noted(&self, name: &str, value: &[u8]) -> io::Result<bool> {
+        Ok(self
+            .db
+            .get(&note_key(name))?
+            .is_some_and(|noted| noted == checksum(value)))
+    }
+
     /// For a value that was read from the store. A full disk must not keep the node from starting.
     pub(super) fn update_copy(&self, name: &str, value: &[u8]) {
-        if let Err(e) = self.copy(name, value) {
+        let update = || {
+            self.copy(name, value)?;
+            if name == identity::NAME || self.has_noted(name, value)? {
+                return Ok(());
+            }
+            self.note_copy(name, value)
+        };
+        if let Err(e) = update() {
             tracing::warn!("cannot write {}/{COPIES}/{name}: {e}", self.disk.place());
         }
     }
 
-    /// Fails if the store has lost one of these. sled silently drops all that was written after a damaged byte.
+    /// Restores records that are behind their copies, and fails if one is lost.
+    /// sled silently drops all that was written after a damaged byte.
     fn check(self, copies: &[(String, Vec<u8>)]) -> io::Result<Store> {
         for (name, value) in copies {
             let is_there = match name.as_str() {
                 identity::NAME => self.db.get(name.as_bytes())?.as_ref() == Some(value),
-                _ => self.stored(name)?.is_some(),
+                _ => match self.stored(name)? {
+                    Some(stored) if stored != *value && !self.has_noted(name, value)? => {
+                        tracing::warn!(
+                            "{}/store lacks the last {name}, so its copy is used. Unless the node has crashed, check the disk",
+                            self.disk.place()
+                        );
+                        self.keep(name, value)?;
+                        true
+                    }
+                    stored => stored.is_some(),
+                },
             };
             if !is_there {
                 let why = format!("{}/store lacks the last {name}", self.disk.place());
@@ -109,6 +149,28 @@ mod tests {
 
     use super::*;
     use crate::{Identity, open_store};
+
+    #[test]
+    fn the_newer_of_a_record_and_its_copy_counts() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let open = || open_store(dir.path()).expect("opens");
+        Identity::new(7, 4, "layout".into(), true)
+            .save(&open())
+            .expect("writes");
+        open().keep("map", b"1").expect("writes");
+        // As if the store had lost its last write.
+        open().copy("map", b"2").expect("writes");
+        let store = open();
+        assert_eq!(store.record("map").expect("reads"), Some(b"2".to_vec()));
+        // As if release 0.1.0 had written the next value.
+        store.keep("map", b"3").expect("writes");
+        store
+            .copy("map", b"2")
+            .and_then(|()| store.note_copy("map", b"2"))
+            .expect("writes");
+        drop(store);
+        assert_eq!(open().record("map").expect("reads"), Some(b"3".to_vec()));
+    }
 
     #[test]
     fn a_store_is_rebuilt_only_from_copies_that_are_all_intact() {

@@ -80,7 +80,7 @@ impl Store {
         };
         let head = codec::encode(&head).map_err(io::Error::other)?;
         self.db.put(name.as_bytes(), &head)?;
-        self.db.sync()
+        self.note_copy(name, value)
     }
 }
 

@@ -202,10 +202,13 @@ impl Nodes {
         let (least, most) = (replicas.iter().min(), replicas.iter().max());
         let groups = shards.len() + usize::from(self.config.cluster.coordinators);
         let wanted = groups * self.config.cluster.replication;
+        // Nodes that join bring further coordinators.
+        let total = replicas.iter().sum::<u64>() as usize;
         plan.is_empty()
             && ids == self.members()
             && nodes.iter().all(is_up)
-            && replicas.iter().sum::<u64>() == wanted as u64
+            && total >= wanted
+            && total.is_multiple_of(self.config.cluster.replication)
             && least.zip(most).is_some_and(|(least, most)| most - least <= 1)
     }
 }

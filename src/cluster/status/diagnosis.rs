@@ -218,10 +218,10 @@ fn outages(lost: &[LostGroup], count: usize) -> Vec<Problem> {
 fn data_loss(emptied: &[LostGroup]) -> Option<Problem> {
     let groups: Vec<&str> = emptied.iter().map(|group| &*group.group).collect();
     (!groups.is_empty()).then(|| Problem {
-severity: Severity::Outage,
-what: format!("Too many replicas of {} have lost their data for a refill", listed(&groups)),
-look: "Start the emptied nodes with their old data directories. If those are gone, see `quorate recover --help`, or restore a backup.".into(),
-})
+        severity: Severity::Outage,
+        what: format!("Too many replicas of {} have lost their data for a refill", listed(&groups)),
+        look: "Start the emptied nodes with their old data directories. If those are gone, see `quorate recover --help`, or restore a backup.".into(),
+    })
 }
 
 /// One problem for all groups that refuse writes.

@@ -20,7 +20,7 @@ use super::target::{bytes, command, number};
 use crate::client::Frame;
 use crate::machine::rdb::may_be_queue;
 pub(crate) use counts::Counts;
-use values::{Answer, Held, ROUNDED_MS, are_same, is_hash};
+use values::{Answer, Held, ROUNDED_MS, are_same, may_drift};
 
 /// Keys in a sample, more or less.
 pub(crate) const SAMPLE: u64 = 10_000;
@@ -54,8 +54,8 @@ impl Choice {
 /// A key that isn't the same on both sides.
 pub(crate) struct Difference {
     pub name: (u16, Bytes),
-    /// Whether it is a hash at a running source.
-    pub is_hash: bool,
+    /// Whether it is a hash or a JSON document at a running source.
+    pub may_drift: bool,
     /// Whether it is a stream there that may have delayed entries or settings for dead letters.
     pub is_queue: bool,
 }
@@ -161,7 +161,7 @@ impl Sample {
             if !entry.payload.as_ref().is_ok_and(is_same) {
                 self.differ.push(Difference {
                     is_queue: entry.payload.as_ref().is_ok_and(|payload| may_be_queue(payload)),
-                    is_hash: entry.payload.is_ok_and(|payload| is_hash(&payload)),
+                    may_drift: entry.payload.is_ok_and(|payload| may_drift(&payload)),
                     name: (entry.database, entry.key),
                 });
             }
@@ -289,7 +289,7 @@ async fn compare(entries: &[Entry], sample: &mut Sample, job: &Job<'_>) -> Resul
         if Held::new(&here, now) != Held::new(&imported, now) {
             sample.differ.push(Difference {
                 name: (entry.database, entry.key.clone()),
-                is_hash: false,
+                may_drift: false,
                 is_queue: false,
             });
         }

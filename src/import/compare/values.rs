@@ -66,8 +66,8 @@ fn becomes(earlier: &[u8], later: &[u8]) -> bool {
     added.all(|(id, _)| earlier.promote(id).is_some()) && of_stream(&earlier) == of_stream(later)
 }
 
-pub(crate) fn is_hash(payload: &[u8]) -> bool {
-    rdb::load(payload).is_ok_and(|value| value.kind() == Some(Kind::Hash))
+pub(crate) fn may_drift(payload: &[u8]) -> bool {
+    rdb::load(payload).is_ok_and(|value| matches!(value.kind(), Some(Kind::Hash | Kind::Json)))
 }
 
 /// Joins parts so that no others give the same.

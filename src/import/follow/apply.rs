@@ -97,8 +97,7 @@ impl Follower<'_> {
             let masters = Masters {
                 each: applied.iter().map(place).collect(),
                 databases,
-                has_expiring_fields: self.masters.has_expiring_fields
-                    || changes().any(Change::lets_fields_expire),
+                may_drift: self.masters.may_drift || changes().any(Change::may_drift),
             };
             let mark = Mark {
                 place: Progress::Masters(masters.clone()),

@@ -24,10 +24,15 @@ impl Change {
         names.iter().any(|name| self.is(name))
     }
 
-    /// Whether it may give fields of a hash an expiry.
-    pub(crate) fn lets_fields_expire(&self) -> bool {
+    /// Whether its result here may differ: it gives fields of a hash an expiry, or has JSON numbers, which Redis rounds in its own ways.
+    pub(crate) fn may_drift(&self) -> bool {
         let form = self.command.get(3).and_then(|payload| payload.first());
         self.is_any(&["HPEXPIREAT", "HSETEX", "HGETEX"])
+            || self
+                .command
+                .first()
+                .and_then(|name| name.get(..5))
+                .is_some_and(|start| start.eq_ignore_ascii_case(b"JSON."))
             || self.is("RESTORE") && form.is_some_and(|form| EXPIRING_HASHES.contains(form))
     }
 

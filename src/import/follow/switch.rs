@@ -42,7 +42,7 @@ impl Changed {
     pub(crate) fn note(&mut self, change: &Change) {
         self.writes += u64::from(!change.is_any(&["DEL", "UNLINK", "HDEL", "PUBLISH", "SPUBLISH"]));
         self.has_all |= change.is_any(&["FLUSHALL", "FLUSHDB", "SWAPDB"]);
-        if change.lets_fields_expire() {
+        if change.may_drift() {
             (self.choice, self.most) = (Some(Choice::ALL), None);
         }
         let has_room = self.most.is_none_or(|most| self.keys.len() < most);
@@ -57,8 +57,8 @@ impl Changed {
 /// Keys that may be wrong although all changes were applied. All keys are then compared, and those of them that differ are copied again.
 #[derive(Clone, Copy)]
 struct Suspects {
-    /// Fields may have expired here before a change for their hash came.
-    hashes: bool,
+    /// Fields may have expired here before a change for their hash came, and floats in documents may differ.
+    drifting: bool,
     /// With `--merge`, a change that creates a key at the source may have found one of the cluster's own.
     all: bool,
     /// Streams lack their delayed entries and settings for dead letters. They are found without a comparison.
@@ -67,18 +67,18 @@ struct Suspects {
 
 impl Suspects {
     fn any(self) -> bool {
-        self.hashes || self.all
+        self.drifting || self.all
     }
 
     fn include(self, difference: &Difference) -> bool {
-        self.all || self.hashes && difference.is_hash || self.queues && difference.is_queue
+        self.all || self.drifting && difference.may_drift || self.queues && difference.is_queue
     }
 }
 
 impl Follower<'_> {
     fn suspects(&self) -> Suspects {
         Suspects {
-            hashes: self.masters.has_expiring_fields,
+            drifting: self.masters.may_drift,
             all: self.job.how.existing == Existing::Keep,
             queues: self.mark.lacks_queues,
         }

@@ -201,7 +201,7 @@ impl<R: Read + Seek> Dump<R> {
         self.input.stop_summing();
     }
 
-    /// Reads the next key or library. A key has its value only if that is `wanted` for its name.
+    /// Reads the next key or library. A key may lack its value unless that is `wanted` for its name.
     ///
     /// # Errors
     /// The file is damaged, incomplete, or has something unknown.
@@ -268,7 +268,8 @@ impl<R: Read + Seek> Dump<R> {
                     self.facts.has_expiring_fields |= EXPIRING_HASHES.contains(&form);
                     input.name(&mut self.name)?;
                     let begin = input.position();
-                    if wanted(&self.name) {
+                    // Only a module's value tells whether it can be taken.
+                    if wanted(&self.name) || form == form::MODULE {
                         input.keep();
                     }
                     values::skip(input, form, self.is_valkey)?;

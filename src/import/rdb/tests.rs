@@ -151,3 +151,10 @@ fn reading_goes_on_at_a_place_of_an_earlier_run() {
     assert_eq!(next(&mut again).expect("a key"), Some(second));
     assert_eq!(next(&mut again).expect("the end"), None);
 }
+
+#[test]
+fn a_json_document_counts_as_taken_although_its_value_is_not_wanted() {
+    let document = b"\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
+    let mut dump = Dump::open(Cursor::new(file(&[document]))).expect("a file");
+    assert!(matches!(dump.item(|_| false), Ok(Item::Key(key)) if key.value.is_ok()));
+}

@@ -10,6 +10,10 @@ use quorate_base::limits::JSON_PATH_BYTES_MAX;
 
 /// What a command counts for besides its arguments.
 const COMMAND_BYTES: usize = 32;
+/// So many members may be removed or inserted at a place of an array, besides the number by which its length changes.
+const SHIFT_MAX: usize = 32;
+/// Only so many places are searched for that, so that a change of all members stays fast.
+const SEARCHES_MAX: usize = 64;
 
 pub(super) fn change(
     before: Option<ValueRef<'_>>,
@@ -66,10 +70,41 @@ fn is_same(old: &Element<'_>, new: &Element<'_>) -> bool {
     old.bytes() == new.bytes() && old.common(old.range().start, new, new.range().start) == old.bytes()
 }
 
+/// How many members were removed and added where two arrays differ, judged by how much is equal behind them. `(0, 0)`: a member was changed.
+/// It tries `rest`, which evens out their lengths, and all numbers up to `reach`.
+fn best_shift(
+    (old, from): (&Element<'_>, usize),
+    (new, to): (&Element<'_>, usize),
+    rest: (usize, usize),
+    reach: usize,
+) -> (usize, usize) {
+    let equal = |(removed, added): (usize, usize)| common_bytes((old, from + removed), (new, to + added));
+    let mut best = (equal((1, 1)) + equal((0, 0)), (0, 0));
+    for shift in [rest]
+        .into_iter()
+        .chain((1..=reach).flat_map(|count| [(count, 0), (0, count)]))
+    {
+        // Any other shift needs a second one.
+        let cost = if shift == rest { 0 } else { 2 * COMMAND_BYTES };
+        if old
+            .nth(from + shift.0)
+            .is_some_and(|first| old.range().end - first.range().start > best.0 + cost)
+        {
+            let gain = equal(shift).saturating_sub(cost);
+            if gain > best.0 {
+                best = (gain, shift);
+            }
+        }
+    }
+    best.1
+}
+
 #[derive(Default)]
 struct Commands {
     all: Vec<(&'static str, Vec<Bytes>)>,
     bytes: usize,
+    /// Places so far at which arrays differ.
+    differences: usize,
 }
 
 impl Commands {
@@ -124,7 +159,7 @@ impl Commands {
         None
     }
 
-    /// Finds changes of members, and one place where members were inserted or removed. `None` if the commands exceed `most` bytes.
+    /// Finds changes of members, and places where members were inserted or removed. `None` if the commands exceed `most` bytes.
     fn array(&mut self, old: &Element<'_>, new: &Element<'_>, path: &[u8], most: usize) -> Option<()> {
         let (old_len, new_len) = (old.len(), new.len());
         let (mut from, mut to) = (0, 0);
@@ -132,20 +167,27 @@ impl Commands {
             let same = common_members((old, from), (new, to));
             (from, to) = (from + same, to + same);
             let (old_left, new_left) = (old_len - from, new_len - to);
-            let (removed, added) = (
+            let rest = (
                 old_left.saturating_sub(new_left),
                 new_left.saturating_sub(old_left),
             );
-            // It compares how much is equal behind a change of this member, and behind a change of the length here.
-            let shifts = |before: &Element<'_>, after: &Element<'_>| {
-                let changed =
-                    common_bytes((old, from + 1), (new, to + 1)) + common_bytes((old, from), (new, to));
-                let shifted = common_bytes((old, from + removed), (new, to + added));
-                old_left != new_left && !is_same(before, after) && shifted > changed
+            let members = (old.nth(from), new.nth(to));
+            let (removed, added) = match members {
+                (Some(before), Some(after)) if is_same(&before, &after) => (0, 0),
+                (Some(_), Some(_)) => {
+                    self.differences += 1;
+                    let reach = if self.differences <= SEARCHES_MAX {
+                        SHIFT_MAX
+                    } else {
+                        0
+                    };
+                    best_shift((old, from), (new, to), rest, reach)
+                }
+                _ => rest,
             };
-            match (old.nth(from), new.nth(to)) {
+            match members {
                 (None, None) => return Some(()),
-                (Some(before), Some(after)) if !shifts(&before, &after) => {
+                (Some(before), Some(after)) if removed + added == 0 => {
                     self.value(&before, &after, &indexed(path, to));
                     (from, to) = (from + 1, to + 1);
                 }

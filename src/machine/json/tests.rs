@@ -117,6 +117,12 @@ fn a_small_change_of_a_large_document_is_small_in_a_feed() {
         write!(json, r#","k{n}":{{"n":{n}}}"#).unwrap();
     }
     let before = document(&(json + "}"));
+    let trimmed = run(&before, &parsed("JSON.ARRTRIM k $.list 1 -2")).1.unwrap();
+    let ends = [
+        r#"JSON.DEL k $["list"][0:1]"#,
+        r#"JSON.DEL k $["list"][1998:1999]"#,
+    ];
+    assert_eq!(change(&before, &trimmed), ends.map(parsed));
     for (line, expected) in [
         ("JSON.NUMINCRBY k $.k999.n 1", r#"JSON.SET k $["k999"]["n"] 1000"#),
         ("JSON.DEL k $.k7", r#"JSON.DEL k $["k7"]"#),

@@ -13,11 +13,13 @@ const CREATES_MAX: usize = 64;
 
 impl Plan {
     /// A cluster that nodes have joined gets a coordinator for each, as `quorate init` gives a new one. None is ever removed, so they are
-    /// added only while all nodes are there to stay.
+    /// added only while all nodes are there to stay. A config that has asked for fewer than its nodes is respected.
     fn coordinators(&self, map: &ClusterMap) -> u16 {
         let nodes = &self.sketch.nodes;
+        let founders = map.nodes.values().filter(|member| member.nonce == 0).count();
         let grows = Rules::from(map.version) >= Rules::REPLICAS
-            && map.nodes.values().any(|member| member.nonce != 0)
+            && founders < map.nodes.len()
+            && founders <= map.coordinators().into()
             && nodes
                 .iter()
                 .all(|node| node.standing == Standing::Stays && !node.away);

@@ -536,6 +536,7 @@ fn nodes_with_equally_many_shards_get_equally_much_data() {
 #[test]
 fn single_replicas_grow_only_when_three_nodes_are_there() {
     let mut world = World::new(3, 1, 0);
+    world.map.groups.values_mut().for_each(|voters| *voters = vec![1]);
     world.seen.away.insert(3, 0);
     world.change(MapChange::Replicas(3));
     world.plan();
@@ -553,7 +554,6 @@ fn a_cluster_that_has_grown_gets_a_coordinator_for_each_node_once_its_upgrade_is
         world.plan();
         world.map.fresh.len()
     };
-    assert_eq!(created(&mut world, 4), 0, "its config has asked for one");
     world.change(MapChange::Node(
         4,
         Member {
@@ -561,6 +561,17 @@ fn a_cluster_that_has_grown_gets_a_coordinator_for_each_node_once_its_upgrade_is
             ..member(None)
         },
     ));
+    assert_eq!(
+        created(&mut world, 4),
+        0,
+        "its config has asked for one on three nodes"
+    );
+    world
+        .map
+        .nodes
+        .values_mut()
+        .skip(1)
+        .for_each(|member| member.nonce = 7);
     assert_eq!((created(&mut world, 3), created(&mut world, 4)), (0, 3));
     for (formed, usable) in [(2, 1), (1, 3), (3, 4)] {
         world.change(MapChange::Formed(GroupId::Coordinator(formed)));

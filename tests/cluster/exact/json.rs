@@ -80,11 +80,21 @@ fn documents_have_the_type_the_events_and_the_category_that_libraries_expect() {
     assert_error(&say(client, "FT.SEARCH index *"), "not supported");
     say(client, "CONFIG SET notify-keyspace-events Kd");
     say(listener, "SUBSCRIBE __keyspace@0__:doc");
-    let found = last(
+    pipe(
         client,
-        "SET other 1; JSON.SET doc $ [1]; EXPIRE doc 900; JSON.SET doc $ [2]; SCAN 0 COUNT 100000 TYPE ReJSON-RL",
+        "SET other 1; JSON.SET doc $ [1]; EXPIRE doc 900; JSON.SET doc $ [2]",
     );
-    assert_eq!(texts(&found), "0 doc");
+    let (mut cursor, mut found) = ("0".to_string(), String::new());
+    loop {
+        let page = texts(&say(client, &format!("SCAN {cursor} TYPE ReJSON-RL")));
+        let (next, keys) = page.split_once(' ').expect("a cursor and keys");
+        found += keys;
+        if next == "0" {
+            break;
+        }
+        cursor = next.into();
+    }
+    assert_eq!(found, "doc");
     assert!(say(client, "TTL doc").number() > Some(0));
 
     assert!(texts(&say(client, "ACL CAT")).ends_with("scripting json"));

@@ -13,7 +13,7 @@ use quorate_base::{JSON_LIMIT, Reply};
 
 /// The steps to parse a byte of a pattern, which may belong to a large class of Unicode; and to build a state.
 const PARSE_STEPS: usize = 256;
-const STATE_STEPS: usize = 16;
+const STATE_STEPS: usize = 64;
 /// The memory of a compiled pattern.
 const COMPILED_BYTES_MAX: usize = 10 << 20;
 

@@ -154,7 +154,7 @@ impl<'a, 'w> Selection<'a, 'w> {
     }
 
     fn values(&mut self, term: &'a Term, current: Element<'a>) -> Result<Selected<'a>, Reply> {
-        self.work.take(1)?;
+        self.work.take(KEEP_STEPS)?;
         match term {
             Term::Current(steps) => self.follow(steps, current),
             Term::Root(steps) => self.follow(steps, self.root),
