@@ -110,16 +110,7 @@ impl Machine {
     /// # Errors
     /// The state cannot be encoded.
     pub fn digest(&self) -> Result<u32, CodecError> {
-        let mut crc = crc32fast::Hasher::new();
-        let mut frozen = self.freeze();
-        if let Frozen::Shard { has_uses, .. } = &mut frozen {
-            *has_uses = false;
-        }
-        frozen.sections(|section| {
-            crc.update(section);
-            Ok::<(), CodecError>(())
-        })?;
-        Ok(crc.finalize())
+        self.freeze().digest()
     }
 }
 
@@ -174,6 +165,19 @@ fn remembered_keys(mut keys: Vec<(Key, Object)>) -> Vec<(Key, Object)> {
 }
 
 impl Frozen {
+    /// See [`Machine::digest`].
+    pub fn digest(mut self) -> Result<u32, CodecError> {
+        let mut crc = crc32fast::Hasher::new();
+        if let Frozen::Shard { has_uses, .. } = &mut self {
+            *has_uses = false;
+        }
+        self.sections(|section| {
+            crc.update(section);
+            Ok::<(), CodecError>(())
+        })?;
+        Ok(crc.finalize())
+    }
+
     fn rules(&self) -> Rules {
         match self {
             Frozen::Shard { rules, .. } => *rules,

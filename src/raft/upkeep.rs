@@ -1,5 +1,7 @@
 //! Methods of [`Group`] for periodic work and monitoring: sleep, snapshots, log purging, disk space, digests, status.
 
+use std::io;
+
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
@@ -149,15 +151,21 @@ impl Group {
         (!takes).then(|| format!("the disk of node {me} is full"))
     }
 
-    /// The index of the last applied entry, and a checksum of the state. Walks over the whole state.
+    /// The index of the last applied entry, and a checksum of the state. Walks over a copy of the state, in another thread.
     ///
     /// # Errors
     /// The state cannot be encoded.
-    pub fn digest(&self) -> Result<(u64, u32), quorate_base::codec::CodecError> {
-        self.inner.shared.with(|state| {
-            let index = state.applied.map_or(0, |id| id.index);
-            Ok((index, state.machine.digest()?))
-        })
+    pub async fn digest(&self) -> io::Result<(u64, u32)> {
+        let shared = &self.inner.shared;
+        let (applied, copy) = shared.with(|state| (state.applied, state.machine.freeze()));
+        let walk = move || {
+            fail::fail_point!("digest-walks");
+            copy.digest().map_err(io::Error::other)
+        };
+        Ok((
+            applied.map_or(0, |id| id.index),
+            quorate_host::blocking(walk).await?,
+        ))
     }
 
     /// Whether anything was applied since the last digest.

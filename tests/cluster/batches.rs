@@ -154,7 +154,7 @@ fn a_script_that_was_quick_so_far_can_nest_deeply_and_has_all_functions() {
 #[test]
 fn a_small_table_that_stands_for_very_much_is_refused() {
     let nodes = Nodes::start(|text| text);
-    let mut client = nodes.client(1);
+    let mut client = nodes.client_for_slow_scripts(1);
     for made in ["t", "cmsgpack.pack(t)", "cjson.encode(t)"] {
         let script =
             format!("local t = ARGV[2] for i = 1, ARGV[1] do t = {{t, t, t, t, t}} end return {made}");

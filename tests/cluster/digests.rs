@@ -1,16 +1,73 @@
 //! Detection of replicas that differ. A failpoint makes one replica skip a write that the others apply. Whether it leads or follows,
 //! its node must notice, say why, and stop, while the other two continue.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::eventually;
 use crate::nodes::{Launch, NODES, Nodes};
-use crate::wire::{Client, Reply};
+use crate::wire::{Client, Reply, encode};
 
 /// How long it may take to notice a difference. Less than a second is usual, since `digest_ms` is 300; slow machines take longer.
 const NOTICED: Duration = Duration::from_secs(15);
 /// How long it may take until all groups have leaders after a node has stopped.
 const ELECTION: Duration = Duration::from_secs(15);
+const CAUGHT_UP: Duration = Duration::from_secs(60);
+
+/// Waits until the replicas of each group have been seen at one log index, and checks that their states are equal there.
+pub fn assert_equal(nodes: &Nodes) {
+    let mut open: BTreeSet<String> = nodes.config.groups().iter().map(ToString::to_string).collect();
+    eventually("replicas at equal log indexes", CAUGHT_UP, || {
+        let mut clients = NODES.map(|node| nodes.client(node));
+        for client in &mut clients {
+            client.send(&encode(&["QUORATE", "DIGEST"])).ok()?;
+        }
+        let mut seen: BTreeMap<_, Vec<i64>> = BTreeMap::new();
+        for client in &mut clients {
+            let Ok(Reply::Array(rows)) = client.receive() else {
+                return None;
+            };
+            for row in rows {
+                let Reply::Array(row) = row else { panic!("{row:?}") };
+                seen.entry((row[0].text()?, row[1].number()?))
+                    .or_default()
+                    .push(row[2].number()?);
+            }
+        }
+        for ((group, index), digests) in seen {
+            assert!(
+                digests.iter().all(|digest| *digest == digests[0]),
+                "{group} differs at {index}: {digests:?}"
+            );
+            if digests.len() == NODES.len() {
+                open.remove(&group);
+            }
+        }
+        open.is_empty().then_some(())
+    });
+}
+
+#[test]
+fn a_node_serves_its_clients_while_it_walks_over_its_keys_for_a_digest() {
+    let mut nodes = Nodes::prepare(|config| config);
+    let env = &mut nodes.launches.entry(1).or_default().env;
+    env.push(("FAILPOINTS".into(), "digest-walks=pause".into()));
+    nodes.start_all();
+    let (mut waiting, mut client) = (nodes.client(1), nodes.client(1));
+    waiting.send(&encode(&["QUORATE", "DIGEST"])).expect("it is up");
+    // A transaction needs the coordinator, whose walk comes first.
+    let keys = nodes.key_per_shard("k");
+    for _ in 0..20 {
+        assert!(
+            client
+                .call(&["MSET", &keys[0], "1", &keys[1], "1"])
+                .expect("it answers")
+                .is_ok()
+        );
+    }
+    waiting.wait_for(Duration::from_millis(1)).expect("it is open");
+    assert!(waiting.receive().is_err(), "the walk is still under way");
+}
 
 fn start(broken: u64) -> Nodes {
     let mut nodes = Nodes::prepare(|config| config.replace("# digest_ms = 5000", "digest_ms = 300"));
@@ -74,11 +131,7 @@ fn assert_the_broken_node_stops(broken: u64, leads: bool) {
     // Only the node's memory was wrong: after a restart it equals the others.
     nodes.launches.clear();
     nodes.start_node(broken);
-    eventually("all nodes have the same digests", NOTICED, || {
-        let digest = |node| nodes.client(node).call(&["QUORATE", "DIGEST"]).ok();
-        let all = NODES.map(digest);
-        (all[0].is_some() && all.iter().all(|one| *one == all[0])).then_some(())
-    });
+    assert_equal(&nodes);
 }
 
 #[test]

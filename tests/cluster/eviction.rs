@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::digests::assert_equal;
 use crate::eventually;
 use crate::health::admin;
 use crate::nodes::{NODES, Nodes};
@@ -16,7 +17,7 @@ const SLACK: u64 = 1 << 20;
 /// A value's bytes; a key costs about 1.1 KiB with it, so some 3,700 fit.
 const VALUE: usize = 1 << 10;
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-/// Until replicas agree, or a leader is there again.
+/// Until a leader is there again.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn start(policy: &str) -> Nodes {
@@ -48,16 +49,6 @@ fn fill(client: &mut Client, name: &str, keys: std::ops::Range<usize>) -> Vec<Re
         replies.extend(client.pipeline(&sets).expect("the cluster is up"));
     }
     replies
-}
-
-/// Digests and key counts of all replicas are the same.
-fn assert_equal(nodes: &Nodes) {
-    eventually("replicas that are equal", TIMEOUT, || {
-        let digests: Vec<Option<Reply>> = NODES
-            .map(|node| nodes.client(node).call(&["QUORATE", "DIGEST"]).ok())
-            .to_vec();
-        digests.windows(2).all(|two| two[0] == two[1]).then_some(())
-    });
 }
 
 #[test]

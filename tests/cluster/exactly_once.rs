@@ -192,17 +192,8 @@ fn a_repeated_request_is_not_executed_even_if_it_would_touch_other_shards() {
     // A data directory may hold a script's record at the shard that it wrote to, and none at the coordinator.
     let old = nodes.key_per_shard("old");
     assert_eq!(last(&nodes, 1, 7, &[], &[&["INCR", &old[0]]]), Reply::Int(1));
-    eventually(
-        "all replicas have the record, as after a start",
-        Duration::from_secs(30),
-        || {
-            let digests = NODES.map(|node| nodes.client(node).call(&["QUORATE", "DIGEST"]).ok());
-            digests
-                .iter()
-                .all(|digest| digest.is_some() && *digest == digests[0])
-                .then_some(())
-        },
-    );
+    // All replicas have the record then, as after a start.
+    crate::digests::assert_equal(&nodes);
     let eval: &[&[&str]] = &[&["EVAL", SPREADS, "1", &old[0], &old[1]]];
     assert_eq!(
         last(&nodes, 2, 7, &[], eval),

@@ -265,11 +265,7 @@ fn libraries_survive_a_full_restart_and_reach_a_wiped_node_by_snapshot() {
     check(&nodes, 3);
     assert!(call(&mut nodes.client(3), &["FUNCTION", "FLUSH"]).is_ok());
     nodes.start_node(1);
-    eventually("all nodes have the same digests", SETTLED, || {
-        let digest = |node| nodes.client(node).call(&["QUORATE", "DIGEST"]).ok();
-        let all = NODES.map(digest);
-        (all[0].is_some() && all.iter().all(|one| *one == all[0])).then_some(())
-    });
+    crate::digests::assert_equal(&nodes);
     let gone = call(&mut nodes.client(1), &["FCALL", "f3", "0"]);
     assert_eq!(error(&gone), "ERR Function not found");
 }

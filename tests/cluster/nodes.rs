@@ -161,6 +161,15 @@ impl Nodes {
         self.wait_ready(node);
     }
 
+    /// A client for scripts that must reach another limit before that of time, also on a slow machine.
+    pub fn client_for_slow_scripts(&self, node: u64) -> Client {
+        let mut client = self.client(node);
+        let set = client.call(&["CONFIG", "SET", "lua-time-limit", "120000"]);
+        assert!(set.expect("the node is up").is_ok());
+        client.wait_for(Duration::from_secs(150)).expect("it is open");
+        client
+    }
+
     pub fn config_file(&self) -> &Path {
         &self.config_file
     }

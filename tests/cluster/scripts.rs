@@ -157,13 +157,10 @@ fn scripts_have_limits_and_can_be_killed_without_a_trace() {
     let mut client = nodes.client(1);
     let endless = "redis.call('set', KEYS[1], 'x') while true do pcall(function() while true do end end) end";
     let mut other = nodes.client(1);
-    let allow =
-        |client: &mut Client, ms| assert!(call(client, &["CONFIG", "SET", "lua-time-limit", ms]).is_ok());
-    allow(&mut client, "300");
+    assert!(call(&mut client, &["CONFIG", "SET", "lua-time-limit", "300"]).is_ok());
     let reply = call(&mut client, &["EVAL", endless, "1", "k"]);
     assert!(error(&reply).contains("300 ms"), "{reply:?}");
-    // The other limits must be reached first, also on a slow machine.
-    allow(&mut client, "60000");
+    let mut client = nodes.client_for_slow_scripts(1);
     let backtracks = "redis.call('set', KEYS[1], 'x') return ('a'):rep(100000):find('.-.-.-b')";
     for script in [endless, backtracks] {
         client
@@ -423,9 +420,5 @@ fn replicas_store_the_large_values_that_the_script_has_seen() {
         );
         assert_eq!(call(&mut client, &["STRLEN", "string"]).number(), Some(5000));
     }
-    // Digests are comparable once all replicas have applied the same entries.
-    eventually("the replicas are equal", TIMEOUT, || {
-        let digests = NODES.map(|node| call(&mut nodes.client(node), &["QUORATE", "DIGEST"]));
-        digests.windows(2).all(|two| two[0] == two[1]).then_some(())
-    });
+    crate::digests::assert_equal(&nodes);
 }

@@ -128,10 +128,8 @@ const REASONS: &[(&[&str], &str)] = &[
     ),
     (
         &[
-            "busy-reply-threshold",
             "client-output-buffer-limit",
             "client-query-buffer-limit",
-            "lua-time-limit",
             "maxmemory-clients",
             "proto-max-bulk-len",
         ],

@@ -29,10 +29,7 @@ pub(super) async fn quorate(
                 Err(e) => Reply::err(format!("ERR {e}")),
             }
         }
-        [sub] if sub.eq_ignore_ascii_case(b"digest") => {
-            node.wait_until_free().await;
-            digests(node)
-        }
+        [sub] if sub.eq_ignore_ascii_case(b"digest") => Box::pin(digests(node)).await,
         [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"slowlog") && rest.len() <= 1 => {
             slow::slowlog(node, &shared.slowlog, rest).await
         }
@@ -84,14 +81,18 @@ fn set_order(order: &mut Order, word: &[u8]) -> Reply {
 }
 
 /// `QUORATE DIGEST`: for each replica on this node, its group, the last applied index, and the checksum of the state at that index.
-fn digests(node: &Node) -> Reply {
-    let row = |group: quorate_raft::Group| match group.digest() {
-        Ok((index, digest)) => Reply::Array(vec![
-            Reply::bulk(group.id().to_string()),
-            Reply::Int(i64::try_from(index).unwrap_or(i64::MAX)),
-            Reply::Int(i64::from(digest)),
-        ]),
-        Err(e) => Reply::err(format!("ERR {e}")),
-    };
-    Reply::Array(node.local_groups().into_iter().map(row).collect())
+async fn digests(node: &Node) -> Reply {
+    let mut rows = Vec::new();
+    for group in node.local_groups() {
+        node.wait_until_free().await;
+        rows.push(match group.digest().await {
+            Ok((index, digest)) => Reply::Array(vec![
+                Reply::bulk(group.id().to_string()),
+                Reply::Int(i64::try_from(index).unwrap_or(i64::MAX)),
+                Reply::Int(i64::from(digest)),
+            ]),
+            Err(e) => Reply::err(format!("ERR {e}")),
+        });
+    }
+    Reply::Array(rows)
 }

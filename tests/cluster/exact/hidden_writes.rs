@@ -40,10 +40,13 @@ fn the_commands_of_a_pipeline_share_no_limit_and_a_transaction_beyond_it_has_no_
 #[test]
 fn a_script_or_transaction_that_meets_a_limit_has_no_effect() {
     let nodes = Nodes::start(|config| config);
-    let mut client = nodes.client(1);
+    let mut client = nodes.client_for_slow_scripts(1);
     say(&mut client, "RPUSH jobs a");
     for (rest, limit) in [
-        ("return string.rep('x', 2^28)", "memory".to_owned()),
+        (
+            "local s = 'x' while true do s = s .. s .. s .. s end",
+            "memory".to_owned(),
+        ),
         (
             "local s = string.rep('x', 2^20) for i = 1, 80 do redis.call('SET', 'k', s) end",
             TXN_BYTES_MAX.to_string(),
