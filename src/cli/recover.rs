@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
+use quorate::base::GroupId;
 use quorate::cluster::{SalvageError, Salvaged, last_map, salvage};
 use quorate::host::{Network, Tcp};
 use quorate::storage::{DirectoryLock, Store, open_store};
@@ -137,8 +138,12 @@ fn report(salvaged: &Salvaged, lost: &BTreeSet<u64>) -> String {
         table.to_string()
     };
     for group in &salvaged.gone {
+        let sequel = match group {
+            GroupId::Coordinator(1..) => ". It held no keys, and will begin with an empty log",
+            _ => "",
+        };
         // Writing to a string does not fail.
-        let _ = writeln!(text, "{group} is lost: none of its replicas is left");
+        let _ = writeln!(text, "{group} is lost: none of its replicas is left{sequel}");
     }
     let _ = write!(
         text,

@@ -173,6 +173,18 @@ mod tests {
     }
 
     #[test]
+    fn what_is_set_aside_replaces_only_what_had_its_name() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let disk = Arc::clone(&open_store(dir.path()).expect("opens").disk);
+        for (name, file) in [("a", "old"), ("a", "new"), ("b", "new")] {
+            fs::create_dir_all(dir.path().join(name).join(file)).expect("writes");
+            disk.set_aside(&["a", "b"]).expect("moves");
+        }
+        let kept = ["a/old", "a/new", "b/new"].map(|path| dir.path().join(ASIDE).join(path).exists());
+        assert_eq!(kept, [false, true, true]);
+    }
+
+    #[test]
     fn a_store_is_rebuilt_only_from_copies_that_are_all_intact() {
         let dir = tempfile::tempdir().expect("temp dir");
         let (open, path) = (

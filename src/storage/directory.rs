@@ -198,10 +198,12 @@ impl Disk for Directory {
     }
 
     fn set_aside(&self, names: &[&str]) -> io::Result<()> {
-        self.remove_database(ASIDE)?;
         let aside = self.dir.join(ASIDE);
         create_private(&aside)?;
         for name in names {
+            if self.dir.join(name).is_dir() {
+                self.remove_database(&format!("{ASIDE}/{name}"))?;
+            }
             match std::fs::rename(self.dir.join(name), aside.join(name)) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 moved => moved.and_then(|()| sync_dir(&self.dir))?,
@@ -328,7 +330,8 @@ impl Database for Sled {
 fn sled_error(error: sled::Error) -> io::Error {
     match error {
         sled::Error::Io(io) => io,
-        // Also for a damaged header or `conf` file, since all releases use the same format of sled.
+        sled::Error::Corruption { .. } => io::Error::new(io::ErrorKind::InvalidData, "its files are corrupt"),
+        // For a damaged header or `conf` file, since all releases use the same format of sled.
         other => io::Error::new(io::ErrorKind::InvalidData, other),
     }
 }

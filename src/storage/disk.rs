@@ -91,7 +91,7 @@ pub trait Disk: Send + Sync {
     fn remove_database(&self, name: &str) -> io::Result<()>;
 
     /// Moves these files and folders, in this order and as far as they exist, into the folder [`ASIDE`](super::ASIDE), in place of what
-    /// that had. Nothing in them may be open. Each move is durable before the next one.
+    /// had their names there. Nothing in them may be open. Each move is durable before the next one.
     fn set_aside(&self, names: &[&str]) -> io::Result<()>;
 
     /// Free and total space. Cheap enough to be called ten times a second.

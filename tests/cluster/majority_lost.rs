@@ -114,3 +114,45 @@ fn one_node_of_three_goes_on_alone_and_refills_the_others() {
         assert_eq!(reply.text().as_deref(), Some("w"), "{key}: {reply:?}");
     }
 }
+
+#[test]
+fn a_coordinator_whose_replicas_are_all_lost_begins_anew() {
+    let mut nodes = Nodes::start(|text| {
+        text.replace("shards = 4", "shards = 1")
+            .replace("replication = 3", "replication = 1")
+    });
+    assert!(
+        nodes
+            .client(1)
+            .call(&["SET", "k", "v"])
+            .expect("it is up")
+            .is_ok()
+    );
+    eventually("node 1 has the shard and the first coordinator", SOON, || {
+        has(&nodes, [2, 1, 1]).then_some(())
+    });
+    nodes.kill_all();
+    let ran = recover(&nodes, &["--lost", "2,3"]);
+    assert_eq!(ran.out.matches("is lost").count(), 2, "{ran:?}");
+    nodes.start_node(1);
+    eventually("node 1 has all groups", SOON, || {
+        has(&nodes, [4, 0, 0]).then_some(())
+    });
+    // Numbered requests use the coordinator of their session.
+    for session in 1..=12 {
+        let call = [
+            "QUORATE",
+            "CALL",
+            &session.to_string(),
+            "1",
+            "0",
+            "EVAL",
+            "return redis.call('append', 'k', 'v')",
+            "0",
+        ];
+        assert_eq!(nodes.client(1).call(&call).ok(), Some(Reply::Int(session + 1)));
+    }
+    for group in ["coordinator-1", "coordinator-2"] {
+        assert_eq!(nodes.confirmed_leader(1, group), 1);
+    }
+}

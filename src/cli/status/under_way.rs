@@ -110,10 +110,11 @@ fn plain(text: &str) -> String {
 fn moves(plan: &[Value]) -> Vec<String> {
     let line = |row: &Value| {
         let [group, from, to, why] = ["group", "from", "to", "why"].map(|name| cell(&row[name]));
-        let waits = row["waits_for"]
-            .as_str()
-            .map(|what| format!("; waits for {}", plain(what)));
-        format!("{group} from {from} to {to}: {why}{}", waits.unwrap_or_default())
+        match row["waits_for"].as_str().map(plain) {
+            Some(sentence) if sentence.starts_with(&group) => sentence,
+            Some(what) => format!("{group} from {from} to {to}: {why}; waits for {what}"),
+            None => format!("{group} from {from} to {to}: {why}"),
+        }
     };
     // Other rows tell of nodes that are away, as the first lines of the status do.
     plan.iter()
@@ -238,6 +239,8 @@ mod tests {
         let step = json!({"group": "shard-1", "from": 3, "to": 1, "why": "balance", "waits_for": "its turn"});
         let away = json!({"group": null, "from": 2, "why": "the node is lost"});
         assert_eq!(part("Moves", &moves(&[away])), "");
+        let stuck = json!({"group": "shard-1", "why": "lost", "waits_for": "shard-1 needs another node"});
+        assert_eq!(moves(&[stuck]), ["shard-1 needs another node"]);
         let row = "  shard-1 from 3 to 1: balance; waits for its turn\n";
         assert_eq!(
             part("Moves", &moves(&vec![step; 5])),

@@ -34,7 +34,8 @@ pub enum JoinError {
     )]
     NoSeed,
     #[error(
-        "no node of the cluster answers: {}. Start one of them, or name others with --join HOST:PEER_PORT",
+        "no node of the cluster answers: {}. Start one of them, or name others with --join HOST:PEER_PORT. If the cluster does not \
+         exist yet, start its first nodes with --bootstrap or QUORATE_BOOTSTRAP instead",
         .0.join("; ")
     )]
     Nobody(Vec<String>),

@@ -178,6 +178,7 @@ impl Repairing {
             self.log(GroupId::Shard(shard), step, &leads).await?;
         }
         map.slots.repair(first, owners);
+        self.replace_coordinators(map);
         map.version = map.version.max(Rules::RECOVERY.into());
         map.epoch = id;
         // Only to the replica here, since a later leader has a plan of its own.
@@ -190,6 +191,18 @@ impl Repairing {
         self.router().look_for_map(Instant::now() + ANSWER).await;
         tracing::info!("the cluster map and the shards agree on all slots");
         Some(())
+    }
+
+    /// Has each coordinator of which no replica is left begin anew on this node. The planner then gives it further replicas.
+    fn replace_coordinators(&self, map: &mut ClusterMap) {
+        for (&group, voters) in map.groups.range_mut(..GroupId::Shard(0)) {
+            if self.is_gone(group) {
+                tracing::warn!("no replica of {group} is left, so it begins with an empty log");
+                *voters = vec![self.node.id()];
+                map.moves.remove(&group);
+                map.fresh.insert(group);
+            }
+        }
     }
 
     async fn all_holdings(&self, map: &ClusterMap) -> BTreeMap<u16, Holdings> {

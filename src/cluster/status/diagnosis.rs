@@ -173,6 +173,9 @@ pub fn survival(replicas: u64, survives: u64) -> String {
         1 => format!(
             "With one replica of each key, the cluster can survive {failures}. With three nodes or more, run `quorate replicas set 3`."
         ),
+        _ if survives < replicas / 2 => format!(
+            "Each key should have {replicas} replicas, but some are missing, so the cluster can survive {failures} right now."
+        ),
         _ => format!("With {replicas} replicas of each key, the cluster can survive {failures} right now."),
     }
 }
