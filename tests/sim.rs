@@ -68,6 +68,8 @@ mod moving;
 mod net;
 #[path = "sim/once.rs"]
 mod once;
+#[path = "sim/pauses.rs"]
+mod pauses;
 #[path = "sim/pipelines.rs"]
 mod pipelines;
 #[path = "sim/process.rs"]
@@ -187,8 +189,13 @@ const OF_UNANSWERED: Runs = Runs {
 /// Runs in which all nodes read under leases. These seeds have each kind.
 const OF_LEASES: Runs = Runs {
     test: "reads_under_leases_are_never_stale",
-    seeds: 7,
+    seeds: 8,
     draw: Profile::draw_leases,
+};
+const OF_PAUSES: Runs = Runs {
+    test: "clusters_stay_consistent_while_nodes_are_paused",
+    seeds: 1,
+    draw: Profile::draw_pauses,
 };
 /// Runs in which a consumer follows a change feed.
 const OF_FEEDS: Runs = Runs {
@@ -330,6 +337,13 @@ fn clusters_stay_consistent_while_their_members_change() {
 fn reads_under_leases_are_never_stale() {
     if let Some((all, seeds)) = run_all(&OF_LEASES) {
         check_rare(&OF_LEASES, (&all, seeds), &["reads beside leases"]);
+    }
+}
+
+#[test]
+fn clusters_stay_consistent_while_nodes_are_paused() {
+    if let Some((all, seeds)) = run_all(&OF_PAUSES) {
+        check_rare(&OF_PAUSES, (&all, seeds), &["tasks paused"]);
     }
 }
 

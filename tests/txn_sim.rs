@@ -116,6 +116,8 @@ const TRANSACTION_EVENTS: &[&str] = &[
     "leaders changed",
     "replicas compared",
     "nights",
+    "reads under a lease",
+    "reads that a lease can't answer",
     "reads that met a lock",
     "expiries logged for a read",
     "snapshots read",

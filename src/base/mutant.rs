@@ -296,6 +296,12 @@ mutants! {
     LeaseKeptAfterSlotsLeft "lease-kept-after-slots-left" "P1" Leases;
     /// A holder uses its lease for as long as it was promised, although its clock may be slow.
     LeaseWithoutMargin "lease-without-margin" "P1" Leases;
+    /// A holder counts its lease from when it reads the answer, although it may have been paused since its request.
+    LeaseCountedFromAnswer "lease-counted-from-answer" "P1" Leases;
+    /// A lease holder answers a read of a key that a received entry locks.
+    HolderIgnoresPrepares "holder-ignores-prepares" "P1" Logs;
+    /// A lease holder answers a read of a key that a parked request may have written.
+    HolderIgnoresParked "holder-ignores-parked" "P1" Logs;
     /// Any node answers reads from its own state.
     ReadAnywhere "read-anywhere" "P1" Nodes;
     /// A follower answers reads without asking the leader for the read index.

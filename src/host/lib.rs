@@ -5,6 +5,7 @@
 //! | sockets | [`Tcp`] | any other [`Network`] |
 //! | random numbers | the system's generator | one generator for the thread, see [`simulate`] |
 //! | blocking work | tokio's blocking threads, or a thread with lower priority | runs at once, in its task |
+//! | tasks | [`spawn`] | may be paused, see [`gate_tasks`] |
 //! | free memory | [`system_memory`] | [`LookAtMemory`] |
 //! | the load of threads | [`system_busy_time`] | [`BusyTime`] |
 //! | long computations | [`elsewhere`] | run at once, in their task |
@@ -41,9 +42,9 @@ mod renewal;
 mod secret;
 #[cfg(feature = "server")]
 mod stripes;
+mod tasks;
 pub mod tls;
 
-use std::pin::Pin;
 #[cfg(feature = "server")]
 use std::{io, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -69,24 +70,10 @@ pub use renewal::{Renewable, keep_fresh};
 pub use secret::{PROOF_MARK, Secrets};
 #[cfg(feature = "server")]
 pub use stripes::Stripes;
+pub use tasks::{BoxFuture, gate_tasks, spawn, spawn_unless_ending};
 
 #[cfg(feature = "server")]
 use quorate_base::{Micros, Millis};
-
-/// A future behind a pointer. An `async fn` is compiled again in each crate that awaits it, together with all that it awaits. So the main
-/// entry points of a crate return this type instead.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// Starts a task. It is boxed first, because tokio generates about 10 KB of code for each type of task.
-pub fn spawn<T: Send + 'static>(
-    task: impl Future<Output = T> + Send + 'static,
-) -> tokio::task::JoinHandle<T> {
-    spawn_boxed(Box::pin(task))
-}
-
-fn spawn_boxed<T: Send + 'static>(task: BoxFuture<'static, T>) -> tokio::task::JoinHandle<T> {
-    tokio::spawn(task)
-}
 
 /// Reads a node's wall clock. It is passed as an argument, so that tests can replace it.
 #[cfg(feature = "server")]

@@ -46,6 +46,7 @@ fn changed_by(body: &Body) -> Keys {
     let none = Some(SmallVec::new());
     match body {
         Body::Run { commands, .. } => hashes(commands.iter().filter(|command| command.is_write()), &[]),
+        Body::Prepare(_) if mutant::is(Mutant::HolderIgnoresPrepares) => none,
         Body::Prepare(prepare) => match &prepare.scope {
             Scope::Keys(keys) => Some(keys.iter().map(|key| xxh3_64(key)).collect()),
             Scope::All => None,
@@ -121,7 +122,8 @@ impl Shard {
             return true;
         };
         // An entry that unlocks keys lets parked requests run, and those also write keys that aren't locked.
-        let is_awaited = self.locks().is_awaited(|key| read.contains(&xxh3_64(key)));
+        let is_awaited = self.locks().is_awaited(|key| read.contains(&xxh3_64(key)))
+            && !mutant::is(Mutant::HolderIgnoresParked);
         let has_key = |keys: &[u64]| read.iter().any(|key| keys.binary_search(key).is_ok());
         is_awaited || entries.any(|entry| entry.keys.as_deref().is_none_or(has_key))
     }

@@ -8,7 +8,7 @@ use openraft::OptionalSend;
 use openraft::type_config::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
 
-/// Passes every call on to [`TokioRuntime`], except for random numbers and blocking work.
+/// Passes every call on to [`TokioRuntime`], except for tasks, random numbers and blocking work.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
@@ -30,7 +30,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        quorate_host::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -142,6 +142,12 @@ fn the_simulation_of_batches_fails_with_every_mutant_and_passes_without() {
     finds_all(Simulation::Batches, &[Hunt::Batches]);
 }
 
+#[test]
+fn the_simulation_finds_a_follower_that_reads_slots_which_have_left() {
+    let _one_at_a_time = hunting();
+    assert_eq!(report(&[Mutant::LeaseKeptAfterSlotsLeft], seeds()).err(), None);
+}
+
 /// Fails unless the simulation finds all faults of these hunts, and passes the same seeds without a fault.
 #[expect(clippy::panic, reason = "a test fails by panicking")]
 fn finds_all(simulation: Simulation, hunts: &[Hunt]) {

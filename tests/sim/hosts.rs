@@ -44,6 +44,8 @@ pub struct Host {
     /// Its disk fails, so the node may end by itself.
     pub may_end: Arc<AtomicBool>,
     pub up: bool,
+    /// The runtime of its current process.
+    pub runtime: Rc<Cell<Option<tokio::runtime::Id>>>,
     pub ready: Rc<RefCell<Option<watch::Receiver<bool>>>>,
 }
 
@@ -115,6 +117,7 @@ impl Host {
             paused_peers: PausedPeers::default(),
             may_end: Arc::default(),
             up: true,
+            runtime: Rc::default(),
             ready: Rc::default(),
         }
     }
@@ -149,7 +152,7 @@ impl Host {
             look_at_memory: Arc::new(|| None),
             busy_time: Arc::new(|| Duration::ZERO),
             start_flusher: Arc::new(move |flusher| {
-                tokio::spawn(flush(flusher, Arc::clone(&flush_ms)));
+                quorate::host::spawn(flush(flusher, Arc::clone(&flush_ms)));
                 Ok(None)
             }),
         }

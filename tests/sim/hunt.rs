@@ -23,6 +23,7 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
             Some(Scenario::Leasing(Trial::Deaf))
         }
         "lease-kept-over-restart" => Some(Scenario::Leasing(Trial::Lagging)),
+        "lease-counted-from-answer" => Some(Scenario::Leasing(Trial::Paused)),
         "lease-outlives-leader" => Some(Scenario::Leasing(Trial::Reset)),
         "lease-forgotten-at-restart" => Some(Scenario::Leasing(Trial::ResetAndRestart)),
         "lease-kept-after-slots-left" => Some(Scenario::Leasing(Trial::Slots)),

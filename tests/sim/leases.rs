@@ -37,13 +37,15 @@ pub enum Trial {
     ResetAndRestart,
     /// The key's slot leaves a shard, and a follower doesn't hear that this is committed.
     Slots,
-    /// A node is paused, a leader crashes, or the mode changes. There are five voters.
+    /// A node is cut off, a leader crashes, or the mode changes. There are five voters.
     Mixed,
     /// A follower is replaced by a new node.
     Members,
+    /// A follower is paused for longer than a lease, perhaps just when it gets one. Then the leader is, until it is deposed.
+    Paused,
 }
 
-const TRIALS: [Trial; 7] = [
+const TRIALS: [Trial; 8] = [
     Trial::Deaf,
     Trial::Lagging,
     Trial::Reset,
@@ -51,6 +53,7 @@ const TRIALS: [Trial; 7] = [
     Trial::Slots,
     Trial::Mixed,
     Trial::Members,
+    Trial::Paused,
 ];
 
 #[derive(Default)]
@@ -171,6 +174,8 @@ impl World<'_> {
             }
             Trial::Slots => self.move_the_slot(counter, round),
             Trial::Mixed => self.mix_faults(leader, follower, round),
+            Trial::Paused if round == ROUNDS - 1 => self.pause_holder(leader, 1500..2500),
+            Trial::Paused => (0..4).for_each(|_| self.pause_holder(follower, 380..450)),
             Trial::Members if round == 0 => self.begin(voters),
             Trial::Members if round == 1 => {
                 self.order(&["QUORATE", "REMOVE", &(follower + 1).to_string()], &[leader]);
@@ -179,6 +184,24 @@ impl World<'_> {
             }
             Trial::Members => self.pause_links(&[(follower, leader)]),
         }
+    }
+
+    /// Afterwards the node hears from its clients before it hears what its peers have done meanwhile.
+    fn pause_holder(&mut self, node: usize, ms: std::ops::Range<u64>) {
+        let peers = [1, 2].map(|next| (node + next) % 3);
+        self.with_paused(node, |world| {
+            // Answers that are under way still reach its sockets.
+            world.pause_for(5..6);
+            for peer in peers {
+                world.hold(node, peer);
+            }
+            world.pause_for(ms);
+        });
+        self.pause_for(30..40);
+        for peer in peers {
+            self.release(node, peer);
+        }
+        self.pause_for(200..270);
     }
 
     /// For a little longer than a lease, the first node of each pair hears nothing from the second.
@@ -269,7 +292,6 @@ impl World<'_> {
             }
             return;
         }
-        // To its peers, a paused node neither sends nor receives. Its clients wait with it, or are answered.
         let paused = [leader, follower][round % 2];
         let peers = (0..self.hosts.len()).filter(|&node| node != paused);
         let pairs: Vec<_> = peers.flat_map(|peer| [(paused, peer), (peer, paused)]).collect();

@@ -57,6 +57,8 @@ pub enum Scenario {
     Unpublished(Publisher),
     /// Nodes hear nothing while their own messages arrive (`unanswered.rs`).
     Unanswered,
+    /// Nodes stand still for a while (`pauses.rs`).
+    Pausing,
     /// All nodes read under leases, while faults last about as long as a lease (`leases.rs`).
     Leasing(Trial),
     /// A leader is replaced while it still has a lease (`usurp.rs`).
@@ -143,6 +145,7 @@ impl Profile {
             | Scenario::Publishing
             | Scenario::Unpublished(_)
             | Scenario::Unanswered
+            | Scenario::Pausing
             | Scenario::Moving
             | Scenario::Strayed
             | Scenario::Learning

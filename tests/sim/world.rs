@@ -17,6 +17,7 @@ use turmoil::Sim;
 use crate::disk::SnapshotFaults;
 use crate::history::{History, Shared};
 use crate::hosts::{DriftingClock, Host};
+use crate::pauses::gate;
 use crate::process::Process;
 use crate::profile::{Profile, Scenario, config};
 use crate::upgrading::Rollout;
@@ -62,6 +63,7 @@ impl World<'_> {
     /// `draw`: chooses the profile for a seed.
     pub fn new(seed: u64, draw: fn(u64, &mut SmallRng) -> Profile) -> World<'static> {
         host::simulate(Some(seed));
+        host::gate_tasks(gate);
         let mut rng = SmallRng::seed_from_u64(seed);
         let profile = draw(seed, &mut rng);
         let sim = turmoil::Builder::new()
@@ -109,14 +111,16 @@ impl World<'_> {
                 ended: Rc::clone(&self.ended),
                 history: Rc::clone(&self.history),
             };
-            let ready = Rc::clone(&host.ready);
+            let (ready, runtime) = (Rc::clone(&host.ready), Rc::clone(&host.runtime));
             self.sim.host(host.ip, move || {
                 let (process, (tx, rx)) = (process.clone(), watch::channel(false));
                 *ready.borrow_mut() = Some(rx);
-                async move {
-                    process.run(tx).await;
-                    Ok(())
-                }
+                let (runtime, mut main) = (Rc::clone(&runtime), Box::pin(process.run(tx)));
+                std::future::poll_fn(move |cx| {
+                    runtime.set(Some(tokio::runtime::Handle::current().id()));
+                    std::task::ready!(gate(cx));
+                    main.as_mut().poll(cx).map(Ok)
+                })
             });
         }
     }
@@ -179,6 +183,7 @@ impl World<'_> {
             Scenario::Unpublished(publisher) => self.have_a_publisher_crash(publisher),
             Scenario::Unanswered => self.have_answers_stay_away(),
             Scenario::Leasing(trial) => self.have_leases_tried(trial),
+            Scenario::Pausing => self.have_nodes_paused(),
             Scenario::Usurped => self.usurp_a_leader(),
             Scenario::Amnesia if self.rng.random_bool(0.5) => self.have_entries_forgotten(),
             Scenario::Amnesia => self.have_a_vote_forgotten(),

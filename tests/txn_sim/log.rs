@@ -1,7 +1,5 @@
 //! One Raft group, as a log that never fails: the leader's state, and in some runs a second replica to compare it with.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use quorate::base::codec::CodecError;
 use quorate::base::{GroupId, Millis};
@@ -9,6 +7,7 @@ use quorate::machine::keyspace::Object;
 use quorate::machine::{Batch, Body, Digest, Machine, Origin, Request, Response, Rules, Thaw, Ticket, Vote};
 
 use super::checks::check;
+use super::follower::Follower;
 use super::message::{Decider, Message, Waiter};
 use super::world::World;
 
@@ -21,12 +20,7 @@ pub struct Log {
     pending: Vec<(Request, Waiter)>,
     /// How far the leader's clock is ahead of the slowest one.
     ahead: Millis,
-    follower: Option<Follower>,
-}
-
-struct Follower {
-    machine: Machine,
-    behind: VecDeque<(u64, Batch)>,
+    pub follower: Option<Follower>,
 }
 
 impl Log {
@@ -38,17 +32,13 @@ impl Log {
             }
             Machine::new(group)
         };
-        let follower = || Follower {
-            machine: machine(),
-            behind: VecDeque::new(),
-        };
         Log {
             group,
             machine: machine(),
             index: 0,
             pending: Vec::new(),
             ahead: 0,
-            follower: followed.then(follower),
+            follower: followed.then(|| Follower::new(machine())),
         }
     }
 
@@ -78,7 +68,7 @@ impl Log {
             requests: steps.into_iter().map(Request::anonymous).collect(),
         };
         if let Some(follower) = &mut self.follower {
-            follower.behind.push_back((self.index, batch.clone()));
+            follower.receive(&batch);
         }
         let answers = self.machine.apply(self.index, batch);
         answers.into_iter().map(|(_, response)| response).collect()
@@ -184,7 +174,7 @@ impl World {
             requests,
         };
         if let Some(follower) = &mut log.follower {
-            follower.behind.push_back((index, batch.clone()));
+            follower.receive(&batch);
         }
         if let GroupId::Shard(n) = group {
             let time = &mut self.model.times[usize::from(n)];
@@ -197,6 +187,9 @@ impl World {
         let locked = self.locked_keys(group);
         let answers = self.log(group).machine.apply(index, batch);
         self.log(group).check_versions(&locked);
+        if let GroupId::Shard(n) = group {
+            self.check_leased_reads(usize::from(n), seed);
+        }
         for (ticket, response) in answers {
             let waiter = self.waiters.remove(&(group, ticket));
             check(waiter.is_some(), "tickets", || {
@@ -372,9 +365,7 @@ impl World {
         log.ahead = ahead;
         log.pending.clear();
         if let Some(follower) = &mut log.follower {
-            for (index, batch) in follower.behind.drain(..) {
-                follower.machine.apply(index, batch);
-            }
+            follower.catch_up(0);
             check(
                 digest(&follower.machine) == digest(&log.machine),
                 "replicas",

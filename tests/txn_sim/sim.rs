@@ -25,6 +25,7 @@ mod feed;
 #[path = "../support/feed/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "tests/machine.rs uses the rest")]
 mod feeds;
+mod follower;
 mod gateway;
 mod judge;
 mod keys;

@@ -10,7 +10,6 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -147,11 +146,8 @@ impl QueuedClient {
 
     /// Removes the client from the queues at `group`.
     fn leave(&self, group: GroupId, at: &At) {
-        let Ok(runtime) = Handle::try_current() else {
-            return;
-        };
         let (router, id, node) = (self.router.clone(), self.id, *at.node.lock());
-        runtime.spawn(async move {
+        quorate_host::spawn_unless_ending(async move {
             for _ in 0..LEAVE_TRIES {
                 let limit = Instant::now() + LEAVE;
                 let reply = router

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use fail::fail_point;
 use futures::future::join_all;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
@@ -15,7 +14,7 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::Source;
 use crate::rpc::router::Router;
 use quorate_base::{AttemptId, GroupId, Millis, TxnId};
-use quorate_host::elsewhere;
+use quorate_host::{elsewhere, spawn_unless_ending};
 use quorate_machine::{
     Body, ChannelMessage, Decide, Finish, Member, Prepare, Refusal, Request, Response, Stage,
 };
@@ -40,7 +39,7 @@ impl Delivery {
     /// As [`Delivery::report`], for callbacks, which can't wait.
     fn report_now(self, report: Report) {
         if let Err(TrySendError::Full((_, report))) = self.reports.try_send((self.term, report)) {
-            spawn(self.report(report));
+            spawn_unless_ending(self.report(report));
         }
     }
 
@@ -106,14 +105,6 @@ impl Delivery {
     }
 }
 
-/// Starts a task from a callback. Callbacks also run when the process ends and everything is dropped. Then there is
-/// no runtime, and nothing left to do.
-fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    if let Ok(runtime) = Handle::try_current() {
-        runtime.spawn(task);
-    }
-}
-
 impl Driver {
     fn delivery(&self) -> Delivery {
         Delivery {
@@ -129,8 +120,10 @@ impl Driver {
         self.delivery().begin(shard, request, move |delivery, answer| {
             match answer.and_then(PeerReply::into_vote) {
                 Some((vote, messages)) => delivery.report_now(Report::Vote(attempt, shard, vote, messages)),
-                _ if prepare.is_long() => spawn(elsewhere(delivery.prepare(shard, prepare, deadline))),
-                _ => spawn(delivery.prepare(shard, prepare, deadline)),
+                _ if prepare.is_long() => {
+                    spawn_unless_ending(elsewhere(delivery.prepare(shard, prepare, deadline)));
+                }
+                _ => spawn_unless_ending(delivery.prepare(shard, prepare, deadline)),
             }
         });
     }
@@ -166,7 +159,7 @@ impl Driver {
         self.delivery()
             .begin(shard, request, move |delivery, answer| match answer {
                 Some(_) => delivery.report_now(Report::Acknowledged(finish, shard)),
-                None => spawn(delivery.finish(shard, finish)),
+                None => spawn_unless_ending(delivery.finish(shard, finish)),
             });
     }
 
@@ -214,7 +207,7 @@ impl Driver {
             };
             match reported {
                 Some(report) => delivery.report_now(report),
-                None => spawn(delivery.insist(group, again, report)),
+                None => spawn_unless_ending(delivery.insist(group, again, report)),
             }
         });
     }

@@ -2,8 +2,6 @@
 
 use std::collections::VecDeque;
 
-use tokio::runtime::Handle;
-
 use crate::burst::{self, Item};
 use quorate_base::limits::{SESSION_LOCKS_BYTES_MAX, SESSION_LOCKS_MAX};
 use quorate_cluster::Node;
@@ -49,10 +47,9 @@ impl Leases {
 impl Drop for Leases {
     fn drop(&mut self) {
         let releases: Vec<Item> = self.releases.drain(..).map(Item::Run).collect();
-        // There is no runtime when the process ends.
-        if let (false, Ok(runtime)) = (releases.is_empty(), Handle::try_current()) {
+        if !releases.is_empty() {
             let node = self.node.clone();
-            runtime.spawn(async move { burst::run_all(&node, releases).await });
+            quorate_host::spawn_unless_ending(async move { drop(burst::run_all(&node, releases).await) });
         }
     }
 }

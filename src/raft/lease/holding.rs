@@ -155,7 +155,7 @@ impl Group {
     /// Asks the leader first. So no promises are given after its failure, and they don't delay the election.
     async fn acquire(&self, links: &Links) -> Option<Lease> {
         let (inner, shared) = (&self.inner, &self.inner.shared);
-        let (asked, clock) = ((inner.leases.uptime)(), inner.clocks.own());
+        let (mut asked, mut clock) = ((inner.leases.uptime)(), inner.clocks.own());
         let encoded = inner.journal.with(inner.id.number(), |log| log.vote.clone())?;
         let vote: Vote = format::decode(&encoded).ok()?;
         let (members, leader) = (shared.members.now(), vote.leader_id.node_id);
@@ -187,6 +187,9 @@ impl Group {
             leader_time = Some(told.now);
         }
         self.gather_promises(links, &encoded, &members, leader).await?;
+        if mutant::is(Mutant::LeaseCountedFromAnswer) {
+            (asked, clock) = ((inner.leases.uptime)(), inner.clocks.own());
+        }
         shared
             .leases
             .promises

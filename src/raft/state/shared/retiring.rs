@@ -33,12 +33,9 @@ impl Drop for Shared {
         if !*self.is_retired.borrow() {
             return;
         }
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-            return;
-        };
         let empty = Machine::at_start_of_log(self.group);
         let machine = std::mem::replace(&mut self.state.get_mut().machine, empty);
-        runtime.spawn(async move {
+        quorate_host::spawn_unless_ending(async move {
             let freed = background("quorate-free", Urgency::Lowest, move || {
                 drop(machine);
                 Ok(())
