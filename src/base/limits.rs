@@ -16,7 +16,7 @@ pub const JSON_BYTES_MAX: usize = BULK_BYTES_MAX;
 /// How deep the objects and arrays of a document are nested, as in Redis.
 pub const JSON_DEPTH_MAX: usize = 127;
 /// The work of one command on one document. A step scans about 16 bytes.
-pub const JSON_STEPS_MAX: usize = 32 << 20;
+pub const JSON_STEPS_MAX: usize = 16 << 20;
 /// A path into a document.
 pub const JSON_PATH_BYTES_MAX: usize = 256 << 10;
 /// How deep the filters and parentheses of a path are nested.

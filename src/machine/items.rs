@@ -1,6 +1,7 @@
 //! Estimates how long work takes by counting keys and arguments. Callers move long work to another thread.
 
 use super::commands::{Command, Memcached, json};
+use super::json::Path;
 use super::locks::Scope;
 use super::read::Read;
 use super::request::{Batch, Body, Condition, Request};
@@ -130,7 +131,7 @@ impl Shard {
 }
 
 impl Machine {
-    /// As [`Read::is_long`], knowing that paths into small documents take little time.
+    /// As [`Read::is_long`], knowing that most paths into small documents take little time.
     #[must_use]
     pub fn takes_long(&self, read: &Read) -> bool {
         let (Machine::Shard(shard), Read::Run { commands, .. } | Read::Pipeline { commands, .. }) =
@@ -139,7 +140,11 @@ impl Machine {
             return read.is_long();
         };
         let items = commands.iter().map(|command| match command {
-            Command::Call(call) if call.is_json() && command.items() > LONG_WORK_ITEMS => {
+            Command::Call(call)
+                if call.is_json()
+                    && command.items() > LONG_WORK_ITEMS
+                    && !call.parts().1.iter().any(|arg| Path::may_multiply(arg)) =>
+            {
                 let found = call
                     .keys()
                     .into_iter()
@@ -162,6 +167,38 @@ impl Machine {
         match self {
             Machine::Shard(shard) => shard.has_long_work(),
             Machine::Coordinator(_) => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::parsed;
+    use quorate_base::GroupId;
+
+    #[test]
+    fn paths_that_multiply_their_work_take_long_in_any_document() {
+        let takes_long = |path: &str| {
+            let commands = vec![parsed(&format!("JSON.GET k {path}"))];
+            Machine::new(GroupId::Shard(0)).takes_long(&Read::Pipeline {
+                commands,
+                seed: 0,
+                misses: false,
+                since: None,
+            })
+        };
+        for path in ["$.a", "$..a", "$.*[1:]", "$[0,1]", "$.a[?(@.b>1)].c"] {
+            assert!(!takes_long(path), "{path}");
+        }
+        for path in [
+            "$..*..*",
+            "$[0,0][0,0]",
+            "$[?(@=~@)]",
+            "$[?(@==$.*)]",
+            "$[?(@[?(@.a)])]",
+        ] {
+            assert!(takes_long(path), "{path}");
         }
     }
 }

@@ -231,7 +231,11 @@ impl Reader {
         } = if is_long {
             let occupied = self.shared.occupation.begin().await;
             let shared = Arc::clone(&self.shared);
-            elsewhere(async move { look(&shared, now, looked_at, Some(occupied)) }).await
+            elsewhere(async move {
+                fail::fail_point!("long-read");
+                look(&shared, now, looked_at, Some(occupied))
+            })
+            .await
         } else {
             look(&self.shared, now, looked_at, None)
         };

@@ -159,7 +159,7 @@ impl Router {
         if self.reads_here(group, target, ask) {
             target = self.inner.me;
         }
-        let timeout = TRY + ask.time();
+        let mut timeout = TRY + ask.time();
         loop {
             let limit = deadline.min(Instant::now() + timeout);
             let (failure, sent) =
@@ -171,7 +171,10 @@ impl Router {
                         return Ok((reply, open.is_some()));
                     }
                     Ok(Err(failed)) => failed,
-                    Err(_) => (Failure::Unknown(self.silence(group, target)), true),
+                    Err(_) => {
+                        timeout = ask.time_after(timeout);
+                        (Failure::Unknown(self.silence(group, target)), true)
+                    }
                 };
             let hint = match failure {
                 Failure::Busy if open.is_none() && Instant::now() >= deadline => {

@@ -30,6 +30,15 @@ where
 }
 
 impl PeerRequest {
+    /// Time for the next try, if one has got no answer within `spent`. How long a read takes depends on the data, and each try begins
+    /// anew, behind the one before. A repeated write only waits for its recorded reply.
+    pub(super) fn time_after(&self, spent: Duration) -> Duration {
+        match self {
+            PeerRequest::Read(read) if read.is_of_data() => spent.saturating_mul(3),
+            _ => spent,
+        }
+    }
+
     /// Time that the request gets in addition to that of every request.
     pub fn time(&self) -> Duration {
         match self {

@@ -117,3 +117,18 @@ fn without_a_quorum_blocking_commands_fail_and_no_change_hides_behind_clusterdow
         assert_error(&client.receive().expect("it answers"), "");
     }
 }
+
+#[test]
+fn a_read_that_takes_longer_than_one_try_gets_its_reply() {
+    let mut nodes = Nodes::prepare(|config| {
+        config
+            .replace("shards = 4", "shards = 1")
+            .replace("# request_ms = 10000", "request_ms = 20000")
+    });
+    let env = &mut nodes.launches.entry(1).or_default().env;
+    env.push(("FAILPOINTS".into(), "long-read=sleep(2100)".into()));
+    nodes.start_all();
+    let leads = || (nodes.leader(1, "shard-0") == Some(1)).then_some(());
+    crate::eventually("node 1 leads the shard", crate::nodes::READY, leads);
+    assert_eq!(say(&mut nodes.client(1), "KEYS *"), Reply::Array(Vec::new()));
+}

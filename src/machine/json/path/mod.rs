@@ -88,6 +88,15 @@ impl Path {
         text.starts_with(b"*") || text.windows(2).any(is_wide)
     }
 
+    /// Whether a path may take long even in a small document: it may reach values many times, or has a regular expression.
+    pub(crate) fn may_multiply(text: &[u8]) -> bool {
+        let repeats = text
+            .windows(2)
+            .filter(|pair| matches!(*pair, b".." | [_, b',' | b'?']));
+        let mut filter = text.iter().skip_while(|byte| **byte != b'?');
+        repeats.count() > 1 || filter.any(|byte| b"$*:~".contains(byte))
+    }
+
     pub(crate) fn is_root(&self) -> bool {
         self.steps.is_empty()
     }
