@@ -88,7 +88,7 @@ pub fn run(options: &HealthOptions) -> ExitCode {
 
 impl Door {
     fn find(options: &HealthOptions) -> Result<Door, String> {
-        let (id, section, tls) = match options.source.find()?.role {
+        let (id, section, tls) = match options.source.find_existing()?.role {
             Role::Bootstrap(config, id) => (
                 id,
                 config.node(id).map_err(|e| e.to_string())?.clone(),

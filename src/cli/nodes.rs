@@ -180,9 +180,18 @@ impl NodeOptions {
 
     /// What to do if no node can be used, for these reasons.
     pub fn advice<'a>(&self, whys: impl IntoIterator<Item = &'a String>) -> String {
-        if let Some(advice) = whys.into_iter().find_map(|why| advice_on(why)) {
-            return advice.into();
+        let all: Vec<_> = whys.into_iter().map(|why| advice_on(why)).collect();
+        match all.iter().flatten().next() {
+            // Those that run may be waiting for the others.
+            Some(advice) if all.contains(&None) => {
+                format!("{advice}. Some are down. {}", self.how_to_start())
+            }
+            Some(advice) => (*advice).into(),
+            None => self.how_to_start(),
         }
+    }
+
+    fn how_to_start(&self) -> String {
         match &self.config {
             Some(file) => format!(
                 "Start the nodes: quorate server --config {} --node 1, and so on",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use quorate::host::{Network, Tcp};
 use quorate::storage::{DirectoryLock, Store, open_store};
 
 use super::out;
-use super::source::{Role, Source};
+use super::source::Source;
 use super::table::Table;
 
 /// Time for a node that may be alive to take a connection.
@@ -55,7 +55,7 @@ pub fn run(options: &RecoverOptions) -> ExitCode {
 }
 
 async fn recover(options: &RecoverOptions) -> Result<String, Failure> {
-    let dir = directory(options).map_err(|why| refusal(2, why))?;
+    let dir = options.source.directory().map_err(|why| refusal(2, why))?;
     let store = open(&dir).map_err(|why| refusal(1, why))?;
     let map = last_map(&store).map_err(|e| refusal(1, e))?.unwrap_or_default();
     let lost: BTreeSet<u64> = options.lost.iter().copied().collect();
@@ -90,14 +90,6 @@ async fn recover(options: &RecoverOptions) -> Result<String, Failure> {
 }
 
 /// The node's data directory.
-fn directory(options: &RecoverOptions) -> Result<PathBuf, String> {
-    let found = options.source.find()?;
-    Ok(found.data_dir.unwrap_or(match found.role {
-        Role::Bootstrap(config, id) => config.cluster.data_dir.join(format!("node-{id}")),
-        Role::Joins(node) => node.data_dir,
-    }))
-}
-
 /// Opens the store of a stopped node.
 fn open(dir: &Path) -> Result<Store, String> {
     let place = dir.display();

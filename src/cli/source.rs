@@ -20,7 +20,7 @@ pub const PORT_STEP: u16 = 100;
 /// The first port unless the user or the cluster has another.
 pub const BASE_PORT: u16 = 7001;
 
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct Source {
     /// The config file of the cluster, or of this node alone. `quorate init` writes one that explains every key.
     ///
@@ -104,6 +104,33 @@ impl Source {
             self.config.as_deref().or(default),
             &Variables::new(std::env::vars_os()),
         )
+    }
+
+    /// As [`Source::find`], for commands that start no node. They take `--node` for a node that has joined, too.
+    pub fn find_existing(&self) -> Result<Found, String> {
+        self.find().or_else(|why| {
+            let joined = Source {
+                node: None,
+                ..self.clone()
+            }
+            .find()
+            .ok();
+            joined
+                .filter(|found| matches!(found.role, Role::Joins(_)))
+                .ok_or(why)
+        })
+    }
+
+    /// The data directory of a node that has run before.
+    pub fn directory(&self) -> Result<PathBuf, String> {
+        if let Some(dir) = &self.data_dir {
+            return Ok(dir.clone());
+        }
+        let found = self.find_existing()?;
+        Ok(found.data_dir.unwrap_or(match found.role {
+            Role::Bootstrap(config, id) => config.cluster.data_dir.join(format!("node-{id}")),
+            Role::Joins(node) => node.data_dir,
+        }))
     }
 
     fn find_in(&self, path: Option<&Path>, variables: &Variables) -> Result<Found, String> {
@@ -396,6 +423,24 @@ mod tests {
         };
         assert_eq!(layout(1), layout(3));
         assert!(layout(1).0.contains("8 shards"));
+    }
+
+    #[test]
+    fn the_directory_is_found_with_the_options_that_release_0_1_took() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let own = dir.path().join("node.toml");
+        let text = format!("[node]\n{}data_dir = \"/data\"\n", ports("127.0.0.1", BASE_PORT));
+        std::fs::write(&own, text).expect("it can be written");
+        let of_cluster = "cluster-configs/three-nodes.toml".into();
+        for (config, node, data_dir) in [(own, Some(4), None), (of_cluster, None, Some("/data".into()))] {
+            let source = Source {
+                config: Some(config),
+                node,
+                data_dir,
+                ..Source::default()
+            };
+            assert_eq!(source.directory(), Ok("/data".into()));
+        }
     }
 
     #[test]

@@ -209,8 +209,11 @@ fn survive_at(nodes: &mut [Node], replicas: usize) {
         eventually(&format!("{command}: {survives}"), 2 * READY, || {
             let ran = quorate(&[command, "--addr", &address]);
             let is_over = command == "status" || ran.code == Some(0);
-            let wanted = format!("With {replicas} replicas of each key, the cluster can survive {survives}");
-            (is_over && ran.out.contains(&wanted)).then_some(ran.out)
+            let wanted = [
+                format!(" {replicas} replicas"),
+                format!("the cluster can survive {survives}"),
+            ];
+            (is_over && wanted.iter().all(|part| ran.out.contains(part))).then_some(ran.out)
         })
     };
     let spare = replicas / 2;

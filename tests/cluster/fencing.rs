@@ -73,7 +73,7 @@ impl Program {
     fn start(plan: &Plan, told: &Arc<Mutex<Told>>) -> Program {
         let program = std::env::current_exe().expect("this program has a path");
         let mut child = Command::new(program)
-            .args(["--exact", TEST, "--nocapture"])
+            .args(["--exact", TEST, "--nocapture", "--include-ignored"])
             .env(holders::PLAN, plan.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

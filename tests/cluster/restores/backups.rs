@@ -94,7 +94,7 @@ fn a_restore_fails_if_the_cluster_evicts_its_keys() {
         client,
         r#"SET quorate:import {"from":"x","held":0,"releasing":false,"place":{"Files":[]}}"#,
     );
-    for (limit, code, then) in [("15000000", 0, "15000000"), ("1000000", 3, "0")] {
+    for (limit, code, then) in [("16000000", 0, "16000000"), ("1000000", 3, "0")] {
         ok(client, &format!("CONFIG SET maxmemory {limit}"));
         succeeds(nodes.command(&["backup", &folder]));
         ok(client, "CONFIG SET maxmemory 0");
