@@ -111,15 +111,16 @@ fn guest_and_others(nodes: &Nodes, key: &str) -> (u64, Vec<u64>) {
 
 /// The home dies at `point` of its first batch. The scripts write to so many shards.
 fn home_dies_at(point: &str, shards: usize) -> u64 {
-    let mut nodes = Nodes::prepare(|text| text);
+    let mut nodes = Nodes::prepare(|text| text.replace("shards = 4", "shards = 7"));
     let home = start_with_failing_leader(&mut nodes, GroupId::Shard(0), point);
-    // The smallest key names the group.
-    let keys = [
-        &nodes.key_per_shard("a")[..1],
-        &nodes.key_per_shard("b")[1..shards],
-    ]
-    .concat();
-    let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+    // Whichever key has the first conflict names the group, so all are on shards that the home leads.
+    let keys = nodes.key_per_shard("a");
+    let keys: Vec<&str> = keys
+        .iter()
+        .step_by(NODES.len())
+        .take(shards)
+        .map(String::as_str)
+        .collect();
     let gateways: Vec<u64> = NODES.into_iter().filter(|&node| node != home).collect();
     let numbers = counting(clients_of(&nodes, &gateways), &keys, || {
         assert!(!nodes.wait_end(home, TIMEOUT).success());

@@ -33,8 +33,8 @@ pub const NODES: [u64; 3] = [1, 2, 3];
 /// How many lines of each node's log are printed when a test fails.
 const LOG_LINES: usize = 40;
 
-/// How many clusters run at a time. Even two cores cope with six, since a cluster mostly waits for elections and restarts.
-const CLUSTERS_MAX: usize = 6;
+/// How many clusters run at a time. They often wait for elections and restarts, but six of them starve each other on two slow cores.
+const CLUSTERS_MAX: usize = 4;
 static CLUSTERS: Mutex<usize> = Mutex::new(0);
 static ENDED: Condvar = Condvar::new();
 

@@ -110,6 +110,7 @@ impl Housekeeping {
                 self.fatal.send_replace(Some(why));
                 return;
             }
+            connected_before.retain(|node| linked.contains(node));
             if balanced.elapsed() >= BALANCE_EVERY {
                 balanced = Instant::now();
                 let mut there = may_lead(&linked, &connected_before, &self.links.hellos().borrow());
@@ -274,7 +275,7 @@ impl Housekeeping {
     }
 }
 
-/// The peers that can become leaders: those that were linked in the last round as well, because others may be
+/// The peers that can become leaders: those that have stayed linked since the last round, because others may be
 /// restarting, and that are not being refilled, because those don't stand for election.
 fn may_lead(linked: &[NodeId], before: &[NodeId], hellos: &BTreeMap<NodeId, PeerHello>) -> Vec<NodeId> {
     let stands = |node: &NodeId| before.contains(node) && hellos.get(node).is_some_and(|said| said.formed);

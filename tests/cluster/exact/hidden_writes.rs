@@ -1,5 +1,7 @@
 //! An error that Redis would not give means that nothing has happened, and nil from a blocking command that there was nothing.
 
+use std::time::Duration;
+
 use quorate::base::limits::{KEY_BYTES_MAX, REPLIES_BYTES_MAX, TXN_BYTES_MAX};
 
 use super::{assert_error, pipe, request, say, with_short_timeouts};
@@ -10,8 +12,16 @@ const MIB: usize = 1 << 20;
 
 #[test]
 fn the_commands_of_a_pipeline_share_no_limit_and_a_transaction_beyond_it_has_no_effect() {
-    let nodes = Nodes::start(|config| config);
+    // A slow machine needs many seconds for replies of this size.
+    let nodes = Nodes::start(|config| {
+        config
+            .replace("# election_min_ms = 400", "election_min_ms = 2000")
+            .replace("# election_max_ms = 800", "election_max_ms = 3000")
+            .replace("# request_ms = 10000", "request_ms = 60000")
+            .replace("# txn_ms = 5000", "txn_ms = 60000")
+    });
     let (keys, mut client) = (nodes.key_per_shard("k"), nodes.client(1));
+    client.wait_for(Duration::from_secs(150)).expect("it is open");
     for key in &keys[..2] {
         say(&mut client, &format!("SETRANGE {key} {} x", MIB - 1));
     }
