@@ -161,7 +161,7 @@ impl Nodes {
         self.wait_ready(node);
     }
 
-    /// A client for scripts that must reach another limit before that of time, also on a slow machine.
+    /// A client for scripts that must not reach the time limit, even on a slow machine.
     pub fn client_for_slow_scripts(&self, node: u64) -> Client {
         let mut client = self.client(node);
         let set = client.call(&["CONFIG", "SET", "lua-time-limit", "120000"]);

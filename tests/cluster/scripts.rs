@@ -254,7 +254,7 @@ fn scripts_have_limits_and_can_be_killed_without_a_trace() {
 fn scripts_use_any_number_of_elements_and_of_keys_that_they_find() {
     const MANY: u16 = 20_000;
     let nodes = Nodes::start(|text| text);
-    let mut client = nodes.client(1);
+    let mut client = nodes.client_for_slow_scripts(1);
     let count = MANY.to_string();
     let fill = "for i = 1, ARGV[1] do redis.call('rpush', KEYS[1], 'found:' .. i) redis.call('set', 'found:' .. i, i) end";
     let reply = call(&mut client, &["EVAL", fill, "1", "tag", &count]);

@@ -132,7 +132,8 @@ fn no_call_of_a_function_commits_after_its_library_is_gone() {
     const LIBRARY: &str = "#!lua name=slow
         redis.register_function('push', function(keys) for i = 1, 1e8 do end return redis.call('RPUSH', keys[1], 1) end)";
     let nodes = Nodes::start(|config| config);
-    let (mut operator, mut caller, mut beside) = (nodes.client(1), nodes.client(2), nodes.client(2));
+    let (mut operator, mut caller, mut beside) =
+        (nodes.client(1), nodes.client_for_slow_scripts(2), nodes.client(2));
     operator.call(&["FUNCTION", "LOAD", LIBRARY]).expect("it answers");
     caller
         .send(&encode(&["FCALL", "push", "1", "jobs"]))
