@@ -18,7 +18,7 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
     // The first append of a stream may be a probe of the follower's log. openraft sends nothing more until that is answered.
-    futures::stream::unfold((input, true), |(mut input, first)| async move {
+    futures::stream::unfold((input.fuse(), true), |(mut input, first)| async move {
         let mut request = input.next().await?;
         let until = Instant::now() + COMMIT_DELAY_MAX;
         while request.entries.is_empty() && !first {
@@ -88,7 +88,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_delayed_append_is_sent_when_the_stream_ends() {
-        let input = Box::pin(stream::iter([append(1, true), append(2, false)]));
+        // Like openraft's, this stream panics if it is polled after its end.
+        let all = [append(1, true), append(2, false)].into_iter();
+        let input = Box::pin(stream::unfold(all, |mut all| {
+            std::future::ready(all.next().map(|next| (next, all)))
+        }));
         let output = with_fewer_bare_commits(input).map(|request| summary(&request));
         assert_eq!(output.collect::<Vec<_>>().await, [(1, 1), (2, 0)]);
     }
