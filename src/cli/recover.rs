@@ -89,7 +89,6 @@ async fn recover(options: &RecoverOptions) -> Result<String, Failure> {
     }
 }
 
-/// The node's data directory.
 /// Opens the store of a stopped node.
 fn open(dir: &Path) -> Result<Store, String> {
     let place = dir.display();
