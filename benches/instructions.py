@@ -5,15 +5,14 @@
     python3 benches/instructions.py set:64        # test of `quorate bench`:clients[:pipeline]
     python3 benches/instructions.py set:64:16 --top 60
 
-Node 1 leads all shards and runs under valgrind, about ten times slower than usual. So everything that depends on time differs from a normal
-run, such as snapshots and the number of requests per log entry. The kernel's instructions aren't counted. Needs valgrind
-(`apt-get install valgrind`).
+Node 1 has all clients and its share of the leaders, and runs under valgrind, about ten times slower than usual. So everything that depends
+on time differs from a normal run, such as snapshots and the number of requests per log entry. The kernel's instructions aren't
+counted. Needs valgrind (`apt-get install valgrind`).
 """
 
 import argparse
 import re
 import subprocess
-import time
 from pathlib import Path
 
 from beside import Client
@@ -32,20 +31,11 @@ def under_callgrind(cluster: Cluster, out: Path) -> None:
     node = cluster.nodes[0]
     node.terminate()
     node.wait()
-    valgrind = ["valgrind", "--tool=callgrind", "--instr-atstart=no", f"--callgrind-out-file={out}"]
+    valgrind = ["valgrind", "--tool=callgrind", "--fair-sched=yes", "--instr-atstart=no", f"--callgrind-out-file={out}"]
     cluster.nodes[0] = cluster.launched(1, under=valgrind)
     cluster.wait(cluster.port, SHARDS)
     # Every command is slow under valgrind, so keep them out of the slow log.
     Client(cluster.port).call("CONFIG SET slowlog-log-slower-than -1")
-
-
-def until_it_leads(args: argparse.Namespace, cluster: Cluster) -> None:
-    """Write through node 1 until it leads all shards: leaders move to the node that receives the writes."""
-    end = time.monotonic() + 120
-    while not cluster.leads(1):
-        if time.monotonic() > end:
-            raise TimeoutError("node 1 does not get to lead all shards")
-        bench(args.binary, cluster, ["set"], 64, KEYS, 2)
 
 
 def control(cluster: Cluster, *what: str) -> None:
@@ -59,7 +49,7 @@ def counted(args: argparse.Namespace, cluster: Cluster, out: Path) -> tuple[int,
     def run(seconds: int) -> list[Result]:
         return bench(args.binary, cluster, [name], int(clients), KEYS, seconds, pipeline)
 
-    until_it_leads(args, cluster)
+    run(6)  # Leaders return to the restarted node meanwhile.
     before = commands(cluster.port)
     control(cluster, "-i", "on")
     run(args.seconds)
@@ -91,7 +81,8 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=8)
     parser.add_argument("--top", type=int, default=40)
     args = parser.parse_args()
-    cluster = Cluster(args.binary, SHARDS)
+    # Otherwise leaders would come to node 1 for its writes, and leave it for its load.
+    cluster = Cluster(args.binary, SHARDS, 1, edit=lambda text: text.replace("[cluster]", '[cluster]\nleaders = "spread"'))
     try:
         cluster.load(KEYS, VALUE)
         out = cluster.dir / "callgrind.out"
