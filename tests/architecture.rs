@@ -47,7 +47,10 @@ const IMPURE: &[(&str, &str)] = &[
     ("RandomState", "hash seeds are fixed"),
 ];
 /// Exceptions from [`IMPURE`], as `(file, word)`, each with its reason. An entry that is not needed fails the test.
-const IMPURE_ALLOWED: &[(&str, &str)] = &[];
+const IMPURE_ALLOWED: &[(&str, &str)] = &[
+    // Its hash has no seed, and it is encoded in the order of its keys.
+    ("src/machine/key_table.rs", "HashMap"),
+];
 
 /// Without tests.
 const FILE_LINES_MAX: usize = 500;

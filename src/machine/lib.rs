@@ -26,6 +26,7 @@ mod functions;
 pub mod glob;
 mod items;
 pub mod json;
+pub mod key_table;
 pub mod keyspace;
 pub mod locks;
 pub mod map;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::key_table::{self, KeyTable};
 use super::request::Condition;
 use super::{Command, Ticket, Touches};
 use quorate_base::{AttemptId, Mutant, mutant};
@@ -33,7 +34,8 @@ impl Scope {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Locks {
     /// Locks of single keys.
-    owners: BTreeMap<Bytes, AttemptId>,
+    #[serde(serialize_with = "key_table::in_order")]
+    owners: KeyTable<Bytes, AttemptId>,
     /// The owner of the whole shard.
     whole: Option<AttemptId>,
     /// Requests by the keys that they wait for, locked or not.
@@ -105,15 +107,14 @@ impl Locks {
         let mut woken = self.waiting_whole.clone();
         match scope {
             Scope::Keys(keys) => {
-                let keys: BTreeSet<&Bytes> = keys.iter().collect();
+                // Before any is removed, since a scope may name a key twice.
+                let holds = |key| self.owners.get(key) == Some(&owner);
+                assert!(keys.iter().all(holds), "{owner} frees a key it does not hold");
                 for key in keys {
-                    assert_eq!(
-                        self.owners.remove(key),
-                        Some(owner),
-                        "{owner} frees a key it does not hold"
-                    );
+                    self.owners.remove(key);
                     woken.extend(self.waiting.get(key).into_iter().flatten());
                 }
+                key_table::trim(&mut self.owners);
             }
             Scope::All => {
                 assert_eq!(

@@ -415,8 +415,15 @@ impl Request {
     #[must_use]
     pub fn leaves_nothing(&self) -> bool {
         let copied = |command: &Command| matches!(command, Command::Set(_));
-        matches!(&self.body, Body::Run { commands, conditions, .. }
-            if conditions.is_empty() && commands.iter().all(copied))
+        match &self.body {
+            Body::Run {
+                commands, conditions, ..
+            } => conditions.is_empty() && commands.iter().all(copied),
+            // Its keys stay only until the decision.
+            Body::Prepare(prepare) => prepare.commands.iter().all(copied),
+            Body::Finish(_) | Body::Forget(_) => true,
+            _ => false,
+        }
     }
 
     /// True for follow-up requests that no client is blocked on. The proposer may delay them to share a log entry, unless other requests

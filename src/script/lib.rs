@@ -47,9 +47,9 @@ pub fn sha1_hex(body: &[u8]) -> String {
     let digits = Sha1::digest(body)
         .into_iter()
         .flat_map(|byte| [byte >> 4, byte & 15]);
-    digits
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
+    let mut hex = String::with_capacity(40);
+    hex.extend(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
+    hex
 }
 
 /// What a script needs from the node while it runs.

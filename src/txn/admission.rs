@@ -2,55 +2,57 @@
 //! order of arrival, so that they don't abort on each other's locks. One that involves a whole shard runs
 //! alone.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
+use smallvec::SmallVec;
 
-use quorate_base::{GroupId, Mutant, TxnId, mutant};
+use quorate_base::{Mutant, TxnId, mutant};
+use quorate_machine::key_table::{self, KeyTable};
 
-/// A key of a shard. Each has a queue of the transactions that use it.
-pub(super) type Lane = (GroupId, Bytes);
+/// The hash of a key. Each has a queue of the transactions that use it.
+pub(super) type Lane = u64;
 
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    lanes: BTreeMap<Lane, VecDeque<TxnId>>,
+    lanes: KeyTable<Lane, SmallVec<[TxnId; 1]>>,
     /// Transactions in these queues, running or not, with the number of queues in which they are not first.
     blocked: BTreeMap<TxnId, usize>,
     /// The next transaction that has to run alone, and all that arrived after it. `None` stands for one that
     /// runs alone.
-    held: VecDeque<(TxnId, Option<BTreeSet<Lane>>)>,
+    held: VecDeque<(TxnId, Option<Vec<Lane>>)>,
     alone: Option<TxnId>,
 }
 
 impl Admission {
     /// Adds a transaction and returns those that may start now. `lanes` is `None` for one that has to run
     /// alone.
-    pub(crate) fn enter(&mut self, txn: TxnId, lanes: Option<BTreeSet<Lane>>) -> Vec<TxnId> {
+    pub(crate) fn enter(&mut self, txn: TxnId, lanes: Option<Vec<Lane>>) -> Vec<TxnId> {
         self.held.push_back((txn, lanes));
         self.admit()
     }
 
     /// Removes a finished transaction and returns those that may start now.
-    pub(crate) fn leave(&mut self, txn: TxnId, lanes: &BTreeSet<Lane>) -> Vec<TxnId> {
+    pub(crate) fn leave(&mut self, txn: TxnId, lanes: &[Lane]) -> Vec<TxnId> {
         let mut started = Vec::new();
         self.held.retain(|(held, _)| *held != txn);
         if self.alone == Some(txn) {
             self.alone = None;
         }
         if self.blocked.remove(&txn).is_some() {
-            started.extend(lanes.iter().filter_map(|lane| self.leave_lane(txn, lane)));
+            started.extend(lanes.iter().filter_map(|lane| self.leave_lane(txn, *lane)));
+            key_table::trim(&mut self.lanes);
         }
         started.extend(self.admit());
         started
     }
 
     /// Removes a transaction from a queue. Returns the next one if it may start now.
-    fn leave_lane(&mut self, txn: TxnId, lane: &Lane) -> Option<TxnId> {
-        let queue = self.lanes.get_mut(lane)?;
-        let was_first = queue.front() == Some(&txn);
+    fn leave_lane(&mut self, txn: TxnId, lane: Lane) -> Option<TxnId> {
+        let queue = self.lanes.get_mut(&lane)?;
+        let was_first = queue.first() == Some(&txn);
         queue.retain(|other| *other != txn);
-        let Some(&next) = queue.front() else {
-            self.lanes.remove(lane);
+        let Some(&next) = queue.first() else {
+            self.lanes.remove(&lane);
             return None;
         };
         (was_first && self.advance(next)).then_some(next)
@@ -68,7 +70,7 @@ impl Admission {
 
     /// The transactions that `txn` waits for, and the key they share; no key if one of the two has to run
     /// alone.
-    pub(crate) fn ahead_of(&self, txn: TxnId, lanes: &BTreeSet<Lane>) -> Vec<(TxnId, Option<Lane>)> {
+    pub(crate) fn ahead_of(&self, txn: TxnId, lanes: &[Lane]) -> Vec<(TxnId, Option<Lane>)> {
         if let Some(place) = self.held.iter().position(|(held, _)| *held == txn) {
             let first = self.held.front().map(|(held, _)| *held).filter(|_| place > 0);
             let running = self.blocked.keys().copied().filter(|_| place == 0);
@@ -76,8 +78,8 @@ impl Admission {
             return ahead.map(|ahead| (ahead, None)).collect();
         }
         let turn = |lane: &Lane| {
-            let first = self.lanes.get(lane)?.front().copied()?;
-            (first != txn).then(|| (first, Some(lane.clone())))
+            let first = self.lanes.get(lane)?.first().copied()?;
+            (first != txn).then(|| (first, Some(*lane)))
         };
         lanes.iter().filter_map(turn).collect()
     }
@@ -99,8 +101,11 @@ impl Admission {
                     let mut behind = 0;
                     for lane in lanes {
                         let queue = self.lanes.entry(lane).or_default();
-                        behind += usize::from(!queue.is_empty());
-                        queue.push_back(txn);
+                        // It may name a key twice.
+                        if queue.last() != Some(&txn) {
+                            behind += usize::from(!queue.is_empty());
+                            queue.push(txn);
+                        }
                     }
                     self.blocked.insert(txn, behind);
                     if behind == 0 {
@@ -122,9 +127,9 @@ mod tests {
         TxnId { session: 1, seq }
     }
 
-    fn lanes(keys: &[&'static str]) -> BTreeSet<Lane> {
+    fn lanes(keys: &[&'static str]) -> Vec<Lane> {
         keys.iter()
-            .map(|key| (GroupId::Shard(0), Bytes::from(*key)))
+            .map(|key| key_table::key_hash(key.as_bytes()))
             .collect()
     }
 
@@ -146,12 +151,20 @@ mod tests {
     }
 
     #[test]
+    fn a_transaction_that_names_a_key_twice_does_not_wait_for_itself() {
+        let (mut admission, twice) = (Admission::default(), lanes(&["a", "b", "a"]));
+        assert_eq!(admission.enter(txn(1), Some(twice.clone())), [txn(1)]);
+        assert_eq!(admission.enter(txn(2), Some(twice.clone())), []);
+        assert_eq!(admission.leave(txn(1), &twice), [txn(2)]);
+    }
+
+    #[test]
     fn a_transaction_on_a_whole_shard_waits_for_earlier_ones_and_blocks_later_ones() {
         let mut admission = Admission::default();
         assert_eq!(admission.enter(txn(1), Some(lanes(&["a"]))), [txn(1)]);
         assert_eq!(admission.enter(txn(2), None), []);
         assert_eq!(admission.enter(txn(3), Some(lanes(&["z"]))), []);
         assert_eq!(admission.leave(txn(1), &lanes(&["a"])), [txn(2)]);
-        assert_eq!(admission.leave(txn(2), &BTreeSet::new()), [txn(3)]);
+        assert_eq!(admission.leave(txn(2), &[]), [txn(3)]);
     }
 }

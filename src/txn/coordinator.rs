@@ -1,7 +1,7 @@
 //! Runs two-phase commit for the transactions of one coordinator leader. Their state is in memory. What must survive the leader is in the
 //! coordinator group's log. Methods return [`Effect`]s, which `cluster/commit/driver.rs` performs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -136,7 +136,7 @@ pub(super) enum Phase {
 #[derive(Debug)]
 pub(super) struct Active {
     pub(super) txn: Txn,
-    pub(super) lanes: BTreeSet<Lane>,
+    pub(super) lanes: Vec<Lane>,
     /// Steady time at which this leader gives up. Needed because replicated time may stand still before the
     /// deadline.
     pub(super) ends: Millis,

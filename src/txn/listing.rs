@@ -54,8 +54,13 @@ impl Coordinator {
     fn active_row(&self, txn: TxnId, active: &Active) -> Row {
         let (state, waits) = match &active.phase {
             Phase::Queued => {
-                let ahead = self.admission.ahead_of(txn, &active.lanes).into_iter();
-                let turn = |(behind, lane)| Wait::Turn { behind, lane };
+                let keys = active.keys_by_lane();
+                let lanes: Vec<_> = keys.keys().copied().collect();
+                let ahead = self.admission.ahead_of(txn, &lanes).into_iter();
+                let turn = |(behind, lane): (_, Option<_>)| Wait::Turn {
+                    behind,
+                    lane: lane.and_then(|lane| keys.get(&lane).cloned()),
+                };
                 (State::Queued, ahead.map(turn).collect())
             }
             Phase::Preparing { votes, staged } => {

@@ -7,8 +7,6 @@
 //!                                └─strict and a command failed─▶ replies only, under the same condition
 //! ```
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::scratch::Ran;
@@ -20,18 +18,18 @@ use quorate_machine::{Command, Condition, Touches};
 pub struct Optimistic;
 
 impl Optimistic {
-    /// All keys that `commands` touch. `None` if one touches a whole shard or the whole keyspace, which
+    /// All keys that `commands` touch, with repetitions. `None` if one touches a whole shard or the whole keyspace, which
     /// cannot be fetched.
     #[must_use]
     pub fn keys(commands: &[Command]) -> Option<Vec<Bytes>> {
-        let mut keys = BTreeSet::new();
+        let mut keys = Vec::with_capacity(commands.len());
         for command in commands {
             match command.touches() {
                 Touches::Keys(more) => keys.extend(more.into_iter().cloned()),
                 Touches::Everything | Touches::Shard(_) => return None,
             }
         }
-        Some(keys.into_iter().collect())
+        Some(keys)
     }
 
     /// For a single command that needs only a small part of its keys' data (such as `LMOVE`): what to read

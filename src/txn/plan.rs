@@ -91,6 +91,7 @@ impl Plan {
         shard_of: &dyn Fn(&[u8]) -> u16,
     ) -> Option<Plan> {
         let mut plan = Plan::default();
+        plan.gather.reserve_exact(commands.len());
         for command in commands {
             let gather = plan.add(command, commands.len() == 1, shards, shard_of)?;
             plan.gather.push(gather);

@@ -1,5 +1,8 @@
 //! Decides how a request is executed ([`classify`]).
 
+use bytes::Bytes;
+use smallvec::SmallVec;
+
 use super::{Execution, Plan};
 use quorate_machine::{Command, Condition, ReplySize, Rules, Touches};
 
@@ -28,8 +31,8 @@ pub trait Situation {
     /// The rules that all groups follow.
     fn rules(&self) -> Rules;
 
-    /// Whether the key's shard has a leader. A request that waits for one would hold up those that run with it.
-    fn is_led(&self, key: &[u8]) -> bool;
+    /// Whether the shards of these keys have leaders. A request that waits for one would hold up those that run with it.
+    fn are_led(&self, keys: &[&Bytes]) -> bool;
 
     /// Whether transactions take turns on one of the request's keys.
     fn is_contended(&self, request: &Execution) -> bool;
@@ -84,17 +87,19 @@ pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situa
 
 /// Whether a request may share its commit with others.
 fn may_share(request: &Execution, situation: &impl Situation) -> bool {
-    let is_led = |command: &Command| match command.touches() {
-        Touches::Keys(keys) => keys.iter().all(|key| situation.is_led(key)),
-        Touches::Everything | Touches::Shard(_) => false,
-    };
-    let is_on_led_key = |condition: &Condition| condition.key().is_some_and(|key| situation.is_led(key));
+    let watched: Option<SmallVec<[&Bytes; 16]>> = request.conditions.iter().map(Condition::key).collect();
+    let Some(mut keys) = watched else { return false };
+    for command in &request.commands {
+        let Touches::Keys(more) = command.touches() else {
+            return false;
+        };
+        keys.extend(more);
+    }
     (request.id.is_none() || situation.rules() >= Rules::NUMBERED_BATCHES)
         && (request.conditions.is_empty() || situation.trusts_watches())
         && !situation.is_tracked()
         && !situation.has_feeds()
-        && request.commands.iter().all(is_led)
-        && request.conditions.iter().all(is_on_led_key)
+        && situation.are_led(&keys)
 }
 
 /// Whether the commands can run on their shards in one transaction with those of other clients.
@@ -129,8 +134,8 @@ mod tests {
             Rules::NEWEST
         }
 
-        fn is_led(&self, key: &[u8]) -> bool {
-            key[0] != b'9'
+        fn are_led(&self, keys: &[&Bytes]) -> bool {
+            keys.iter().all(|key| key[0] != b'9')
         }
 
         fn is_contended(&self, request: &Execution) -> bool {

@@ -1,11 +1,14 @@
 //! Starts transactions: puts them in line for their keys, and begins their attempts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 
 use super::admission::Lane;
 use super::coordinator::{Active, Coordinator, Effect, Part, Phase, Txn};
 use super::now::Now;
 use quorate_base::{AttemptId, GroupId, Mutant, TxnId, mutant};
+use quorate_machine::key_table::key_hash;
 use quorate_machine::{Age, Prepare, Scope, Stage};
 
 impl Coordinator {
@@ -65,6 +68,17 @@ impl Coordinator {
 }
 
 impl Active {
+    /// The key and the shard that each of its lanes stands for.
+    pub(super) fn keys_by_lane(&self) -> BTreeMap<Lane, (GroupId, Bytes)> {
+        let mut all = BTreeMap::new();
+        for part in &self.txn.parts {
+            if let Scope::Keys(keys) = &part.scope {
+                all.extend(keys.iter().map(|key| (key_hash(key), (part.shard, key.clone()))));
+            }
+        }
+        all
+    }
+
     fn begin_attempt(&mut self, number: u32) {
         self.number = number;
         if self.first == 0 {
@@ -114,11 +128,11 @@ impl Active {
 }
 
 /// The keys that a transaction locks; `None` if it involves a whole shard.
-fn lanes(parts: &[Part]) -> Option<BTreeSet<Lane>> {
-    let mut lanes = BTreeSet::new();
+fn lanes(parts: &[Part]) -> Option<Vec<Lane>> {
+    let mut lanes = Vec::new();
     for part in parts {
         match &part.scope {
-            Scope::Keys(keys) => lanes.extend(keys.iter().map(|key| (part.shard, key.clone()))),
+            Scope::Keys(keys) => lanes.extend(keys.iter().map(|key| key_hash(key))),
             Scope::All => return None,
         }
     }

@@ -56,8 +56,8 @@ impl Node {
             None
         };
         let tried = match batch {
-            [one] if has_plans => return vec![self.commit_alone(&mut one.job).await],
-            _ if has_plans => self.merge(batch).await,
+            [one] if has_plans => return vec![Box::pin(self.commit_alone(&mut one.job)).await],
+            _ if has_plans => Box::pin(self.merge(batch)).await,
             _ => Box::pin(self.compute(batch)).await,
         };
         let tried = tried.unwrap_or_else(|all| vec![all; batch.len()]);
@@ -82,8 +82,8 @@ impl Node {
     }
 
     /// Commits jobs that have plans. An error concerns all of them.
-    async fn merge(&self, batch: &Batch) -> std::result::Result<Vec<Tried>, Tried> {
-        let mut commit = Commit::of_plans(batch.iter().map(|one| &one.job));
+    async fn merge(&self, batch: &mut Batch) -> std::result::Result<Vec<Tried>, Tried> {
+        let mut commit = Commit::of_plans(batch.iter_mut().map(|one| &mut one.job));
         self.limit_replies(&mut commit.work, VOTE_BYTES_MAX);
         let mut replies = self.commit(&mut commit).await?;
         let plans = batch.iter().filter_map(|one| one.job.plan.as_ref());
@@ -97,7 +97,7 @@ impl Node {
     async fn compute(&self, batch: &mut Batch) -> std::result::Result<Vec<Tried>, Tried> {
         if let [one] = batch
             && one.job.has_own_txn
-            && let Some(recalled) = self.recall(&one.job, one.deadline).await.transpose()
+            && let Some(recalled) = Box::pin(self.recall(&one.job, one.deadline)).await.transpose()
         {
             return Err(recalled.map_or_else(Tried::Error, Tried::Ended));
         }
@@ -119,8 +119,7 @@ impl Node {
         let committed = self.commit_run(batch, &mut results).await;
         tracing::debug!(count = batch.len(), ?took, whole = ?began.elapsed(), "a batch has ended");
         if matches!(committed, Err(Tried::Changed)) {
-            self.learn_from_conflict(batch, &results.touched, took, turn.is_some())
-                .await;
+            Box::pin(self.learn_from_conflict(batch, &results.touched, took, turn.is_some())).await;
         }
         drop(turn);
         let unknown = match committed {
@@ -178,18 +177,18 @@ impl Node {
         {
             limit = latest;
             one.running.iter().for_each(Running::note_alone);
-            if let Some(moved) = self.run_split(&one.job, limit).await? {
+            if let Some(moved) = Box::pin(self.run_split(&one.job, limit)).await? {
                 return Ok(moved);
             }
             // Before the values, which tell the time of the scripts that have written it.
             if one.job.needs_all {
-                whole = Some(self.read_whole(limit).await?);
+                whole = Some(Box::pin(self.read_whole(limit)).await?);
             }
         }
         let calls_function = |one: &Scheduled| evals(&one.job.request).any(|eval| eval.function.is_some());
         let libraries = async {
             if batch.iter().any(|one| calls_function(one)) {
-                return self.libraries_by(limit).await;
+                return Box::pin(self.libraries_by(limit)).await;
             }
             Ok(std::sync::Arc::default())
         };

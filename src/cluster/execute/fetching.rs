@@ -68,7 +68,7 @@ impl Node {
             }
             let (held, touched) = match here.and_then(|group| self.peek(&group, &keys)) {
                 Some(seen) => seen,
-                None => self.fetch_of(group, keys.clone(), deadline).await?,
+                None => Box::pin(self.fetch_of(group, keys.clone(), deadline)).await?,
             };
             Ok(keys.into_iter().zip(held.into_iter().zip(touched)))
         });

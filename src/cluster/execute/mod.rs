@@ -153,10 +153,8 @@ impl Node {
                 Route::Merge => Route::Commit,
                 route => route,
             };
-            let done = self
-                .execute_planned(&request, plan.unwrap_or_default(), route, asked)
-                .await;
-            if is_moved(&done) && waits.wait(self).await {
+            let done = Box::pin(self.execute_planned(&request, plan.unwrap_or_default(), route, asked)).await;
+            if is_moved(&done) && Box::pin(waits.wait(self)).await {
                 continue;
             }
             if route != Route::Commit {
@@ -322,8 +320,11 @@ impl Situation for Node {
         self.agreed_rules()
     }
 
-    fn is_led(&self, key: &[u8]) -> bool {
-        self.has_leader(self.ring().shard_of(key))
+    fn are_led(&self, keys: &[&Bytes]) -> bool {
+        let ring = self.ring();
+        // Usually all shards have leaders, which is quicker to find out than the shards of many keys.
+        keys.len() > ring.shards().into() && (0..ring.shards()).all(|shard| self.has_leader(shard))
+            || keys.iter().all(|key| self.has_leader(ring.shard_of(key)))
     }
 
     fn is_contended(&self, request: &Execution) -> bool {

@@ -31,7 +31,7 @@ impl Node {
                 // Clients that have gone need no answer.
                 batch.retain(|waiting| !waiting.task.is_closed());
                 if batch.len() > 1 {
-                    let run = place.keep_for(Duration::ZERO, self.clone().run_shared(batch));
+                    let run = place.keep_for(Duration::ZERO, Box::pin(self.clone().run_shared(batch)));
                     quorate_host::spawn(sent::remembering(run));
                 } else if let Some(Waiting { one, task }) = batch.pop() {
                     // Fails if the client has just gone.
@@ -53,7 +53,8 @@ impl Node {
         }
     }
 
-    /// Runs a request of a client of this node as a job. Without a `plan`, it is computed.
+    /// Runs a request of a client of this node as a job. Without a `plan`, it is computed. This future is copied for each job, so the large
+    /// ones that it may await are boxed.
     pub(super) async fn schedule(
         &self,
         request: Execution,
@@ -70,23 +71,25 @@ impl Node {
         let mut job = Job::new(request, plan, number);
         job.has_events = self.settings().selected_events().is_some();
         if job.plan.is_none() {
-            if let Some(outcome) = self.recall_from_shards(&job, deadline).await? {
+            if number.is_some()
+                && let Some(outcome) = Box::pin(self.recall_from_shards(&job, deadline)).await?
+            {
                 return Ok(outcome);
             }
             job.is_alone |= is_alone || self.is_split(&job);
             job.has_own_txn = number.is_some() && self.agreed_rules() < Rules::NUMBERED_BATCHES;
-            job.timeouts = u32::from(is_alone && !job.keys.iter().all(|key| self.is_led(key)));
+            job.timeouts = u32::from(is_alone && !self.are_led(&Vec::from_iter(&job.keys)));
         }
         let (mut one, mut waits) = (self.scheduled(job, deadline), Waits::until(deadline));
         loop {
             let next;
             (one, next) = match self.home_of(&one.job) {
-                Some(home) => self.forward(one, home).await?,
+                Some(home) => Box::pin(self.forward(one, home)).await?,
                 None => self.try_job(one).await?,
             };
             match self.prepare_again(&one, next, &mut waits).await {
                 Next::Answer(result) => return result,
-                Next::Settle(result) => return self.settle_failed(&one.job, result).await,
+                Next::Settle(result) => return Box::pin(self.settle_failed(&one.job, result)).await,
                 Next::Leave => {
                     let asked = WriteOptions {
                         deadline,
@@ -133,7 +136,10 @@ impl Node {
                 let is_slow = one.job.is_alone && one.running.is_some();
                 let more = self.settings().script_time_limit() * u32::from(is_slow);
                 let mut batch = [one];
-                let next = place.keep_for(more, self.attempt(&mut batch)).await.pop();
+                let next = place
+                    .keep_for(more, Box::pin(self.attempt(&mut batch)))
+                    .await
+                    .pop();
                 let [one] = batch;
                 Ok((one, next.ok_or_else(stopped)?))
             }
@@ -143,7 +149,7 @@ impl Node {
     /// Does what has to precede the job's next try. Returns `next`, or the end of the job if there is no such try.
     pub(super) async fn prepare_again(&self, one: &Scheduled, next: Next, waits: &mut Waits) -> Next {
         match next {
-            Next::AwaitMove if !waits.wait(self).await => Next::Answer(Err(Error::moved())),
+            Next::AwaitMove if !Box::pin(waits.wait(self)).await => Next::Answer(Err(Error::moved())),
             Next::CheckConditions => match self.hold(&one.job.request.conditions).await {
                 Ok(true) => Next::Again,
                 Ok(false) => one.job.ended(Ok(Outcome::Conflict)),

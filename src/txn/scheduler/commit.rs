@@ -48,15 +48,16 @@ impl Commit {
         }
     }
 
-    /// The commit of jobs that have plans. Each shard runs their commands in the order of the jobs.
+    /// The commit of jobs that have plans. Each shard runs their commands in the order of the jobs. The plans keep only how to merge
+    /// replies: if the commit fails, the jobs are planned again.
     #[must_use]
-    pub fn of_plans<'a>(jobs: impl Iterator<Item = &'a Job>) -> Commit {
+    pub fn of_plans<'a>(jobs: impl Iterator<Item = &'a mut Job>) -> Commit {
         let mut commit = Commit::default();
         for job in jobs {
             let mut work = job
                 .plan
-                .as_ref()
-                .map(|plan| plan.work.clone())
+                .as_mut()
+                .map(|plan| std::mem::take(&mut plan.work))
                 .unwrap_or_default();
             if mutant::is(Mutant::WatchesLeftOut) {
                 for work in work.values_mut() {

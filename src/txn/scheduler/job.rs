@@ -1,6 +1,5 @@
 //! A request in the scheduler ([`Job`]), and what becomes of it after each try.
 
-use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use super::{Lane, Needs, Shards};
 use crate::{Execution, Optimistic, Outcome, Plan};
 use quorate_base::limits::OPTIMISTIC_TRIES_MAX;
 use quorate_base::{Error, GroupId, Mutant, RequestId, Result, mutant};
+use quorate_machine::key_table::key_hash;
 use quorate_machine::{Command, Condition};
 
 /// After so many tries that failed because keys had changed or were moving, a job runs alone: the cause may be the key of another.
@@ -31,7 +31,7 @@ pub struct Job {
     pub request: Execution,
     /// The commands by shard, if the shards can run them. `None`: the job is *computed*, by running it on values that were read before.
     pub plan: Option<Plan>,
-    /// The keys that the commands name, and behind them those that earlier runs have found. Replies are recorded with the first one.
+    /// The keys that the commands name, and behind them those that earlier runs have found. A key may occur several times.
     pub keys: Vec<Bytes>,
     pub number: Option<Number>,
     /// Whether it shares its batch with no other job. Only then it may take long.
@@ -127,7 +127,7 @@ impl Job {
     #[must_use]
     pub fn record_key(&self) -> Bytes {
         let named = Optimistic::keys(&self.request.commands).unwrap_or_default();
-        named.into_iter().next().unwrap_or_default()
+        named.into_iter().min().unwrap_or_default()
     }
 
     /// `finds_keys`: its scripts are expected to use keys that they don't name. Such jobs of one lane don't run in different batches at once.
@@ -135,16 +135,19 @@ impl Job {
     pub fn needs(&self, finds_keys: bool, shard_of: impl Fn(&[u8]) -> u16) -> Needs {
         let watched = self.request.conditions.iter().filter_map(Condition::key);
         let named = || self.keys.iter().chain(watched.clone());
-        let shards: BTreeSet<u16> = named().map(|key| shard_of(key)).collect();
+        let mut shards = named().map(|key| shard_of(key));
         let is_late = self.timeouts > 0;
-        let shards = match shards.first() {
-            _ if is_late => Shards::Late(shards),
-            Some(&only) if shards.len() == 1 => Shards::One(only),
+        let shards = match shards.next() {
+            first if is_late => Shards::Late(shards.chain(first).collect()),
+            Some(only) if shards.all(|shard| shard == only) => Shards::One(only),
             _ => Shards::Several,
         };
         let unknown = finds_keys.then(|| hash_of(&shards));
         // A job that waits for a shard holds no keys, or it would hold up those that need only the others.
-        let keys = named().map(hash_of).chain(unknown).filter(|_| !is_late);
+        let keys = named()
+            .map(|key| key_hash(key))
+            .chain(unknown)
+            .filter(|_| !is_late);
         // Conditions are checked before all commands of a commit, so they would miss the writes of earlier jobs. And messages of plans
         // are published shard by shard, not in the order of the jobs.
         let publishes = |command: &Command| self.has_events || matches!(command, Command::Publish { .. });
@@ -156,7 +159,7 @@ impl Job {
         Needs {
             keys: keys.collect(),
             is_alone: self.is_alone || is_late && !self.request.conditions.is_empty(),
-            own: own.chain(watched.clone()).map(hash_of).collect(),
+            own: own.chain(watched.clone()).map(|key| key_hash(key)).collect(),
             lane: Lane {
                 is_computed: self.plan.is_none(),
                 coordinator: self.number.map(|number| number.coordinator),

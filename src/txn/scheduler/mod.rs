@@ -17,6 +17,7 @@ mod job;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::{GroupId, Mutant, mutant};
+use quorate_machine::key_table::{self, KeyTable};
 
 pub use self::commit::{Commit, Protocol};
 pub use self::job::{Forwarded, Job, Next, Number, Tried};
@@ -102,7 +103,7 @@ pub struct Scheduler<T> {
     /// By the order of the jobs.
     waiting: BTreeMap<u64, (Needs, T)>,
     running: BTreeMap<BatchId, Taken>,
-    owners: BTreeMap<u64, BatchId>,
+    owners: KeyTable<u64, BatchId>,
     /// The number of batches in each lane that has any.
     lanes: BTreeMap<Lane, usize>,
     batches: u64,
@@ -117,7 +118,7 @@ impl<T> Default for Scheduler<T> {
         Scheduler {
             waiting: BTreeMap::new(),
             running: BTreeMap::new(),
-            owners: BTreeMap::new(),
+            owners: KeyTable::default(),
             lanes: BTreeMap::new(),
             batches: 0,
             has_news: false,
@@ -146,6 +147,7 @@ impl<T> Scheduler<T> {
         for key in taken.keys.iter().filter(|_| !mutant::is(Mutant::BatchKeepsKeys)) {
             self.owners.remove(key);
         }
+        key_table::trim(&mut self.owners);
         if let Some(lane) = taken.lane
             && let Some(count) = self.lanes.get_mut(&lane)
         {
@@ -172,8 +174,7 @@ impl<T> Scheduler<T> {
             };
             let batch = &mut forming[at];
             let is_new = |key: &u64| self.owners.insert(*key, batch.id).is_none();
-            let keys: Vec<u64> = needs.keys.into_iter().filter(is_new).collect();
-            batch.taken.keys.extend(keys);
+            batch.taken.keys.extend(needs.keys.into_iter().filter(is_new));
             batch.coordinator = batch.coordinator.or(needs.lane.coordinator);
             batch.jobs.push(job);
         }

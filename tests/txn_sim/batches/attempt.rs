@@ -90,7 +90,9 @@ impl World {
 
     /// Commits jobs that have plans. An error is the result of all of them.
     async fn merge(self: &Rc<Self>, gateway: &Gateway, all: &[Ticket]) -> Result<Vec<Tried>, Tried> {
-        let commit = Commit::of_plans(all.iter().map(|ticket| &ticket.job));
+        // A gateway plans a job again if it leaves. Here it keeps its plan.
+        let mut jobs: Vec<Job> = all.iter().map(|ticket| ticket.job.clone()).collect();
+        let commit = Commit::of_plans(jobs.iter_mut());
         let mut replies = self.commit(gateway, &commit, &all[0].job).await?;
         self.count("merged batches");
         let ended = |(at, ticket): (usize, &Ticket)| {

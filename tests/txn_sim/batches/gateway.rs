@@ -121,8 +121,9 @@ impl Situation for Known<'_> {
         Rules::NEWEST
     }
 
-    fn is_led(&self, key: &[u8]) -> bool {
-        self.0.is_led(GroupId::Shard(shard_of(key)))
+    fn are_led(&self, keys: &[&bytes::Bytes]) -> bool {
+        keys.iter()
+            .all(|key| self.0.is_led(GroupId::Shard(shard_of(key))))
     }
 
     fn is_contended(&self, _: &Execution) -> bool {
@@ -133,11 +134,11 @@ impl Situation for Known<'_> {
         self.0.chance(30)
     }
 
-    /// The scheduler would lose its trust for the rest of so short a run, so it is mostly not asked.
     fn has_feeds(&self) -> bool {
         false
     }
 
+    /// The scheduler would lose its trust for the rest of so short a run, so it is mostly not asked.
     fn trusts_watches(&self) -> bool {
         self.0.chance(850) || self.1.scheduler.borrow().trusts_watches()
     }
