@@ -26,6 +26,8 @@ mod amnesia;
 mod away;
 #[path = "sim/backups.rs"]
 mod backups;
+#[path = "sim/blocked.rs"]
+mod blocked;
 #[path = "sim/calls.rs"]
 mod calls;
 #[allow(dead_code, unused_imports, reason = "each test uses a part of it")]
@@ -179,6 +181,12 @@ const OF_UNPUBLISHED: Runs = Runs {
     test: "no_message_is_silently_lost_with_its_leader",
     seeds: 3,
     draw: Profile::draw_unpublished,
+};
+/// Runs in which writes try to take the elements of blocked clients.
+const OF_BLOCKED: Runs = Runs {
+    test: "no_write_takes_the_element_of_a_blocked_client",
+    seeds: 2,
+    draw: Profile::draw_blocked,
 };
 /// Runs in which writes are executed without an answer.
 const OF_UNANSWERED: Runs = Runs {
@@ -449,6 +457,13 @@ fn messages_follow_commits() {
         (&all, seeds),
         &["messages in order", "new subscriptions"],
     );
+}
+
+#[test]
+fn no_write_takes_the_element_of_a_blocked_client() {
+    if let Some((all, seeds)) = run_all(&OF_BLOCKED) {
+        check_rare(&OF_BLOCKED, (&all, seeds), &["all blocked clients served"]);
+    }
 }
 
 #[test]

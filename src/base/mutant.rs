@@ -31,6 +31,7 @@
 //! - P16: a restore that succeeds has all the data that it claims to have.
 //! - P17: a feed has each committed transaction once, whole and in order.
 //! - P18: once a change of the users is acknowledged, no node serves by older ones.
+//! - P19: no write takes the element for which a blocked client was woken.
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -349,6 +350,16 @@ mutants! {
     NilUnasked "nil-unasked" "P1" Pipelines;
     /// EXEC runs although its WATCH was refused.
     RefusedWatchForgotten "refused-watch-forgotten" "P14" Pipelines;
+
+    // ── Blocked clients
+    /// A plain write takes the element of a client that was woken for it.
+    WritesOvertakeBlocked "writes-overtake-blocked" "P19" Blocked;
+    /// A script or a transaction takes the element of a client that was woken for it.
+    TransactionsOvertakeBlocked "transactions-overtake-blocked" "P19" Blocked;
+    /// A pipeline over shards pushes and pops in one step, although a client waits for the key.
+    PipelinesHidePushes "pipelines-hide-pushes" "P19" Blocked;
+    /// Scripts that push and pop share a commit, although a client waits for the key.
+    BatchesHidePushes "batches-hide-pushes" "P19" Blocked;
 
     // ── Large replies
     /// A write runs although its reply is too large to be sent.

@@ -78,6 +78,7 @@ pub use shard::replies::{LARGE_VOTE, ReplySize};
 pub use shard::serving::{Ahead, Preview};
 pub use shard::stamps::Stamp;
 pub use shard::strict::Failed;
+pub use shard::yielding::{Peaks, Yield};
 pub use shard::{Fate, Shard};
 pub use slots::{Arrival, Arriving, Closed, Released, SlotSet, SlotState, SlotStep};
 pub use snapshot::{Frozen, Thaw};

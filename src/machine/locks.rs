@@ -180,8 +180,11 @@ pub fn scope_of(commands: &[Command], conditions: &[Condition]) -> Scope {
                 keys.push(key.clone());
             }
             Condition::Whole { .. } => return Scope::All,
-            Condition::Given(_) | Condition::Time(_) | Condition::RepliesWithin(_) | Condition::AllowsOom => {
-            }
+            Condition::Given(_)
+            | Condition::Time(_)
+            | Condition::RepliesWithin(_)
+            | Condition::AllowsOom
+            | Condition::Yield(_) => {}
         }
     }
     Scope::Keys(keys)

@@ -305,9 +305,11 @@ impl Shard {
             Condition::Held { key, token } => self.token(key) == Some(*token),
             Condition::Pending { key, delivery } => self.is_pending(key, delivery.as_deref()),
             // These are not about keys, and are dealt with elsewhere.
-            Condition::Given(_) | Condition::Time(_) | Condition::RepliesWithin(_) | Condition::AllowsOom => {
-                true
-            }
+            Condition::Given(_)
+            | Condition::Time(_)
+            | Condition::RepliesWithin(_)
+            | Condition::AllowsOom
+            | Condition::Yield(_) => true,
             Condition::Absent { .. } => {
                 self.touched(condition.key().cloned().unwrap_or_default()) == *condition
             }

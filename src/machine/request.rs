@@ -9,6 +9,7 @@ use super::keyspace::object::KEY_COST;
 use super::map::{MapChange, MapRefusal};
 use super::members::Member;
 use super::settings::SettingsChange;
+use super::shard::yielding::Yield;
 use super::slots::SlotStep;
 use super::users::UsersChange;
 use super::{ClusterState, Command, Failed, FunctionChange, Rules, Scope, Touches};
@@ -150,6 +151,8 @@ pub enum Condition {
         key: Bytes,
         delivery: Option<Box<crate::commands::Delivery>>,
     },
+    /// Always holds, and concerns the precedence of blocked clients.
+    Yield(Yield),
 }
 
 impl Condition {
@@ -161,6 +164,7 @@ impl Condition {
                 delivery: Some(delivery),
                 ..
             } => delivery.weight(),
+            Condition::Yield(Yield::Peak { key, .. }) => key.len(),
             _ => 0,
         };
         32 + self.key().map_or(0, Bytes::len) + more
@@ -178,6 +182,7 @@ impl Condition {
             | Condition::Given(_)
             | Condition::Time(_)
             | Condition::RepliesWithin(_)
+            | Condition::Yield(_)
             | Condition::AllowsOom => None,
         }
     }

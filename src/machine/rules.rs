@@ -87,6 +87,8 @@ impl Rules {
     pub(crate) const VALKEY_9: Rules = Rules::WHOLE_REPLIES;
     /// JSON documents and their commands. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const JSON: Rules = Rules::WHOLE_REPLIES;
+    /// [`Condition::Yield`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const YIELDS: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -171,6 +173,7 @@ impl Request {
             Condition::Time(_) => Rules::SCRIPT_TIME,
             Condition::RepliesWithin(_) => Rules::WHOLE_REPLIES,
             Condition::AllowsOom => Rules::REDO,
+            Condition::Yield(_) => Rules::YIELDS,
             Condition::Pending { .. } => Rules::QUEUES,
             _ => Rules::FIRST,
         });

@@ -35,6 +35,7 @@ mod slots;
 pub(crate) mod stamps;
 pub(crate) mod strict;
 pub(crate) mod warming;
+pub(crate) mod yielding;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

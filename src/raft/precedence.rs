@@ -6,7 +6,8 @@
 //!         LPOP is held back ───────────────────────────────┘
 //! ```
 //!
-//! Only the leader's memory has this, and only the order of concurrent writes depends on it.
+//! Transactions are refused instead (`machine/shard/yielding.rs`). Only the leader's memory has this, and only the order of
+//! concurrent writes depends on it.
 
 use std::time::Duration;
 

@@ -36,7 +36,7 @@ use super::waiter::Waiter;
 use quorate_base::codec::{self, CodecError};
 use quorate_base::limits::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, ENTRY_BYTES_MAX};
 use quorate_host::{elsewhere, random_u64};
-use quorate_machine::{Batch, Body, Origin, Request};
+use quorate_machine::{Batch, Body, Condition, Origin, Request};
 
 /// The longest delay of follow-up requests. A single client sends several requests in this time.
 const LINGER: Duration = Duration::from_millis(10);
@@ -64,7 +64,7 @@ impl Proposal {
 /// however the scripts are divided into batches.
 fn clients(request: &Request) -> usize {
     match &request.body {
-        Body::Run { conditions, .. } => conditions.len().max(1),
+        Body::Run { conditions, .. } => conditions.iter().filter_map(Condition::key).count().max(1),
         _ => 1,
     }
 }

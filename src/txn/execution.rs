@@ -6,6 +6,9 @@ use quorate_base::slot::slot_of;
 use quorate_base::{Mutant, Reply, RequestId, mutant};
 use quorate_machine::{Command, Condition, Touches};
 
+/// With the pauses between them, so many tries take some tenths of a second. The client that goes first may be on a node that hangs.
+const YIELDS_MAX: u32 = 10;
+
 /// Commands to run as one transaction, if the conditions hold.
 #[derive(Debug, Clone, Default)]
 pub struct Execution {
@@ -85,6 +88,17 @@ impl Execution {
             }),
             Touches::Everything | Touches::Shard(_) => true,
         })
+    }
+
+    /// Whether this is the command of a blocked client.
+    pub(crate) fn is_blocking(&self) -> bool {
+        !self.exec && matches!(&self.commands[..], [only] if only.waits().is_some())
+    }
+
+    /// Whether the request still lets blocked clients go first after so many tries.
+    #[must_use]
+    pub fn yields_after(&self, tries: u32) -> bool {
+        tries < YIELDS_MAX && !self.is_blocking()
     }
 
     /// True if an error on one shard must prevent the writes on the others.

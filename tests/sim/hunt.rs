@@ -66,6 +66,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Moves => &OF_SHARDS,
         Hunt::Homes => &OF_SCRIPTS,
         Hunt::Pipelines => &crate::OF_PIPELINES,
+        Hunt::Blocked => &crate::OF_BLOCKED,
         Hunt::Feeds => &crate::OF_FEEDS,
         Hunt::Leases => &crate::OF_LEASES,
         Hunt::Messages if scenario_for(mutant).is_some() => &crate::OF_UNPUBLISHED,
@@ -193,5 +194,15 @@ fn the_simulation_finds_messages_that_are_lost_with_their_leader() {
         println!("{}: {found:?}", mutant.name());
         let is_lost = |(_, seen): (u64, String)| seen.starts_with("a message is lost with its leader");
         assert!(found.is_some_and(is_lost), "{}", mutant.name());
+    }
+}
+
+#[test]
+fn the_simulation_finds_writes_that_overtake_blocked_clients() {
+    for &mutant in Mutant::ALL.iter().filter(|mutant| mutant.hunt() == Hunt::Blocked) {
+        let found = hunt(mutant, 2);
+        println!("{}: {found:?}", mutant.name());
+        let is_overtaken = |(_, seen): (u64, String)| seen.starts_with("a blocked client is overtaken");
+        assert!(found.is_some_and(is_overtaken), "{}", mutant.name());
     }
 }

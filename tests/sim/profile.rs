@@ -55,6 +55,8 @@ pub enum Scenario {
     Publishing,
     /// A leader crashes between a commit and its message (`unpublished.rs`).
     Unpublished(Publisher),
+    /// Writes try to take the elements of blocked clients (`blocked.rs`).
+    Blocked,
     /// Nodes hear nothing while their own messages arrive (`unanswered.rs`).
     Unanswered,
     /// Nodes stand still for a while (`pauses.rs`).
@@ -144,6 +146,7 @@ impl Profile {
             | Scenario::Pipelining
             | Scenario::Publishing
             | Scenario::Unpublished(_)
+            | Scenario::Blocked
             | Scenario::Unanswered
             | Scenario::Pausing
             | Scenario::Moving
@@ -251,6 +254,15 @@ impl Profile {
             flush_ms: 1,
             scenario: Scenario::Unpublished(publishers[(seed % 3) as usize]),
             ..Profile::draw_scripts(seed, rng)
+        }
+    }
+
+    /// Draws a run with blocked clients.
+    pub fn draw_blocked(seed: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            scenario: Scenario::Blocked,
+            latency_ms: rng.random_range(1..4),
+            ..Profile::draw_unpublished(seed, rng)
         }
     }
 

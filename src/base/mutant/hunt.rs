@@ -31,6 +31,8 @@ pub enum Hunt {
     Restores,
     /// `tests/machine/feeds.rs`.
     Feeds,
+    /// `tests/sim/blocked.rs`.
+    Blocked,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.

@@ -45,6 +45,10 @@ fn keys_of(batch: &Batch) -> Vec<Bytes> {
     keys.into_iter().cloned().collect()
 }
 
+fn yields(job: &Job) -> bool {
+    job.request.yields_after(job.conflicts)
+}
+
 impl Node {
     /// Returns what to do with each job.
     pub(super) async fn attempt(&self, batch: &mut Batch) -> Vec<Next> {
@@ -68,10 +72,13 @@ impl Node {
     }
 
     async fn commit_alone(&self, job: &mut Job) -> Next {
-        let (plan, asked) = (
+        let (mut plan, asked) = (
             job.plan.take().unwrap_or_default(),
             self.write_options(&job.request),
         );
+        if yields(job) {
+            self.offer_to_yield(&mut plan.work, BTreeMap::new());
+        }
         match self
             .execute_planned(&job.request, plan, Route::Commit, asked)
             .await
@@ -85,6 +92,9 @@ impl Node {
     async fn merge(&self, batch: &mut Batch) -> std::result::Result<Vec<Tried>, Tried> {
         let mut commit = Commit::of_plans(batch.iter_mut().map(|one| &mut one.job));
         self.limit_replies(&mut commit.work, VOTE_BYTES_MAX);
+        if batch.iter().any(|one| yields(&one.job)) {
+            self.offer_to_yield(&mut commit.work, BTreeMap::new());
+        }
         let mut replies = self.commit(&mut commit).await?;
         let plans = batch.iter().filter_map(|one| one.job.plan.as_ref());
         let own = plans
@@ -254,6 +264,9 @@ impl Node {
         let plan = |commands: &[_], conditions: &[_]| self.plan_for(commands, conditions);
         let commit = Commit::of_run(&ran, commands, &results.touched, &used, plan);
         let mut commit = commit.ok_or_else(|| Tried::Error(Error::moved()))?;
+        if batch.iter().any(|one| yields(&one.job)) {
+            self.offer_to_yield(&mut commit.work, std::mem::take(&mut results.peaks));
+        }
         let (recent, committed) = (&self.execution().recent, self.commit(&mut commit).await);
         let forget = |_: &Tried| recent.forget(results.touched.iter().filter_map(Condition::key));
         let mut replies = committed.inspect_err(forget)?;

@@ -63,6 +63,7 @@ fn visit_of(one: &Scheduled, number: Number, text_bytes_max: usize) -> PeerReque
         commands: request.commands.iter().map(sent).collect(),
         conditions: request.conditions.clone(),
         strict: request.strict,
+        is_pipeline: request.is_pipeline,
         keys: one.job.keys.clone(),
         seed: one.seed,
         number,
@@ -209,6 +210,7 @@ impl Node {
             commands: commands.ok_or(Visited::NeedsScripts)?,
             conditions: visit.conditions,
             strict: visit.strict,
+            is_pipeline: visit.is_pipeline,
             ..Execution::default()
         };
         let mut one = self.scheduled(Job::new(request, None, Some(visit.number)), deadline);

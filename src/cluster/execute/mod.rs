@@ -44,7 +44,7 @@ use crate::rpc::work_time::time_for_commands;
 use crate::tracking;
 use quorate_base::{GroupId, Mutant, Reply, RequestId, Result, mutant};
 use quorate_host::BoxFuture;
-use quorate_machine::{Body, Command, Condition, Failed, Mode, Read, Request, Rules};
+use quorate_machine::{Body, Command, Condition, Failed, Mode, Read, Request, Rules, Yield};
 use quorate_txn::{Commit, Optimistic, Plan, Route, Situation, Work, classify};
 pub use quorate_txn::{Execution, Outcome};
 
@@ -153,7 +153,14 @@ impl Node {
                 Route::Merge => Route::Commit,
                 route => route,
             };
-            let done = Box::pin(self.execute_planned(&request, plan.unwrap_or_default(), route, asked)).await;
+            let mut plan = plan.unwrap_or_default();
+            // The leader holds back a write without conditions.
+            let is_transaction = route == Route::Commit
+                || route == Route::Write && plan.work.values().any(|work| !work.conditions.is_empty());
+            if is_transaction && request.yields_after(waits.count) {
+                self.offer_to_yield(&mut plan.work, BTreeMap::new());
+            }
+            let done = Box::pin(self.execute_planned(&request, plan, route, asked)).await;
             if is_moved(&done) && Box::pin(waits.wait(self)).await {
                 continue;
             }
@@ -178,6 +185,21 @@ impl Node {
         if self.agreed_rules() >= Rules::WHOLE_REPLIES {
             for work in work.values_mut() {
                 work.conditions.push(Condition::RepliesWithin(most));
+            }
+        }
+    }
+
+    /// Lets each shard refuse its part of a transaction in favour of blocked clients. `peaks` are those of [`quorate_machine::Peaks`].
+    fn offer_to_yield(&self, work: &mut BTreeMap<u16, Work>, peaks: BTreeMap<Bytes, usize>) {
+        if self.agreed_rules() < Rules::YIELDS {
+            return;
+        }
+        for work in work.values_mut() {
+            work.conditions.push(Condition::Yield(Yield::Offered));
+        }
+        for (key, len) in peaks {
+            if let Some(work) = work.get_mut(&self.ring().shard_of(&key)) {
+                work.conditions.push(Condition::Yield(Yield::Peak { key, len }));
             }
         }
     }

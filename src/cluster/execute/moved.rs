@@ -7,7 +7,8 @@
 //!    └──────────────────────────────────────────────────┘ until the request's deadline
 //! ```
 //!
-//! The pause is for keys whose slots are closed: they can't be written for the moment in which they change hands.
+//! The pause is for keys whose slots are closed: they can't be written for the moment in which they change hands. It also lets
+//! blocked clients go first (`machine/shard/yielding.rs`).
 
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ pub(super) fn is_moved<T>(done: &Result<T>) -> bool {
 pub struct Waits {
     deadline: Instant,
     pause: Duration,
+    /// How many there have been.
+    pub(super) count: u32,
 }
 
 impl Waits {
@@ -46,6 +49,7 @@ impl Waits {
         Waits {
             deadline,
             pause: PAUSE_MIN,
+            count: 0,
         }
     }
 
@@ -61,6 +65,7 @@ impl Waits {
             // Without an answer, the next try tells whether the slots are open again.
             let _ = timeout_at(limit, node.router().look_for_map(limit)).await;
         }
+        self.count += 1;
         self.pause = (self.pause * 2).min(PAUSE_MAX);
         true
     }

@@ -3,7 +3,7 @@
 //! repeated in a thread if it isn't short after all.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use quorate_base::limits::RECENT_KEYS_MAX;
 use quorate_base::{Error, Events, Reply, Result};
 use quorate_machine::keyspace::Keyspace;
 use quorate_machine::overlay::Overlay;
-use quorate_machine::{ChannelMessage, Command, Condition, Libraries, Publication, Rules};
+use quorate_machine::{ChannelMessage, Command, Condition, Libraries, Peaks, Publication, Rules};
 use quorate_script::{Budget, Left, Random, RunContext};
 use quorate_txn::{Scratch, Used};
 
@@ -48,6 +48,7 @@ pub(super) struct Task {
     pub commands: Vec<Command>,
     pub conditions: Vec<Condition>,
     pub strict: bool,
+    pub is_pipeline: bool,
     pub seed: u64,
     /// Set if its scripts are killed.
     pub stop: Arc<AtomicBool>,
@@ -61,6 +62,7 @@ impl Task {
             commands: request.commands.clone(),
             conditions: request.conditions.clone(),
             strict: request.strict,
+            is_pipeline: request.is_pipeline,
             seed: one.seed,
             profile: one.profile,
             stop: running.map_or_else(Arc::<AtomicBool>::default, |running| Arc::clone(&running.stop)),
@@ -93,6 +95,8 @@ pub(super) struct Results {
     pub touched: Vec<Condition>,
     /// The keys as a batch has left them. Empty for a transaction that runs alone.
     pub used: Used,
+    /// See [`Peaks`].
+    pub peaks: BTreeMap<Bytes, usize>,
     /// How long the run took.
     pub took: Duration,
 }
@@ -213,7 +217,9 @@ impl Run {
             RefCell::new(known),
         );
         scratch.follow(self.rules);
-        let (done, needs_memory) = self.run_each(&values, &known, &mut scratch, place)?;
+        let mut peaks = Peaks::default();
+        let (done, needs_memory) = self.run_each(&values, &known, &mut scratch, &mut peaks, place)?;
+        let peaks = peaks.above(scratch.values());
         let (mut commands, published) = scratch.commit();
         let (ring, time) = (values.ring(), values.latest_time());
         touched.extend(values.into_touched());
@@ -250,6 +256,7 @@ impl Run {
             messages,
             touched,
             used,
+            peaks,
             took: Duration::ZERO,
         })
     }
@@ -260,6 +267,7 @@ impl Run {
         values: &Values,
         known: &RefCell<Option<BTreeSet<Bytes>>>,
         scratch: &mut Scratch,
+        peaks: &mut Peaks,
         place: Place,
     ) -> Option<(Vec<Found>, bool)> {
         let (mut spent, mut needs_memory) = (0, false);
@@ -289,7 +297,7 @@ impl Run {
                 needs_memory: Cell::default(),
             };
             let began = Instant::now();
-            let ran = run_one(task, &around, values, scratch);
+            let ran = run_one(task, &around, values, scratch, peaks);
             // One that had to leave has nothing left of its budget.
             if matches!(ran, Done::Ran(..) | Done::Left(Left::Slow)) {
                 spent += most - around.budget.left();
@@ -311,14 +319,24 @@ impl Run {
     }
 }
 
-fn run_one(task: &Task, around: &RunContext<'_>, values: &Values, scratch: &mut Scratch) -> Done {
-    let mut left = None;
+fn run_one(
+    task: &Task,
+    around: &RunContext<'_>,
+    values: &Values,
+    scratch: &mut Scratch,
+    peaks: &mut Peaks,
+) -> Done {
+    let (mut left, mut count) = (None, 0);
     let execute = |command: &Command, view: &mut Overlay<'_>| {
         let ran = match command {
             Command::Eval(eval) => quorate_script::run(eval, view, around),
             command => quorate_script::run_command(command, view, around),
         };
         values.end_script();
+        count += 1;
+        if task.is_pipeline || count == task.commands.len() {
+            peaks.note(&view.writes);
+        }
         match ran {
             // The reply of a stopped script is only the error that has stopped it.
             _ if around.stop.load(Ordering::Relaxed) => None,

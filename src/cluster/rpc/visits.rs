@@ -15,6 +15,7 @@ pub struct Visit {
     pub commands: Vec<(Command, u16)>,
     pub conditions: Vec<Condition>,
     pub strict: bool,
+    pub is_pipeline: bool,
     /// The keys to read before the run.
     pub keys: Vec<Bytes>,
     pub seed: u64,

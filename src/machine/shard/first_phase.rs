@@ -3,6 +3,7 @@
 use super::replies;
 use super::stamps::stamp;
 use super::strict::failed;
+use super::yielding::Yield;
 use super::{Applying, Intent, Shard};
 use crate::overlay::Overlay;
 use crate::request::{Body, Condition, No, Prepare, Request, Response, Ticket, Vote};
@@ -98,14 +99,17 @@ impl Shard {
     }
 
     pub(super) fn vote(&mut self, prepare: &Prepare, applying: &Applying) -> Response {
-        if self.is_moved(&prepare.commands, &prepare.conditions, false) {
+        if self.is_moved(&prepare.commands, &prepare.conditions, false)
+            || Yield::Later.is_in(&prepare.conditions)
+        {
             return self.refuse(prepare, No::Moved);
         }
         self.drop_expired_fields_of(&prepare.conditions, applying.version);
         if !self.may_prepare(&prepare.conditions) {
             return self.refuse(prepare, No::Condition);
         }
-        if let Some(failed) = applying.left_out(&prepare.commands, &prepare.conditions) {
+        let left_out = applying.left_out(&prepare.commands, &prepare.conditions);
+        if let Some(failed) = left_out.or_else(|| Yield::failure(&prepare.conditions)) {
             return self.refuse(prepare, No::Failed(failed));
         }
         let mut view = Overlay::new(&self.keyspace, self.head.time, applying.seed);

@@ -4,6 +4,7 @@ use super::Applying;
 use super::Shard;
 use super::replies;
 use super::strict::failed;
+use super::yielding::Yield;
 use crate::commands::Command;
 use crate::overlay::{Done, Overlay};
 use crate::request::{Condition, Mode, Refusal, Response};
@@ -19,7 +20,7 @@ impl Shard {
         mode: Mode,
         applying: &Applying,
     ) -> Response {
-        if self.is_moved(commands, conditions, false) {
+        if self.is_moved(commands, conditions, false) || Yield::Later.is_in(conditions) {
             return Response::Refused(Refusal::Moved);
         }
         self.drop_expired_fields_of(conditions, applying.version);
@@ -30,6 +31,7 @@ impl Shard {
         if let Some(failed) = applying
             .left_out(commands, conditions)
             .filter(|_| mode != Mode::Each)
+            .or_else(|| Yield::failure(conditions))
         {
             return Response::Failed(failed);
         }

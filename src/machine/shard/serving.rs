@@ -7,13 +7,14 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::Shard;
+use super::yielding::{Yield, elements};
 use crate::commands::{Command, Need, Touches};
 use crate::keyspace::Stored;
 use crate::overlay::Overlay;
-use crate::request::{Body, Mode, Request};
+use crate::request::{Body, Condition, Mode, Request};
 use crate::rules::Rules;
 use crate::values::ValueRef;
-use quorate_base::Millis;
+use quorate_base::{Millis, Mutant, mutant};
 
 impl Shard {
     /// How many blocking commands with this need could now run on the key one after another.
@@ -46,7 +47,7 @@ impl Shard {
 }
 
 /// Runs the requests of the next log entry on the keys that clients wait for, without any effect. It only decides the order of requests, so
-/// it may ignore conditions, and expect prepared transactions to commit.
+/// it may expect prepared transactions to commit.
 pub struct Preview<'a> {
     shard: &'a Shard,
     view: Overlay<'a>,
@@ -61,14 +62,6 @@ pub struct Ahead {
     left: Range<usize>,
 }
 
-impl Request {
-    /// Whether this is how a blocked client runs its command when it was called.
-    fn is_of_called_client(&self) -> bool {
-        matches!(&self.body, Body::Run { commands, mode: Mode::Each, .. }
-            if matches!(&commands[..], [only] if only.waits().is_some()))
-    }
-}
-
 impl Preview<'_> {
     /// Whether these clients have left. A write doesn't wait for those that have come after it, or it might wait for ever.
     #[must_use]
@@ -80,35 +73,102 @@ impl Preview<'_> {
     /// Adds the next request, unless it would take something that is due to blocked clients: these are returned then. Of independent
     /// commands, those before the first such one are added, and the request loses the others: its gateway sends them again.
     ///
-    /// A prepare is always added, since it may hold locks elsewhere. So is a request with conditions, which waiting would only make fail.
+    /// A prepare or a request with conditions never waits. It gets a [`Yield`] that refuses it, if its gateway has offered that.
     pub fn add(&mut self, request: &mut Request) -> Option<Ahead> {
-        let (commands, mode) = match &request.body {
+        if request.is_long() {
+            return None;
+        }
+        match &mut request.body {
             Body::Run {
                 commands,
                 conditions,
                 mode,
-            } => (commands, conditions.is_empty().then_some(*mode)),
-            Body::Prepare(prepare) => (&prepare.commands, None),
-            _ => return None,
-        };
-        if commands.iter().all(|command| self.wanted_by(command).is_empty()) || request.is_long() {
-            return None;
+            } if conditions.is_empty() => return self.add_plain(commands, *mode),
+            Body::Run {
+                commands, conditions, ..
+            } => self.add_transaction(commands, conditions),
+            Body::Prepare(prepare) => self.add_transaction(&prepare.commands, &mut prepare.conditions),
+            _ => {}
         }
-        if request.is_of_called_client() {
-            for key in self.wanted_by(&commands[0]) {
+        None
+    }
+
+    fn add_plain(&mut self, commands: &mut Vec<Command>, mode: Mode) -> Option<Ahead> {
+        // This is how a blocked client runs its command when it was called.
+        if let (Mode::Each, [only]) = (mode, &commands[..])
+            && only.waits().is_some()
+        {
+            for key in self.wanted_by(only) {
                 *self.served.entry(key).or_default() += 1;
             }
             return self.run(commands, false);
         }
-        let may_split = mode == Some(Mode::Each) && self.view.rules() >= Rules::WHOLE_REPLIES;
-        let mut steps = commands
-            .chunks(if may_split { 1 } else { commands.len() })
-            .enumerate();
-        let (count, ahead) = steps.find_map(|(at, step)| Some((at, self.run(step, mode.is_some())?)))?;
-        if let (1.., Body::Run { commands, .. }) = (count, &mut request.body) {
+        let may_wait = !mutant::is(Mutant::WritesOvertakeBlocked);
+        if mode != Mode::Each || self.view.rules() < Rules::WHOLE_REPLIES {
+            return self.run(commands, may_wait);
+        }
+        let (count, ahead) = commands
+            .chunks(1)
+            .enumerate()
+            .find_map(|(at, step)| Some((at, self.run(step, may_wait)?)))?;
+        if count > 0 {
             commands.truncate(count);
         }
         (count == 0).then_some(ahead)
+    }
+
+    fn add_transaction(&mut self, commands: &[Command], conditions: &mut Vec<Condition>) {
+        if commands.iter().all(|command| self.wanted_by(command).is_empty()) || self.is_outdated(conditions) {
+            return;
+        }
+        if !Yield::Offered.is_in(conditions) || mutant::is(Mutant::TransactionsOvertakeBlocked) {
+            self.run(commands, false);
+            return;
+        }
+        let before = self.view.writes.clone();
+        // Only pipelines and merged jobs have this limit, and their gateways can run them apart.
+        let has_parts = conditions
+            .iter()
+            .any(|one| matches!(one, Condition::RepliesWithin(_)));
+        let verdict = if has_parts && !mutant::is(Mutant::PipelinesHidePushes) {
+            commands
+                .chunks(1)
+                .find_map(|step| self.run(step, true))
+                .map(|_| Yield::Apart)
+        } else if self.run(commands, true).is_some() {
+            Some(Yield::Later)
+        } else {
+            conditions
+                .iter()
+                .any(|one| self.is_missed_peak(one))
+                .then_some(Yield::Apart)
+        };
+        if let Some(verdict) = verdict {
+            self.view.writes = before;
+            conditions.push(Condition::Yield(verdict));
+        }
+    }
+
+    /// Whether a condition is going to fail. That on a locked key may be about what the owner of the lock leaves.
+    fn is_outdated(&self, conditions: &[Condition]) -> bool {
+        let is_free = |key: &Bytes| self.shard.head.locks.owner(key).is_none();
+        conditions
+            .chunks(1)
+            .any(|one| one[0].key().is_some_and(is_free) && !self.shard.hold(one))
+    }
+
+    /// Whether this is a [`Yield::Peak`] at which more clients would have been served than now.
+    fn is_missed_peak(&self, condition: &Condition) -> bool {
+        let Condition::Yield(Yield::Peak { key, len }) = condition else {
+            return false;
+        };
+        let left = elements(self.view.get(key).map(|(value, _)| value));
+        let misses = |(need, clients): &(Need, usize)| {
+            matches!(need, Need::List | Need::SortedSet) && left < *clients.min(len)
+        };
+        let wanted = self.view.base().interest.wanted.get(key);
+        wanted.is_some_and(|wanted| wanted.clients.iter().any(misses))
+            && !mutant::is(Mutant::BatchesHidePushes)
     }
 
     /// Runs commands that are atomic. If they `may_wait` and less is due afterwards, takes them back and returns whom they wait for.
@@ -165,6 +225,7 @@ impl Preview<'_> {
                 .filter(|&key| wanted.contains_key(key))
                 .cloned()
                 .collect(),
+            Touches::Everything if command.is_write() => wanted.keys().cloned().collect(),
             _ => Vec::new(),
         }
     }

@@ -69,7 +69,10 @@ impl SlotState {
                 | Condition::Pending { key, .. } => refuses(key),
                 Condition::Whole { .. } => refuses_whole,
                 Condition::Given(_) => is_outdated,
-                Condition::Time(_) | Condition::RepliesWithin(_) | Condition::AllowsOom => false,
+                Condition::Time(_)
+                | Condition::RepliesWithin(_)
+                | Condition::AllowsOom
+                | Condition::Yield(_) => false,
             })
     }
 

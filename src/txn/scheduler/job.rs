@@ -162,6 +162,7 @@ impl Job {
             own: own.chain(watched.clone()).map(|key| key_hash(key)).collect(),
             lane: Lane {
                 is_computed: self.plan.is_none(),
+                is_blocking: self.request.is_blocking(),
                 coordinator: self.number.map(|number| number.coordinator),
                 shards,
             },

@@ -31,6 +31,8 @@ const WATCHES_TO_TRUST: u32 = 64;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Lane {
     is_computed: bool,
+    /// The commands of blocked clients share no commit with jobs that have to yield to them.
+    is_blocking: bool,
     /// The coordinator that records the jobs' numbers.
     coordinator: Option<GroupId>,
     shards: Shards,
@@ -89,7 +91,9 @@ struct Forming<T> {
 impl<T> Forming<T> {
     fn admits(&self, needs: &Needs) -> bool {
         let coordinators = self.coordinator.zip(needs.lane.coordinator);
-        let is_alike = |lane: &Lane| lane.is_computed == needs.lane.is_computed;
+        let is_alike = |lane: &Lane| {
+            lane.is_computed == needs.lane.is_computed && lane.is_blocking == needs.lane.is_blocking
+        };
         !needs.is_alone
             && self.taken.lane.as_ref().is_some_and(is_alike)
             && self.jobs.len() < JOBS_MAX
