@@ -49,7 +49,7 @@ const MIB: u64 = 1 << 20;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskLevel {
     pub free: u64,
-    /// Has to stay free for the next snapshot and the log.
+    /// Has to stay free for the next snapshots and the log.
     pub reserve: u64,
     /// Whether writes that add data are refused: from when less than the reserve is free until an eighth more than the reserve is free.
     pub refuses: bool,
@@ -151,7 +151,7 @@ struct Inner {
 }
 
 impl DiskSpace {
-    /// Records the space of this node's disk, and returns its new level. `snapshot` is what the next snapshot may take, and `ready` what
+    /// Records the space of this node's disk, and returns its new level. `snapshot` is what the next snapshots may take, and `ready` what
     /// the journal has preallocated, both in bytes.
     pub fn look(&self, me: NodeId, space: Space, snapshot: u64, ready: u64) -> DiskLevel {
         self.0.total.store(space.total, Ordering::Relaxed);

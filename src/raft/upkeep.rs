@@ -110,6 +110,22 @@ impl Group {
         bytes + bytes / 4 + SNAPSHOT_OVERHEAD_BYTES
     }
 
+    /// By how many bytes the next snapshot may be larger than the last one. An estimate.
+    #[must_use]
+    pub fn snapshot_growth(&self) -> u64 {
+        let growth = self.inner.shared.with(|state| {
+            let bytes = state.machine.as_shard().map_or(0, Shard::bytes);
+            let more = bytes.saturating_sub(state.snapshot_bytes);
+            // Keys take more memory than disk space, so the log is often the closer bound. It counts from the start of a snapshot.
+            if state.writes_snapshot {
+                more
+            } else {
+                more.min(state.bytes_since_snapshot)
+            }
+        });
+        growth + growth / 4
+    }
+
     /// Whether this replica has applied its whole log. Then it is probably almost up to date, unless its disk is too full for more log.
     /// Never true for a learner, which may not answer reads.
     #[must_use]

@@ -308,7 +308,7 @@ fn clients_can_delete_keys_after_the_data_has_filled_the_disks() {
 }
 
 #[test]
-#[ignore = "an open bug fails about one run in four: see the README's limits"]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn clients_can_delete_keys_after_writes_have_outrun_the_snapshots() {
     if may_mount("full_disk::clients_can_delete_keys_after_writes_have_outrun_the_snapshots") {
         fill_and_delete(false);

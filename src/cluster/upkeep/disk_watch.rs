@@ -54,12 +54,9 @@ impl DiskWatch {
             self.groups.wait_until_free().await;
             let away = self.links.missing().iter().map(|missing| missing.node).collect();
             self.groups.room().set_away(away);
-            let snapshot = self.groups.all().iter().map(Group::snapshot_needs).max();
+            let snapshot = snapshots_need(&self.groups.all());
             let ready = self.journal.ready_bytes();
-            let level = self
-                .groups
-                .room()
-                .look(self.me, space, snapshot.unwrap_or(0), ready);
+            let level = self.groups.room().look(self.me, space, snapshot, ready);
             let changed = level.refuses != before.refuses;
             if changed {
                 say(level);
@@ -91,6 +88,12 @@ impl DiskWatch {
             });
         }
     }
+}
+
+/// The space for a snapshot of each group, one after another. Groups share the journal's segments, so none may be free before the last one.
+fn snapshots_need(groups: &[Group]) -> u64 {
+    let replaced = |group: &Group| group.snapshot_needs().saturating_sub(group.snapshot_growth());
+    groups.iter().map(Group::snapshot_growth).sum::<u64>() + groups.iter().map(replaced).max().unwrap_or(0)
 }
 
 fn say(level: DiskLevel) {
