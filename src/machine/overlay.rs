@@ -334,10 +334,23 @@ impl<'a> Overlay<'a> {
         if let Base::Kept(_) | Base::Scratch(_) = self.base {
             let mut value = value.to_value();
             let expires = self.get(key).and_then(|(_, expires)| expires);
+            // A large value that the buffer shared with this copy would have its nodes copied again for each command.
+            let buffered = self
+                .writes
+                .keys
+                .get_mut(key)
+                .and_then(Option::as_mut)
+                .map(|(own, _)| own);
+            let mut buffered = buffered.filter(|own| matches!(own, Value::Large(_)));
+            if let Some(own) = &mut buffered {
+                **own = Value::empty(Kind::List);
+            }
             let (result, changed) = edit(&mut value);
             if changed {
                 let write = (!value.is_empty()).then_some((value, expires));
                 self.write(key, write);
+            } else if let Some(own) = buffered {
+                *own = value;
             }
             return Ok(Some(result));
         }

@@ -180,7 +180,8 @@ impl Running<'_> {
             return 0;
         }
         // A shard without a leader would hold up the commands before its own, and keep their keys locked.
-        let shards: BTreeSet<u16> = commands.iter().map(|one| one.shard).collect();
+        let mut shards = BTreeSet::new();
+        shards.extend(commands.iter().map(|one| one.shard));
         if self.node.can_transact(&shards) {
             commands.len()
         } else {
@@ -191,6 +192,7 @@ impl Running<'_> {
     /// Runs the items at these places atomically.
     async fn run_as_transaction(&mut self, places: &[usize]) {
         let mut request = Execution {
+            commands: Vec::with_capacity(places.len()),
             is_pipeline: places.len() > 1,
             ..Execution::default()
         };

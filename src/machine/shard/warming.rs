@@ -7,11 +7,11 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::Intent;
-use crate::commands::{Command, Touches};
+use crate::commands::{Command, SetCondition, Touches};
 use crate::keyspace::Keyspace;
 use crate::locks::Scope;
 use crate::read::Read;
-use crate::request::{Body, Request};
+use crate::request::{Body, Condition, Request};
 use quorate_base::AttemptId;
 
 type Keys<'a> = SmallVec<[&'a Bytes; 64]>;
@@ -24,12 +24,20 @@ fn touched<'a>(commands: &'a [Command], all: &mut Keys<'a>) {
     }
 }
 
+fn is_plain_set(command: &Command) -> bool {
+    matches!(command, Command::Set(set) if set.condition == SetCondition::Always)
+}
+
 /// Loads the keys that the requests name, and those that they change by committing a transaction.
 pub(crate) fn warm(keyspace: &Keyspace, prepared: &BTreeMap<AttemptId, Intent>, requests: &[Request]) {
     let mut all = Keys::new();
     for request in requests {
         match &request.body {
             Body::Run { commands, .. } => touched(commands, &mut all),
+            // Such a `SET` finds its key only at the commit.
+            Body::Prepare(prepare) if prepare.commands.iter().all(is_plain_set) => {
+                all.extend(prepare.conditions.iter().filter_map(Condition::key))
+            }
             Body::Prepare(prepare) => {
                 if let Scope::Keys(keys) = &prepare.scope {
                     all.extend(keys);
