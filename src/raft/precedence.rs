@@ -20,10 +20,15 @@ pub(crate) const LOOK: Duration = Duration::from_millis(1);
 /// entries on slow disks, too.
 const LOOKS_MAX: u32 = 200;
 
+/// How often a write waits for further clients after those ahead of it have left: they may have moved or left the element. On a busy key
+/// there are always further ones.
+const RENEWALS_MAX: u32 = 3;
+
 struct Held {
     proposal: Proposal,
     ahead: Ahead,
     looks: u32,
+    renewals: u32,
 }
 
 /// The writes that are held back.
@@ -58,6 +63,7 @@ impl Precedence {
                     proposal,
                     ahead,
                     looks: 0,
+                    renewals: 0,
                 }),
                 None => waiting.push(proposal),
             }
@@ -65,12 +71,19 @@ impl Precedence {
         // Behind the new ones, among which are the commands that they wait for.
         for mut held in before {
             held.looks += 1;
-            let is_over = held.looks >= LOOKS_MAX || preview.has_passed(&held.ahead);
-            if is_over || preview.add(&mut held.proposal.request).is_none() {
+            let has_passed = preview.has_passed(&held.ahead);
+            let is_over = held.looks >= LOOKS_MAX || has_passed && held.renewals >= RENEWALS_MAX;
+            let Some(ahead) = (!is_over)
+                .then(|| preview.add(&mut held.proposal.request))
+                .flatten()
+            else {
                 waiting.push(held.proposal);
-            } else {
-                self.held.push(held);
+                continue;
+            };
+            if has_passed {
+                (held.ahead, held.renewals) = (ahead, held.renewals + 1);
             }
+            self.held.push(held);
         }
     }
 }

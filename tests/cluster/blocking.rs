@@ -441,3 +441,40 @@ fn the_element_of_a_transaction_over_shards_goes_to_the_blocked_client() {
         assert_eq!(answer(&mut blocked), bulks(&[list, "job"]));
     }
 }
+
+#[test]
+fn numbered_requests_yield_to_blocked_clients_without_being_aborted() {
+    let nodes = start();
+    let scripts = [
+        "return redis.call('RPUSH', KEYS[1], 'job')",
+        "return redis.call('LPOP', KEYS[1])",
+    ];
+    for round in 1..=10 {
+        let (session, list) = (format!("{round:032x}"), format!("list:{round}"));
+        let blocked = [1, 2].map(|node| waiting(&nodes, node, &["BLPOP", &list, "20"]));
+        wait_in_line(&nodes, &NODES, 2);
+        let call = |n: usize| {
+            words(&[
+                "QUORATE",
+                "CALL",
+                &session,
+                &(n + 1).to_string(),
+                "1",
+                "EVAL",
+                scripts[n % 2],
+                "1",
+                &list,
+            ])
+        };
+        let replies = nodes
+            .client(3)
+            .pipeline(&Vec::from_iter((0..8).map(call)))
+            .expect("the node is up");
+        assert!(
+            !replies.iter().any(|reply| matches!(reply, Reply::Error(_))),
+            "{replies:?}"
+        );
+        drop(blocked);
+        wait_in_line(&nodes, &NODES, 0);
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use rand::RngExt;
 use redis_protocol::resp2::types::BytesFrame as Frame;
 
@@ -16,7 +17,7 @@ const WAITS: [&str; 3] = [
     "BLMOVE LIST OTHER:done LEFT LEFT 1",
 ];
 /// Each is sent as one pipeline.
-const WRITES: [&str; 9] = [
+const WRITES: [&str; 10] = [
     "RPUSH LIST job; LPOP LIST",
     "RPUSH LIST job; INCR OTHER; LPOP LIST; INCR OTHER",
     "EVAL redis.call('rpush',KEYS[1],'job') 1 LIST; EVAL redis.call('lpop',KEYS[1]) 1 LIST",
@@ -25,7 +26,44 @@ const WRITES: [&str; 9] = [
     "WATCH LIST:none; RPUSH LIST job; MULTI; LPOP LIST; EXEC",
     "MULTI; INCR OTHER; RPUSH LIST job; EXEC; MULTI; INCR OTHER; LPOP LIST; EXEC",
     "RPUSH LIST job; LMOVE LIST OTHER:taken LEFT LEFT",
+    "RPUSH LIST:source job; LMOVE LIST:source LIST LEFT LEFT; LPOP LIST",
     "RPUSH LIST job; FLUSHDB",
+];
+/// Clients that block one after another, and writes that must not get ahead of the last one.
+const CASES: [(&[&str], &str); 9] = [
+    (&["BLPOP LIST 1"], "RPUSH LIST job; PEXPIRE LIST 1"),
+    (
+        &["BLPOP LIST 1"],
+        "RPUSH LIST job; SET LIST:text x; RENAME LIST:text LIST; DEL LIST",
+    ),
+    (
+        &["BLPOP LIST 1"],
+        "RPUSH LIST job; QUORATE ONCE abc 1 1; BLMOVE LIST OTHER:taken LEFT LEFT 0",
+    ),
+    (
+        &["BZPOPMIN LIST 1", "BLPOP LIST 1"],
+        "RPUSH LIST job; MULTI; DEL LIST; ZADD LIST 1 other; EXEC",
+    ),
+    (
+        &["XGROUP CREATE s g $ MKSTREAM; XREADGROUP GROUP g me BLOCK 1000 STREAMS s >"],
+        "XADD s * job 1; XGROUP DESTROY s g",
+    ),
+    (
+        &["BRPOPLPUSH LIST LIST 1", "BLPOP LIST 1"],
+        "RPUSH LIST job; LPOP LIST",
+    ),
+    (
+        &["BRPOPLPUSH LIST LIST:next 1", "BLPOP LIST:next 1"],
+        "RPUSH LIST job; DEL LIST LIST:next",
+    ),
+    (
+        &["BLPOP OTHER:first LIST 1", "BLPOP LIST 1"],
+        "MULTI; RPUSH OTHER:first x; RPUSH LIST job; EXEC; LPOP LIST",
+    ),
+    (
+        &["BRPOPLPUSH LIST OTHER:done 1"],
+        "RPUSH LIST job; MULTI; LPOP LIST; LPOP OTHER:done; EXEC",
+    ),
 ];
 /// The time for a client to reach its wait queues.
 const JOIN: Duration = Duration::from_millis(60);
@@ -48,6 +86,13 @@ async fn send(host: usize, lines: &str) -> Frame {
     replies.pop().expect("a reply to each command")
 }
 
+fn has_job(reply: &Frame) -> bool {
+    match reply {
+        Frame::Array(parts) => parts.iter().any(has_job),
+        other => text(other).as_deref() == Some("job"),
+    }
+}
+
 impl World<'_> {
     pub fn have_blocked_clients_overtaken(&mut self) {
         self.run_for(Duration::from_secs(5));
@@ -58,25 +103,25 @@ impl World<'_> {
             .find(is_elsewhere)
             .expect("several shards");
         let named = |lines: &str| lines.replace("LIST", "{list}").replace("OTHER", &other);
+        let pairs = WAITS
+            .chunks(1)
+            .flat_map(|waits| WRITES.map(|write| (waits, write)));
         let mut cases = Vec::new();
-        for (wait, write) in WAITS.iter().flat_map(|wait| WRITES.map(|write| (wait, write))) {
-            let hosts = [(); 2].map(|()| self.rng.random_range(0..self.hosts.len()));
-            cases.push((hosts, named(wait), named(write)));
+        for (waits, write) in pairs.chain(CASES) {
+            let at_some_host = |lines: &&str| (self.rng.random_range(0..self.hosts.len()), named(lines));
+            cases.push(Vec::from_iter(waits.iter().chain([&write]).map(at_some_host)));
         }
         let (history, time) = (self.history.clone(), 4 * JOIN * cases.len() as u32);
         self.sim.client("blocked", async move {
-            for (hosts, wait, write) in cases {
-                let (got, _) = tokio::join!(send(hosts[0], &wait), async {
-                    tokio::time::sleep(JOIN).await;
-                    send(hosts[1], &write).await
+            for clients in cases {
+                let sent = (0..).zip(&clients).map(|(at, (host, lines))| async move {
+                    tokio::time::sleep(JOIN * at).await;
+                    send(*host, lines).await
                 });
-                let element = match &got {
-                    Frame::Array(parts) => parts.last().and_then(text),
-                    only => text(only),
-                };
+                let replies = join_all(sent).await;
                 assert!(
-                    element.as_deref() == Some("job"),
-                    "a blocked client is overtaken: {write} beside {wait}"
+                    has_job(&replies[clients.len() - 2]),
+                    "a blocked client is overtaken: {clients:?}"
                 );
             }
             history.count("all blocked clients served");

@@ -1,7 +1,7 @@
 //! Tells the wait queues of blocking commands (`cluster/blocking/blocked_clients.rs`) whether a key has something for them, and the
 //! leader which writes would take that away ([`Preview`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -15,6 +15,9 @@ use crate::request::{Body, Condition, Mode, Request};
 use crate::rules::Rules;
 use crate::values::ValueRef;
 use quorate_base::{Millis, Mutant, mutant};
+
+/// A key that expires sooner may be gone before a woken client has run its command.
+const SERVED_WITHIN_MS: Millis = 500;
 
 impl Shard {
     /// How many blocking commands with this need could now run on the key one after another.
@@ -36,6 +39,7 @@ impl Shard {
             shard: self,
             view: Overlay::new(&self.keyspace, self.head.time, 0),
             served: BTreeMap::new(),
+            sources: BTreeSet::new(),
         })
     }
 
@@ -53,6 +57,8 @@ pub struct Preview<'a> {
     view: Overlay<'a>,
     /// How many called clients have run their commands on each key.
     served: BTreeMap<Bytes, usize>,
+    /// All keys of the commands that write a wanted key, such as the source of an `LMOVE`.
+    sources: BTreeSet<Bytes>,
 }
 
 /// The clients that a write has to let go first: it waits until the number of those that have left the key is no longer in the range.
@@ -60,6 +66,21 @@ pub struct Preview<'a> {
 pub struct Ahead {
     key: Bytes,
     left: Range<usize>,
+}
+
+/// What a key has for its blocked clients.
+struct Due {
+    /// How many of them would find something, by their need.
+    clients: Vec<usize>,
+    /// When the key expires, if that is within [`SERVED_WITHIN_MS`].
+    until: Millis,
+}
+
+impl Due {
+    fn is_less_than(&self, before: &Due) -> bool {
+        let mut each = self.clients.iter().zip(&before.clients);
+        each.any(|(&now, &then)| now < then || then > 0 && self.until < before.until)
+    }
 }
 
 impl Preview<'_> {
@@ -94,11 +115,15 @@ impl Preview<'_> {
     }
 
     fn add_plain(&mut self, commands: &mut Vec<Command>, mode: Mode) -> Option<Ahead> {
+        if !self.note_sources(commands) {
+            return None;
+        }
         // This is how a blocked client runs its command when it was called.
         if let (Mode::Each, [only]) = (mode, &commands[..])
-            && only.waits().is_some()
+            && let Some(waits) = only.waits()
         {
-            for key in self.wanted_by(only) {
+            let is_due = |(key, _): &(Bytes, Need)| self.due(key).clients.iter().any(|&due| due > 0);
+            if let Some((key, _)) = waits.keys.into_iter().find(is_due) {
                 *self.served.entry(key).or_default() += 1;
             }
             return self.run(commands, false);
@@ -118,11 +143,20 @@ impl Preview<'_> {
     }
 
     fn add_transaction(&mut self, commands: &[Command], conditions: &mut Vec<Condition>) {
-        if commands.iter().all(|command| self.wanted_by(command).is_empty()) || self.is_outdated(conditions) {
+        if !self.note_sources(commands) || self.is_outdated(conditions) {
             return;
         }
+        let wanted = &self.shard.keyspace.interest.wanted;
+        for key in conditions
+            .iter()
+            .filter_map(Condition::key)
+            .filter(|key| wanted.contains_key(*key))
+        {
+            self.expect_commit(key, true);
+        }
         if !Yield::Offered.is_in(conditions) || mutant::is(Mutant::TransactionsOvertakeBlocked) {
-            self.run(commands, false);
+            // What it takes stays due, as in `expect_commit`.
+            self.run(commands, true);
             return;
         }
         let before = self.view.writes.clone();
@@ -177,43 +211,71 @@ impl Preview<'_> {
             .iter()
             .flat_map(|command| self.wanted_by(command))
             .collect();
-        if keys.is_empty() {
+        if !commands.iter().any(|command| self.matters(command)) {
             return None;
         }
         for key in &keys {
-            self.expect_commit(key);
+            self.expect_commit(key, false);
         }
-        let before: Vec<usize> = keys.iter().map(|key| self.due(key)).collect();
+        let before: Vec<Due> = keys.iter().map(|key| self.due(key)).collect();
         let writes = self.view.writes.clone();
         for command in commands {
-            if !self.wanted_by(command).is_empty() {
+            if self.matters(command) {
                 command.run(&mut self.view);
             }
         }
         let (key, due) = keys
             .into_iter()
             .zip(before)
-            .find(|(key, due)| may_wait && self.due(key) < *due)?;
+            .find(|(key, due)| may_wait && self.due(key).is_less_than(due))?;
         self.view.writes = writes;
         let left = self.view.base().interest.wanted.get(&key)?.left;
         let served = self.served.get(&key).copied().unwrap_or(0);
         Some(Ahead {
             key,
-            left: left..left + served + due,
+            left: left..left + served + due.clients.iter().sum::<usize>(),
         })
     }
 
-    /// Shows the key as the transaction that has locked it will leave it.
-    fn expect_commit(&mut self, key: &Bytes) {
+    /// Shows the key as the transaction that has locked it will leave it. But one that takes something is mostly a woken client's, and may
+    /// have to try again. So that counts only for a request that `depends` on the key's version.
+    fn expect_commit(&mut self, key: &Bytes, depends: bool) {
         let head = &self.shard.head;
         let intent = head.locks.owner(key).and_then(|owner| head.prepared.get(&owner));
-        if let Some(write) = intent.and_then(|intent| intent.writes.keys.get(key)) {
+        let Some(write) = intent.and_then(|intent| intent.writes.keys.get(key)) else {
+            return;
+        };
+        let held = write.as_ref().map(|(value, expires)| (value.view(), *expires));
+        if depends || !self.due_in(key, held).is_less_than(&self.due(key)) {
             self.view
                 .writes
                 .keys
                 .entry(key.clone())
                 .or_insert_with(|| write.clone());
         }
+    }
+
+    /// Returns whether any of the commands may write a wanted key.
+    fn note_sources(&mut self, commands: &[Command]) -> bool {
+        let mut any = false;
+        for command in commands {
+            if !self.wanted_by(command).is_empty() {
+                any = true;
+                if let Touches::Keys(keys) = command.touches() {
+                    self.sources.extend(keys.into_iter().cloned());
+                }
+            }
+        }
+        any
+    }
+
+    /// Whether the command may write a wanted key or one of the sources.
+    fn matters(&self, command: &Command) -> bool {
+        command.is_write()
+            && match command.touches() {
+                Touches::Keys(keys) => keys.into_iter().any(|key| self.sources.contains(key)),
+                Touches::Everything | Touches::Shard(_) => true,
+            }
     }
 
     /// The keys that the command may write and that clients wait for.
@@ -230,19 +292,32 @@ impl Preview<'_> {
         }
     }
 
-    /// How many clients at the key would find something now. Locks are granted by their own rules.
-    fn due(&self, key: &[u8]) -> usize {
-        let Some(((value, _), wanted)) = self.view.get(key).zip(self.view.base().interest.wanted.get(key))
-        else {
-            return 0;
-        };
+    fn due(&self, key: &[u8]) -> Due {
+        self.due_in(key, self.view.get(key))
+    }
+
+    /// What would be due if the key had this value and expiry.
+    fn due_in(&self, key: &[u8], held: Option<(ValueRef<'_>, Option<Millis>)>) -> Due {
+        let (value, now) = (held.map(|(value, _)| value), self.view.now());
         let served = self.served.get(key).copied().unwrap_or(0);
-        let takes =
-            |(need, _): &&(Need, usize)| !matches!(need, Need::Turn | Need::Lock(_)) && need.suits(value);
-        let due = |(need, clients): &(Need, usize)| {
-            need.served_by(Some(value), self.view.now())
-                .min(clients.saturating_sub(served))
+        let due = |(need, clients): &(Need, usize)| match (need, need.served_by(value, now)) {
+            // Locks are granted by their own rules, and the clients of a missing group only get an error.
+            (Need::Turn | Need::Lock(_), _) | (Need::Undelivered(_) | Need::Claimable { .. }, usize::MAX) => {
+                0
+            }
+            (_, most) => most.min(clients.saturating_sub(served)),
         };
-        wanted.clients.iter().filter(takes).map(due).sum()
+        let wanted = self.view.base().interest.wanted.get(key);
+        Due {
+            clients: wanted
+                .iter()
+                .flat_map(|wanted| &wanted.clients)
+                .map(due)
+                .collect(),
+            until: held
+                .and_then(|(_, expires)| expires)
+                .unwrap_or(Millis::MAX)
+                .min(now + SERVED_WITHIN_MS),
+        }
     }
 }

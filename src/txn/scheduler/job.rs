@@ -250,7 +250,8 @@ impl Job {
             self.count_conflict(false);
             return Next::AwaitMove;
         }
-        if self.has_clients_number() && !self.has_own_txn {
+        let may_be_anothers = matches!(error, Error::Invalid(_)) && !self.is_alone;
+        if self.has_clients_number() && !self.has_own_txn && !may_be_anothers {
             // The batch may have been refused because an earlier copy has an outcome.
             (self.has_own_txn, self.is_alone) = (true, true);
             return Next::Again;
