@@ -2,7 +2,7 @@
 //! removed again, which costs several times as much in a tree.
 
 use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasherDefault, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher};
 
 use serde::{Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64;
@@ -41,7 +41,7 @@ impl Hasher for KeyHasher {
 }
 
 /// Frees the memory that a large transaction has left behind.
-pub fn trim<K: Eq + std::hash::Hash, V>(table: &mut KeyTable<K, V>) {
+pub fn trim<K: Eq + Hash, V, S: BuildHasher>(table: &mut HashMap<K, V, S>) {
     if table.capacity() > SMALL.max(8 * table.len()) {
         table.shrink_to_fit();
     }

@@ -1,19 +1,21 @@
 //! The contents of log entries: batches of requests, and the responses to them. Logs and snapshots store these types, so their variants
 //! and fields keep their order.
 
+mod condition;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::condition::Condition;
 use super::feed::FeedStep;
 use super::keyspace::object::KEY_COST;
 use super::map::{MapChange, MapRefusal};
 use super::members::Member;
 use super::settings::SettingsChange;
-use super::shard::yielding::Yield;
 use super::slots::SlotStep;
 use super::users::UsersChange;
 use super::{ClusterState, Command, Failed, FunctionChange, Rules, Scope, Touches};
-use quorate_base::{AttemptId, GroupId, Micros, Millis, NodeId, Reply, RequestId, TxnId};
+use quorate_base::{AttemptId, GroupId, Millis, NodeId, Reply, RequestId, TxnId};
 
 /// Identifies a request by its position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -117,91 +119,6 @@ pub enum Mode {
     /// They are a plain transaction: a failed command replies with its error, and the others are executed. But if memory is full and one of
     /// them needs more, none is.
     Together,
-}
-
-/// A condition for a request: that data has not changed since it was read, or that a lock or an entry of a stream is still held.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Condition {
-    /// The key has this version. 0: it is absent.
-    Key { key: Bytes, version: u64 },
-    /// The key is absent, and didn't exist in the meantime either. A version can't tell that.
-    Absent {
-        key: Bytes,
-        /// Version of an expired object that was not removed yet. 0: there is none.
-        expired: u64,
-        /// Version of the last removal in the key's bucket (`shard/removals.rs`).
-        removed: u64,
-    },
-    /// No key of the shard was written after the log entry `version`.
-    Whole { version: u64 },
-    /// The key is a lock that is held with this fencing token.
-    Held { key: Bytes, token: u64 },
-    /// So many moves have taken slots from the shard. Requests on whole shards have it: a gateway that doesn't know of a move would miss
-    /// the keys that have left. If it doesn't hold, the answer is `Moved` and not `Conflict`. Without it, a request on the whole shard
-    /// means 0.
-    Given(u64),
-    /// A script has seen this time. That always holds, and the shard remembers it for later scripts (`shard/script_time.rs`).
-    Time(Micros),
-    /// The replies to a prepare have at most so many bytes. Otherwise it fails as if they were too large to be sent.
-    RepliesWithin(u64),
-    /// Always holds, and lets the commands run although memory is full. They are those of scripts that Redis would run then.
-    AllowsOom,
-    /// The key is a stream of which this entry is still pending. `None` never holds.
-    Pending {
-        key: Bytes,
-        delivery: Option<Box<crate::commands::Delivery>>,
-    },
-    /// Always holds, and concerns the precedence of blocked clients.
-    Yield(Yield),
-}
-
-impl Condition {
-    /// Approximate size in bytes, for limits.
-    #[must_use]
-    pub fn weight(&self) -> usize {
-        let more = match self {
-            Condition::Pending {
-                delivery: Some(delivery),
-                ..
-            } => delivery.weight(),
-            Condition::Yield(Yield::Peak { key, .. }) => key.len(),
-            _ => 0,
-        };
-        32 + self.key().map_or(0, Bytes::len) + more
-    }
-
-    /// The key, unless the condition is about the shard.
-    #[must_use]
-    pub fn key(&self) -> Option<&Bytes> {
-        match self {
-            Condition::Key { key, .. }
-            | Condition::Absent { key, .. }
-            | Condition::Held { key, .. }
-            | Condition::Pending { key, .. } => Some(key),
-            Condition::Whole { .. }
-            | Condition::Given(_)
-            | Condition::Time(_)
-            | Condition::RepliesWithin(_)
-            | Condition::Yield(_)
-            | Condition::AllowsOom => None,
-        }
-    }
-
-    /// Whether the condition is that a key is absent.
-    #[must_use]
-    pub fn is_of_absent_key(&self) -> bool {
-        matches!(self, Condition::Absent { .. } | Condition::Key { version: 0, .. })
-    }
-
-    /// Weakens the condition for a commit. A commit checks all conditions under locks, so a key that was absent only has to be absent
-    /// again, even if it existed in the meantime.
-    #[must_use]
-    pub fn for_commit(self) -> Condition {
-        match self {
-            Condition::Absent { key, .. } => Condition::Key { key, version: 0 },
-            other => other,
-        }
-    }
 }
 
 /// When a transaction's first attempt started. In a conflict about locks, the older transaction (the smaller value) may wait, and the

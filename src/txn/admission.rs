@@ -79,7 +79,7 @@ impl Admission {
         }
         let turn = |lane: &Lane| {
             let first = self.lanes.get(lane)?.first().copied()?;
-            (first != txn).then(|| (first, Some(*lane)))
+            (first != txn).then_some((first, Some(*lane)))
         };
         lanes.iter().filter_map(turn).collect()
     }

@@ -468,7 +468,7 @@ fn numbered_requests_yield_to_blocked_clients_without_being_aborted() {
         };
         let replies = nodes
             .client(3)
-            .pipeline(&Vec::from_iter((0..8).map(call)))
+            .pipeline(&(0..8).map(call).collect::<Vec<_>>())
             .expect("the node is up");
         assert!(
             !replies.iter().any(|reply| matches!(reply, Reply::Error(_))),

@@ -70,7 +70,7 @@ const JOIN: Duration = Duration::from_millis(60);
 
 /// Sends commands to database 1, since the keys of the final checks must not be flushed. Returns the last reply.
 async fn send(host: usize, lines: &str) -> Frame {
-    let parsed = |line: &str| command(&Vec::from_iter(line.split(' ')));
+    let parsed = |line: &str| command(&line.split(' ').collect::<Vec<_>>());
     let commands: Vec<Frame> = ["SELECT 1"]
         .into_iter()
         .chain(lines.split("; "))
@@ -109,7 +109,7 @@ impl World<'_> {
         let mut cases = Vec::new();
         for (waits, write) in pairs.chain(CASES) {
             let at_some_host = |lines: &&str| (self.rng.random_range(0..self.hosts.len()), named(lines));
-            cases.push(Vec::from_iter(waits.iter().chain([&write]).map(at_some_host)));
+            cases.push(waits.iter().chain([&write]).map(at_some_host).collect::<Vec<_>>());
         }
         let (history, time) = (self.history.clone(), 4 * JOIN * cases.len() as u32);
         self.sim.client("blocked", async move {

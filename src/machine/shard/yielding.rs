@@ -32,8 +32,10 @@ pub enum Yield {
 }
 
 impl Yield {
-    pub(super) fn is_in(self, conditions: &[Condition]) -> bool {
-        conditions.contains(&Condition::Yield(self))
+    pub(super) fn is_in(&self, conditions: &[Condition]) -> bool {
+        conditions
+            .iter()
+            .any(|one| matches!(one, Condition::Yield(one) if one == self))
     }
 
     pub(super) fn failure(conditions: &[Condition]) -> Option<Failed> {

@@ -1,0 +1,92 @@
+//! The conditions of requests. Logs and snapshots store them, so their variants and fields keep their order.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::Yield;
+use quorate_base::Micros;
+
+/// A condition for a request: that data has not changed since it was read, or that a lock or an entry of a stream is still held.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    /// The key has this version. 0: it is absent.
+    Key { key: Bytes, version: u64 },
+    /// The key is absent, and didn't exist in the meantime either. A version can't tell that.
+    Absent {
+        key: Bytes,
+        /// Version of an expired object that was not removed yet. 0: there is none.
+        expired: u64,
+        /// Version of the last removal in the key's bucket (`shard/removals.rs`).
+        removed: u64,
+    },
+    /// No key of the shard was written after the log entry `version`.
+    Whole { version: u64 },
+    /// The key is a lock that is held with this fencing token.
+    Held { key: Bytes, token: u64 },
+    /// So many moves have taken slots from the shard. Requests on whole shards have it: a gateway that doesn't know of a move would miss
+    /// the keys that have left. If it doesn't hold, the answer is `Moved` and not `Conflict`. Without it, a request on the whole shard
+    /// means 0.
+    Given(u64),
+    /// A script has seen this time. That always holds, and the shard remembers it for later scripts (`shard/script_time.rs`).
+    Time(Micros),
+    /// The replies to a prepare have at most so many bytes. Otherwise it fails as if they were too large to be sent.
+    RepliesWithin(u64),
+    /// Always holds, and lets the commands run although memory is full. They are those of scripts that Redis would run then.
+    AllowsOom,
+    /// The key is a stream of which this entry is still pending. `None` never holds.
+    Pending {
+        key: Bytes,
+        delivery: Option<Box<crate::commands::Delivery>>,
+    },
+    /// Always holds, and concerns the precedence of blocked clients.
+    Yield(Yield),
+}
+
+impl Condition {
+    /// Approximate size in bytes, for limits.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        let more = match self {
+            Condition::Pending {
+                delivery: Some(delivery),
+                ..
+            } => delivery.weight(),
+            Condition::Yield(Yield::Peak { key, .. }) => key.len(),
+            _ => 0,
+        };
+        32 + self.key().map_or(0, Bytes::len) + more
+    }
+
+    /// The key, unless the condition is about the shard.
+    #[must_use]
+    pub fn key(&self) -> Option<&Bytes> {
+        match self {
+            Condition::Key { key, .. }
+            | Condition::Absent { key, .. }
+            | Condition::Held { key, .. }
+            | Condition::Pending { key, .. } => Some(key),
+            Condition::Whole { .. }
+            | Condition::Given(_)
+            | Condition::Time(_)
+            | Condition::RepliesWithin(_)
+            | Condition::Yield(_)
+            | Condition::AllowsOom => None,
+        }
+    }
+
+    /// Whether the condition is that a key is absent.
+    #[must_use]
+    pub fn is_of_absent_key(&self) -> bool {
+        matches!(self, Condition::Absent { .. } | Condition::Key { version: 0, .. })
+    }
+
+    /// Weakens the condition for a commit. A commit checks all conditions under locks, so a key that was absent only has to be absent
+    /// again, even if it existed in the meantime.
+    #[must_use]
+    pub fn for_commit(self) -> Condition {
+        match self {
+            Condition::Absent { key, .. } => Condition::Key { key, version: 0 },
+            other => other,
+        }
+    }
+}
