@@ -59,7 +59,11 @@ impl Worker {
                     Frame::Array(replies) => number(&replies[0]),
                     other => number(other),
                 };
-                assert_eq!(runs, Some(1), "copy {copy} of a numbered request on {counter}");
+                assert_eq!(
+                    runs,
+                    Some(1),
+                    "copy {copy} of a numbered request on {counter}: {reply:?}"
+                );
                 known = Known::Done;
                 wanted -= 1;
                 if wanted == 0 {

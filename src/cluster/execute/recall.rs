@@ -155,6 +155,16 @@ impl Node {
             Box::pin(self.router().look_for_map(limit)).await;
             found = fitting();
         }
+        // A retry of `EXEC` may have other commands. The replies of a single shard need no plan, wherever its keys are now.
+        let mut replied = replies.values().filter(|replies| !replies.is_empty());
+        if let (None, Some(only), None) = (&found, replied.next(), replied.next()) {
+            let mut all = only.clone();
+            all.resize(
+                request.commands.len(),
+                Reply::err("ERR the request that was executed under this number had fewer commands"),
+            );
+            return all;
+        }
         found.as_ref().unwrap_or(plan).merge(replies)
     }
 
