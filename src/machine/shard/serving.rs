@@ -84,7 +84,7 @@ impl Due {
 }
 
 impl Preview<'_> {
-    /// Whether these clients have left. A write doesn't wait for those that have come after it, or it might wait for ever.
+    /// Whether these clients have left.
     #[must_use]
     pub fn has_passed(&self, ahead: &Ahead) -> bool {
         let wanted = self.view.base().interest.wanted.get(&ahead.key);
