@@ -63,12 +63,24 @@ fn visit_of(one: &Scheduled, number: Number, text_bytes_max: usize) -> PeerReque
         commands: request.commands.iter().map(sent).collect(),
         conditions: request.conditions.clone(),
         strict: request.strict,
+        never_waits: request.exec || request.id.is_some(),
         is_pipeline: request.is_pipeline,
         keys: one.job.keys.clone(),
         seed: one.seed,
         number,
         user: evals(request).find_map(|eval| Some(eval.guard.as_ref()?.user().clone())),
     }))
+}
+
+/// The request that a home runs, still without its commands.
+fn request_of(visit: &Visit) -> Execution {
+    Execution {
+        conditions: visit.conditions.clone(),
+        exec: visit.never_waits,
+        strict: visit.strict,
+        is_pipeline: visit.is_pipeline,
+        ..Execution::default()
+    }
 }
 
 impl Node {
@@ -205,14 +217,9 @@ impl Node {
             }
             Some(command)
         };
+        let mut request = request_of(&visit);
         let commands: Option<_> = visit.commands.into_iter().map(complete).collect();
-        let request = Execution {
-            commands: commands.ok_or(Visited::NeedsScripts)?,
-            conditions: visit.conditions,
-            strict: visit.strict,
-            is_pipeline: visit.is_pipeline,
-            ..Execution::default()
-        };
+        request.commands = commands.ok_or(Visited::NeedsScripts)?;
         let mut one = self.scheduled(Job::new(request, None, Some(visit.number)), deadline);
         (one.job.keys, one.seed, one.gateway) = (visit.keys, visit.seed, visit.gateway);
         if let (Some(user), Some(running)) = (visit.user, &one.running) {
@@ -236,5 +243,55 @@ impl Node {
             stop.fetch_or(calls && checked.is_err(), Ordering::Relaxed);
             checked
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::profiles::ScriptProfile;
+    use quorate_base::RequestId;
+    use quorate_machine::commands;
+
+    #[test]
+    fn a_move_that_never_waits_yields_to_blocked_clients_at_its_home_too() {
+        let id = RequestId { session: 1, seq: 1 };
+        let number = Number {
+            id,
+            below: 1,
+            coordinator: GroupId::Coordinator(0),
+            is_clients: false,
+        };
+        let spec = commands::find(b"brpoplpush").expect("a command");
+        let command = commands::parse(spec, &["a", "b", "0"].map(Bytes::from)).expect("valid");
+        for (exec, id, yields) in [
+            (false, None, false),
+            (true, None, true),
+            (false, Some((id, 1)), true),
+        ] {
+            let request = Execution {
+                commands: vec![command.clone()],
+                id,
+                exec,
+                ..Execution::default()
+            };
+            let one = Scheduled {
+                job: Job::new(request, None, None),
+                order: 0,
+                running: None,
+                seed: 0,
+                profile: ScriptProfile::default(),
+                deadline: Instant::now(),
+                gateway: 1,
+            };
+            let PeerRequest::Visit(visit) = visit_of(&one, number, 0) else {
+                unreachable!("it makes a visit")
+            };
+            let at_home = Execution {
+                commands: one.job.request.commands,
+                ..request_of(&visit)
+            };
+            assert_eq!(at_home.yields_after(0), yields, "{exec} {id:?}");
+        }
     }
 }

@@ -15,6 +15,8 @@ pub struct Visit {
     pub commands: Vec<(Command, u16)>,
     pub conditions: Vec<Condition>,
     pub strict: bool,
+    /// Whether a blocking command is in `MULTI` or has a number. Then it yields to blocked clients, like any other write.
+    pub never_waits: bool,
     pub is_pipeline: bool,
     /// The keys to read before the run.
     pub keys: Vec<Bytes>,
