@@ -31,8 +31,9 @@ fn every_node_reads_under_leases_and_sees_each_acknowledged_write() {
     mget.extend(keys.iter().map(String::as_str));
     let gets: Vec<_> = keys.iter().map(|key| words(&["GET", key])).collect();
     for node in NODES {
-        wait_until_local(&nodes, node, keys.len(), |client| drop(call(client, &mget)));
-        wait_until_local(&nodes, node, keys.len(), |client| {
+        // Each shard is read, and then checked for changes.
+        wait_until_local(&nodes, node, 2 * keys.len(), |client| drop(call(client, &mget)));
+        wait_until_local(&nodes, node, 2 * keys.len(), |client| {
             drop(client.multi(&gets).expect("it answers"));
         });
         wait_until_local(&nodes, node, 1, |client| {
