@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
-"""Measure for which share of a node's processor time each mutex is held, for docs/scale.md. A share of s limits a node to 1 / s cores.
+"""Measure for which share of a node's processor time each mutex is held and each task runs. A share of s limits a node to 1 / s cores.
 
     python3 benches/locks.py build /tmp/quorate-locks      # a release build of the tracked files, with a sampler in its mutexes
     python3 benches/locks.py run /tmp/quorate-locks [--threads 16] [--shards 32] [--clients 192] [--seconds 15]
 
-All clients are at node 1 of three. The samples follow processor time, so a thread that is preempted while it holds a lock doesn't count.
-They cover the mutexes of Quorate and of tokio, but not read-write locks or atomics. Of the mutexes with the same type, the table has the
-one that is held longest. Needs Linux.
+Node 1 of three is sampled, and has all clients, or a third of them with `--spread`.
+The samples follow processor time, so a thread that is preempted while it holds a lock doesn't count.
+They cover the mutexes of Quorate and of tokio, but not read-write locks or atomics. A task counts as a mutex with the type of its future. Of
+the mutexes with the same type, the table has the one that is held longest. Needs Linux.
 """
 
 import argparse
@@ -29,19 +30,25 @@ HOOKS = {
     "pub unsafe fn make_guard_unchecked(&self) -> MutexGuard<'_, R, T> {": "0, self as *const _ as *const () as usize",
     "Drop for MutexGuard<'a, R, T> {\n    #[inline]\n    fn drop(&mut self) {": "self.mutex as *const _ as *const () as usize, 0",
 }
+# The line of src/host/tasks.rs that starts a task, and one that puts the task into a mutex first.
+SPAWN = "spawn_boxed(Box::pin(task))"
+SPAWN_IN_MUTEX = "let task = parking_lot::Mutex::new(Box::pin(task)); spawn_boxed(Box::pin(poll_fn(move |cx| task.lock().as_mut().poll(cx))))"
 
 
 def output(*command: str) -> str:
     return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
+def replace(file: pathlib.Path, old: str, new: str) -> None:
+    text = file.read_text()
+    if old not in text:
+        raise SystemExit(f"{file} no longer has {old!r}: adapt {__file__}")
+    file.write_text(text.replace(old, new))
+
+
 def add_sampler(source: pathlib.Path) -> None:
-    text = (source / "mutex.rs").read_text()
     for line, addresses in HOOKS.items():
-        if line not in text:
-            raise SystemExit(f"lock_api's mutex.rs no longer has {line!r}: adapt HOOKS in {__file__}")
-        text = text.replace(line, f"{line} crate::held::note({addresses}, core::any::type_name::<T>());")
-    (source / "mutex.rs").write_text(text)
+        replace(source / "mutex.rs", line, f"{line} crate::held::note({addresses}, core::any::type_name::<T>());")
     (source / "lib.rs").write_text((source / "lib.rs").read_text() + "mod held;\n")
     shutil.copy(ROOT / "benches/locks/held.rs", source)
 
@@ -57,6 +64,7 @@ def build(binary: str) -> None:
     manifest = next(package["manifest_path"] for package in metadata["packages"] if package["name"] == "lock_api")
     shutil.copytree(pathlib.Path(manifest).parent, patched, dirs_exist_ok=True)
     add_sampler(patched / "src")
+    replace(project / "src/host/tasks.rs", SPAWN, SPAWN_IN_MUTEX)
     command = ["cargo", "build", "--release", "-p", "quorate", "--features", "tokio/parking_lot", "--target-dir", str(work)]
     subprocess.run([*command, "--config", f'patch.crates-io.lock_api.path="{patched}"'], cwd=project, check=True)
     shutil.copy(work / "release/quorate", binary)
@@ -69,7 +77,7 @@ def shares(log: str) -> dict[str, float]:
         raise SystemExit("the node has written no samples: use a binary from `locks.py build`")
     by_type: dict[str, float] = {}
     for mutex, count in collections.Counter(mutex for sample in samples for mutex in sample).most_common():
-        name = re.sub(r"(\w+::)+(\w+::)", r"\2", mutex.partition(" ")[2])
+        name = re.sub(r"(\w+::)+(\w+::)", r"\2", mutex.partition(" ")[2].replace("core::pin::Pin<alloc::boxed::Box<", "task <"))
         by_type.setdefault(name, 100 * count / len(samples))
     return by_type
 
@@ -81,7 +89,7 @@ def run(args: argparse.Namespace) -> None:
     os.environ["SAMPLE_LOCKS"] = "1"
     columns = []
     with servers() as stack:
-        target = start_quorate(stack, args.binary, args.shards, 1, clients=args.clients, edit=edit)
+        target = start_quorate(stack, args.binary, args.shards, 1, clients=args.clients, is_spread=args.spread, edit=edit)
         assert target.cluster
         with (target.cluster.dir / "1.log").open() as log:
             for test in TITLES:
@@ -101,6 +109,7 @@ def main() -> None:
     parser.add_argument("binary")
     for name, default in {"threads": 16, "shards": 32, "clients": 192, "seconds": 15}.items():
         parser.add_argument(f"--{name}", type=positive, default=default)
+    parser.add_argument("--spread", action="store_true")
     args = parser.parse_args()
     if args.step == "build":
         build(args.binary)
