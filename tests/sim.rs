@@ -35,6 +35,8 @@ mod calls;
 mod checker;
 #[path = "sim/client.rs"]
 mod client;
+#[path = "sim/connections.rs"]
+mod connections;
 #[path = "support/consumer/mod.rs"]
 mod consumer;
 #[path = "sim/crowding.rs"]
@@ -200,6 +202,11 @@ const OF_LEASES: Runs = Runs {
     seeds: 8,
     draw: Profile::draw_leases,
 };
+const OF_CONNECTIONS: Runs = Runs {
+    test: "clusters_stay_consistent_while_single_connections_fail",
+    seeds: 1,
+    draw: Profile::draw_connections,
+};
 const OF_PAUSES: Runs = Runs {
     test: "clusters_stay_consistent_while_nodes_are_paused",
     seeds: 1,
@@ -345,6 +352,17 @@ fn clusters_stay_consistent_while_their_members_change() {
 fn reads_under_leases_are_never_stale() {
     if let Some((all, seeds)) = run_all(&OF_LEASES) {
         check_rare(&OF_LEASES, (&all, seeds), &["reads beside leases"]);
+    }
+}
+
+#[test]
+fn clusters_stay_consistent_while_single_connections_fail() {
+    if let Some((all, seeds)) = run_all(&OF_CONNECTIONS) {
+        check_rare(
+            &OF_CONNECTIONS,
+            (&all, seeds),
+            &["one of several connections failed"],
+        );
     }
 }
 

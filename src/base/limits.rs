@@ -99,7 +99,9 @@ pub const FRAME_BYTES_MAX: usize = 192 << 20;
 /// Longer messages between nodes are sent in fragments of this size with other messages in between, so that a
 /// heartbeat doesn't wait for a value of 64 MiB.
 pub const FRAGMENT_BYTES: usize = 640 << 10;
-/// Messages that wait for one link between nodes.
+/// TCP connections between two nodes.
+pub const LINK_CONNECTIONS_MAX: u8 = 8;
+/// Messages that wait for one of them.
 pub const LINK_QUEUE_MAX: usize = 16 << 10;
 /// Log entries in one append to a follower.
 pub const APPEND_ENTRIES_MAX: u64 = 512;

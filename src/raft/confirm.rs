@@ -311,6 +311,7 @@ mod tests {
                 peers: peers.clone(),
                 layout: String::new(),
                 reads: String::new(),
+                threads: 1,
             });
             links.set_dispatch(Arc::new(Peer { silent: node == 3 }));
             links.start(Listener::Tcp(listener));

@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn entries_overlap_only_if_no_recent_round_was_short() {
-        let (mut depth, slow) = (Depth::default(), Duration::from_millis(5));
+        let (mut depth, slow) = (Depth::default(), Duration::from_millis(10));
         assert_eq!(depth.get(), 1);
         depth.note(slow);
         assert_eq!(depth.get(), BATCHES_IN_FLIGHT_MAX);

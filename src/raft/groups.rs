@@ -259,16 +259,7 @@ impl Groups {
         if let Call::Confirm(votes) = &call {
             return self.confirm(votes);
         }
-        let (Call::Append(id, _)
-        | Call::Vote(id, _)
-        | Call::PreVote(id, _)
-        | Call::TransferLeader(id, _)
-        | Call::Snapshot(id, _)
-        | Call::ReadIndex(id, _)
-        | Call::Lease(id, _)
-        | Call::Receipt(id, ..)
-        | Call::LeaderLost(id, ..)) = call
-        else {
+        let Some(id) = call.group() else {
             return Return::Refused("not for Raft".into());
         };
         let Some(group) = self.get(id) else {

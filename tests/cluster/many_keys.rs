@@ -55,7 +55,7 @@ fn a_nodes_own_thread_leaves_the_work_with_many_keys_to_others() {
     let nodes = Nodes::start(|config| {
         config
             .replace("threads = 2\n", "threads = 1\n")
-            .replace("threads = 3\n", "threads = 1\n")
+            .replace("threads = 5\n", "threads = 1\n")
     });
     let mut client = Client::open_for(nodes.address(1), TIMEOUT).expect("it connects");
     let keys: Vec<String> = (0..KEYS).map(|n| format!("key:{n}")).collect();

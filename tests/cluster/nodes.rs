@@ -447,8 +447,8 @@ fn relocate(text: &str, dir: &Path) -> String {
         assert!(text.contains(&shipped), "{shipped} is not in the shipped config");
         text = text.replace(&shipped, &format!("\"127.0.0.1:{}\"", free_port()));
     }
-    // Node 2 runs its tasks on one thread; on the others, two tasks may run at the same moment.
-    for (node, threads) in [(1, 2), (2, 1), (3, 3)] {
+    // Node 2 runs its tasks on one thread; on the others, two tasks may run at the same moment. Node 3 has two connections per peer.
+    for (node, threads) in [(1, 2), (2, 1), (3, 5)] {
         let id = format!("\nid = {node}\n");
         assert!(text.contains(&id), "the shipped config has no node {node}");
         text = text.replace(&id, &format!("{id}threads = {threads}\n"));

@@ -1,7 +1,8 @@
 //! turmoil's network as the nodes' network, with two faults of its own. A node can stop reading from a peer, as if a
 //! packet had been lost and everything behind it had to wait. And its connections to a peer can be reset, as by a firewall.
+//! Both can also happen to a single connection.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
@@ -25,6 +26,17 @@ struct Held {
     peers: BTreeSet<IpAddr>,
     reset: BTreeSet<IpAddr>,
     readers: Vec<Waker>,
+    /// The open connections, by their numbers.
+    flows: BTreeMap<u64, Flow>,
+    opened: u64,
+}
+
+/// What reads from one connection do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Flow {
+    Free,
+    Stalled,
+    Reset,
 }
 
 impl PausedPeers {
@@ -36,6 +48,16 @@ impl PausedPeers {
     /// Lets each read from `peer` fail, until [`PausedPeers::release`].
     pub fn reset(&self, peer: IpAddr) {
         self.0.lock().reset.insert(peer);
+    }
+
+    pub fn connections(&self) -> Vec<u64> {
+        self.0.lock().flows.keys().copied().collect()
+    }
+
+    pub fn set_flow(&self, connection: u64, flow: Flow) {
+        let mut held = self.0.lock();
+        held.flows.entry(connection).and_modify(|it| *it = flow);
+        held.readers.drain(..).for_each(Waker::wake);
     }
 
     pub fn release(&self, peer: IpAddr) {
@@ -54,7 +76,12 @@ pub struct SimNetwork {
 
 impl SimNetwork {
     fn pausable(&self, stream: TcpStream, peer: IpAddr) -> Box<dyn Duplex> {
+        let mut held = self.paused_peers.0.lock();
+        held.opened += 1;
+        let number = held.opened;
+        held.flows.insert(number, Flow::Free);
         Box::new(Pausable {
+            number,
             stream,
             peer,
             paused_peers: self.paused_peers.clone(),
@@ -108,9 +135,16 @@ impl SimulatedListener for Accepting {
 
 /// A connection that returns no data while its peer is in [`PausedPeers`].
 struct Pausable {
+    number: u64,
     stream: TcpStream,
     peer: IpAddr,
     paused_peers: PausedPeers,
+}
+
+impl Drop for Pausable {
+    fn drop(&mut self) {
+        self.paused_peers.0.lock().flows.remove(&self.number);
+    }
 }
 
 impl AsyncRead for Pausable {
@@ -120,10 +154,11 @@ impl AsyncRead for Pausable {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut held = self.paused_peers.0.lock();
-        if held.reset.contains(&self.peer) {
+        let flow = held.flows[&self.number];
+        if held.reset.contains(&self.peer) || flow == Flow::Reset {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
-        if held.peers.contains(&self.peer) {
+        if held.peers.contains(&self.peer) || flow == Flow::Stalled {
             held.readers.push(cx.waker().clone());
             return Poll::Pending;
         }

@@ -61,6 +61,8 @@ pub enum Scenario {
     Unanswered,
     /// Nodes stand still for a while (`pauses.rs`).
     Pausing,
+    /// Single connections between nodes stall or break (`connections.rs`).
+    Connections,
     /// All nodes read under leases, while faults last about as long as a lease (`leases.rs`).
     Leasing(Trial),
     /// A leader is replaced while it still has a lease (`usurp.rs`).
@@ -149,6 +151,7 @@ impl Profile {
             | Scenario::Blocked
             | Scenario::Unanswered
             | Scenario::Pausing
+            | Scenario::Connections
             | Scenario::Moving
             | Scenario::Strayed
             | Scenario::Learning

@@ -91,13 +91,18 @@ impl World<'_> {
             .story
             .borrow_mut()
             .push(format!("seed {seed}: {:?}", world.profile));
-        world.start_nodes();
+        world.start_nodes(seed);
         world.start_clients();
         world
     }
 
-    fn start_nodes(&mut self) {
-        let config = Arc::new(config(&self.profile));
+    fn start_nodes(&mut self, seed: u64) {
+        let mut config = config(&self.profile);
+        if seed % 3 == 1 || self.profile.scenario == Scenario::Connections {
+            // Then links have several connections. All tasks still run in one thread.
+            config.nodes.iter_mut().for_each(|node| node.threads = 12);
+        }
+        let config = Arc::new(config);
         for (number, host) in (1..).zip(&self.hosts) {
             let process = Process {
                 host: number,
@@ -184,6 +189,7 @@ impl World<'_> {
             Scenario::Blocked => self.have_blocked_clients_overtaken(),
             Scenario::Unanswered => self.have_answers_stay_away(),
             Scenario::Leasing(trial) => self.have_leases_tried(trial),
+            Scenario::Connections => self.have_connections_fail(),
             Scenario::Pausing => self.have_nodes_paused(),
             Scenario::Usurped => self.usurp_a_leader(),
             Scenario::Amnesia if self.rng.random_bool(0.5) => self.have_entries_forgotten(),

@@ -349,6 +349,7 @@ mod tests {
             peers: BTreeMap::new(),
             layout: String::new(),
             reads: String::new(),
+            threads: 1,
         });
         let asked: Arc<Mutex<Vec<Request>>> = Arc::default();
         let (answers, noted) = (Mutex::new(answers.into_iter()), Arc::clone(&asked));

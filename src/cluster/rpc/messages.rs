@@ -199,6 +199,12 @@ impl PeerRequest {
         }
     }
 
+    /// Whether the request may take its group's connection to a peer, and so overtake others. These requests make up the load.
+    pub(crate) fn may_be_reordered(&self) -> bool {
+        use PeerRequest::{Begin, BeginBatch, Propose, Read, Visit};
+        matches!(self, Propose(_) | Read(_) | Begin(_) | BeginBatch(..) | Visit(_))
+    }
+
     /// The wire version that the request came with. The links don't send it to older peers, whose programs can't decode it. An arm may look
     /// into a request, if only some of its contents are newer.
     #[must_use]

@@ -392,7 +392,13 @@ impl Router {
         }
         let envelope = Envelope { group, ask };
         let message = codec::encode(&envelope).map_err(|e| (Failure::Unknown(e.to_string()), false))?;
-        match self.inner.links.service(node, ask.since(), message.into()).await {
+        let by_group = ask.may_be_reordered().then_some(group);
+        match self
+            .inner
+            .links
+            .service(node, ask.since(), by_group, message.into())
+            .await
+        {
             Ok(answer) => match decoded(answer).await {
                 Ok(PeerReply::Failed(failure)) => Err((failure, true)),
                 Ok(reply) => Ok(reply),

@@ -4,6 +4,7 @@
 //! can name a reason as well.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::link::Links;
@@ -89,24 +90,28 @@ impl Links {
             .insert(node, Trouble { why, refused: false });
     }
 
-    async fn connect(&self, peer: NodeId, place: &mut Whereabouts) -> io::Result<Stream> {
+    async fn connect(&self, peer: NodeId, place: &mut Whereabouts) -> io::Result<(Stream, SocketAddr)> {
         let connected = self.try_all(place).await;
         connected.inspect_err(|e| self.note_unreachable(peer, e))
     }
 
     /// Connects to the first of a peer's IP addresses that answers. If none does, returns the first error.
-    async fn try_all(&self, place: &mut Whereabouts) -> io::Result<Stream> {
+    async fn try_all(&self, place: &mut Whereabouts) -> io::Result<(Stream, SocketAddr)> {
         let mut failed = None;
-        for ip in place.find().await? {
-            let address = ip.to_string();
-            let connecting = self.inner.options.network.connect(&address);
-            let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
-            match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-                Ok(stream) => return Ok(stream),
+        for &ip in place.find().await? {
+            match self.connect_to(ip).await {
+                Ok(stream) => return Ok((stream, ip)),
                 Err(e) => failed = failed.or(Some(e)),
             }
         }
         Err(failed.unwrap_or_else(|| io::ErrorKind::NotFound.into()))
+    }
+
+    pub(super) async fn connect_to(&self, address: SocketAddr) -> io::Result<Stream> {
+        let address = address.to_string();
+        let connecting = self.inner.options.network.connect(&address);
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+        connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Links to a peer with a higher id, again whenever the link breaks. Ends when the peer is removed or gets another address.
@@ -123,7 +128,7 @@ impl Links {
                 (connected, _) => connected,
             };
             match connected {
-                Ok(stream) => match self.run(stream, Some(peer)).await {
+                Ok((stream, ip)) => match self.run(stream, Some((peer, ip))).await {
                     Ok(()) => delay = DIAL_MIN_MS,
                     Err(e) => tracing::debug!(peer, %addr, "handshake refused: {e}"),
                 },

@@ -7,8 +7,7 @@
 //!  empty frame: a sign of life
 //! ```
 //!
-//! A short message may therefore overtake a long one. No protocol on a link depends on the order of two messages that are sent at the
-//! same time: a group sends a follower one append at a time.
+//! A short message may therefore overtake a long one. So a group sends a follower no further append while a long one is under way.
 
 use std::collections::VecDeque;
 use std::io;

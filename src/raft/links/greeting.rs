@@ -7,16 +7,17 @@
 
 use std::io;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::newcomers;
-use super::wire::{self, Hello, Offer};
+use super::wire::{self, Hello, Offer, Pool};
 use quorate_base::{NodeId, codec};
 use quorate_host::{PROOF_MARK, Stream};
 
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const HELLO_BYTES_MAX: usize = 4096;
 /// Nodes of earlier wire versions speak only one, and would take an offer for something else.
 const FIRST_WITH_OFFER: u32 = 16;
@@ -36,19 +37,30 @@ impl Greeting {
 }
 
 /// Sends this node's greeting, and returns the peer's. Instead of a peer it may be a newcomer: see [`newcomers::is_newcomer`].
-pub(crate) async fn greet(stream: &mut Stream, mine: &Greeting) -> io::Result<Greeting> {
+pub(crate) async fn greet(stream: &mut Stream, mine: &Greeting, pool: Pool) -> io::Result<(Greeting, Pool)> {
+    let greeted = tokio::time::timeout(TIMEOUT, exchange(stream, mine, pool)).await;
+    greeted.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "handshake timed out"))?
+}
+
+/// Ignores bytes after the known fields of a message, since later versions may append some.
+async fn exchange(stream: &mut Stream, mine: &Greeting, pool: Pool) -> io::Result<(Greeting, Pool)> {
     send(stream, &mine.hello).await?;
-    let hello: Hello = receive(stream).await?;
+    let hello: Hello = codec::decode_first(&receive(stream).await?).map_err(io::Error::other)?;
     if hello.version < FIRST_WITH_OFFER {
         let offer = Offer {
             oldest: hello.version,
             has_data: false,
         };
-        return Ok(Greeting { hello, offer });
+        return Ok((Greeting { hello, offer }, Pool::Unsupported));
     }
-    send(stream, &mine.offer).await?;
-    let offer = receive(stream).await?;
-    Ok(Greeting { hello, offer })
+    send(stream, &(mine.offer, pool)).await?;
+    let message = receive(stream).await?;
+    let (offer, used) = codec::decode_prefix(&message).map_err(io::Error::other)?;
+    let pool = match &message[used..] {
+        [] => Pool::Unsupported,
+        rest => codec::decode_first(rest).map_err(io::Error::other)?,
+    };
+    Ok((Greeting { hello, offer }, pool))
 }
 
 async fn send<T: Serialize>(stream: &mut Stream, message: &T) -> io::Result<()> {
@@ -58,8 +70,7 @@ async fn send<T: Serialize>(stream: &mut Stream, message: &T) -> io::Result<()> 
     stream.write_all(&bytes).await
 }
 
-/// Ignores bytes after the message, since later versions may append fields.
-async fn receive<T: DeserializeOwned>(stream: &mut Stream) -> io::Result<T> {
+async fn receive(stream: &mut Stream) -> io::Result<Vec<u8>> {
     let length = stream.read_u32().await? as usize;
     if length == newcomers::MARK {
         return Err(newcomers::greeted());
@@ -70,7 +81,7 @@ async fn receive<T: DeserializeOwned>(stream: &mut Stream) -> io::Result<T> {
     }
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await?;
-    codec::decode_first(&bytes).map_err(io::Error::other)
+    Ok(bytes)
 }
 
 /// What a node wants that doesn't answer with a hello. `first` are its first four bytes, read as a length.
@@ -137,13 +148,12 @@ pub(crate) fn compare(mine: &Hello, theirs: &Hello) -> Result<(), String> {
 mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
-    use std::time::Duration;
 
     use tokio::net::TcpListener;
 
     use super::*;
     use crate::{ClusterData, LinkOptions, Links, PeerHello};
-    use quorate_host::{Listener, Tcp};
+    use quorate_host::{Listener, Network, Tcp};
 
     /// Otherwise a node that has lost its disk as well, and is linked only with that one, would take the cluster for a new one.
     #[tokio::test]
@@ -161,6 +171,7 @@ mod tests {
                 peers: peers.clone(),
                 layout: String::new(),
                 reads: String::new(),
+                threads: 1,
             });
             links.start(Listener::Tcp(listener));
             links
@@ -183,6 +194,23 @@ mod tests {
             let told = tokio::time::timeout(Duration::from_secs(20), told).await;
             assert!(told.expect("nodes on this machine link").is_ok());
         }
+    }
+
+    #[tokio::test]
+    async fn a_node_of_0_1_0_tells_nothing_of_further_connections() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("an address").to_string();
+        let mut stream = Tcp.connect(&address).await.expect("it listens");
+        let (mut peer, _) = listener.accept().await.expect("a connection");
+        let (hello, offer) = ([17, 2, 0, 1, 0, 0], [16, 1]);
+        let sent = [&[0, 0, 0, 6][..], &hello, &[0, 0, 0, 2], &offer].concat();
+        peer.write_all(&sent).await.expect("it is open");
+        let greeting = Greeting {
+            hello: codec::decode(&hello).expect("a hello"),
+            offer: codec::decode(&offer).expect("an offer"),
+        };
+        let greeted = greet(&mut stream, &greeting, Pool::First { wanted: 4 }).await;
+        assert_eq!(greeted.expect("it is understood"), (greeting, Pool::Unsupported));
     }
 
     #[test]

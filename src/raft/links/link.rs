@@ -1,48 +1,39 @@
-//! The links of a node: one TCP connection to each other node, for Raft, forwarded requests and transactions. Calls have ids, by which
-//! answers find their callers.
+//! The links of a node: one to each other node, for Raft, forwarded requests and transactions. A link has one TCP connection
+//! (`link/connection.rs`), or several if a node has many threads (`link/pool.rs`).
 //!
 //! ```text
 //!  the node with the lower id connects ─▶ hello ⇄ hello ─▶ frames both ways until it breaks ─▶ again, after a random delay
 //! ```
 //!
-//! A node that has nothing to send sends an empty frame every [`BEAT`]. After [`SILENCE`] without any frame, a link counts as broken. TCP
-//! alone would take minutes to notice that packets are lost. Meanwhile calls would be sent, and leadership transferred, to a node that
-//! can't be reached.
-//!
-//! Calls are passed on in the order of their arrival: each is polled once before the next one is read. A long one arrives with its last
-//! piece (`framing.rs`). If a queue is full, calls are refused instead of waiting (`link/calls.rs`).
+//! Calls have ids, by which answers find their callers. If a queue is full, calls are refused instead of waiting (`link/calls.rs`).
 
 mod calls;
+mod connection;
+mod pool;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt};
 use parking_lot::{Mutex, RwLock};
-use tokio::io::AsyncWriteExt;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinHandle;
-use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+use tokio::sync::watch;
 
+use self::connection::Conn;
+pub use self::connection::Responder;
 use super::dial::Trouble;
-use super::framing::{self, Incoming, Outgoing};
 use super::greeting::{self, Greeting, greet};
 use super::newcomers::{self, Admit};
 use super::peers::Peers;
-use super::wire::{Call, Frame, Hello, Offer, Return, newest_wire_version, versions};
-use quorate_base::limits::{FRAGMENT_BYTES, FRAME_BYTES_MAX, LINK_QUEUE_MAX};
-use quorate_base::{NodeId, codec};
+use super::wire::{Call, Hello, Offer, Pool, Return, newest_wire_version, versions};
+use quorate_base::NodeId;
 use quorate_host::files::{self, Caller};
-use quorate_host::{Listener, Network, ReadHalf, Stream, WriteHalf, elsewhere};
+use quorate_host::{Listener, Network, Stream};
 
-const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
-const BEAT: Duration = Duration::from_millis(250);
-const SILENCE: Duration = Duration::from_millis(1500);
 /// How long links to removed nodes last. By then, such a node has learned of its removal, answered its clients and ended.
 const FAREWELL: Duration = Duration::from_secs(20);
 /// Pause after an error while accepting a connection.
@@ -50,32 +41,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Handles a service message in the layer above. Must not block, because the link's next call is read after it returns.
 pub type ServiceHandler = Arc<dyn Fn(NodeId, Bytes, Responder) + Send + Sync>;
-
-/// Sends the answer to one call. If it is dropped instead, the caller times out.
-pub struct Responder {
-    answers: mpsc::WeakSender<Bytes>,
-    id: u64,
-}
-
-impl Responder {
-    /// Answers a service message.
-    pub fn send(self, message: Bytes) {
-        self.respond(Return::Service(message));
-    }
-
-    pub(crate) fn respond(self, body: Return) {
-        let Some(queue) = self.answers.upgrade() else {
-            return;
-        };
-        match codec::encode(&Frame::Response { id: self.id, body }) {
-            // If the queue is full or closed, the caller times out, as if the network had lost the answer.
-            Ok(bytes) if bytes.len() <= FRAME_BYTES_MAX => drop(queue.try_send(bytes.into())),
-            // This doesn't happen, because commands limit the size of their replies.
-            Ok(bytes) => tracing::error!(bytes = bytes.len(), "an answer to a peer exceeds the frame limit"),
-            Err(e) => tracing::warn!("an answer to a peer cannot be encoded: {e}"),
-        }
-    }
-}
 
 /// This node's id and configuration, and the first addresses of its peers, which [`Links::set_peers`] changes.
 #[derive(Clone)]
@@ -85,6 +50,8 @@ pub struct LinkOptions {
     pub peers: BTreeMap<NodeId, String>,
     pub layout: String,
     pub reads: String,
+    /// The number of threads that run this node's tasks.
+    pub threads: usize,
 }
 
 /// What a node knows of its cluster's data.
@@ -129,7 +96,7 @@ pub(crate) struct Inner {
     /// Why peers aren't linked.
     pub(crate) troubles: Mutex<BTreeMap<NodeId, Trouble>>,
     greeting: Mutex<Greeting>,
-    pub(super) conns: RwLock<BTreeMap<NodeId, Conn>>,
+    pub(super) conns: RwLock<BTreeMap<NodeId, Link>>,
     next_call: AtomicU64,
     next_conn: AtomicU64,
     dispatch: OnceLock<Arc<dyn Dispatch>>,
@@ -141,15 +108,15 @@ pub(crate) struct Inner {
     lost: watch::Sender<()>,
 }
 
-type Pending = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Return>>>>;
-
-#[derive(Clone)]
-pub(super) struct Conn {
-    number: u64,
+/// The connections to one peer.
+pub(super) struct Link {
+    /// The link ends with this one.
+    first: Conn,
+    /// `None` or closed while one of them is not connected.
+    further: Vec<Option<Conn>>,
     /// The wire version that both nodes speak.
     version: u32,
-    queue: mpsc::Sender<Bytes>,
-    pending: Pending,
+    theirs: Greeting,
 }
 
 impl Links {
@@ -273,36 +240,43 @@ impl Links {
         }
     }
 
-    /// Exchanges hellos, then serves the link until it breaks. Returns an error if there was no link at all.
-    pub(crate) async fn run(&self, mut stream: Stream, expected: Option<NodeId>) -> io::Result<()> {
-        let mine = self.inner.greeting.lock().clone();
-        let greeted = tokio::time::timeout(HELLO_TIMEOUT, greet(&mut stream, &mine))
-            .await
-            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "handshake timed out"))?;
+    /// Exchanges hellos, then serves the connection until it breaks. Returns an error if there was no link at all. `dialled` is `None` if
+    /// the peer has connected.
+    pub(crate) async fn run(
+        &self,
+        mut stream: Stream,
+        dialled: Option<(NodeId, SocketAddr)>,
+    ) -> io::Result<()> {
+        let (mine, expected) = (self.inner.greeting.lock().clone(), dialled.map(|(peer, _)| peer));
+        let wanted = self.connections_wanted();
+        let greeted = greet(&mut stream, &mine, Pool::First { wanted }).await;
         if newcomers::is_newcomer(&greeted) {
             return self.serve_newcomer(stream).await;
         }
-        let theirs = greeted.inspect_err(|e| {
+        let (theirs, pool) = greeted.inspect_err(|e| {
             // A broken connection says nothing, but this will be the same next time.
             if let Some(peer) = expected.filter(|_| e.kind() == io::ErrorKind::InvalidData) {
                 self.note_refusal(peer, e);
             }
         })?;
+        let further = match pool {
+            Pool::Unsupported => 0,
+            Pool::First { wanted: by_peer } => pool::further(wanted, by_peer),
+            Pool::Further { index } => return self.accept_further(stream, &theirs, index).await,
+        };
         let peer = theirs.hello.node;
         let version = greeting::agree(peer, &theirs.speaks())
             .and_then(|version| self.check(&mine.hello, &theirs, expected).map(|()| version))
             .inspect_err(|e| self.note_refusal(peer, e))?;
-        let (read, mut write) = stream.into_split();
-        let (queue, mut frames) = mpsc::channel::<Bytes>(LINK_QUEUE_MAX);
-        let number = self.inner.next_conn.fetch_add(1, Ordering::Relaxed);
-        let conn = Conn {
-            number,
+        let (first, served) = self.new_connection();
+        let number = first.number;
+        let link = Link {
+            first,
+            further: vec![None; further.into()],
             version,
-            queue: queue.clone(),
-            pending: Pending::default(),
+            theirs,
         };
-        let pending = Arc::clone(&conn.pending);
-        self.inner.conns.write().insert(peer, conn);
+        self.inner.conns.write().insert(peer, link);
         if *self.inner.greeting.lock() != mine || !self.knows(peer) {
             // This node's greeting has changed during the handshake. Links from before that have to end, so that the peers get the new one.
             // Or the peer was removed.
@@ -312,22 +286,12 @@ impl Links {
         self.inner.troubles.lock().remove(&peer);
         self.inner.linked.send_replace(());
         tracing::debug!(peer, "linked");
-        let writer = self.write_frames(&mut frames, &mut write);
-        let reader = self.read_frames(
-            peer,
-            FramedRead::new(read, framing::codec()),
-            queue.downgrade(),
-            &pending,
-        );
-        // Only `conns` has strong senders of the queue. So if another link replaces this one there, the writer ends, and this function.
-        drop(queue);
-        let ended = tokio::select! { biased; r = writer => r, r = reader => r };
-        if let Err(e) = ended {
-            tracing::debug!(peer, "peer connection lost: {e}");
+        if let Some((_, address)) = dialled {
+            for index in 0..further {
+                quorate_host::spawn(self.clone().keep_further(peer, number, index, address));
+            }
         }
-        // In this order: each call that is in the queue is then also in `pending`, so its caller learns that the link broke.
-        frames.close();
-        pending.lock().clear();
+        self.serve(peer, stream, served).await;
         self.leave(peer, number);
         self.inner.lost.send_replace(());
         Ok(())
@@ -336,14 +300,14 @@ impl Links {
     /// Removes a link, unless another one has replaced it.
     fn leave(&self, peer: NodeId, number: u64) {
         let mut conns = self.inner.conns.write();
-        if conns.get(&peer).is_some_and(|conn| conn.number == number) {
+        if conns.get(&peer).is_some_and(|link| link.first.number == number) {
             conns.remove(&peer);
         }
     }
 
     /// Ends the link to a removed node after [`FAREWELL`], if the node hasn't ended it by then.
     pub(super) fn leave_later(&self, peer: NodeId) {
-        let number = self.inner.conns.read().get(&peer).map(|conn| conn.number);
+        let number = self.inner.conns.read().get(&peer).map(|link| link.first.number);
         if let Some(number) = number {
             let links = self.clone();
             quorate_host::spawn(async move {
@@ -378,100 +342,5 @@ impl Links {
             return refuse(format!("node {node} belongs to another cluster"));
         }
         Ok(())
-    }
-
-    async fn write_frames(
-        &self,
-        frames: &mut mpsc::Receiver<Bytes>,
-        write: &mut WriteHalf,
-    ) -> io::Result<()> {
-        let mut batch = Vec::new();
-        let mut buffer = BytesMut::new();
-        let mut outgoing = Outgoing::new(self.inner.options.network.fragment_bytes());
-        loop {
-            if outgoing.is_empty() {
-                match tokio::time::timeout(BEAT, frames.recv_many(&mut batch, 256)).await {
-                    Ok(0) => return Ok(()),
-                    Ok(_) => {}
-                    Err(_) => Outgoing::put_beat(&mut buffer),
-                }
-            }
-            // Messages that other tasks are about to queue can go out with the same write.
-            tokio::task::yield_now().await;
-            while batch.len() < 256
-                && let Ok(more) = frames.try_recv()
-            {
-                batch.push(more);
-            }
-            for message in batch.drain(..) {
-                outgoing.put(message, &mut buffer)?;
-            }
-            outgoing.put_piece(&mut buffer)?;
-            write.write_all(&buffer).await?;
-            write.flush().await?;
-            buffer.clear();
-        }
-    }
-
-    async fn read_frames(
-        &self,
-        peer: NodeId,
-        mut frames: FramedRead<ReadHalf, LengthDelimitedCodec>,
-        answers: mpsc::WeakSender<Bytes>,
-        pending: &Pending,
-    ) -> io::Result<()> {
-        let mut incoming = Incoming::default();
-        let mut long: Option<JoinHandle<()>> = None;
-        loop {
-            let heard = tokio::time::timeout(SILENCE, frames.next()).await;
-            let Some(frame) = heard.map_err(|_| io::ErrorKind::TimedOut)? else {
-                return Ok(());
-            };
-            let Some(message) = incoming.take(frame?)? else {
-                // The pieces of a long message come without a pause, and heartbeats need this thread, too.
-                tokio::task::yield_now().await;
-                continue;
-            };
-            match codec::decode_shared::<Frame>(&message).map_err(io::Error::other)? {
-                Frame::Response { id, body } => {
-                    let waiter = pending.lock().remove(&id);
-                    if let Some(waiter) = waiter {
-                        // This fails if the caller has timed out.
-                        let _ = waiter.send(body);
-                    }
-                }
-                Frame::Request { id, body } => {
-                    let Some(dispatch) = self.inner.dispatch.get() else {
-                        continue;
-                    };
-                    let answers = answers.clone();
-                    let responder = Responder { answers, id };
-                    let body = match body {
-                        // Decoding takes long, and heartbeats may follow. Long messages are still handled in their order.
-                        Call::Service(message) if message.len() > FRAGMENT_BYTES => {
-                            let (dispatch, before) = (Arc::clone(dispatch), long.take());
-                            long = Some(quorate_host::spawn(async move {
-                                if let Some(before) = before {
-                                    // Its failure does not matter here.
-                                    let _ = before.await;
-                                }
-                                elsewhere(async move { dispatch.service(peer, message, responder) }).await;
-                            }));
-                            continue;
-                        }
-                        Call::Service(message) => {
-                            dispatch.service(peer, message, responder);
-                            continue;
-                        }
-                        body => body,
-                    };
-                    let mut call = dispatch.call(peer, body);
-                    match (&mut call).now_or_never() {
-                        Some(answer) => responder.respond(answer),
-                        None => drop(quorate_host::spawn(async move { responder.respond(call.await) })),
-                    }
-                }
-            }
-        }
     }
 }

@@ -1,7 +1,7 @@
-//! Connections between nodes. Each pair of nodes has one TCP connection for Raft, forwarded requests and transactions.
+//! Connections between nodes. Each pair of nodes has a link for Raft, forwarded requests and transactions.
 //!
 //! ```text
-//!  network: openraft's calls ─┬─▶ link: matches calls and answers ─▶ framing: frames on the TCP connection
+//!  network: openraft's calls ─┬─▶ link: matches calls and answers ─▶ framing: frames on a TCP connection
 //!  `cluster/`: its messages ──┘
 //! ```
 //!

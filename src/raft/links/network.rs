@@ -103,7 +103,7 @@ impl Network {
         }
     }
 
-    /// Sends an append at once, because the order of calls is their order on the link. Returns a future for the result. A large append is
+    /// Sends an append at once, because one that overtakes another has to be repeated. Returns a future for the result. A large append is
     /// sent only when that is polled, and by another thread, since encoding it would hold up the heartbeats of all groups.
     fn send_append(
         &self,

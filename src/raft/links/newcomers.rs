@@ -217,6 +217,7 @@ mod tests {
             peers: peers.clone(),
             layout: String::new(),
             reads: String::new(),
+            threads: 1,
         })
     }
 

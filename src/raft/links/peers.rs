@@ -167,6 +167,7 @@ mod tests {
             peers: peers.clone(),
             layout: String::new(),
             reads: String::new(),
+            threads: 1,
         });
         links.start(Listener::Tcp(listener));
         links

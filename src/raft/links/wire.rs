@@ -31,7 +31,7 @@ pub fn newest_wire_version() -> u32 {
 }
 
 /// The first message in both directions. It never changes, because nodes of wire version 15 and earlier must be able to decode it: they
-/// name its version when they refuse the link. New fields belong into [`Offer`].
+/// name its version when they refuse the link. New fields belong behind [`Pool`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     /// The newest wire version that the node speaks.
@@ -54,6 +54,20 @@ pub(crate) struct Offer {
     pub oldest: u32,
     /// Whether the node knows that its cluster has data, even if it has none of it yet itself.
     pub has_data: bool,
+}
+
+/// Follows the [`Offer`] in its message, since wire version 18: which of a link's connections this is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Pool {
+    /// The node has sent no such field.
+    Unsupported,
+    /// The node wants so many connections in all. The side that accepts a connection always sends this.
+    First {
+        wanted: u8,
+    },
+    Further {
+        index: u8,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -90,6 +104,22 @@ pub(crate) enum Call {
 }
 
 impl Call {
+    /// The group that the call is for. `None`: for several, or for the layer above.
+    pub(crate) fn group(&self) -> Option<GroupId> {
+        match self {
+            Call::Append(id, _)
+            | Call::Vote(id, _)
+            | Call::PreVote(id, _)
+            | Call::TransferLeader(id, _)
+            | Call::Snapshot(id, _)
+            | Call::ReadIndex(id, _)
+            | Call::Lease(id, _)
+            | Call::Receipt(id, ..)
+            | Call::LeaderLost(id, ..) => Some(*id),
+            Call::Confirm(_) | Call::Service(_) => None,
+        }
+    }
+
     /// The wire version that the call came with. Older peers don't get it.
     #[must_use]
     pub(crate) fn since(&self) -> u32 {
@@ -189,6 +219,8 @@ mod tests {
             has_data: true,
         };
         assert_eq!(bytes(&offer), [16, 1]);
+        assert_eq!(bytes(&(offer, Pool::First { wanted: 4 })), [16, 1, 1, 4]);
+        assert_eq!(bytes(&(offer, Pool::Further { index: 3 })), [16, 1, 2, 3]);
     }
 
     /// The bytes of wire version 16. They may only change when no release speaks that version any more.

@@ -24,8 +24,8 @@ class Nodes:
         shipped = (ROOT / "cluster-configs/three-nodes.toml").read_text()
         # Leaders must stay where a test expects them, wherever its clients connect.
         text = edit(shipped.replace('# leaders = "near"', 'leaders = "spread"'))
-        # Node 2 runs its tasks on one thread; on the others, two tasks may run at the same moment.
-        for node, threads in ((1, 2), (2, 1), (3, 3)):
+        # Node 2 runs its tasks on one thread; on the others, two tasks may run at the same moment. Node 3 has two connections per peer.
+        for node, threads in ((1, 2), (2, 1), (3, 5)):
             text = text.replace(f"\nid = {node}\n", f"\nid = {node}\nthreads = {threads}\n")
         ports = sorted(set(re.findall(r"127\.0\.0\.1:(\d+)", text)))
         while True:

@@ -86,6 +86,7 @@ impl Replica {
             peers: BTreeMap::new(),
             layout: String::new(),
             reads: String::new(),
+            threads: 1,
         });
         let groups = Groups::new(&links, snapshots.clone(), false);
         let confirmer = Confirmer::start(links.clone(), TIMEOUT);

@@ -5,19 +5,20 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Links, Pending};
+use super::Links;
+use super::connection::Pending;
 use crate::links::wire::{Call, Frame, LinkError, Return};
 use quorate_base::limits::FRAME_BYTES_MAX;
-use quorate_base::{NodeId, codec};
+use quorate_base::{GroupId, NodeId, codec};
 
 impl Links {
     /// The wire version that this node and a peer speak with each other. `None`: they aren't linked.
     #[must_use]
     pub fn version(&self, peer: NodeId) -> Option<u32> {
-        self.inner.conns.read().get(&peer).map(|conn| conn.version)
+        self.inner.conns.read().get(&peer).map(|link| link.version)
     }
 
-    /// Sends a call at once, in order with other calls, and returns a future for the answer.
+    /// Sends a call at once, on the connection of its group, and returns a future for the answer.
     ///
     /// # Errors At once if the peer isn't linked or doesn't know the call, the queue is full or the call is too large. Later if the link
     /// breaks or the peer refuses.
@@ -26,8 +27,7 @@ impl Links {
         peer: NodeId,
         body: Call,
     ) -> Result<impl Future<Output = Result<Return, LinkError>> + Send + use<>, LinkError> {
-        let since = body.since();
-        self.call_since(peer, since, body)
+        self.call_since(peer, body.since(), body.group(), body)
     }
 
     /// As [`Links::call`], for a call that came with the wire version `since`.
@@ -35,20 +35,18 @@ impl Links {
         &self,
         peer: NodeId,
         since: u32,
+        group: Option<GroupId>,
         body: Call,
     ) -> Result<impl Future<Output = Result<Return, LinkError>> + Send + use<>, LinkError> {
-        let conn = self
-            .inner
-            .conns
-            .read()
-            .get(&peer)
-            .cloned()
-            .ok_or(LinkError::NotConnected(peer))?;
-        if since > conn.version {
+        let (version, conn) = match self.inner.conns.read().get(&peer) {
+            Some(link) => (link.version, link.connection(group).clone()),
+            None => return Err(LinkError::NotConnected(peer)),
+        };
+        if since > version {
             return Err(LinkError::TooNew {
                 node: peer,
                 since,
-                version: conn.version,
+                version,
             });
         }
         let id = self.inner.next_call.fetch_add(1, Ordering::Relaxed);
@@ -83,7 +81,8 @@ impl Links {
         })
     }
 
-    /// Sends a service message that came with the wire version `since`, and waits for the answer.
+    /// Sends a service message that came with the wire version `since`, and waits for the answer. It takes the connection of
+    /// `group`. Only messages without one are sure to stay in order.
     ///
     /// # Errors
     /// [`LinkError`]. [`LinkError::not_sent`] tells whether the peer may have received the message.
@@ -91,9 +90,10 @@ impl Links {
         &self,
         peer: NodeId,
         since: u32,
+        group: Option<GroupId>,
         message: Bytes,
     ) -> impl Future<Output = Result<Bytes, LinkError>> + Send + use<> {
-        let answer = self.call_since(peer, since, Call::Service(message));
+        let answer = self.call_since(peer, since, group, Call::Service(message));
         async move {
             match answer?.await? {
                 Return::Service(answer) => Ok(answer),

@@ -1,0 +1,208 @@
+//! Serves one TCP connection to a peer: writes the queued messages, and passes on the calls and answers that arrive.
+//!
+//! A node that has nothing to send sends an empty frame every [`BEAT`]. After [`SILENCE`] without any frame, a connection counts as broken.
+//! TCP alone would take minutes to notice that packets are lost. Meanwhile calls would be sent, and leadership transferred, to a node that
+//! can't be reached.
+//!
+//! Calls are passed on in the order of their arrival: each is polled once before the next one is read. A long one arrives with its last
+//! piece (`framing.rs`).
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+
+use super::Links;
+use crate::links::framing::{self, Incoming, Outgoing};
+use crate::links::wire::{Call, Frame, Return};
+use quorate_base::limits::{FRAGMENT_BYTES, FRAME_BYTES_MAX, LINK_QUEUE_MAX};
+use quorate_base::{NodeId, codec};
+use quorate_host::{ReadHalf, Stream, WriteHalf, elsewhere};
+
+const BEAT: Duration = Duration::from_millis(250);
+const SILENCE: Duration = Duration::from_millis(1500);
+
+/// The calls that wait for an answer, by id.
+pub(super) type Pending = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Return>>>>;
+
+/// The callers' end of a connection. The connection ends when all clones are dropped.
+#[derive(Clone)]
+pub(super) struct Conn {
+    pub number: u64,
+    pub queue: mpsc::Sender<Bytes>,
+    pub pending: Pending,
+}
+
+/// The socket's end of a connection.
+pub(super) struct Served {
+    frames: mpsc::Receiver<Bytes>,
+    answers: mpsc::WeakSender<Bytes>,
+    pending: Pending,
+}
+
+impl Drop for Served {
+    fn drop(&mut self) {
+        // In this order: each call that is in the queue is then also in `pending`, so its caller learns that the connection broke.
+        self.frames.close();
+        self.pending.lock().clear();
+    }
+}
+
+/// Sends the answer to one call. If it is dropped instead, the caller times out.
+pub struct Responder {
+    answers: mpsc::WeakSender<Bytes>,
+    id: u64,
+}
+
+impl Responder {
+    /// Answers a service message.
+    pub fn send(self, message: Bytes) {
+        self.respond(Return::Service(message));
+    }
+
+    pub(crate) fn respond(self, body: Return) {
+        let Some(queue) = self.answers.upgrade() else {
+            return;
+        };
+        match codec::encode(&Frame::Response { id: self.id, body }) {
+            // If the queue is full or closed, the caller times out, as if the network had lost the answer.
+            Ok(bytes) if bytes.len() <= FRAME_BYTES_MAX => drop(queue.try_send(bytes.into())),
+            // This doesn't happen, because commands limit the size of their replies.
+            Ok(bytes) => tracing::error!(bytes = bytes.len(), "an answer to a peer exceeds the frame limit"),
+            Err(e) => tracing::warn!("an answer to a peer cannot be encoded: {e}"),
+        }
+    }
+}
+
+impl Links {
+    pub(super) fn new_connection(&self) -> (Conn, Served) {
+        let (queue, frames) = mpsc::channel(LINK_QUEUE_MAX);
+        let served = Served {
+            frames,
+            answers: queue.downgrade(),
+            pending: Pending::default(),
+        };
+        let conn = Conn {
+            number: self.inner.next_conn.fetch_add(1, Ordering::Relaxed),
+            queue,
+            pending: Arc::clone(&served.pending),
+        };
+        (conn, served)
+    }
+
+    /// Returns when the connection has broken, or its [`Conn`] is dropped.
+    pub(super) async fn serve(&self, peer: NodeId, stream: Stream, mut served: Served) {
+        let (read, mut write) = stream.into_split();
+        let read = FramedRead::new(read, framing::codec());
+        let writer = self.write_frames(&mut served.frames, &mut write);
+        let reader = self.read_frames(peer, read, served.answers.clone(), &served.pending);
+        let ended = tokio::select! { biased; r = writer => r, r = reader => r };
+        if let Err(e) = ended {
+            tracing::debug!(peer, "peer connection lost: {e}");
+        }
+    }
+
+    async fn write_frames(
+        &self,
+        frames: &mut mpsc::Receiver<Bytes>,
+        write: &mut WriteHalf,
+    ) -> io::Result<()> {
+        let mut batch = Vec::new();
+        let mut buffer = BytesMut::new();
+        let mut outgoing = Outgoing::new(self.inner.options.network.fragment_bytes());
+        loop {
+            if outgoing.is_empty() {
+                match tokio::time::timeout(BEAT, frames.recv_many(&mut batch, 256)).await {
+                    Ok(0) => return Ok(()),
+                    Ok(_) => {}
+                    Err(_) => Outgoing::put_beat(&mut buffer),
+                }
+            }
+            // Messages that other tasks are about to queue can go out with the same write.
+            tokio::task::yield_now().await;
+            while batch.len() < 256
+                && let Ok(more) = frames.try_recv()
+            {
+                batch.push(more);
+            }
+            for message in batch.drain(..) {
+                outgoing.put(message, &mut buffer)?;
+            }
+            outgoing.put_piece(&mut buffer)?;
+            write.write_all(&buffer).await?;
+            write.flush().await?;
+            buffer.clear();
+        }
+    }
+
+    async fn read_frames(
+        &self,
+        peer: NodeId,
+        mut frames: FramedRead<ReadHalf, LengthDelimitedCodec>,
+        answers: mpsc::WeakSender<Bytes>,
+        pending: &Pending,
+    ) -> io::Result<()> {
+        let mut incoming = Incoming::default();
+        let mut long: Option<JoinHandle<()>> = None;
+        loop {
+            let heard = tokio::time::timeout(SILENCE, frames.next()).await;
+            let Some(frame) = heard.map_err(|_| io::ErrorKind::TimedOut)? else {
+                return Ok(());
+            };
+            let Some(message) = incoming.take(frame?)? else {
+                // The pieces of a long message come without a pause, and heartbeats need this thread, too.
+                tokio::task::yield_now().await;
+                continue;
+            };
+            match codec::decode_shared::<Frame>(&message).map_err(io::Error::other)? {
+                Frame::Response { id, body } => {
+                    let waiter = pending.lock().remove(&id);
+                    if let Some(waiter) = waiter {
+                        // This fails if the caller has timed out.
+                        let _ = waiter.send(body);
+                    }
+                }
+                Frame::Request { id, body } => {
+                    let Some(dispatch) = self.inner.dispatch.get() else {
+                        continue;
+                    };
+                    let answers = answers.clone();
+                    let responder = Responder { answers, id };
+                    let body = match body {
+                        // Decoding takes long, and heartbeats may follow. Long messages are still handled in their order.
+                        Call::Service(message) if message.len() > FRAGMENT_BYTES => {
+                            let (dispatch, before) = (Arc::clone(dispatch), long.take());
+                            long = Some(quorate_host::spawn(async move {
+                                if let Some(before) = before {
+                                    // Its failure does not matter here.
+                                    let _ = before.await;
+                                }
+                                elsewhere(async move { dispatch.service(peer, message, responder) }).await;
+                            }));
+                            continue;
+                        }
+                        Call::Service(message) => {
+                            dispatch.service(peer, message, responder);
+                            continue;
+                        }
+                        body => body,
+                    };
+                    let mut call = dispatch.call(peer, body);
+                    match (&mut call).now_or_never() {
+                        Some(answer) => responder.respond(answer),
+                        None => drop(quorate_host::spawn(async move { responder.respond(call.await) })),
+                    }
+                }
+            }
+        }
+    }
+}
