@@ -89,7 +89,7 @@ pub const BATCH_REQUESTS_MAX: usize = 1024;
 /// Once its requests reach this size, a log entry is complete. A larger request gets an entry of its own.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Log entries that a group's proposer has in flight if disks or links are slow.
-pub const BATCHES_IN_FLIGHT_MAX: usize = 3;
+pub const BATCHES_IN_FLIGHT_MAX: usize = 8;
 /// Requests that wait for a group's proposer or reader.
 pub const GROUP_QUEUE_MAX: usize = 8192;
 /// One encoded log entry. A request that needs a larger one is refused.
