@@ -45,10 +45,12 @@ fn first_seed_for(mutant: Mutant) -> u64 {
         "lease-kept-over-restart" | "lease-without-margin" => 24,
         "lease-kept-after-slots-left" | "records-follow-keys" => 10,
         "script-time-unseen" => 8,
+        "lease-counted-from-answer" => 23,
+        "one-replica-differs" => 6,
         "stamped-value-lost" => 5,
         "silent-home-taken-for-abort" => 4,
         "versions-dont-rise" => 3,
-        "one-replica-differs" | "vote-forgotten-on-removal" | "stale-ring" => 2,
+        "vote-forgotten-on-removal" | "stale-ring" => 2,
         "feed-splits-transaction" | "repair-without-peers" => 1,
         _ => 0,
     }
