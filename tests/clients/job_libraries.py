@@ -135,10 +135,10 @@ def test_rq(nodes, folder):
         keys = counts_by_database(nodes, "rq:*")
         assert list(keys) == [2], f"keys by database: {keys}"
     finally:
+        # After SIGTERM, RQ sometimes waits 60 s for its pub/sub thread, on Redis too.
         for worker in workers:
-            worker.send_signal(signal.SIGTERM)
-        for worker in workers:
-            worker.wait(30)
+            worker.kill()
+            worker.wait()
 
 
 def test_bullmq(nodes, folder):
