@@ -20,6 +20,9 @@
     reason = "a test fails by panicking; the message says more than an assertion would"
 )]
 
+#[expect(dead_code, reason = "tests/cluster.rs uses all of it")]
+#[path = "cluster/admin_port.rs"]
+mod admin_port;
 #[allow(dead_code, unused_imports, reason = "each test uses a part of it")]
 #[path = "support/checker/mod.rs"]
 mod checker;

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::health::admin;
+use crate::admin_port::admin;
 use crate::nodes::members::quorate;
 use crate::nodes::{Launch, NODES, Nodes};
 use crate::wire::Reply;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::admin_port::admin;
 use crate::digests::assert_equal;
 use crate::eventually;
-use crate::health::admin;
 use crate::nodes::{NODES, Nodes};
 use crate::wire::{Client, Reply};
 

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use crate::admin_port::{admin, get};
 use crate::eventually;
 use crate::nodes::{Launch, NODES, Nodes};
 use crate::wire::{Client, Reply, words};
@@ -15,22 +16,6 @@ use crate::wire::{Client, Reply, words};
 const SOON: Duration = Duration::from_secs(20);
 const HOUR_S: &str = "3600";
 const DAY_MS: i64 = 86_400_000;
-
-/// Requests a route of the admin port. Returns the status code and the text.
-fn get(address: SocketAddr, route: &str) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
-    write!(stream, "GET {route} HTTP/1.0\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, text) = answer.split_once("\r\n\r\n")?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, text.to_owned()))
-}
-
-pub fn admin(nodes: &Nodes, node: u64, route: &str) -> (u16, String) {
-    let address = nodes.config.node(node).expect("the config has it").admin;
-    get(address, route).expect("the admin port answers")
-}
 
 fn error(reply: Reply) -> String {
     match reply {

@@ -1,7 +1,7 @@
 //! Reads under leases at every node, what a holder that hangs costs, and elections that don't wait for their timeout.
 
+use crate::admin_port::metric;
 use crate::nodes::{NODES, Nodes, READY};
-use crate::restores::metric;
 use crate::wait::eventually;
 use crate::wire::{Client, Reply, words};
 

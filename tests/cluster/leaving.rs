@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use crate::admin_port::admin;
 use crate::bank::StopAtEnd;
-use crate::health::admin;
 use crate::nodes::members::quorate;
 use crate::nodes::{NODES, Nodes};
 use crate::wire::{Client, Reply, encode};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate::testing::Cluster;
 
-use crate::health::admin;
+use crate::admin_port::admin;
 use crate::nodes::{NODES, Nodes};
 use crate::wait::eventually;
 use crate::wire::{Client, Reply, TIMEOUT};

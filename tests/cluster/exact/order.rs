@@ -88,7 +88,7 @@ fn large_values_that_a_pipeline_reads_between_its_writes_are_not_logged() {
         lines.push(format!("GET {key}; EXPIRE {key} 1000"));
     }
     let committed = || {
-        let (_, page) = crate::health::admin(&nodes, 1, "/metrics");
+        let (_, page) = crate::admin_port::admin(&nodes, 1, "/metrics");
         let counts =
             |line: &&str| line.starts_with("quorate_transactions_total") && line.contains("committed");
         page.lines()

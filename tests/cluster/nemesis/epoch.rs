@@ -19,6 +19,7 @@ use super::registers::Registers;
 use super::report::{FaultRecord, Report};
 use super::unknowns::keep_asking;
 use super::world::{Session, TIMEOUT, World};
+use crate::admin_port::metric;
 use crate::wait::{now, within};
 
 /// What a client does, with the number of such clients. Most of the load is on lists.
@@ -229,13 +230,19 @@ fn run_faults(
     }
 }
 
-/// Lets the load run for a while without a fault, and measures its rate.
+/// Lets the load run for a while without a fault, and measures its rate and its reads under leases.
 fn stay_calm(cluster: &mut Cluster, world: &World, report: &mut Report) {
     let calm = cluster.between(CALM_TIME[0], CALM_TIME[1]);
+    let leased = |node| metric(&cluster.nodes, node, "quorate_lease_reads_total");
+    let members = cluster.nodes.members().into_iter();
+    let before: Vec<_> = members.filter_map(|node| Some((node, leased(node)?))).collect();
     let (since, done) = (now(), world.counts.transactions.load(Ordering::Relaxed));
     go_on(world, calm);
     let done = world.counts.transactions.load(Ordering::Relaxed) - done;
     report.calm(since.elapsed(), done);
+    for (node, before) in before {
+        *report.lease_reads.entry(node).or_default() += leased(node).map_or(0, |after| after - before);
+    }
 }
 
 /// Waits for `time` while the load runs, or until a violation is found.

@@ -122,6 +122,14 @@ fn run(options: &Options) -> ExitCode {
         }
     }
     println!("{report}");
+    println!(
+        "  reads under leases between faults, by node: {:?}",
+        report.lease_reads
+    );
+    if report.lease_reads.values().filter(|&&reads| reads > 0).count() < NODES.len() {
+        println!("FAILED: too few nodes have read under leases, so those are not tested");
+        return ExitCode::FAILURE;
+    }
     let rate = report.rate();
     if rate < options.min_rate {
         println!(
@@ -177,6 +185,9 @@ fn start(network: Option<Network>, options: &Options) -> Cluster {
     let mut nodes = Nodes::prepare(|text| {
         let text = text
             .replace("# request_ms = 10000", "request_ms = 3000")
+            // All nodes have several threads, and node 2 has enough to use two coordinators.
+            .replace("\nthreads = 1\n", "\nthreads = 9\n")
+            .replace("\ncoordinators = 3\n", "\ncoordinators = 6\n")
             .replace("# txn_ms = 5000", "txn_ms = 2000")
             // Otherwise five nodes that restart at once on two cores replay their logs for longer than a start may take.
             .replace("# snapshot_log_bytes = 16777216", "snapshot_log_bytes = 2097152");

@@ -69,6 +69,8 @@ pub struct Report {
     sums: BTreeMap<&'static str, u64>,
     checks: Vec<(&'static str, Duration)>,
     pub notes: Vec<String>,
+    /// The reads that each node has answered under leases between faults.
+    pub lease_reads: BTreeMap<u64, u64>,
 }
 
 impl Report {

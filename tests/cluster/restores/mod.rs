@@ -9,8 +9,8 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use crate::admin_port::metric;
 use crate::eventually;
-use crate::health::admin;
 use crate::nodes::Nodes;
 use crate::nodes::members::Ran;
 use crate::wire::{Client, Reply};
@@ -45,13 +45,6 @@ fn setting(client: &mut Client, name: &str) -> String {
 fn succeeds(ran: Ran) -> String {
     assert_eq!(ran.code, Some(0), "{ran:?}");
     ran.out
-}
-
-/// The value of a metric without labels.
-pub fn metric(nodes: &Nodes, node: u64, name: &str) -> Option<u64> {
-    let (_, page) = admin(nodes, node, "/metrics");
-    page.lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// Lets a node join whose file ends with these lines.
