@@ -13,6 +13,7 @@ the mutexes with the same type, the table has the one that is held longest. Need
 import argparse
 import collections
 import json
+import math
 import os
 import pathlib
 import re
@@ -84,6 +85,8 @@ def shares(log: str) -> dict[str, float]:
 
 def run(args: argparse.Namespace) -> None:
     def edit(text: str) -> str:
+        # As many as `quorate init` chooses.
+        text = text.replace("[cluster]\n", f"[cluster]\ncoordinators = {3 * math.ceil(args.threads / 8)}\n")
         return text.replace("threads = 1\n", f"threads = {args.threads}\n", 1)
 
     os.environ["SAMPLE_LOCKS"] = "1"
@@ -92,12 +95,12 @@ def run(args: argparse.Namespace) -> None:
         target = start_quorate(stack, args.binary, args.shards, 1, clients=args.clients, is_spread=args.spread, edit=edit)
         assert target.cluster
         with (target.cluster.dir / "1.log").open() as log:
-            for test in TITLES:
+            for test, depth in [*((test, 1) for test in TITLES), ("set", 16)]:
                 log.read()
-                bench_at(args.binary, target.ports, [test], args.clients, KEYS, args.seconds)
+                bench_at(args.binary, target.ports, [test], args.clients, KEYS, args.seconds, "-P", str(depth))
                 columns.append(shares(log.read()))
     rows = {name: [column.get(name, 0) for column in columns] for names in columns for name in names}
-    print_head("% of node 1's processor time", *TITLES.values())
+    print_head("% of node 1's processor time", *TITLES.values(), "pipelines of 16 `SET`s")
     for name, row in sorted(rows.items(), key=lambda item: -max(item[1])):
         if max(row) >= PERCENT_MIN:
             print_row(f"`{name}`", *(f"{share:.1f}" for share in row))

@@ -80,6 +80,8 @@ pub const BURST_BYTES_MAX: usize = 1 << 20;
 pub const SHARDS_MAX: u16 = 1024;
 /// Coordinators of a cluster.
 pub const COORDINATORS_MAX: u16 = 64;
+/// How many of a node's threads share a coordinator. Coordinating takes up to 6 % of their time.
+pub const THREADS_PER_COORDINATOR: usize = 8;
 
 /// Keys, arguments or commands beyond which work counts as long. It takes milliseconds, so another thread does it.
 pub const LONG_WORK_ITEMS: usize = 2048;

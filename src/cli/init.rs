@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
-use quorate::base::limits::SHARDS_MAX;
-use quorate::config::{Config, NodeSection};
+use quorate::base::limits::{COORDINATORS_MAX, SHARDS_MAX, THREADS_PER_COORDINATOR};
+use quorate::config::Config;
 use quorate::host::{look_up, random_u64};
 
 use super::redis_conf::RedisConf;
@@ -154,11 +154,7 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
         given => given.unwrap_or(BASE_PORT),
     };
     let text = config(hosts, count, base, redis.is_cluster())?;
-    let (shards, mut why) = match options.shards {
-        Some(given) => (given.into(), String::new()),
-        None => choose_shards(processors_of_a_node(&text)?),
-    };
-    let mut text = text.replace("\nshards = 4\n", &format!("\nshards = {shards}\n"));
+    let (mut text, mut why) = with_groups(&text, count, processors_of_a_node(&text)?, options.shards);
     let mut certificates = Vec::new();
     if protection.by_tls {
         certificates = certificate::for_cluster(hosts, count)?;
@@ -206,7 +202,24 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
 fn processors_of_a_node(text: &str) -> Result<usize, String> {
     let mut config = Config::parse(text, FILE).map_err(|e| e.to_string())?;
     config.choose_threads(1);
-    Ok(config.node(1).map_or(1, NodeSection::threads))
+    Ok(config.threads_of(1))
+}
+
+/// Sets the numbers of shards and coordinators for `nodes` with so many processors each. Also returns the lines that explain a choice.
+fn with_groups(text: &str, nodes: usize, processors: usize, shards: Option<u16>) -> (String, String) {
+    let (shards, why) = match shards {
+        Some(given) => (given.into(), String::new()),
+        None => choose_shards(processors),
+    };
+    let coordinators =
+        (nodes * processors.div_ceil(THREADS_PER_COORDINATOR)).clamp(3, COORDINATORS_MAX.into());
+    let text = text
+        .replace("\nshards = 4\n", &format!("\nshards = {shards}\n"))
+        .replace(
+            "\ncoordinators = 3\n",
+            &format!("\ncoordinators = {coordinators}\n"),
+        );
+    (text, why)
 }
 
 /// The number of shards for nodes with so many processors each, and the lines that explain it.
@@ -297,11 +310,7 @@ fn config(hosts: &[String], count: usize, base: u16, for_cluster_clients: bool) 
     }
     let general = general.split_once("#\n").map_or(general, |(_, rest)| rest);
     let mut text = format!("# A Quorate cluster. All nodes need the same file.\n#\n{general}")
-        .replace("name = \"three-nodes\"", "name = \"quorate\"")
-        .replace(
-            "\ncoordinators = 3\n",
-            &format!("\ncoordinators = {}\n", count.clamp(3, 64)),
-        );
+        .replace("name = \"three-nodes\"", "name = \"quorate\"");
     if count < 3 {
         text = text.replace("\nreplication = 3\n", "\nreplication = 1\n");
     }
@@ -534,6 +543,18 @@ mod tests {
         assert!(said.contains(&format!("It has {shards} shards: ")), "{said}");
         let (shards, said) = written(Some(7));
         assert!(shards == 7 && !said.contains("processors"), "{shards}: {said}");
+    }
+
+    #[test]
+    fn each_node_gets_a_coordinator_for_every_eight_processors() {
+        let chosen = |(nodes, processors)| {
+            let (text, _) = with_groups(TEMPLATE, nodes, processors, None);
+            Config::parse(&text, FILE)
+                .expect("a valid config")
+                .cluster
+                .coordinators
+        };
+        assert_eq!([(1, 2), (5, 8), (3, 16), (9, 64)].map(chosen), [3, 5, 6, 64]);
     }
 
     #[test]

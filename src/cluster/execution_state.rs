@@ -44,10 +44,10 @@ pub(crate) struct ExecutionState {
 }
 
 impl ExecutionState {
-    pub(crate) fn new(me: NodeId) -> ExecutionState {
+    pub(crate) fn new(me: NodeId, threads: usize) -> ExecutionState {
         ExecutionState {
             numbering: Numbering::new(me),
-            jobs: Arc::default(),
+            jobs: Arc::new(Jobs::new(threads)),
             contention: Contention::default(),
             lagging: Contention::default(),
             recent: Arc::default(),

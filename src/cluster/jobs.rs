@@ -105,6 +105,13 @@ impl Place {
 }
 
 impl Jobs {
+    pub(crate) fn new(threads: usize) -> Jobs {
+        Jobs {
+            scheduler: Mutex::new(Scheduler::new(threads)),
+            ..Jobs::default()
+        }
+    }
+
     /// The place in the queue for a new job.
     pub(crate) fn next_order(&self) -> u64 {
         self.orders.fetch_add(1, Ordering::Relaxed)

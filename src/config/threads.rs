@@ -28,6 +28,12 @@ impl NodeSection {
 }
 
 impl Config {
+    /// [`NodeSection::threads`] of a node; 1 if it is not in the config.
+    #[must_use]
+    pub fn threads_of(&self, id: NodeId) -> usize {
+        self.node(id).map_or(1, NodeSection::threads)
+    }
+
     /// Gives a node that runs on this machine its share of the processors, unless it has a number of threads. Only the processors count
     /// that the process's affinity mask and cgroup quota allow.
     pub fn choose_threads(&mut self, id: NodeId) {

@@ -6,7 +6,7 @@ use std::thread::scope;
 use std::time::Duration;
 
 use crate::eventually;
-use crate::nodes::{NODES, Nodes};
+use crate::nodes::{NODES, Nodes, READY, group_of};
 use crate::wire::{Client, Reply, encode};
 
 /// Counts up, and notes each number in a list on another shard, which it doesn't name.
@@ -350,4 +350,38 @@ fn script_kill_spares_the_scripts_that_wait_for_the_slow_one() {
         .expect("a time-out can be set");
     let counted = quick.receive().expect("the node is up");
     assert!(matches!(counted, Reply::Int(_)), "{counted:?}");
+}
+
+#[test]
+fn a_node_with_many_threads_spreads_its_batches_over_two_coordinators() {
+    const WRITES: u64 = 200;
+    let nodes = Nodes::start(|text| {
+        text.replace("\nthreads = 1\n", "\nthreads = 9\n")
+            .replace("\ncoordinators = 3\n", "\ncoordinators = 6\n")
+    });
+    let entries = || {
+        let status = nodes.status(2).expect("node 2 answers");
+        let applied = |n| group_of(&status, &format!("coordinator-{n}"))?["applied"].as_u64();
+        [0, 1, 2, 3, 4, 5].map(|n| applied(n).expect("the node has all groups"))
+    };
+    eventually("each node leads two coordinators", READY, || {
+        let leaders: Vec<_> = (0..6)
+            .map(|n| nodes.leader(2, &format!("coordinator-{n}")))
+            .collect();
+        let leads_two = |&node| leaders.iter().filter(|&&it| it == Some(node)).count() == 2;
+        NODES.iter().all(leads_two).then_some(())
+    });
+    let (before, mut client) = (entries(), nodes.client(2));
+    for n in 0..WRITES {
+        let keys = nodes.key_per_shard(&format!("spread{n}"));
+        let script = "return redis.call('mset', KEYS[1], 1, KEYS[2], 1)";
+        assert!(call(&mut client, &["EVAL", script, "2", &keys[0], &keys[1]]).is_ok());
+    }
+    let added: Vec<u64> = entries()
+        .iter()
+        .zip(before)
+        .map(|(now, before)| now - before)
+        .collect();
+    let used = added.iter().filter(|&&entries| entries >= WRITES / 8).count();
+    assert!(used >= 2, "log entries by coordinator: {added:?}");
 }

@@ -108,7 +108,7 @@ impl Node {
     ) -> Result<(Box<Scheduled>, Next)> {
         let coordinator = match one.job.number {
             Some(number) => number.coordinator,
-            None => self.coordinator_of(None, std::iter::once(home.shard)),
+            None => self.coordinator_near(std::iter::once(home.shard), 0),
         };
         let open = self.number(one.job.request.id, coordinator);
         let number = Number {

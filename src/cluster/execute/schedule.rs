@@ -65,7 +65,7 @@ impl Node {
         let number = request.id.map(|(id, below)| Number {
             id,
             below,
-            coordinator: self.coordinator_of(Some(id), std::iter::empty()),
+            coordinator: self.coordinator_of(id),
             is_clients: true,
         });
         let mut job = Job::new(request, plan, number);

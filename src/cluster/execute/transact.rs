@@ -56,7 +56,7 @@ impl Node {
             2 * replicas.iter().filter(is_there).count() > replicas.len()
         };
         let serves = |&shard: &u16| self.has_leader(shard) && has_majority(GroupId::Shard(shard));
-        shards.iter().all(serves) && has_majority(self.coordinator_of(None, shards.iter().copied()))
+        shards.iter().all(serves) && has_majority(self.coordinator_near(shards.iter().copied(), 0))
     }
 
     /// Commits a transaction, under a new number if it was aborted although its conditions held.
@@ -70,7 +70,10 @@ impl Node {
         let mut tries = 0;
         loop {
             tries += 1;
-            let chosen = || self.coordinator_of(asked.id.map(|(id, _)| id), commit.work.keys().copied());
+            let chosen = || match asked.id {
+                Some((id, _)) => self.coordinator_of(id),
+                None => self.coordinator_near(commit.work.keys().copied(), commit.routing_hash()),
+            };
             match self
                 .transact_at(commit.coordinator.unwrap_or_else(chosen), commit, asked)
                 .await

@@ -18,8 +18,9 @@ use self::state::NodeState;
 use crate::execution_state::ExecutionState;
 use crate::rpc::payloads::WaiterId;
 use crate::rpc::router::Router;
+use quorate_base::limits::THREADS_PER_COORDINATOR;
 use quorate_base::{GroupId, Millis, Mutant, NodeId, RequestId, mutant};
-use quorate_config::{Config, NodeSection};
+use quorate_config::Config;
 use quorate_host::Clock;
 use quorate_machine::map::ClusterMap;
 use quorate_raft::{DiskLevel, Group, Groups, Links, Missing};
@@ -74,8 +75,7 @@ impl Node {
     /// Number of threads that serve clients and groups.
     #[must_use]
     pub fn threads(&self) -> usize {
-        let section = self.inner.config.node(self.inner.id);
-        section.map_or(1, NodeSection::threads)
+        self.inner.config.threads_of(self.inner.id)
     }
 
     /// Which shard has which slot, by the newest cluster map that this node has seen. Take it once for all keys of a request, or they may
@@ -252,15 +252,17 @@ impl Node {
         Duration::from_millis(self.inner.config.timeouts.txn_ms)
     }
 
-    /// Chooses the coordinator of a transaction over `shards`. If the client has numbered the transaction, only the
-    /// number counts, so that a retry reaches the same coordinator. That is one of the first ones, since nodes learn of added ones at
-    /// different times.
-    pub(crate) fn coordinator_of(&self, id: Option<RequestId>, shards: impl Iterator<Item = u16>) -> GroupId {
-        let count = self.inner.config.cluster.coordinators;
-        let chosen = match id {
-            Some(id) => u16::try_from((id.session ^ u128::from(id.seq)) % u128::from(count)).unwrap_or(0),
-            None => self.router().nearest_coordinator(shards),
-        };
-        GroupId::Coordinator(chosen)
+    /// The coordinator of a transaction that its client has numbered. Only the number counts, so that a retry reaches the same coordinator.
+    /// That is one of the first ones, since nodes learn of added ones at different times.
+    pub(crate) fn coordinator_of(&self, id: RequestId) -> GroupId {
+        let count = u128::from(self.inner.config.cluster.coordinators);
+        GroupId::Coordinator(u16::try_from((id.session ^ u128::from(id.seq)) % count).unwrap_or(0))
+    }
+
+    /// Chooses the coordinator of any other transaction over `shards`. Each coordinator is one task, so a node with many threads spreads
+    /// transactions over several by their `hash`.
+    pub(crate) fn coordinator_near(&self, shards: impl Iterator<Item = u16>, hash: u64) -> GroupId {
+        let pick = hash as usize % self.threads().div_ceil(THREADS_PER_COORDINATOR);
+        GroupId::Coordinator(self.router().nearest_coordinator(shards, pick))
     }
 }

@@ -121,7 +121,7 @@ impl NodeState {
             started: Instant::now(),
             grows_replicas: config.cluster.grow_replicas && config.founders().len() < 3,
             blocked_clients: BlockedClients::new(clock),
-            execution: Arc::new(ExecutionState::new(me)),
+            execution: Arc::new(ExecutionState::new(me, config.threads_of(me))),
             guards: Arc::default(),
             traffic: Arc::default(),
             scripts: Scripts::default(),

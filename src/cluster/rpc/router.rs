@@ -269,12 +269,12 @@ impl Router {
     }
 
     /// Which coordinator should run a transaction over `shards`. See [`nearest`].
-    pub(crate) fn nearest_coordinator(&self, shards: impl Iterator<Item = u16>) -> u16 {
+    pub(crate) fn nearest_coordinator(&self, shards: impl Iterator<Item = u16>, pick: usize) -> u16 {
         let count = self.inner.map.get().coordinators();
         let coordinators: SmallVec<[_; 8]> =
             (0..count).map(|n| self.leader(GroupId::Coordinator(n))).collect();
         let shards: SmallVec<[_; 8]> = shards.map(|n| self.leader(GroupId::Shard(n))).collect();
-        u16::try_from(nearest(&coordinators, &shards, self.inner.me)).unwrap_or(0)
+        u16::try_from(nearest(&coordinators, &shards, self.inner.me, pick)).unwrap_or(0)
     }
 
     /// Whether to read from the follower on this node, because it is probably up to date and answers sooner than the

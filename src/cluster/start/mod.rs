@@ -88,7 +88,7 @@ fn new_links(config: &Config, node: NodeId, network: Arc<dyn Network>) -> Links 
         peers,
         layout: config.layout(),
         reads: config.reads(),
-        threads: config.node(node).map_or(1, quorate_config::NodeSection::threads),
+        threads: config.threads_of(node),
     })
 }
 

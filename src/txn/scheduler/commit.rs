@@ -6,7 +6,8 @@ use std::ops::Range;
 use super::{Job, Number};
 use crate::{Optimistic, Plan, Ran, Used, Work};
 use quorate_base::{GroupId, Mutant, Reply, RequestId, mutant};
-use quorate_machine::{Command, Condition, Member};
+use quorate_machine::key_table::key_hash;
+use quorate_machine::{Command, Condition, Member, Touches};
 
 /// Which replies of each shard belong to one part of a commit.
 type Share = Vec<(u16, Range<usize>)>;
@@ -134,6 +135,17 @@ impl Commit {
             None if self.work.values().all(|work| work.commands.is_empty()) => Protocol::Check,
             None if self.work.len() == 1 && self.members.is_empty() => Protocol::Write,
             None => Protocol::Shared(self.coordinator),
+        }
+    }
+
+    /// Selects one of a node's coordinators. A gateway's batches share no keys, so they needn't queue at the same one. Their first key decides,
+    /// so that batches of all gateways on a few hot keys still do. It is 0 for [`Commit::of`], since such requests may share keys.
+    #[must_use]
+    pub fn routing_hash(&self) -> u64 {
+        let first = self.work.values().find_map(|work| work.commands.first());
+        match first.filter(|_| !self.shares.is_empty()).map(Command::touches) {
+            Some(Touches::Keys(keys)) => keys.first().map_or(0, |key| key_hash(key)),
+            _ => 0,
         }
     }
 

@@ -47,13 +47,15 @@ enum Shards {
 }
 
 impl Lane {
-    /// Most batches that run at the same time. With fewer, batches are larger, and a job waits longer for the next one.
-    fn width(&self) -> usize {
+    /// Most batches that run at the same time. With fewer, batches are larger, and a job waits longer for the next one. A batch
+    /// is one task, so the number also limits how many threads a lane can use.
+    fn width(&self, threads: usize) -> usize {
         match (&self.shards, self.is_computed) {
             (Shards::Late(_), _) => 1,
             // Such batches can share a log entry.
             (Shards::One(_), true) => 8,
-            _ => 2,
+            (Shards::One(_), false) => 2,
+            (Shards::Several, _) => (threads / 2).max(2),
         }
     }
 }
@@ -115,10 +117,19 @@ pub struct Scheduler<T> {
     has_news: bool,
     /// See [`WATCHES_TO_TRUST`].
     doubt: u32,
+    threads: usize,
 }
 
 impl<T> Default for Scheduler<T> {
     fn default() -> Self {
+        Scheduler::new(1)
+    }
+}
+
+impl<T> Scheduler<T> {
+    /// The scheduler of a node with so many threads.
+    #[must_use]
+    pub fn new(threads: usize) -> Self {
         Scheduler {
             waiting: BTreeMap::new(),
             running: BTreeMap::new(),
@@ -127,11 +138,10 @@ impl<T> Default for Scheduler<T> {
             batches: 0,
             has_news: false,
             doubt: 0,
+            threads,
         }
     }
-}
 
-impl<T> Scheduler<T> {
     /// Adds a job. Its `order` is unique, and stays the same if it comes again, so that it keeps its place in the queue. Returns whether to
     /// call [`Scheduler::start`].
     pub fn enter(&mut self, order: u64, needs: Needs, job: T) -> bool {
@@ -242,7 +252,7 @@ impl<T> Scheduler<T> {
     }
 
     fn has_room(&self, needs: &Needs) -> bool {
-        needs.is_alone || self.lanes.get(&needs.lane).copied().unwrap_or(0) < needs.lane.width()
+        needs.is_alone || self.lanes.get(&needs.lane).copied().unwrap_or(0) < needs.lane.width(self.threads)
     }
 
     /// Notes whether the conditions of a job have held.
@@ -258,5 +268,35 @@ impl<T> Scheduler<T> {
     #[must_use]
     pub fn trusts_watches(&self) -> bool {
         self.doubt == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_threads_run_more_batches_over_shards_at_a_time() {
+        let running = |threads| {
+            let mut scheduler = Scheduler::new(threads);
+            for key in 0..100 {
+                let lane = Lane {
+                    is_computed: true,
+                    is_blocking: false,
+                    coordinator: None,
+                    shards: Shards::Several,
+                };
+                let needs = Needs {
+                    lane,
+                    keys: vec![key],
+                    own: Vec::new(),
+                    is_alone: false,
+                };
+                scheduler.enter(key, needs, ());
+                scheduler.start();
+            }
+            scheduler.running.len()
+        };
+        assert_eq!([1, 4, 16, 64].map(running), [2, 2, 8, 32]);
     }
 }

@@ -54,6 +54,7 @@ impl Gateway {
     pub fn new(name: u64) -> Rc<Gateway> {
         Rc::new(Gateway {
             name,
+            scheduler: RefCell::new(Scheduler::new(if name.is_multiple_of(3) { 16 } else { 1 })),
             ..Gateway::default()
         })
     }
