@@ -116,3 +116,27 @@ fn a_killed_leader_is_replaced_without_an_election_timeout() {
         "the election has waited for its timeout"
     );
 }
+
+#[test]
+fn no_write_waits_for_the_lease_of_a_node_that_was_told_to_stop() {
+    let mut nodes = Nodes::start(|text| text);
+    let key = nodes.key_per_shard("stop").remove(0);
+    // Tried several times, since a holder that stalls on a busy machine is waited for, too.
+    let has_not_waited = (0..3).any(|_| {
+        let leader = nodes.confirmed_leader(1, "shard-0");
+        let (holder, mut writer) = (leader % 3 + 1, nodes.client(leader));
+        let waits = |nodes: &Nodes| metric(nodes, leader, "quorate_lease_waits_total").expect("it exists");
+        wait_until_local(&nodes, holder, 1, |client| drop(call(client, &["GET", &key])));
+        let before = waits(&nodes);
+        nodes.signal(holder, "TERM");
+        eventually("the holder ends", READY, || {
+            let ended = nodes.try_end(holder);
+            assert!(call(&mut writer, &["SET", &key, "v"]).is_ok());
+            ended
+        });
+        let after = waits(&nodes);
+        nodes.start_node(holder);
+        after == before
+    });
+    assert!(has_not_waited);
+}

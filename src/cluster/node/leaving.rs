@@ -1,4 +1,4 @@
-//! Hands the groups that this node leads over to other nodes, before the node stops. Without that, their writes would wait for an election.
+//! Gives up this node's leaderships and read leases before it stops. Otherwise writes would wait for an election or the end of a lease.
 
 use std::time::Duration;
 
@@ -16,6 +16,11 @@ const TAKES_OVER: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(5);
 
 impl Node {
+    /// Waits until this node's read leases have ended. It gets no new ones.
+    pub async fn give_up_leases(&self) {
+        join_all(self.local_groups().iter().map(Group::give_up_lease)).await;
+    }
+
     /// Hands all groups that are led here over to other nodes. Returns those that are still led here at the deadline, or that no other node
     /// can lead.
     pub async fn hand_over_all(&self, deadline: Instant) -> Vec<GroupId> {

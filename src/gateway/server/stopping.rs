@@ -1,7 +1,7 @@
 //! Ends a node in order, so that neither its clients nor those of other nodes see more than a closed connection.
 //!
 //! ```text
-//!  not ready, no new connections ─▶ others lead its groups ─▶ running commands are answered, connections closed ─▶ its replicas stop
+//!  not ready, no new connections ─▶ others lead its groups, its leases end ─▶ commands are answered, connections closed ─▶ its replicas stop
 //! ```
 //!
 //! All limits together are shorter than the time after which service managers kill a process: 30 s in Kubernetes, 90 s in systemd.
@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Stops a node that others outlive.
 pub(crate) async fn leave(starting: &Starting, shared: &Shared, node: &Node) {
     shared.stopping.cancel();
-    hand_over(node).await;
+    tokio::join!(hand_over(node), node.give_up_leases());
     // Before that, connections wait for the start and not for signals.
     if starting.is_open() {
         let answered = async {

@@ -42,6 +42,10 @@ pub(crate) struct Holding {
 struct Known {
     lease: Option<Lease>,
     received: Received,
+    /// When a lease was last asked for.
+    renewed: Option<Instant>,
+    /// No lease is asked for any more.
+    has_given_up: bool,
 }
 
 struct Lease {
@@ -114,6 +118,14 @@ impl Holding {
         })
     }
 
+    fn begin_renewal(&self, now: Instant) -> bool {
+        let mut known = self.known.lock();
+        if !known.has_given_up {
+            known.renewed = Some(now);
+        }
+        !known.has_given_up
+    }
+
     fn note_use(&self) {
         if !self.is_used.load(Ordering::Relaxed) {
             self.is_used.store(true, Ordering::Relaxed);
@@ -135,6 +147,9 @@ pub(crate) async fn renew(group: Group, links: Links) {
             holding.wanted.notified().await;
             continue;
         }
+        if !holding.begin_renewal(begun) {
+            return;
+        }
         // Without a lease, reads ask other nodes.
         if let Ok(Some(lease)) = timeout(lease_time(), group.acquire(&links)).await {
             holding.known.lock().lease = Some(lease);
@@ -144,6 +159,19 @@ pub(crate) async fn renew(group: Group, links: Links) {
 }
 
 impl Group {
+    /// Stops renewing this replica's lease for good, and waits until it has ended. Writes then don't wait for the replica when it stops.
+    pub async fn give_up_lease(&self) {
+        let renewed = {
+            let mut known = self.inner.shared.leases.holding.known.lock();
+            known.has_given_up = true;
+            known.renewed
+        };
+        if let Some(renewed) = renewed {
+            // The leader counts from when the request has arrived, which is normally before the next one is due.
+            sleep_until(renewed + RENEW_EVERY + PROMISE).await;
+        }
+    }
+
     fn may_hold_lease(&self, leads: impl FnOnce() -> bool) -> bool {
         match (self.inner.leases.scope)() {
             LeaseScope::Nobody => false,
