@@ -359,3 +359,33 @@ fn connections_end_with_the_rights_that_they_live_on() {
     assert_eq!(call(&mut admin, "ACL DELUSER eye"), Reply::Int(1));
     ended(&mut rolled_back);
 }
+
+#[test]
+fn the_first_user_fails_waiting_commands_only_if_their_client_is_restricted() {
+    for (change, is_restricted) in [("other on >secret", false), ("default -blpop -incr", true)] {
+        let nodes = Nodes::start(|text| text);
+        let [mut admin, mut blocked, mut queuing] = [1; 3].map(|node| nodes.client(node));
+        blocked.send(b"BLPOP q 0\r\n").expect("it can be sent");
+        eventually("the client blocks", TIMEOUT, || {
+            call(&mut admin, "INFO clients")
+                .text()?
+                .contains("blocked_clients:1")
+                .then_some(())
+        });
+        ok(&mut queuing, "MULTI");
+        call(&mut queuing, "INCR n");
+        ok(&mut admin, &format!("ACL SETUSER {change}"));
+        assert_eq!(call(&mut admin, "RPUSH q job"), Reply::Int(1));
+        let (popped, executed) = (blocked.receive().expect("it answers"), call(&mut queuing, "EXEC"));
+        if is_restricted {
+            refused(&popped, "UNBLOCKED");
+            refused(&executed, "EXECABORT");
+        } else {
+            assert_eq!(
+                popped,
+                Reply::Array(["q", "job"].map(|word| Reply::Bulk(word.into())).into())
+            );
+            assert_eq!(executed, Reply::Array(vec![Reply::Int(1)]));
+        }
+    }
+}

@@ -179,15 +179,24 @@ impl Session {
         })
     }
 
+    /// Whether the client may run any request by the newest users.
+    fn is_unrestricted(&mut self) -> bool {
+        let (login, any) = (&mut self.state.login, [Bytes::from_static(b"exec")]);
+        self.shared.doors.check(self.node.users(), login, &any).is_ok() && login.account.is_unrestricted
+    }
+
     /// Checks queued requests again at `EXEC`. Those that the client may not run any more get an error in place of their reply.
     ///
     /// # Errors
-    /// The reply to `EXEC`, if the cluster got its first users after `MULTI`: the requests weren't kept for a check.
+    /// The reply to `EXEC`, if the cluster got its first users after `MULTI` and they restrict the client: the requests weren't kept for a check.
     pub(super) fn permit_queue(&mut self, multi: &mut Multi) -> Result<(), Reply> {
         if !self.node.users().are_set() {
             return Ok(());
         }
         let Some(requests) = multi.requests.take() else {
+            if self.is_unrestricted() {
+                return Ok(());
+            }
             return Err(Reply::err(
                 "EXECABORT Transaction discarded because ACL users were enabled while it was queued. Send it again",
             ));
@@ -216,6 +225,9 @@ impl Session {
             return Ok(());
         }
         let Some(request) = self.blocked.take() else {
+            if self.is_unrestricted() {
+                return Ok(());
+            }
             return Err(Reply::err(
                 "UNBLOCKED ACL users were enabled while the command was blocked. Send the command again",
             ));
