@@ -74,7 +74,7 @@ pub fn log(config: &Config, nodes: &[u64], origin: &Origin<'_>, look_at_memory: 
         (most, _) => format!("maxmemory {} MiB ({})", most >> 20, limits.maxmemory_policy),
     };
     tracing::info!(
-        "quorate {}: cluster {:?}, nodes: {}, shards: {}, replicas: {}, clients: {} for each node, {memory}",
+        "quorate {}: cluster {:?}, nodes: {}, initial shards: {}, initial replicas: {}, clients: {} for each node, {memory}",
         env!("CARGO_PKG_VERSION"),
         cluster.name,
         config.nodes.len(),
