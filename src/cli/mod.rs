@@ -15,6 +15,7 @@ mod import;
 mod init;
 mod init_model;
 mod init_node;
+mod log_writer;
 mod manager;
 mod map;
 mod member;
@@ -41,6 +42,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 /// Quorate: a Raft-replicated, transactional key-value cache that any Redis client can use.
 #[derive(Debug, Parser)]
@@ -238,7 +240,8 @@ impl ServerOptions {
 pub fn main() -> ExitCode {
     let matches = variables::without_empty(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
-    if let Err(why) = start_log(&cli.log) {
+    let runs_nodes = matches!(cli.command, Command::Dev(_) | Command::Server(_));
+    if let Err(why) = start_log(&cli.log, runs_nodes) {
         out::error(format_args!("--log: {why}"));
         return ExitCode::from(2);
     }
@@ -296,7 +299,7 @@ fn with_crate_names(filter: &str) -> String {
     LAYERS.into_iter().fold(filter.into(), rename)
 }
 
-fn start_log(options: &LogOptions) -> Result<(), String> {
+fn start_log(options: &LogOptions, runs_nodes: bool) -> Result<(), String> {
     // These are Redis's levels. The filter would take them for modules, and log nothing.
     let filter = match options.log.to_lowercase().as_str() {
         "warning" => "warn",
@@ -306,9 +309,15 @@ fn start_log(options: &LogOptions) -> Result<(), String> {
     };
     let filter = tracing_subscriber::EnvFilter::try_new(without_openraft(&with_crate_names(filter)))
         .map_err(|e| e.to_string())?;
+    let writer = if runs_nodes {
+        let writer = log_writer::LogWriter::start(std::io::stderr()).map_err(|e| e.to_string())?;
+        BoxMakeWriter::new(move || writer.clone())
+    } else {
+        BoxMakeWriter::new(std::io::stderr)
+    };
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(writer)
         .with_ansi(std::io::stderr().is_terminal())
         // They would be printed with `eprintln!`, which ends the node's thread if nobody reads standard error any more.
         .log_internal_errors(false);

@@ -1,6 +1,9 @@
 //! The commands of `quorate`: which nodes they ask, what they say of nodes that don't answer, and what nodes say about themselves.
 
+use std::io::Write;
 use std::net::TcpListener;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -230,6 +233,19 @@ fn a_reader_that_wants_no_more_is_no_failure() {
 
 #[test]
 fn a_node_runs_on_when_nobody_reads_its_log() {
+    runs_with_log(Stdio::piped());
+}
+
+#[test]
+fn a_node_runs_on_when_the_reader_of_its_log_is_stuck() {
+    let (mut full, _reader) = UnixStream::pair().expect("sockets can be made");
+    full.set_nonblocking(true).expect("it is open");
+    while full.write(b"x").is_ok() {}
+    full.set_nonblocking(false).expect("it is open");
+    runs_with_log(OwnedFd::from(full).into());
+}
+
+fn runs_with_log(log: Stdio) {
     let nodes = Nodes::prepare(|text| text);
     let mut server = Command::new(env!("CARGO_BIN_EXE_quorate"));
     server
@@ -237,13 +253,13 @@ fn a_node_runs_on_when_nobody_reads_its_log() {
         .arg(nodes.config_file());
     let mut child = server
         .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
+        .stderr(log)
         .spawn()
         .expect("quorate can be run");
     drop((child.stdout.take(), child.stderr.take()));
     let address = nodes.address(1).to_string();
     // It has logged why it waits by the time that it says so to clients.
-    eventually("the node answers", SOON, || {
+    let answered = crate::within(SOON, || {
         let ended = child.try_wait().expect("it can be waited for");
         assert!(ended.is_none(), "{ended:?}");
         let ran = quorate(&["status", "--addr", &address]);
@@ -254,6 +270,7 @@ fn a_node_runs_on_when_nobody_reads_its_log() {
     // Both fail only if it has ended.
     let _ = child.kill();
     let _ = child.wait();
+    assert!(answered.is_some(), "the node doesn't answer");
 }
 
 #[test]
