@@ -43,6 +43,7 @@ class Group(TypedDict):
 
     group: str
     leader: int | None
+    term: int
     asleep: bool
     applied: int
 
