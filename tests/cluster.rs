@@ -130,6 +130,8 @@ mod settled;
 mod shards;
 #[path = "support/skip.rs"]
 mod skip;
+#[path = "cluster/slow_disks.rs"]
+mod slow_disks;
 #[path = "cluster/steer.rs"]
 mod steer;
 #[path = "cluster/streams.rs"]

@@ -22,6 +22,8 @@
 
 #[path = "sim/amnesia.rs"]
 mod amnesia;
+#[path = "sim/availability.rs"]
+mod availability;
 #[path = "sim/away.rs"]
 mod away;
 #[path = "sim/backups.rs"]
@@ -207,6 +209,11 @@ const OF_CONNECTIONS: Runs = Runs {
     seeds: 1,
     draw: Profile::draw_connections,
 };
+const OF_INCIDENTS: Runs = Runs {
+    test: "single_faults_cost_little_time_and_few_elections",
+    seeds: 5,
+    draw: Profile::draw_incidents,
+};
 const OF_PAUSES: Runs = Runs {
     test: "clusters_stay_consistent_while_nodes_are_paused",
     seeds: 1,
@@ -363,6 +370,13 @@ fn clusters_stay_consistent_while_single_connections_fail() {
             (&all, seeds),
             &["one of several connections failed"],
         );
+    }
+}
+
+#[test]
+fn single_faults_cost_little_time_and_few_elections() {
+    if let Some((all, seeds)) = run_all(&OF_INCIDENTS) {
+        check_rare(&OF_INCIDENTS, (&all, seeds), &["crashes", "cuts"]);
     }
 }
 

@@ -283,6 +283,8 @@ mutants! {
     VoteNotWaitedFor "vote-not-waited-for" "P2" Nodes;
     /// A leader answers reads without confirming its leadership with a quorum.
     ReadWithoutQuorum "read-without-quorum" "P1" Nodes;
+    /// A leader without a quorum goes on with its heartbeats, so the followers that hear them elect no other.
+    HeartbeatsWithoutQuorum "heartbeats-without-quorum" "P9" Nodes;
     /// A voter votes after a restart without waiting for a lease that it may have granted.
     LeaseForgottenAtRestart "lease-forgotten-at-restart" "P1" Leases;
     /// A voter changes its vote without waiting for its promises, so a follower's lease outlives its leader.

@@ -28,7 +28,8 @@ pub(super) fn config(id: GroupId, options: &GroupOptions) -> Config {
         enable_elect: false,
         // A node that has lost its data returns under the same id with an empty log. `members/term.rs` makes that safe.
         allow_log_reversion: Some(true),
-        quorum_loss_probe_interval: Some(options.election_max_ms * 3),
+        // `check_quorum.rs` does that.
+        quorum_loss_probe_interval: None,
         ..Config::default()
     }
 }

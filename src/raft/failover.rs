@@ -1,7 +1,7 @@
 //! Elects another leader soon after the leader's process has ended, without waiting for the election timeout.
 //!
 //! ```text
-//!  the link to the leader breaks, and stays broken ─▶ have a quorum lost it, too? ─▶ an election, as if the leader had handed over
+//!  the link to the leader breaks ─▶ it stays away, or has restarted ─▶ does a quorum agree? ─▶ an election, as after a handover
 //! ```
 //!
 //! A leader that is only slow keeps its links, so load causes no such election. If a machine fails without closing its connections, the
@@ -18,7 +18,7 @@ use openraft::raft::TransferLeaderRequest;
 use tokio::time::{sleep, timeout};
 
 use super::links::link::Links;
-use super::links::wire::{Call, Return};
+use super::links::wire::{Call, LinkError, Return};
 use super::{Group, LogId, Vote, format};
 use quorate_base::NodeId;
 use quorate_machine::{Machine, Rules};
@@ -37,6 +37,9 @@ pub(crate) async fn run(group: Group, links: Links) {
         let before @ (Some(leader), _) = group.leader() else {
             continue;
         };
+        if links.version(leader).is_some() {
+            continue;
+        }
         let (me, mut voters) = (group.inner.shared.node, group.inner.shared.members.now().voters());
         voters.remove(&leader);
         let Some(place) = voters.iter().position(|&voter| voter == me) else {
@@ -46,9 +49,6 @@ pub(crate) async fn run(group: Group, links: Links) {
         let turn = (place + group.id().number() as usize) % voters.len();
         let mut pause = GRACE + TURN * turn as u32;
         for _ in 0..TRIES {
-            if links.version(leader).is_some() {
-                break;
-            }
             sleep(pause).await;
             if group.leader() != before {
                 break;
@@ -60,14 +60,20 @@ pub(crate) async fn run(group: Group, links: Links) {
 }
 
 impl Group {
-    /// Whether this replica follows the leader with this vote, and has no link to it.
-    fn has_lost(&self, links: &Links, vote: &Bytes) -> bool {
+    /// Whether this replica follows the leader with this vote, and that leader is gone. It has no link, or denies that it leads, as it does
+    /// after a restart.
+    async fn has_lost(&self, links: &Links, vote: &Bytes) -> bool {
         let shared = &self.inner.shared;
-        let is_away = |vote: Vote| {
-            let leader = vote.leader_id.node_id;
-            vote.committed && leader != shared.node && links.version(leader).is_none()
+        let elected = format::decode::<Vote>(vote).ok().filter(|vote| vote.committed);
+        let leader = elected.map(|vote| vote.leader_id.node_id);
+        let Some(leader) = leader.filter(|&leader| leader != shared.node) else {
+            return false;
         };
-        shared.leases.promises.is_willing() && self.holds(vote) && format::decode(vote).is_ok_and(is_away)
+        let is_gone = match links.call(leader, Call::ReadIndex(self.id(), vote.clone())) {
+            Ok(answer) => matches!(timeout(TURN, answer).await, Ok(Err(LinkError::Refused { .. }))),
+            Err(_) => links.version(leader).is_none(),
+        };
+        is_gone && shared.leases.promises.is_willing() && self.holds(vote)
     }
 
     /// The id of the last log entry. Also `None` if the replica has stopped.
@@ -78,7 +84,7 @@ impl Group {
 
     /// Answers a peer's [`Call::LeaderLost`].
     pub(crate) async fn would_elect(&self, links: &Links, vote: &Bytes, last: Option<LogId>) -> bool {
-        self.has_lost(links, vote) && self.last_log_id().await <= last
+        self.has_lost(links, vote).await && self.last_log_id().await <= last
     }
 
     /// Stands for election, if a quorum would elect this replica.
@@ -88,7 +94,10 @@ impl Group {
         self.wait_until_free().await;
         let vote = inner.journal.with(inner.id.number(), |log| log.vote.clone())?;
         // A leader of an earlier release may rely on the election timeout for its reads.
-        if !self.stands() || !self.has_lost(links, &vote) || self.peek(Machine::rules) < Rules::READ_LEASES {
+        if !self.stands()
+            || self.peek(Machine::rules) < Rules::READ_LEASES
+            || !self.has_lost(links, &vote).await
+        {
             return None;
         }
         let (members, last) = (inner.shared.members.now(), self.last_log_id().await);

@@ -15,6 +15,7 @@ use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
+use super::check_quorum::CheckQuorum;
 use super::clocks::Clocks;
 use super::config::config;
 use super::confirm::{Confirmer, Leadership};
@@ -78,6 +79,7 @@ pub(super) struct Inner {
     pub(super) past: Arc<Past>,
     pub(super) proposals: mpsc::Sender<Proposal>,
     gathering: Arc<Gathering>,
+    check_quorum: Mutex<CheckQuorum>,
     pub(super) questions: mpsc::Sender<Question>,
     pub(super) followed: mpsc::Sender<Query>,
     pub(super) hibernation: Arc<Hibernation>,
@@ -122,7 +124,7 @@ impl Group {
         links: Links,
         confirmer: Confirmer,
     ) -> Result<Group, String> {
-        let shared = options.shared(id);
+        let (shared, timeout) = (options.shared(id), Duration::from_millis(options.election_max_ms));
         let leadership = Leadership::new(journal.clone(), Arc::clone(&shared), confirmer.clone());
         let machine = StateMachine::new(Arc::clone(&shared), journal.clone(), snapshots);
         let (raft, past) = start_raft(&options, &shared, &journal, &machine, links.clone()).await?;
@@ -145,7 +147,7 @@ impl Group {
             clocks: options.clocks.clone(),
             proposer: proposals.clone(),
             hurry,
-            timeout: Duration::from_millis(options.election_max_ms),
+            timeout,
             leases: options.leases.clone(),
             confirmer,
             leadership: leadership.clone(),
@@ -157,11 +159,11 @@ impl Group {
             journal: journal.clone(),
             shared: Arc::clone(&shared),
             leader: Arc::clone(&leader),
-            timeout: Duration::from_millis(options.election_max_ms),
+            timeout,
         };
-        let elected = follow_leader(raft.clone(), Arc::clone(&leader), options.figures.clone());
         let inner = Arc::new(Inner {
             id,
+            elected: follow_leader(raft.clone(), Arc::clone(&leader), options.figures.clone()),
             raft,
             machine,
             shared,
@@ -169,6 +171,7 @@ impl Group {
             past,
             proposals,
             gathering: options.gathering,
+            check_quorum: Mutex::new(CheckQuorum::new(timeout)),
             questions,
             followed: follower.start(),
             hibernation,
@@ -180,7 +183,6 @@ impl Group {
             stands: AtomicBool::new(false),
             messages_settled_in: AtomicU64::new(0),
             leader,
-            elected,
         });
         Ok(Group { inner }.with_own_tasks(links))
     }

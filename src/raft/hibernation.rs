@@ -100,7 +100,7 @@ impl Hibernation {
 
     /// Falls asleep when it is time, sends a sleeping leader's heartbeats, and wakes a follower whose leader is silent. To be called
     /// several times per `election_max`.
-    pub(crate) async fn look(&self, leads: bool, has_leader: bool) {
+    pub(crate) async fn look(&self, leads: bool, has_leader: bool, may_beat: bool) {
         let Some(after) = self.options.after else {
             return;
         };
@@ -122,7 +122,7 @@ impl Hibernation {
                 (false, false) if now - seen.used >= after => self.sleep(),
                 _ => {}
             }
-            let due = leads && self.is_asleep() && now >= seen.beats;
+            let due = leads && may_beat && self.is_asleep() && now >= seen.beats;
             if due {
                 // Random, so that a node's groups don't all send their heartbeats at the same moment.
                 let eighths = 3 + u32::try_from(random_u64() % 3).unwrap_or(0);

@@ -16,6 +16,7 @@
 #![warn(unreachable_pub)]
 
 mod admission;
+mod check_quorum;
 mod clocks;
 mod config;
 mod confirm;

@@ -38,15 +38,18 @@ pub struct GroupStatus {
 }
 
 impl Group {
-    /// Lets an idle replica fall asleep, or wakes it. To be called about every 100 ms.
-    pub async fn look_after_sleep(&self) {
+    /// Lets an idle replica fall asleep, or wakes it, and silences a leader without a quorum. To be called about every 100 ms.
+    pub async fn tick(&self) {
         if self.inner.past.has_ended() {
             self.abstain(false);
         }
         let leads = self.is_leader();
         let has_leader = self.leader().0.is_some();
         let was_asleep = self.is_asleep();
-        self.inner.hibernation.look(leads, has_leader).await;
+        self.inner
+            .hibernation
+            .look(leads, has_leader, self.check_quorum())
+            .await;
         if self.is_asleep() && !was_asleep {
             self.inner.journal.release(self.id().number());
         }

@@ -18,6 +18,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::Duration;
 
@@ -105,9 +106,12 @@ impl Flusher {
 
     /// Runs until every [`super::Journal`] handle is dropped.
     pub(super) fn run(mut self) {
+        let figures = self.segments.figures();
         while self.wait() {
+            figures.steps.fetch_add(1, Ordering::Relaxed);
             self.write_waiting();
             self.sync_written();
+            figures.steps.fetch_add(1, Ordering::Relaxed);
         }
         if let Some((_, dones)) = self.full.take() {
             let result = Err("the node stopped while its disk had no room for the journal".into());

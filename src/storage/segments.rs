@@ -77,10 +77,18 @@ pub struct JournalFigures {
     pub longest_sync: Longest,
     /// The same for the warning of a slow disk, which takes it at other times.
     pub watched_sync: Longest,
+    /// Rises before and after the flusher's thread writes and syncs a frame.
+    pub(crate) steps: AtomicU64,
     bytes: AtomicU64,
 }
 
 impl JournalFigures {
+    /// Identifies the write or sync that is under way, if there is one.
+    #[must_use]
+    pub fn running_flush(&self) -> Option<u64> {
+        Some(self.steps.load(Ordering::Relaxed)).filter(|steps| steps % 2 == 1)
+    }
+
     /// Size of all segments with needed frames.
     #[must_use]
     pub fn bytes(&self) -> u64 {

@@ -5,6 +5,7 @@ use quorate::base::mutant::{Hunt, Mutant};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
+use crate::availability::Incident;
 use crate::leases::Trial;
 use crate::profile::Scenario;
 use crate::unpublished::Publisher;
@@ -27,6 +28,7 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
         "lease-outlives-leader" => Some(Scenario::Leasing(Trial::Reset)),
         "lease-forgotten-at-restart" => Some(Scenario::Leasing(Trial::ResetAndRestart)),
         "lease-kept-after-slots-left" => Some(Scenario::Leasing(Trial::Slots)),
+        "heartbeats-without-quorum" => Some(Scenario::Available(Incident::Minority)),
         "users-ignore-shards" => Some(Scenario::UsersCutOff),
         "failed-leader-trusted" => Some(Scenario::Unpublished(Publisher::Shard)),
         "recorded-before-messages" => Some(Scenario::Unpublished(Publisher::Coordinator)),
@@ -62,6 +64,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         _ if matches!(mutant, Mutant::RequestsUnnumbered | Mutant::UnknownToldAsRefused) => {
             &crate::OF_UNANSWERED
         }
+        _ if mutant == Mutant::HeartbeatsWithoutQuorum => &crate::OF_INCIDENTS,
         Hunt::Members => &OF_MEMBERS,
         Hunt::Emptied => &OF_EMPTIED,
         Hunt::Growing => &crate::OF_GROWTH,

@@ -6,6 +6,7 @@ use quorate::config::{Config, Reads};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
+use crate::availability::Incident;
 use crate::leases::Trial;
 use crate::unpublished::Publisher;
 use crate::world::{ADMIN_PORT, CLIENT_PORT, NODES, PEER_PORT, address};
@@ -61,6 +62,8 @@ pub enum Scenario {
     Unanswered,
     /// Nodes stand still for a while (`pauses.rs`).
     Pausing,
+    /// A single fault may cost only so much time, or no election (`availability.rs`).
+    Available(Incident),
     /// Single connections between nodes stall or break (`connections.rs`).
     Connections,
     /// All nodes read under leases, while faults last about as long as a lease (`leases.rs`).
@@ -151,6 +154,7 @@ impl Profile {
             | Scenario::Blocked
             | Scenario::Unanswered
             | Scenario::Pausing
+            | Scenario::Available(_)
             | Scenario::Connections
             | Scenario::Moving
             | Scenario::Strayed

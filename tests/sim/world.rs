@@ -190,6 +190,7 @@ impl World<'_> {
             Scenario::Unanswered => self.have_answers_stay_away(),
             Scenario::Leasing(trial) => self.have_leases_tried(trial),
             Scenario::Connections => self.have_connections_fail(),
+            Scenario::Available(incident) => self.have_an_incident(incident),
             Scenario::Pausing => self.have_nodes_paused(),
             Scenario::Usurped => self.usurp_a_leader(),
             Scenario::Amnesia if self.rng.random_bool(0.5) => self.have_entries_forgotten(),

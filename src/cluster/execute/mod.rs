@@ -42,7 +42,7 @@ use crate::rpc::messages::PeerRequest;
 use crate::rpc::sent::{self, Sent};
 use crate::rpc::work_time::time_for_commands;
 use crate::tracking;
-use quorate_base::{GroupId, Mutant, Reply, RequestId, Result, mutant};
+use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, Result, mutant};
 use quorate_host::BoxFuture;
 use quorate_machine::{Body, Command, Condition, Failed, Mode, Read, Request, Rules, Yield};
 use quorate_txn::{Commit, Optimistic, Plan, Route, Situation, Work, classify};
@@ -228,7 +228,13 @@ impl Node {
             }
             Route::Snapshot => match self.read_snapshot(&plan, asked.deadline).await? {
                 Some(ran) => ran,
-                None => Box::pin(self.transact_plan(&mut plan, asked)).await?,
+                None => match Box::pin(self.transact_plan(&mut plan, asked)).await {
+                    // A read has no effect, whether it was committed or not.
+                    Err(Error::Unknown { why, .. }) if request.id.is_none() => {
+                        return Err(Error::Unavailable(why));
+                    }
+                    ran => ran?,
+                },
             },
             Route::Write => self.write_only(std::mem::take(&mut plan.work), asked).await?,
             Route::Commit | Route::Merge | Route::Compute { .. } => {

@@ -94,9 +94,7 @@ impl NodeState {
         Some(match request {
             PeerRequest::Release => PeerReply::Release(release(router)),
             PeerRequest::Pulse => PeerReply::Pulse(self.leader_watch.pulse()),
-            PeerRequest::PulseWithLoad => {
-                PeerReply::PulseWithLoad(self.leader_watch.pulse(), self.leader_watch.own_load())
-            }
+            PeerRequest::PulseWithLoad => self.leader_watch.pulse_with_load(),
             PeerRequest::About => PeerReply::About(Box::new(self.about(router))),
             PeerRequest::Traffic(steps) => {
                 PeerReply::Traffic(self.traffic.get().map_or_else(Vec::new, |newest| newest(*steps)))

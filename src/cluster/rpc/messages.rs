@@ -368,7 +368,11 @@ pub enum PeerReply {
     ScriptNames(Vec<String>),
     Visited(Visited),
     /// With the percentage of time in which the node's threads have worked lately. `None`: it has only just started.
-    PulseWithLoad(Pulse, Option<u8>),
+    PulseWithLoad {
+        pulse: Pulse,
+        load: Option<u8>,
+        has_slow_disk: bool,
+    },
     Traffic(Vec<TrafficPoint>),
 }
 

@@ -210,6 +210,7 @@ fn start_housekeeping(node: &Node, fatal: watch::Sender<Option<String>>) {
         router: inner.router.clone(),
         snapshot_log_bytes: inner.config.limits.snapshot_log_bytes,
         leaders: inner.config.cluster.leaders,
+        heartbeat: Duration::from_millis(inner.config.timeouts.heartbeat_ms),
         sweeping: Arc::default(),
         stopping: Arc::clone(&inner.stopping),
         fatal,

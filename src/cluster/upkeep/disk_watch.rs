@@ -17,6 +17,8 @@ use quorate_storage::Journal;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How often the other nodes get a report while space is short. They get one at once when refusals start or end.
 const TELL_EVERY: Duration = Duration::from_millis(500);
+/// A write or sync that takes this long is measured while it runs, since it may never end.
+const STALLED: Duration = Duration::from_secs(1);
 const MIB: u64 = 1 << 20;
 
 pub(crate) struct DiskWatch {
@@ -35,12 +37,10 @@ impl DiskWatch {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut before, mut reply) = (DiskLevel::default(), Instant::now());
         let (mut unreadable, mut kept) = (false, false);
+        let mut flush = (None, Instant::now());
         loop {
             tick.tick().await;
-            let sync = self.journal.figures().watched_sync.take();
-            if !sync.is_zero() {
-                self.delays.note(Delay::Sync, sync);
-            }
+            self.time_syncs(&mut flush);
             let space = match self.journal.space() {
                 Ok(space) => space,
                 Err(e) => {
@@ -73,6 +73,20 @@ impl DiskWatch {
                 reply = Instant::now();
                 self.tell(level);
             }
+        }
+    }
+
+    /// `flush` is the one that was under way at the last call, and when it was first seen.
+    fn time_syncs(&self, flush: &mut (Option<u64>, Instant)) {
+        let figures = self.journal.figures();
+        let (ended, running) = (figures.watched_sync.take(), figures.running_flush());
+        if !ended.is_zero() {
+            self.delays.note(Delay::Sync, ended);
+        }
+        if running.is_none() || running != flush.0 {
+            *flush = (running, Instant::now());
+        } else if flush.1.elapsed() >= STALLED {
+            self.delays.note(Delay::Sync, flush.1.elapsed());
         }
     }
 

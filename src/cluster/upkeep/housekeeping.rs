@@ -48,6 +48,7 @@ pub(crate) struct Housekeeping {
     pub router: Router,
     pub snapshot_log_bytes: u64,
     pub leaders: Leading,
+    pub heartbeat: Duration,
     /// Groups whose expired keys are being removed.
     pub sweeping: Arc<Mutex<BTreeSet<GroupId>>>,
     /// Set when the node shuts down. Then stopped replicas are no failure.
@@ -86,7 +87,7 @@ impl Housekeeping {
             for group in &groups {
                 leaders.see(group.id(), group.is_leader(), Instant::now());
                 // Before the check below: this sends the heartbeats of sleeping leaders.
-                group.look_after_sleep().await;
+                group.tick().await;
                 if group.is_occupied() {
                     continue;
                 }
@@ -264,6 +265,9 @@ impl Housekeeping {
             Leading::Spread => &nobody,
         };
         let mut to = leaders.look(group.id(), self.me, replicas[0], writes, Instant::now());
+        if self.leader_watch.is_too_slow_to_lead(to, self.heartbeat) {
+            to = self.me;
+        }
         if self.leader_watch.clocks().off().is_some() && (to == self.me || !there.contains(&to)) {
             let other = replicas.iter().copied().find(|node| with_room(&node));
             to = other.unwrap_or(self.me);

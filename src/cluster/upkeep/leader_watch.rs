@@ -12,7 +12,7 @@
 //! The answers also spread the rules that the cluster agrees on (`rules.rs`), tell of newer cluster maps, and let nodes rely on their users
 //! (`cluster/rpc/known_users.rs`). The confirmations also tell archives where the logs of idle groups end (`archiving.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,6 +59,8 @@ struct Inner {
     clocks: Clocks,
     delays: Delays,
     loads: Loads,
+    /// The peers whose last pulse told of a slow disk.
+    slow_disks: Mutex<BTreeSet<NodeId>>,
     confirmed: Mutex<BTreeMap<GroupId, Confirmation>>,
     /// Where the logs of the groups led here ended when that was last confirmed.
     ends: Mutex<BTreeMap<GroupId, (LogEnd, Instant)>>,
@@ -75,6 +77,7 @@ impl LeaderWatch {
             clocks,
             delays: Delays::default(),
             loads: Loads::default(),
+            slow_disks: Mutex::default(),
             confirmed: Mutex::default(),
             ends: Mutex::default(),
             agreed: Agreed::default(),
@@ -106,6 +109,22 @@ impl LeaderWatch {
     pub(crate) fn own_load(&self) -> Option<u8> {
         let load = self.inner.loads.of(self.inner.me, Instant::now());
         load.map(|load| load.percent)
+    }
+
+    /// Whether a transfer of leadership to the peer would probably only cause elections. With a slow disk it stores its vote too late.
+    /// And openraft waits only for one `heartbeat` interval for the answer to a heartbeat, so a distant leader loses its quorum.
+    pub(crate) fn is_too_slow_to_lead(&self, peer: NodeId, heartbeat: Duration) -> bool {
+        let round_trip = self.inner.delays.shortest(Delay::RoundTrip(peer));
+        round_trip.is_some_and(|time| time >= heartbeat) || self.inner.slow_disks.lock().contains(&peer)
+    }
+
+    /// This node's answer to [`PeerRequest::PulseWithLoad`].
+    pub(crate) fn pulse_with_load(&self) -> PeerReply {
+        PeerReply::PulseWithLoad {
+            pulse: self.pulse(),
+            load: self.own_load(),
+            has_slow_disk: self.inner.delays.slowness(&[]).sync_ms.is_some(),
+        }
     }
 
     /// The rules that the cluster agrees on.
@@ -297,12 +316,21 @@ impl LeaderWatch {
         // Any group will do, because the request is for the node.
         let answer = timeout(ANSWER, router.try_node(peer, GroupId::Coordinator(0), &ask)).await;
         self.inner.delays.note(Delay::RoundTrip(peer), begun.elapsed());
-        let (pulse, load) = match answer {
-            Ok(Ok(PeerReply::PulseWithLoad(pulse, load))) => (pulse, load),
-            Ok(Ok(PeerReply::Pulse(pulse))) => (pulse, None),
+        let (pulse, load, has_slow_disk) = match answer {
+            Ok(Ok(PeerReply::PulseWithLoad {
+                pulse,
+                load,
+                has_slow_disk,
+            })) => (pulse, load, has_slow_disk),
+            Ok(Ok(PeerReply::Pulse(pulse))) => (pulse, None, false),
             // The peer did not answer in time, or is still starting.
             _ => return None,
         };
+        if has_slow_disk {
+            self.inner.slow_disks.lock().insert(peer);
+        } else {
+            self.inner.slow_disks.lock().remove(&peer);
+        }
         if let Some(percent) = load {
             self.inner.loads.note(peer, percent, Instant::now());
         }

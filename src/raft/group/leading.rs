@@ -55,6 +55,24 @@ impl Group {
         lacks.then_some("this replica has come back to its node and has less log than before")
     }
 
+    /// Stops or resumes a leader's heartbeats (`check_quorum.rs`). Returns whether they are allowed.
+    pub(crate) fn check_quorum(&self) -> bool {
+        let (raft, shared) = (&self.inner.raft, &self.inner.shared);
+        let needs_others = |_: &u64| !shared.members.now().is_quorum(|node| node == shared.node);
+        let answered = || raft.metrics().borrow_watched().last_quorum_acked;
+        let contact = self
+            .leads_in()
+            .filter(needs_others)
+            .map(|term| (term, answered()));
+        let allowed = self
+            .inner
+            .check_quorum
+            .lock()
+            .allows_heartbeats(contact, Instant::now());
+        raft.runtime_config().heartbeat(allowed);
+        allowed
+    }
+
     /// Asks a quorum whether this replica leads. Wakes no sleeping replica.
     pub async fn confirm_leadership(&self) -> bool {
         // The journal may have a vote by which an earlier process led. It doesn't count.

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::PROMISE;
+use super::{PROMISE, SLOW};
 use crate::follower::ReadIndex;
 use crate::links::link::Links;
 use crate::links::wire::{Call, Return};
@@ -21,8 +21,6 @@ use crate::{Group, LogId, Vote, format};
 use quorate_base::measures::Count;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 
-/// A follower that owes a receipt for longer gets no lease. Otherwise one that can send but not receive would delay every write.
-const SLOW: Duration = Duration::from_millis(100);
 /// After this time, a request for a receipt counts as lost.
 const LOST: Duration = Duration::from_secs(2);
 

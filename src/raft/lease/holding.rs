@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::received::Received;
-use super::{LeaseOptions, LeaseScope, PROMISE};
+use super::{LeaseOptions, LeaseScope, PROMISE, SLOW};
 use crate::links::link::Links;
 use crate::links::wire::{Call, Return};
 use crate::members::Members;
@@ -137,7 +137,7 @@ impl Holding {
 /// Keeps a lease for as long as the replica is read.
 pub(crate) async fn renew(group: Group, links: Links) {
     let holding = &group.inner.shared.leases.holding;
-    let mut used = Instant::now();
+    let (mut used, mut was_slow) = (Instant::now(), false);
     holding.wanted.notified().await;
     loop {
         let begun = Instant::now();
@@ -147,6 +147,10 @@ pub(crate) async fn renew(group: Group, links: Links) {
             holding.wanted.notified().await;
             continue;
         }
+        if was_slow && group.is_far_from_leader(&links).await {
+            continue;
+        }
+        let begun = Instant::now();
         if !holding.begin_renewal(begun) {
             return;
         }
@@ -154,6 +158,7 @@ pub(crate) async fn renew(group: Group, links: Links) {
         if let Ok(Some(lease)) = timeout(lease_time(), group.acquire(&links)).await {
             holding.known.lock().lease = Some(lease);
         }
+        was_slow = begun.elapsed() >= SLOW;
         sleep_until(begun + RENEW_EVERY).await;
     }
 }
@@ -177,6 +182,15 @@ impl Group {
             LeaseScope::Nobody => false,
             LeaseScope::Leader => leads(),
             LeaseScope::Voters => true,
+        }
+    }
+
+    /// Whether the leader takes [`SLOW`] to answer a call that has no effect.
+    async fn is_far_from_leader(&self, links: &Links) -> bool {
+        let leader = self.leader().0.filter(|&leader| leader != self.inner.shared.node);
+        match leader.map(|leader| links.call(leader, Call::Confirm(Vec::new()))) {
+            Some(Ok(answer)) => timeout(SLOW, answer).await.is_err(),
+            _ => false,
         }
     }
 

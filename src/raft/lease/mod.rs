@@ -34,6 +34,9 @@ use quorate_host::Uptime;
 /// How long a promise lasts. That is also the longest time for which writes wait for a holder that has failed. Nodes rely on each other's
 /// value, so it can't change without a new wire version.
 const PROMISE: Duration = Duration::from_millis(280);
+/// Every write waits for a round trip to each holder. So a follower whose round trips take this long asks for no lease, and one that owes
+/// a receipt for longer gets none.
+const SLOW: Duration = Duration::from_millis(100);
 
 /// Which replicas of a shard ask for leases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -35,8 +35,10 @@ const FEW: usize = 1000;
 const COPIES_MAX: usize = 10;
 /// So many copies pause for clients. Later ones don't, so that they catch up with the writes.
 const GENTLE_COPIES: usize = 2;
-/// Time for transactions on closed slots to end. Clients can't write the slots meanwhile.
-const DRAIN: Duration = Duration::from_millis(50);
+/// Time for transactions on closed slots to end. Clients can't write the slots meanwhile, so it is short at first. It doubles with each
+/// try, since every transaction may take longer on slow disks and links.
+const DRAIN_MIN: Duration = Duration::from_millis(50);
+const DRAIN_MAX: Duration = Duration::from_millis(800);
 /// Pause before slots are closed again. It doubles each time.
 const REOPENED_MIN: Duration = Duration::from_millis(100);
 const REOPENED_MAX: Duration = Duration::from_secs(5);
@@ -134,26 +136,27 @@ impl Mover {
 
     /// Sends the contents of the slots, and gives them away.
     async fn give(&self, sent: &mut Sent) -> Result<(), Halt> {
-        let mut pause = REOPENED_MIN;
+        let (mut pause, mut drain) = (REOPENED_MIN, DRAIN_MIN);
         loop {
             for copy in 0..COPIES_MAX {
                 if self.send(sent, copy < GENTLE_COPIES).await? <= FEW {
                     break;
                 }
             }
-            if self.hand_over(sent).await? {
+            if self.hand_over(sent, drain).await? {
                 return Ok(());
             }
             self.note("waits for transactions on its slots, or for a backup");
             sleep(pause).await;
             pause = (pause * 2).min(REOPENED_MAX);
+            drain = (drain * 2).min(DRAIN_MAX);
             self.check()?;
         }
     }
 
     /// Closes the slots, sends the last changes, and releases the slots. Returns false if they are open again, because transactions on them
-    /// take too long.
-    async fn hand_over(&self, sent: &mut Sent) -> Result<bool, Halt> {
+    /// take longer than `drain`.
+    async fn hand_over(&self, sent: &mut Sent, drain: Duration) -> Result<bool, Halt> {
         let (id, slots) = (self.step.id, self.step.slots.clone());
         if !self.here(SlotStep::Close { id, slots }).await? {
             return if self.look(|shard| shard.slots().withdrawn == id).await? {
@@ -163,7 +166,7 @@ impl Mover {
                 Ok(false)
             };
         }
-        if !self.is_drained().await? {
+        if !self.is_drained(drain).await? {
             self.here(SlotStep::Reopen { id }).await?;
             return Ok(false);
         }
@@ -176,9 +179,10 @@ impl Mover {
         Ok(true)
     }
 
-    /// Has the other shard seal its copy. It doesn't while a transaction on all of its keys is prepared, so this is tried for [`DRAIN`].
+    /// Has the other shard seal its copy. It doesn't while a transaction on all of its keys is prepared, so this is tried for
+    /// [`DRAIN_MAX`]: giving up discards the copy.
     async fn seal(&self, digest: u64) -> Result<(), Halt> {
-        let (id, limit) = (self.step.id, Instant::now() + DRAIN);
+        let (id, limit) = (self.step.id, Instant::now() + DRAIN_MAX);
         while !self.there(SlotStep::Seal { id, digest }).await? {
             if Instant::now() >= limit {
                 return Err(Halt::Impossible(format!(
@@ -191,9 +195,9 @@ impl Mover {
         Ok(())
     }
 
-    /// Waits until no transaction touches the closed slots, but not longer than [`DRAIN`].
-    async fn is_drained(&self) -> Result<bool, Halt> {
-        let (mut applied, limit) = (self.group.watch_applied(), Instant::now() + DRAIN);
+    /// Waits until no transaction touches the closed slots, but not longer than `drain`.
+    async fn is_drained(&self, drain: Duration) -> Result<bool, Halt> {
+        let (mut applied, limit) = (self.group.watch_applied(), Instant::now() + drain);
         loop {
             if self.look(Shard::is_drained).await? {
                 return Ok(true);

@@ -1,0 +1,126 @@
+//! Clusters on slow disks: transactions hold their locks for long, and a node with a stalled disk must not get leaders.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use crate::admin_port::admin;
+use crate::bank::StopAtEnd;
+use crate::nodes::{Launch, NODES, Nodes, READY};
+use crate::users::{call, ok};
+use crate::wait::{eventually, within};
+use crate::wire::{Reply, words};
+
+/// From its next start on, the node does this before each sync.
+fn slow_down(nodes: &mut Nodes, node: u64, action: &str) {
+    let env = vec![("FAILPOINTS".into(), format!("journal-sync={action}"))];
+    nodes.launches.insert(
+        node,
+        Launch {
+            env,
+            ..Launch::default()
+        },
+    );
+}
+
+/// Starts a cluster of two shards, all of whose disks are slow.
+fn start() -> Nodes {
+    let mut nodes = Nodes::prepare(|text| text.replace("\nshards = 4\n", "\nshards = 2\n"));
+    for node in NODES {
+        slow_down(&mut nodes, node, "sleep(60)");
+    }
+    nodes.start_all();
+    nodes
+}
+
+/// Runs `meanwhile` beside clients at node 1 that write, and others whose `DBSIZE` therefore has to lock all keys. Returns the errors
+/// that `DBSIZE` has got.
+fn beside_reads_of_all_keys(nodes: &mut Nodes, meanwhile: impl FnOnce(&mut Nodes)) -> Vec<String> {
+    let (stop, reads) = (&AtomicBool::new(false), &AtomicU64::new(0));
+    thread::scope(|scope| {
+        let end = StopAtEnd(stop);
+        for key in (0..4).flat_map(|n| nodes.key_per_shard(&format!("written{n}"))) {
+            let mut client = nodes.client_for_slow_scripts(1);
+            scope.spawn(move || {
+                while !stop.load(Ordering::Relaxed) {
+                    client.call(&["INCR", &key]).expect("the node answers");
+                }
+            });
+        }
+        let readers = [(); 8].map(|()| {
+            let (mut client, mut errors) = (nodes.client_for_slow_scripts(1), Vec::new());
+            scope.spawn(move || {
+                while !stop.load(Ordering::Relaxed) {
+                    if let Reply::Error(why) = client.call(&["DBSIZE"]).expect("the node answers") {
+                        errors.push(why);
+                    }
+                    reads.fetch_add(1, Ordering::Relaxed);
+                }
+                errors
+            })
+        });
+        eventually("the readers are under way", READY, || {
+            (reads.load(Ordering::Relaxed) > 20).then_some(())
+        });
+        meanwhile(nodes);
+        drop(end);
+        readers.map(|reader| reader.join().expect("it ends")).concat()
+    })
+}
+
+fn slots_of_first_shard(nodes: &Nodes) -> Option<u64> {
+    let rows: serde_json::Value = serde_json::from_str(&admin(nodes, 1, "/shards").1).ok()?;
+    rows[0]["slots"].as_u64()
+}
+
+#[test]
+fn slots_move_beside_transactions_on_all_keys() {
+    let errors = beside_reads_of_all_keys(&mut start(), |nodes| {
+        // One move might be lucky, and find a moment without a transaction.
+        for _ in 0..3 {
+            let before = slots_of_first_shard(nodes).expect("the cluster is up");
+            let moving = call(&mut nodes.client(1), "QUORATE SHARDS MOVE 1 0 1");
+            assert!(!matches!(moving, Reply::Error(_)), "{moving:?}");
+            eventually("the slot has moved", 2 * READY, || {
+                slots_of_first_shard(nodes).filter(|&now| now > before)
+            });
+        }
+    });
+    assert_eq!(errors, Vec::<String>::new());
+}
+
+#[test]
+fn a_read_that_takes_locks_has_no_unknown_outcome_when_the_quorum_is_lost() {
+    let errors = beside_reads_of_all_keys(&mut start(), |nodes| {
+        nodes.kill(2);
+        nodes.kill(3);
+    });
+    assert!(
+        !errors.is_empty() && errors.iter().all(|why| why.starts_with("CLUSTERDOWN")),
+        "{errors:?}"
+    );
+}
+
+#[test]
+fn a_stalled_disk_is_reported_and_its_node_gets_no_leader() {
+    let mut nodes = Nodes::prepare(|text| text.replace("leaders = \"spread\"", "leaders = \"near\""));
+    slow_down(&mut nodes, 3, "150*off->pause");
+    nodes.start_all();
+    let mut client = nodes.client(1);
+    eventually("node 3 reports its disk", 2 * READY, || {
+        ok(&mut client, "SET k v");
+        nodes.said(3).contains("disk fsyncs take").then_some(())
+    });
+    let transfers = || {
+        let said = nodes.said(1) + &nodes.said(2);
+        said.matches(" to=3 preferred=").count()
+    };
+    let (before, mut client) = (transfers(), nodes.client(3));
+    let writes: Vec<_> = (0..200).map(|n| words(&["SET", &n.to_string(), "v"])).collect();
+    // Leaders follow such writes within 6 s.
+    let transferred = within(Duration::from_secs(8), || {
+        client.pipeline(&writes).expect("the node answers");
+        (transfers() > before).then_some(())
+    });
+    assert_eq!(transferred, None);
+}
