@@ -28,7 +28,7 @@ pub(super) fn config(id: GroupId, options: &GroupOptions) -> Config {
         enable_elect: false,
         // A node that has lost its data returns under the same id with an empty log. `members/term.rs` makes that safe.
         allow_log_reversion: Some(true),
-        // `check_quorum.rs` does that.
+        // `check_quorum.rs` silences a leader that has lost its quorum.
         quorum_loss_probe_interval: None,
         ..Config::default()
     }
