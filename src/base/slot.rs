@@ -1,7 +1,7 @@
 //! Hash slots, as Redis Cluster computes them (redis.io, "Redis cluster specification", key distribution
 //! model).
 
-use crc::{CRC_16_XMODEM, Crc, Table};
+use memchr::memchr;
 
 use super::database::split;
 
@@ -11,11 +11,11 @@ pub const SLOTS: u16 = 16384;
 /// The part of a name that is hashed: what is between the first `{` and the next `}`, or all of it if there is nothing.
 #[must_use]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = key.iter().position(|&b| b == b'{') else {
+    let Some(open) = memchr(b'{', key) else {
         return key;
     };
     let rest = &key[open + 1..];
-    match rest.iter().position(|&b| b == b'}') {
+    match memchr(b'}', rest) {
         Some(close) if close > 0 => &rest[..close],
         _ => key,
     }
@@ -30,8 +30,22 @@ pub fn slot_of(key: &[u8]) -> u16 {
 /// The slot of a key with this name: CRC16 (XMODEM) of its hashed part, modulo [`SLOTS`].
 #[must_use]
 pub fn slot_of_name(name: &[u8]) -> u16 {
-    static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
-    CRC16.checksum(hash_tag(name)) % SLOTS
+    // Leading zeros don't change this CRC, so the incomplete word comes first.
+    let (head, words) = hash_tag(name).as_rchunks();
+    let head = head.iter().fold(0, |word, &byte| word << 8 | u64::from(byte));
+    let next = |crc, word: &[u8; 8]| crc16(u64::from(crc) << 48 ^ u64::from_be_bytes(*word));
+    words.iter().fold(crc16(head), next) % SLOTS
+}
+
+/// The CRC of eight bytes: the remainder of `word` · x¹⁶ divided by x¹⁶ + x¹² + x⁵ + 1. Each lookup of a key needs it, and the tables of
+/// CRC crates cost cache misses.
+fn crc16(word: u64) -> u16 {
+    // With u = x⁻⁴ + x⁻¹¹ + x⁻¹⁶, the quotient is word / (1 + u), which in 64 bits is word · (1 + u)(1 + u²)(1 + u⁴)(1 + u⁸).
+    let mut quotient = word ^ word >> 4 ^ word >> 11 ^ word >> 16;
+    quotient ^= quotient >> 8 ^ quotient >> 22 ^ quotient >> 32;
+    quotient ^= quotient >> 16 ^ quotient >> 44;
+    quotient ^= quotient >> 32;
+    (quotient << 12 ^ quotient << 5 ^ quotient) as u16
 }
 
 #[cfg(test)]
@@ -50,6 +64,14 @@ mod tests {
             ("a name of more than twice sixteen bytes", 3492),
         ] {
             assert_eq!(slot_of(key.as_bytes()), slot, "{key}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn slots_match_the_crc_crate(name: Vec<u8>) {
+            let crc = crc::Crc::<u16>::new(&crc::CRC_16_XMODEM).checksum(hash_tag(&name));
+            assert_eq!(slot_of_name(&name), crc % SLOTS);
         }
     }
 
