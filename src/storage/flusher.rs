@@ -148,9 +148,6 @@ impl Flusher {
                 Err(TryRecvError::Disconnected) => return false,
             }
         }
-        // Let other runnable threads append first, so that their records go into the same frame. Costs
-        // nothing if there are none.
-        std::thread::yield_now();
         true
     }
 
