@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::lease::Promises;
 use super::members::{KnownMembers, Past};
-use super::state::slow::Syncs;
+use super::state::syncs::Syncs;
 use super::{Entry, LogId, SnapshotMeta, TypeConfig, Vote, entry, format};
 use quorate_base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, LARGE_BYTES};
 use quorate_base::{Mutant, mutant};
@@ -206,6 +206,7 @@ impl LogStore {
             return self.journal.append(records, None);
         }
         let syncs = Arc::clone(&self.syncs);
+        syncs.begin(last);
         let done = Box::new(move |result| {
             syncs.note(last);
             callback.io_completed(result);

@@ -16,3 +16,4 @@ pub(crate) mod shared;
 pub(crate) mod slow;
 pub(crate) mod snapshot;
 pub(crate) mod state_machine;
+pub(crate) mod syncs;

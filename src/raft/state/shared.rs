@@ -12,8 +12,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::pace::Pace;
-use super::slow::{Applied, SlowSteps, Syncs, Timed};
+use super::slow::{Applied, SlowSteps, Timed};
 use super::snapshot::Written;
+use super::syncs::Syncs;
 use crate::admission::Used;
 use crate::clocks::AdvancingTime;
 use crate::disk_space::DiskSpace;

@@ -14,34 +14,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::syncs::Syncs;
 use quorate_base::limits::SLOW_STEPS_MAX;
 use quorate_base::spent::micros;
 use quorate_base::{GroupId, Spent, TxnId};
 use quorate_machine::Response;
-
-/// Appends to a log whose end is remembered. Few entries are under way at a time.
-const SYNCS_KEPT: usize = 16;
-
-/// When this node's disk had the newest entries of a group's log.
-#[derive(Debug, Default)]
-pub(crate) struct Syncs(Mutex<VecDeque<(u64, Instant)>>);
-
-impl Syncs {
-    /// Records that the disk has the log up to this index now.
-    pub(crate) fn note(&self, index: u64) {
-        let mut syncs = self.0.lock();
-        if syncs.len() == SYNCS_KEPT {
-            syncs.pop_front();
-        }
-        syncs.push_back((index, Instant::now()));
-    }
-
-    /// When the disk had this entry. `None`: it doesn't have it yet.
-    fn when(&self, index: u64) -> Option<Instant> {
-        let syncs = self.0.lock();
-        syncs.iter().find(|(last, _)| *last >= index).map(|(_, at)| *at)
-    }
-}
 
 /// When a log entry was proposed and executed, and where the time in between went.
 #[derive(Debug, Clone, Copy)]

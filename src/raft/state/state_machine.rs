@@ -366,6 +366,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            if responder.is_none() {
+                self.shared.syncs.yield_to_next_append(entry.log_id.index).await;
+            }
             self.shared.occupation.over().await;
             if let Some(archive) = &self.shared.archive {
                 let payload = match &entry.payload {
