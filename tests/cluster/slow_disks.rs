@@ -111,6 +111,10 @@ fn a_stalled_disk_is_reported_and_its_node_gets_no_leader() {
         ok(&mut client, "SET k v");
         nodes.said(3).contains("disk fsyncs take").then_some(())
     });
+    eventually("its health check names the disk", READY, || {
+        let (code, text) = admin(&nodes, 3, "/health/ready");
+        (code == 200 && text.contains("slow disk")).then_some(())
+    });
     let transfers = || {
         let said = nodes.said(1) + &nodes.said(2);
         said.matches(" to=3 preferred=").count()

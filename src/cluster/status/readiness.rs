@@ -28,6 +28,8 @@ pub struct Readiness {
     pub full_disks: Vec<(NodeId, DiskLevel)>,
     /// Whether writes that need memory are refused, because this node has no more.
     pub full_memory: bool,
+    /// How long this node's syncs take, if its disk is slow or hangs. Clients can use the other nodes' leaders through it.
+    pub slow_sync_ms: Option<u64>,
 }
 
 impl Readiness {
@@ -61,6 +63,9 @@ impl fmt::Display for Readiness {
             let free = level.free >> 20;
             writeln!(f, "full disk: node {node} has {free} MiB free and refuses writes")
         })?;
+        if let Some(ms) = self.slow_sync_ms {
+            writeln!(f, "slow disk: fsyncs take {ms} ms or more")?;
+        }
         if self.full_memory {
             writeln!(
                 f,
@@ -103,5 +108,6 @@ pub fn readiness(node: &Node) -> Readiness {
         clock_off: node.clock_off(),
         full_disks: node.router().full_disks(),
         full_memory: memory_refuses_writes(node),
+        slow_sync_ms: node.node_state().leader_watch.delays().slowness(&[]).sync_ms,
     }
 }
