@@ -237,7 +237,7 @@ fn txn(c: &mut Criterion) {
             shard: GroupId::Shard(shard),
             scope: scope_of(&commands, &[]),
             conditions: Vec::new(),
-            commands,
+            commands: commands.into(),
         };
         Txn {
             members: Vec::new(),

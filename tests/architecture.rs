@@ -50,6 +50,7 @@ const IMPURE: &[(&str, &str)] = &[
 const IMPURE_ALLOWED: &[(&str, &str)] = &[
     // Its hash has no seed, and it is encoded in the order of its keys.
     ("src/machine/key_table.rs", "HashMap"),
+    ("src/machine/key_table.rs", "HashSet"),
 ];
 
 /// Without tests.

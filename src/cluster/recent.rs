@@ -3,7 +3,6 @@
 //!
 //! Like all values that a run reads, they only count if their conditions hold at its commit.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use tokio::time::Instant;
 
 use quorate_base::limits::RECENT_KEYS_MAX;
 use quorate_host::free;
+use quorate_machine::key_table::KeyTable;
 use quorate_machine::keyspace::Garbage;
 use quorate_txn::Stamped;
 
@@ -21,7 +21,7 @@ const LASTS: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
-    keys: Mutex<BTreeMap<Bytes, (Stamped, Instant)>>,
+    keys: Mutex<KeyTable<Bytes, (Stamped, Instant)>>,
 }
 
 impl Recent {

@@ -1,14 +1,17 @@
 //! Hash tables for keys that are in use for a moment, such as locked ones. Each key of a transaction is added to several of them and
 //! removed again, which costs several times as much in a tree.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher};
 
+use bytes::Bytes;
 use serde::{Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The order of its entries depends on its history, so nothing may depend on that order.
 pub type KeyTable<K, V> = HashMap<K, V, BuildHasherDefault<KeyHasher>>;
+/// As [`KeyTable`], without values.
+pub type KeySet = HashSet<Bytes, BuildHasherDefault<KeyHasher>>;
 
 /// A table with at most this capacity keeps its memory.
 const SMALL: usize = 8 << 10;

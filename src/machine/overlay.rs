@@ -199,12 +199,10 @@ impl<'a> Overlay<'a> {
             self.touch(key, self.before(key), write.is_some());
         }
         match &mut self.base {
-            // Copied, because a slice would keep the request's whole buffer in memory for as long as the intent exists.
-            Base::Kept(_) => drop(self.writes.keys.insert(Bytes::copy_from_slice(key), write)),
+            Base::Kept(_) => drop(self.writes.keys.insert(key.clone(), write)),
             Base::Scratch(_) => {
-                let key = Bytes::copy_from_slice(key);
                 self.written.push(key.clone());
-                self.writes.keys.insert(key, write);
+                self.writes.keys.insert(key.clone(), write);
             }
             Base::Direct {
                 keyspace,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 pub use self::copy::{Moment, Part, PartStart, ShardCopy};
 use super::commands::Delivery;
@@ -265,6 +266,7 @@ impl Shard {
         }
         let now = now.max(self.time());
         let scope = Scope::Keys(keys.to_vec());
+        self.keyspace().warm(&keys.iter().collect::<SmallVec<[_; 16]>>());
         if !self.is_decided(&scope, asked) {
             return ReadOutcome::Locked;
         }
@@ -277,9 +279,9 @@ impl Shard {
                 view.drop_expired_fields(key);
             }
         }
-        let there = keys.iter().map(|key| view.get(key));
+        let there: SmallVec<[_; 2]> = keys.iter().map(|key| view.get(key)).collect();
         let bytes: u64 = there
-            .clone()
+            .iter()
             .flatten()
             .map(|(value, _)| value.weight() as u64)
             .sum();
@@ -287,7 +289,9 @@ impl Shard {
             return ReadOutcome::Ready(Seen::TooMuch(bytes));
         }
         self.note_reads(keys, now);
-        let held = there.map(|held| held.map(|(value, expires)| (value.to_value(), expires)));
+        let held = there
+            .iter()
+            .map(|held| held.map(|(value, expires)| (value.to_value(), expires)));
         let touched = keys.iter().map(|key| self.touched(key.clone()));
         ReadOutcome::Ready(Seen::Values {
             held: held.collect(),
@@ -421,12 +425,12 @@ impl Shard {
     }
 
     fn sees_unlogged_expiry(&self, scope: &Scope, now: Millis) -> bool {
-        if mutant::is(Mutant::ExpiryByLocalClock) {
+        if mutant::is(Mutant::ExpiryByLocalClock) || !self.keyspace().has_expired(now) {
             return false;
         }
         match scope {
             // `DBSIZE` and its like count keys that have expired but are still stored, so these have to be removed first.
-            Scope::All => self.keyspace().has_expired(now),
+            Scope::All => true,
             Scope::Keys(keys) => keys.iter().any(|key| {
                 let Some(object) = self.keyspace().get(key) else {
                     return false;

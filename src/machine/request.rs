@@ -3,6 +3,8 @@
 
 mod condition;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -137,7 +139,7 @@ pub struct Prepare {
     /// All keys that commands and conditions read or write.
     pub scope: Scope,
     pub conditions: Vec<Condition>,
-    pub commands: Vec<Command>,
+    pub commands: Arc<[Command]>,
     /// Vote no if a command fails.
     pub strict: bool,
 }
@@ -325,8 +327,8 @@ impl Request {
     /// buffer in memory.
     pub fn detach(&mut self) {
         let commands = match &mut self.body {
-            Body::Run { commands, .. } => commands,
-            Body::Prepare(prepare) => &mut prepare.commands,
+            Body::Run { commands, .. } => &mut commands[..],
+            Body::Prepare(prepare) => Arc::make_mut(&mut prepare.commands),
             _ => return,
         };
         commands.iter_mut().for_each(Command::detach);
@@ -375,7 +377,7 @@ impl Request {
     #[must_use]
     pub fn growth(&self) -> u64 {
         let commands = match &self.body {
-            Body::Run { commands, .. } => commands,
+            Body::Run { commands, .. } => &commands[..],
             Body::Prepare(prepare) => &prepare.commands,
             Body::Slots(step) if step.is_import() => return step.weight() as u64,
             _ => return 0,

@@ -155,8 +155,8 @@ impl Request {
         let (commands, conditions) = match &self.body {
             Body::Run {
                 commands, conditions, ..
-            } => (commands, conditions),
-            Body::Prepare(prepare) => (&prepare.commands, &prepare.conditions),
+            } => (&commands[..], conditions),
+            Body::Prepare(prepare) => (&prepare.commands[..], &prepare.conditions),
             Body::Slots(step) if matches!(**step, SlotStep::Repair(_)) => return Rules::RECOVERY,
             Body::Slots(_) => return Rules::MOVING_SLOTS,
             Body::Settings(_) => return Rules::STORED_SETTINGS,

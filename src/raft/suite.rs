@@ -202,7 +202,7 @@ async fn heartbeats_go_on_while_an_entry_of_many_keys_is_applied_or_brought_to_i
         deadline: 10,
         scope: Scope::Keys(keys(10 * LONG_WORK_ITEMS).collect()),
         conditions: Vec::new(),
-        commands: vec![write(10 * LONG_WORK_ITEMS)],
+        commands: vec![write(10 * LONG_WORK_ITEMS)].into(),
         strict: false,
     };
     let finish = Finish {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use mlua::MultiValue;
 
-use super::convert::{argument, raise};
+use super::convert::arguments;
 use super::{Left, Ran, RunContext};
 use quorate_base::Reply;
 use quorate_base::limits::TXN_BYTES_MAX;
@@ -88,8 +88,8 @@ pub(crate) struct Calls<'a, 'b> {
     view: &'a mut Overlay<'b>,
     pub around: &'a RunContext<'a>,
     read_only: bool,
-    /// Whether the script has chosen RESP3 replies with `redis.setresp`.
-    pub resp3: bool,
+    /// Whether the current command replies as in RESP3.
+    resp3: bool,
     /// Set when the script can't go on. The interpreter ends it soon, and its result doesn't count.
     pub left: Option<Left>,
     when_full: WhenFull,
@@ -142,8 +142,9 @@ impl<'a, 'b> Calls<'a, 'b> {
     }
 
     /// Runs a command. Errors are returned as a [`Reply::Error`].
-    pub(crate) fn call(&mut self, args: &MultiValue) -> Reply {
-        match args.iter().map(argument).collect::<Option<Vec<Bytes>>>() {
+    pub(crate) fn call(&mut self, args: &MultiValue, resp3: bool) -> Reply {
+        self.resp3 = resp3;
+        match arguments(args) {
             Some(args) => {
                 let had_written = self.written > 0;
                 let reply = self.run(&args).unwrap_or_else(|error| error);
@@ -314,20 +315,6 @@ impl<'a, 'b> Calls<'a, 'b> {
             _ if is_among(NOT_FOR_SCRIPTS) => Err(not_allowed()),
             _ => Err(unknown_command()),
         }
-    }
-
-    /// `redis.setresp(version)`.
-    pub(crate) fn set_resp(&mut self, args: &MultiValue) -> mlua::Result<()> {
-        if args.len() != 1 {
-            return Err(raise("ERR redis.setresp() requires one argument."));
-        }
-        let version = args.front().and_then(argument).unwrap_or_default();
-        self.resp3 = match version.as_ref() {
-            b"2" => false,
-            b"3" => true,
-            _ => return Err(raise("ERR RESP version must be 2 or 3.")),
-        };
-        Ok(())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Converts between replies and Lua values, and between errors and error replies, by the rules of Redis.
 
-use bytes::Bytes;
-use mlua::{Error, Lua, Table, Value};
+use bytes::{Bytes, BytesMut};
+use mlua::{Error, Lua, MultiValue, Table, Value};
 
 use super::memory::Room;
 use quorate_base::Reply;
@@ -10,6 +10,8 @@ use quorate_machine::commands::parse_f64;
 
 /// Maximum nesting of tables in a script's return value.
 const DEPTH_MAX: usize = 128;
+/// Enough for all arguments of most commands.
+const SHARED_BYTES: usize = 128;
 
 /// Converts a Lua value to a command argument. `None` if it is neither a string nor a number.
 pub(crate) fn argument(value: &Value) -> Option<Bytes> {
@@ -19,6 +21,24 @@ pub(crate) fn argument(value: &Value) -> Option<Bytes> {
         Value::Number(number) => Some(general(*number).into()),
         _ => None,
     }
+}
+
+/// As [`argument`], for all arguments of a command. Small ones share a buffer.
+pub(crate) fn arguments(values: &MultiValue) -> Option<Vec<Bytes>> {
+    let (mut buffer, mut all) = (
+        BytesMut::with_capacity(SHARED_BYTES),
+        Vec::with_capacity(values.len()),
+    );
+    for value in values {
+        all.push(match value {
+            Value::String(text) => {
+                buffer.extend_from_slice(&text.as_bytes());
+                buffer.split().freeze()
+            }
+            other => argument(other)?,
+        });
+    }
+    Some(all)
 }
 
 /// Converts a Lua value to a number, if it is one or a string with one.

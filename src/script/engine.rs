@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState};
+use mlua::{
+    Error, Function, HookTriggers, LightUserData, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState,
+};
 
 use super::calls::Calls;
 use super::convert::{ScriptName, array, failure, from_reply, raise, raised, text_of, thrown, to_reply};
@@ -55,7 +57,7 @@ const BASE: &[&str] = &[
 
 pub(crate) struct Engine {
     pub lua: Lua,
-    /// `script` of `prelude.lua`: creates the environment of a script.
+    /// `script` of `prelude.lua`: runs a script in its environment, and catches its error.
     script: Function,
     /// `library` of `prelude.lua`: creates the environment of a library.
     pub library: Function,
@@ -69,6 +71,8 @@ pub(crate) struct Engine {
     json: Rc<RefCell<json::Settings>>,
     random: Rc<Cell<Random>>,
     rights: Rights,
+    /// Whether the script has chosen RESP3 replies with `redis.setresp`.
+    resp3: Rc<Cell<bool>>,
     /// Tells the pattern functions whether the run has to stop.
     stop: patterns::Stop,
     /// Compiled scripts and libraries with their versions. The key is a script's SHA-1, or `library <name>`.
@@ -81,8 +85,9 @@ thread_local! {
     static BRIEF: RefCell<Option<Rc<Engine>>> = const { RefCell::new(None) };
 }
 
-/// `redis.call`, `redis.pcall` and `redis.setresp` of one run.
-pub(crate) type Bound = (Function, Function, Function);
+/// As the first argument of `redis.call`, it makes that `redis.pcall`. Only `prelude.lua` has it. A second function would have to be created
+/// for each run, which costs as much as a short script.
+const PROTECTED: LightUserData = LightUserData(std::ptr::without_provenance_mut(1));
 
 /// The result of [`Engine::guarded`]: the returned value, or the beginning of an error reply.
 pub(crate) type Ended = Result<Value, String>;
@@ -103,14 +108,7 @@ impl Engine {
             brief.call::<()>((&libraries, globals.get::<Table>("coroutine")?))?;
         }
         let stop: patterns::Stop = Rc::new(RefCell::new(Box::new(|| false)));
-        let stops = Rc::clone(&stop);
-        let look = lua.create_function(move |lua, ()| {
-            if stops.borrow()() {
-                end(lua).map(drop)
-            } else {
-                Ok(())
-            }
-        })?;
+        let look = look(&lua, Rc::clone(&stop))?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let has_caught = Rc::<Cell<bool>>::default();
         let caught = Rc::clone(&has_caught);
@@ -127,8 +125,8 @@ impl Engine {
             noted.set(innermost(lua).map(|(_, line)| line));
             Ok(())
         })?;
-        let rights = Rights::default();
-        let redis = Tables::new(&lua, &rights)?;
+        let (rights, resp3) = (Rights::default(), Rc::default());
+        let redis = Tables::new(&lua, &rights, &resp3)?;
         let (script, library, guard) = prelude.call((
             shared,
             libraries,
@@ -139,6 +137,7 @@ impl Engine {
             redis.scripts,
             redis.functions,
             redis.loading,
+            PROTECTED,
         ))?;
         // After the prelude, which keeps Lua's own functions.
         patterns::functions(&lua, &globals.get("string")?, &stop)?;
@@ -152,6 +151,7 @@ impl Engine {
             json,
             random,
             rights,
+            resp3,
             stop,
             compiled: RefCell::default(),
         })
@@ -258,8 +258,7 @@ impl Engine {
         function: &Function,
         args: (Option<Table>, Option<Table>),
     ) -> mlua::Result<Ended> {
-        let (fine, value): (bool, Value) = self.guard.call((function, args.0, args.1))?;
-        Ok(if fine { Ok(value) } else { Err(raised(&value)) })
+        self.guard.call((function, args.0, args.1)).map(ended)
     }
 
     /// Creates a Lua array of strings.
@@ -271,51 +270,57 @@ impl Engine {
         })
     }
 
-    /// Creates `redis.call`, `redis.pcall` and `redis.setresp` for `calls` and passes them to `run`. They work only until `run` returns.
+    /// Creates `redis.call` for `calls` and passes it to `run`. It works only until `run` returns.
     pub(crate) fn with_calls<T>(
         &self,
         calls: &RefCell<Calls<'_, '_>>,
-        run: impl FnOnce(Bound) -> mlua::Result<T>,
+        run: impl FnOnce(Function) -> mlua::Result<T>,
     ) -> mlua::Result<T> {
         self.lua.scope(|scope| {
-            let converted = |lua: &Lua, reply: &Reply| {
-                converting(lua, reply.weight(), || {
-                    from_reply(lua, reply, calls.borrow().resp3)
-                })
+            let call = |lua: &Lua, mut args: MultiValue| {
+                let is_protected = args.front() == Some(&Value::LightUserData(PROTECTED));
+                if is_protected {
+                    args.pop_front();
+                }
+                let resp3 = self.resp3.get();
+                let reply = calls.borrow_mut().call(&args, resp3);
+                match reply {
+                    Reply::Error(text) if !is_protected => Err(raise(text)),
+                    reply => converting(lua, reply.weight(), || from_reply(lua, &reply, resp3)),
+                }
             };
-            let bound = converting(&self.lua, 0, || {
-                let call = scope.create_function(move |lua, args: MultiValue| {
-                    let reply = calls.borrow_mut().call(&args);
-                    match reply {
-                        Reply::Error(text) => Err(raise(text)),
-                        reply => converted(lua, &reply),
-                    }
-                })?;
-                let pcall = scope.create_function(move |lua, args: MultiValue| {
-                    let reply = calls.borrow_mut().call(&args);
-                    converted(lua, &reply)
-                })?;
-                let setresp =
-                    scope.create_function(|_, args: MultiValue| calls.borrow_mut().set_resp(&args))?;
-                Ok((call, pcall, setresp))
-            })?;
+            let call = converting(&self.lua, 0, || scope.create_function(call))?;
+            self.resp3.set(false);
             let around = calls.borrow().around;
             self.json.take();
             self.random.set(around.random.get());
             *self.rights.borrow_mut() = calls.borrow().guard();
-            let ran = run(bound);
+            let ran = run(call);
             self.rights.take();
             around.random.set(self.random.get());
             ran
         })
     }
 
-    fn run_script(&self, function: &Function, eval: &Eval, bound: Bound) -> mlua::Result<Ended> {
+    fn run_script(&self, function: &Function, eval: &Eval, call: Function) -> mlua::Result<Ended> {
         let (keys, args) = (self.strings(&eval.names())?, self.strings(&eval.args)?);
-        let environment: Table = self.script.call((bound.0, bound.1, bound.2, keys, args))?;
-        function.set_environment(environment)?;
-        self.guarded(function, (None, None))
+        self.script.call((function, call, keys, args)).map(ended)
     }
+}
+
+fn ended((fine, value): (bool, Value)) -> Ended {
+    if fine { Ok(value) } else { Err(raised(&value)) }
+}
+
+/// A function that raises an error if the run has to stop.
+fn look(lua: &Lua, stop: patterns::Stop) -> mlua::Result<Function> {
+    lua.create_function(move |lua, ()| {
+        if stop.borrow()() {
+            end(lua).map(drop)
+        } else {
+            Ok(())
+        }
+    })
 }
 
 /// The functions of [`BASE`], by name.
@@ -397,24 +402,24 @@ pub(crate) fn run_script(eval: &Eval, view: &mut Overlay<'_>, around: &RunContex
         source: SCRIPT,
         only_line: !body.contains(&b'\n'),
     };
-    let run = |bound| engine.run_script(&function, eval, bound);
+    let run = |call| engine.run_script(&function, eval, call);
     Ok(engine.run(calls, around, place, run))
 }
 
 impl Engine {
-    /// Executes `run`, which gets the functions from [`Engine::with_calls`], and converts its result. Stops it if [`RunContext::stop`] is set.
+    /// Executes `run`, which gets `redis.call` from [`Engine::with_calls`], and converts its result. Stops it if [`RunContext::stop`] is set.
     pub(crate) fn run(
         &self,
         calls: RefCell<Calls<'_, '_>>,
         around: &RunContext<'_>,
         place: ScriptName<'_>,
-        run: impl FnOnce(Bound) -> mlua::Result<Ended>,
+        run: impl FnOnce(Function) -> mlua::Result<Ended>,
     ) -> Ran {
         self.line.set(None);
         self.has_caught.set(false);
         let result = self.watch(&around.stop, &around.budget).and_then(|()| {
-            self.with_calls(&calls, |bound| match run(bound)? {
-                Ok(value) => to_reply(&value, calls.borrow().resp3, 0, &Room::of(&self.lua)).map(Ok),
+            self.with_calls(&calls, |call| match run(call)? {
+                Ok(value) => to_reply(&value, self.resp3.get(), 0, &Room::of(&self.lua)).map(Ok),
                 Err(raised) => Ok(Err(raised)),
             })
         });

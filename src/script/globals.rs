@@ -1,7 +1,7 @@
 //! Creates the global table `redis` for scripts, for functions, and for libraries while they are being loaded. It has everything that
-//! doesn't depend on the current run; `Engine::with_calls` adds `redis.call` and the like.
+//! doesn't depend on the current run; `prelude.lua` adds `redis.call` and `redis.pcall`.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
-    pub(crate) fn new(lua: &Lua, rights: &Rights) -> mlua::Result<Tables> {
+    pub(crate) fn new(lua: &Lua, rights: &Rights, resp3: &Rc<Cell<bool>>) -> mlua::Result<Tables> {
         let (loading, functions, scripts) = (lua.create_table()?, lua.create_table()?, lua.create_table()?);
         for table in [&loading, &functions, &scripts] {
             for_all(lua, table)?;
@@ -33,6 +33,7 @@ impl Tables {
         for table in [&functions, &scripts] {
             while_running(lua, table)?;
             table.set("acl_check_cmd", checking(lua, rights)?)?;
+            table.set("setresp", set_resp(lua, Rc::clone(resp3))?)?;
         }
         // Without effect: effects are always replicated, never the script itself, and there is no debugger.
         scripts.set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
@@ -44,6 +45,21 @@ impl Tables {
             scripts,
         })
     }
+}
+
+/// `redis.setresp(version)`.
+fn set_resp(lua: &Lua, resp3: Rc<Cell<bool>>) -> mlua::Result<Function> {
+    lua.create_function(move |_, args: MultiValue| {
+        if args.len() != 1 {
+            return Err(raise("ERR redis.setresp() requires one argument."));
+        }
+        resp3.set(match args.front().and_then(argument).as_deref() {
+            Some(b"2") => false,
+            Some(b"3") => true,
+            _ => return Err(raise("ERR RESP version must be 2 or 3.")),
+        });
+        Ok(())
+    })
 }
 
 /// Adds logging and the version of Redis, which all variants have.

@@ -23,7 +23,6 @@ mod shebang;
 mod structs;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -38,6 +37,7 @@ pub use shebang::library_name;
 
 use quorate_base::{Micros, Reply};
 use quorate_machine::commands::{Eval, choose_random_key};
+use quorate_machine::key_table::KeySet;
 use quorate_machine::overlay::Overlay;
 use quorate_machine::{ChannelMessage, Command, Effects, Held, Libraries, Touches};
 
@@ -71,7 +71,7 @@ pub trait Outside {
 pub struct RunContext<'a> {
     pub outside: &'a dyn Outside,
     /// The keys whose values are in the overlay. `None`: it has those of all shards.
-    pub known: &'a RefCell<Option<BTreeSet<Bytes>>>,
+    pub known: &'a RefCell<Option<KeySet>>,
     /// Set to stop the script: it was killed or took too long.
     pub stop: Arc<AtomicBool>,
     /// Ends a run that takes too long to hold up others.
@@ -92,21 +92,21 @@ impl RunContext<'_> {
     /// Gets the values that a command needs and that `view` doesn't have yet.
     fn prepare(&self, command: &Command, view: &mut Overlay<'_>) -> Result<(), Left> {
         match command.touches() {
-            Touches::Keys(keys) => self.need(keys.into_iter().cloned().collect(), view)?,
+            Touches::Keys(keys) => self.need(keys.into_iter(), view)?,
             Touches::Everything | Touches::Shard(_) if self.known.borrow().is_some() => {
                 return Err(Left::NeedsAll);
             }
             Touches::Everything | Touches::Shard(_) => {}
         }
-        self.need(command.found_keys(view), view)
+        self.need(command.found_keys(view).iter(), view)
     }
 
-    fn need(&self, mut keys: Vec<Bytes>, view: &mut Overlay<'_>) -> Result<(), Left> {
+    fn need<'k>(&self, keys: impl Iterator<Item = &'k Bytes>, view: &mut Overlay<'_>) -> Result<(), Left> {
         let mut known = self.known.borrow_mut();
         let Some(known) = known.as_mut() else {
             return Ok(());
         };
-        keys.retain(|key| !known.contains(key));
+        let keys: Vec<Bytes> = keys.filter(|key| !known.contains(*key)).cloned().collect();
         if keys.is_empty() {
             return Ok(());
         }

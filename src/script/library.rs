@@ -11,7 +11,7 @@ use mlua::{MultiValue, Table, Value};
 
 use super::calls::Calls;
 use super::convert::{ScriptName, argument, raise, text_of};
-use super::engine::{Bound, Ended, Engine};
+use super::engine::{Ended, Engine};
 use super::{Budget, Ran, RunContext, shebang};
 use quorate_base::Reply;
 use quorate_base::limits::FUNCTIONS_BYTES_MAX;
@@ -88,9 +88,9 @@ pub(crate) fn call(
         source: SOURCE,
         only_line: false,
     };
-    let run = |bound| {
+    let run = |call| {
         let registered = RefCell::default();
-        engine.load(&chunk, Some(bound), &registered, |engine| {
+        engine.load(&chunk, Some(call), &registered, |engine| {
             let (keys, args) = (engine.strings(&eval.names())?, engine.strings(&eval.args)?);
             let registered = registered.borrow();
             let mut all = registered.functions.iter();
@@ -109,17 +109,14 @@ impl Engine {
     fn load(
         &self,
         chunk: &mlua::Function,
-        bound: Option<Bound>,
+        call: Option<mlua::Function>,
         registered: &RefCell<Registered>,
         then: impl FnOnce(&Engine) -> mlua::Result<Ended>,
     ) -> mlua::Result<Ended> {
         self.lua.scope(|scope| {
             let register =
                 scope.create_function(|_, args: MultiValue| registered.borrow_mut().register(&args))?;
-            let (call, pcall, setresp) =
-                bound.map_or((None, None, None), |(a, b, c)| (Some(a), Some(b), Some(c)));
-            let (environment, begin): (Table, mlua::Function) =
-                self.library.call((call, pcall, setresp, register))?;
+            let (environment, begin): (Table, mlua::Function) = self.library.call((call, register))?;
             chunk.set_environment(environment)?;
             let ended = self.guarded(chunk, (None, None))?;
             if ended.is_err() {

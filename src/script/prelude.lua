@@ -1,10 +1,11 @@
--- The sandbox. Runs once in each interpreter and returns three functions: two create the environment of a script or a library, the third
--- runs code in it. All that a script sees is read-only, so it can't leave anything behind for the next one.
+-- The sandbox. Runs once in each interpreter and returns three functions: one runs a script, one creates the environment of a library, the third
+-- runs code in that. All that a script sees is read-only, so it can't leave anything behind for the next one.
 --
 -- Arguments: base functions that scripts may use; libraries by name; a function that notes a caught error and converts it for the script;
 -- one that returns the current position in the script as "source:line: "; one that records the line for the error reply; one that raises
--- an error if the run has to stop; and the tables `redis` for scripts, for functions, and for libraries that are being loaded.
-local shared, libraries, raised, place, note, look, for_scripts, for_functions, for_loading = ...
+-- an error if the run has to stop; the tables `redis` for scripts, for functions, and for libraries that are being loaded; and the first
+-- argument that makes redis.call return its errors.
+local shared, libraries, raised, place, note, look, for_scripts, for_functions, for_loading, PROTECTED = ...
 local collectgarbage, concat, coroutine, error, getmetatable, loadstring, pairs, pcall, rawset, setfenv, setmetatable, tostring, type, xpcall =
     collectgarbage, table.concat, coroutine, error, getmetatable, loadstring, pairs, pcall, rawset, setfenv, setmetatable, tostring, type, xpcall
 local READONLY = "Attempt to modify a readonly table"
@@ -27,13 +28,14 @@ end
 
 -- A read-only view of `contents`. With `strict`, reading a field that doesn't exist is an error.
 local function readonly(contents, strict)
-    return proxy(strict and function(_, name)
-        local value = contents[name]
-        if value == nil then
-            nonexistent(name)
-        end
-        return value
-    end or contents)
+    if strict then
+        setmetatable(contents, {
+            __index = function(_, name)
+                nonexistent(name)
+            end,
+        })
+    end
+    return proxy(contents)
 end
 
 local function copy(table, onto)
@@ -124,11 +126,14 @@ shared.collectgarbage = function(what)
     return what == "count" and collectgarbage("count") or 0
 end
 
--- Environments are created only once, because that costs more than most scripts. Each run puts its own functions into their tables `redis`.
+-- Environments are created only once, because that costs more than most scripts. Each run puts its own `call` into their tables `redis`.
 
 -- Adds the globals of scripts or functions to `contents`, which `environment` reads.
 local function fill(contents, environment, redis)
     copy(shared, contents)
+    redis.pcall = function(...)
+        return redis.call(PROTECTED, ...)
+    end
     contents.redis = readonly(redis)
     contents._G = environment
     contents.loadstring = function(text, name)
@@ -159,11 +164,15 @@ local of_scripts = {}
 local script_environment = readonly(of_scripts, true)
 fill(of_scripts, script_environment, for_scripts)
 
--- Begins the run of a script. Returns its environment.
-local function script(call, pcall, setresp, keys, args)
-    for_scripts.call, for_scripts.pcall, for_scripts.setresp = call, pcall, setresp
-    of_scripts.KEYS, of_scripts.ARGV = keys, args
-    return script_environment
+local function handled(value)
+    note()
+    return ours(value)
+end
+
+-- Runs the script f, and catches its error like `run`.
+local function script(f, call, keys, args)
+    for_scripts.call, of_scripts.KEYS, of_scripts.ARGV = call, keys, args
+    return xpcall(setfenv(f, script_environment), handled)
 end
 
 -- While the code of a library is loaded, it has little more than redis.register_function.
@@ -184,15 +193,10 @@ end
 
 -- Begins to load a library. Returns its environment, and a function that adds the globals which the library's functions may use. It must be
 -- called before one of them is.
-local function library(call, pcall, setresp, register)
-    for_functions.call, for_functions.pcall, for_functions.setresp = call, pcall, setresp
+local function library(call, register)
+    for_functions.call = call
     for_loading.register_function, of_library = register, of_loading
     return library_environment, loaded
-end
-
-local function handled(value)
-    note()
-    return ours(value)
 end
 
 -- Calls f(keys, args) and catches its error, which may be a table. Calls `note` where the error occurs, to record its position.

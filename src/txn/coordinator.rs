@@ -2,6 +2,7 @@
 //! coordinator group's log. Methods return [`Effect`]s, which `cluster/commit/driver.rs` performs.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +55,8 @@ pub struct Part {
     pub shard: GroupId,
     pub scope: Scope,
     pub conditions: Vec<Condition>,
-    pub commands: Vec<Command>,
+    /// Shared with the prepare of each attempt.
+    pub commands: Arc<[Command]>,
 }
 
 /// The outcome, as reported to the gateway.

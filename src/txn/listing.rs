@@ -202,7 +202,7 @@ mod tests {
             shard: GroupId::Shard(shard),
             scope: Scope::Keys(vec![Bytes::from(*key)]),
             conditions: Vec::new(),
-            commands: Vec::new(),
+            commands: Vec::new().into(),
         };
         Txn {
             id: id(seq),

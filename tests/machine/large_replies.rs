@@ -78,7 +78,7 @@ fn all_leaders_decide_alike_on_votes_that_are_too_large_together() {
             shard,
             scope: scope_of(&commands_of(&text), &[]),
             conditions: Vec::new(),
-            commands: commands_of(&text),
+            commands: commands_of(&text).into(),
         };
         let begun = Txn {
             members: Vec::new(),

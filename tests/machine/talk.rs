@@ -200,7 +200,7 @@ pub fn prepare_of(attempt: AttemptId, commands: Vec<Command>, conditions: &[Cond
         deadline: FAR,
         scope: scope_of(&commands, conditions),
         conditions: conditions.to_vec(),
-        commands,
+        commands: commands.into(),
         strict: false,
     }
 }

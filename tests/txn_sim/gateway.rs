@@ -304,7 +304,7 @@ impl World {
             below: running.below,
             deadline: running.deadline,
             body: Body::Run {
-                commands: part.commands.clone(),
+                commands: part.commands.to_vec(),
                 conditions: part.conditions.clone(),
                 mode: if running.strict {
                     Mode::Strict

@@ -166,7 +166,7 @@ impl World {
                 Effect::Prepare { shard, prepare } => {
                     let key = Delivery::Prepare(prepare.attempt, shard);
                     if self.ops[self.records.ops[&prepare.attempt.txn]].kind == Kind::Numbered {
-                        let share = (prepare.commands.clone(), prepare.conditions.clone());
+                        let share = (prepare.commands.to_vec(), prepare.conditions.clone());
                         self.prepares.insert((prepare.attempt, shard), share);
                     }
                     self.deliver_until_answered(term, key, Message::Prepare { term, shard, prepare });

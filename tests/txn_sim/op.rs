@@ -171,7 +171,7 @@ impl Op {
             shard: GroupId::Shard(shard),
             scope: scope_of(&work.commands, &work.conditions),
             conditions: work.conditions.clone(),
-            commands: work.commands.clone(),
+            commands: work.commands.clone().into(),
         };
         self.parts = self.plan.work.iter().map(part).collect();
     }

@@ -17,7 +17,7 @@ fn txn(seq: u64) -> Txn {
             shard,
             scope: scope_of(&commands, &[]),
             conditions: Vec::new(),
-            commands,
+            commands: commands.into(),
         }
     };
     Txn {

@@ -14,6 +14,7 @@ use crate::rpc::errors::unexpected;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use quorate_base::limits::{REPLIES_BYTES_MAX, SMALL_VALUES_BYTES};
 use quorate_base::{Error, GroupId, Millis, Result};
+use quorate_machine::key_table::KeyTable;
 use quorate_machine::{Body, Condition, Held, Read, ReadOutcome, Request, Seen};
 use quorate_raft::Group;
 use quorate_txn::Stamped;
@@ -46,13 +47,13 @@ impl Node {
         keys: &[Bytes],
         fresh: Fresh,
         deadline: Instant,
-    ) -> Result<BTreeMap<Bytes, Fetched>> {
+    ) -> Result<KeyTable<Bytes, Fetched>> {
         let ring = self.ring();
         let mut by_shard: BTreeMap<u16, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
             by_shard.entry(ring.shard_of(key)).or_default().push(key.clone());
         }
-        let mut fetched = BTreeMap::new();
+        let mut fetched = KeyTable::default();
         by_shard.retain(|&shard, keys| {
             self.take_recent(shard, keys, fresh, &mut fetched);
             !keys.is_empty()
@@ -89,7 +90,7 @@ impl Node {
         shard: u16,
         keys: &mut Vec<Bytes>,
         fresh: Fresh,
-        fetched: &mut BTreeMap<Bytes, Fetched>,
+        fetched: &mut KeyTable<Bytes, Fetched>,
     ) {
         let recent = &self.execution().recent;
         if fresh == Fresh::Newest || recent.is_empty() {

@@ -51,7 +51,7 @@ fn visit_of(one: &Scheduled, number: Number, text_bytes_max: usize) -> PeerReque
     let request = &one.job.request;
     let sent = |command: &Command| {
         let mut command = command.clone();
-        let Command::Eval(eval) = &mut command else {
+        let Some(eval) = command.eval_mut() else {
             return (command, 0);
         };
         eval.body.take_if(|body| body.len() > text_bytes_max);
@@ -207,7 +207,7 @@ impl Node {
     /// Makes a job of a visit, with the texts of its scripts and the rights of its user.
     fn admit(&self, visit: Visit, deadline: Instant) -> std::result::Result<Box<Scheduled>, Visited> {
         let complete = |(mut command, database): (Command, u16)| {
-            if let Command::Eval(eval) = &mut command {
+            if let Some(eval) = command.eval_mut() {
                 eval.database = database;
                 match (&eval.function, &eval.body) {
                     (Some(_), _) => {}
@@ -226,7 +226,7 @@ impl Node {
             let guard = self.guest_guard(user, Arc::clone(&running.stop));
             let guard = guard.ok_or(Visited::Ended(Forwarded::Returned, Vec::new()))?;
             for command in &mut one.job.request.commands {
-                if let Command::Eval(eval) = command {
+                if let Some(eval) = command.eval_mut() {
                     eval.guard = Some(guard.clone());
                 }
             }

@@ -3,7 +3,7 @@
 //! repeated in a thread if it isn't short after all.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -22,6 +22,7 @@ use crate::rpc::sent::{self, Sent};
 use crate::scripts::run_within;
 use quorate_base::limits::RECENT_KEYS_MAX;
 use quorate_base::{Error, Events, Reply, Result};
+use quorate_machine::key_table::KeySet;
 use quorate_machine::keyspace::Keyspace;
 use quorate_machine::overlay::Overlay;
 use quorate_machine::{ChannelMessage, Command, Condition, Libraries, Peaks, Publication, Rules};
@@ -209,7 +210,7 @@ impl Run {
             None => (
                 SPARE.take().unwrap_or_default(),
                 Vec::new(),
-                Some(BTreeSet::new()),
+                Some(KeySet::default()),
             ),
         };
         let (mut scratch, known) = (
@@ -265,7 +266,7 @@ impl Run {
     fn run_each(
         &self,
         values: &Values,
-        known: &RefCell<Option<BTreeSet<Bytes>>>,
+        known: &RefCell<Option<KeySet>>,
         scratch: &mut Scratch,
         peaks: &mut Peaks,
         place: Place,

@@ -34,7 +34,7 @@ fn part_of((&shard, work): (&u16, &Work)) -> Part {
         shard: GroupId::Shard(shard),
         scope: scope_of(&work.commands, &work.conditions),
         conditions: work.conditions.clone(),
-        commands: work.commands.clone(),
+        commands: work.commands[..].into(),
     }
 }
 

@@ -13,6 +13,7 @@ use super::fetching::{Fetched, Fresh, soonest};
 use crate::node::Node;
 use quorate_base::{GroupId, Micros, Millis, Reply, Result};
 use quorate_host::is_simulated;
+use quorate_machine::key_table::KeyTable;
 use quorate_machine::{ChannelMessage, Condition, Held};
 use quorate_ring::Ring;
 use quorate_script::Outside;
@@ -28,7 +29,7 @@ pub(super) struct Values {
     /// The time at which the commands run.
     pub now: Millis,
     /// Values that no command has needed yet.
-    ready: RefCell<BTreeMap<Bytes, Fetched>>,
+    ready: RefCell<KeyTable<Bytes, Fetched>>,
     /// The conditions of all values that were needed.
     touched: RefCell<Vec<Condition>>,
     /// Keys that were not read before the run.

@@ -185,7 +185,10 @@ impl PeerRequest {
     /// Copies the parts that refer to the received message, so that its buffer can be freed.
     pub fn detach(&mut self) {
         if let PeerRequest::Begin(txn) | PeerRequest::BeginBatch(txn, _) = self {
-            let commands = txn.parts.iter_mut().flat_map(|part| &mut part.commands);
+            let commands = txn
+                .parts
+                .iter_mut()
+                .flat_map(|part| Arc::make_mut(&mut part.commands));
             commands.for_each(Command::detach);
         }
     }
@@ -297,7 +300,7 @@ impl PeerRequest {
             PeerRequest::Propose(request) => request.weight(),
             PeerRequest::Visit(visit) => visit.commands.iter().map(|(command, _)| command.weight()).sum(),
             PeerRequest::Begin(txn) | PeerRequest::BeginBatch(txn, _) => {
-                let commands = txn.parts.iter().flat_map(|part| &part.commands);
+                let commands = txn.parts.iter().flat_map(|part| &*part.commands);
                 commands.map(Command::weight).sum()
             }
             PeerRequest::PubSub(PubSubRequest::Publish { message, .. }) => message.len(),

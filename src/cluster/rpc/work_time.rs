@@ -47,12 +47,12 @@ impl PeerRequest {
                     commands, conditions, ..
                 } => time_for_commands(commands) + time_for_keys(conditions.len()),
                 Body::Prepare(prepare) => {
-                    time_for_commands(&prepare.commands) + time_for_keys(prepare.conditions.len())
+                    time_for_commands(&*prepare.commands) + time_for_keys(prepare.conditions.len())
                 }
                 _ => time_for(request.weight()),
             },
             PeerRequest::Begin(txn) | PeerRequest::BeginBatch(txn, _) => {
-                time_for_commands(txn.parts.iter().flat_map(|part| &part.commands))
+                time_for_commands(txn.parts.iter().flat_map(|part| &*part.commands))
             }
             PeerRequest::Read(Read::Run {
                 commands, conditions, ..

@@ -86,6 +86,9 @@ impl Burst {
 pub(crate) fn note_writes(node: &Node, commands: &[Command], wrote: &mut BTreeSet<u16>) {
     let ring = node.ring();
     for command in commands.iter().filter(|command| command.is_write()) {
+        if wrote.len() == usize::from(ring.shards()) && wrote.last() < Some(&ring.shards()) {
+            return;
+        }
         match command.touches() {
             Touches::Keys(keys) => wrote.extend(keys.into_iter().map(|key| ring.shard_of(key))),
             Touches::Shard(shard) => drop(wrote.insert(shard)),

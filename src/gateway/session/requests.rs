@@ -216,7 +216,7 @@ impl Session {
             let ring = self.node.first_ring();
             scan.find_shard(ring.shards(), |slot| ring.shard_of_slot(slot));
         }
-        if let Command::Eval(eval) = &mut command {
+        if let Some(eval) = command.eval_mut() {
             if let Some(multi) = self.transaction.multi_mut() {
                 multi.scripts.resolve(eval)?;
             }

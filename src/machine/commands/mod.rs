@@ -41,6 +41,8 @@ mod strings;
 mod table;
 mod zsets;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
@@ -162,7 +164,7 @@ pub enum Command {
     /// A command that only the table defines. It is stored as its name and arguments.
     Call(Call),
     /// A script or a function. Runs at the gateway and is never in the log.
-    Eval(Box<Eval>),
+    Eval(Arc<Eval>),
     /// Internal: stores a value with its absolute expiry, or removes the key. Optimistic transactions commit their
     /// writes with it.
     Put {

@@ -87,6 +87,16 @@ pub struct Eval {
     pub guard: Option<Guard>,
 }
 
+impl Command {
+    /// The call of a script or function, if the command is one. Copies of the command keep theirs.
+    pub fn eval_mut(&mut self) -> Option<&mut Eval> {
+        match self {
+            Command::Eval(eval) => Some(Arc::make_mut(eval)),
+            _ => None,
+        }
+    }
+}
+
 impl Eval {
     /// The keys as the script gets them: without their database.
     #[must_use]
@@ -122,7 +132,7 @@ pub(crate) fn parse_eval(a: &mut Args<'_>) -> Result<Command, Reply> {
     }
     let keys = (0..count).map(|_| a.key()).collect::<Result<_, _>>()?;
     let name = |script: &Bytes| String::from_utf8_lossy(script).to_ascii_lowercase();
-    Ok(Command::Eval(Box::new(Eval {
+    Ok(Command::Eval(Arc::new(Eval {
         sha: if named { name(&script) } else { String::new() },
         body: (!named).then_some(script),
         keys,
@@ -150,7 +160,7 @@ pub(crate) fn parse_fcall(a: &mut Args<'_>) -> Result<Command, Reply> {
     let keys = (0..counted.unwrap_or(0))
         .map(|_| a.key())
         .collect::<Result<_, _>>()?;
-    Ok(Command::Eval(Box::new(Eval {
+    Ok(Command::Eval(Arc::new(Eval {
         body: None,
         sha: String::new(),
         keys,

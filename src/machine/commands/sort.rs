@@ -2,6 +2,7 @@
 //! runs as a script at the gateway, which can fetch keys that it didn't name.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -272,7 +273,7 @@ pub(crate) fn as_script(name: &'static str, args: &[Bytes]) -> Option<Command> {
     // A read-only script may not call `SORT`, because that may write.
     let name = if writes(args) { name } else { "sort_ro" };
     let body = format!("return redis.pcall('{name}', KEYS[1], unpack(ARGV))");
-    Some(Command::Eval(Box::new(Eval {
+    Some(Command::Eval(Arc::new(Eval {
         body: Some(body.into()),
         sha: String::new(),
         keys: keys(args).into_iter().cloned().collect(),

@@ -60,7 +60,7 @@ impl Peaks {
     pub fn note(&mut self, writes: &Writes) {
         for (key, write) in &writes.keys {
             let len = elements(write.as_ref().map(|(value, _)| value.view()));
-            if len > self.0.get(key).copied().unwrap_or(0) {
+            if len > 0 && len > self.0.get(key).copied().unwrap_or(0) {
                 self.0.insert(key.clone(), len);
             }
         }

@@ -115,7 +115,7 @@ impl World {
             shard: GroupId::Shard(shard),
             scope: scope_of(&work.commands, &work.conditions),
             conditions: work.conditions.clone(),
-            commands: work.commands.clone(),
+            commands: work.commands.clone().into(),
         };
         let txn = Txn {
             id: number.id,

@@ -1,5 +1,7 @@
 //! What jobs consist of. Each job has a mark of one byte, which it appends to keys, so a key's value lists its writers in their order.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate::base::Reply;
 use quorate::machine::commands::Eval;
@@ -62,7 +64,7 @@ impl Op {
                 key: key(n),
                 messages: vec![ChannelMessage::new("marks", value)],
             },
-            Op::Look(n) | Op::Find(n) | Op::Fickle(n) => Command::Eval(Box::new(Eval {
+            Op::Look(n) | Op::Find(n) | Op::Fickle(n) => Command::Eval(Arc::new(Eval {
                 body: None,
                 sha: String::new(),
                 keys: vec![key(n)],

@@ -46,7 +46,7 @@ pub fn parse_in(spec: &'static Spec, args: &[Bytes], at: Where) -> Result<Comman
     let Some(mut script) = scripted else {
         return parse_plain_in(spec, args, at);
     };
-    if let Command::Eval(eval) = &mut script {
+    if let Some(eval) = script.eval_mut() {
         eval.database = at.database;
         for key in &mut eval.keys {
             *key = key_in(at.database, key);
@@ -61,7 +61,7 @@ pub fn parse_in(spec: &'static Spec, args: &[Bytes], at: Where) -> Result<Comman
 /// Those of [`parse_in`].
 pub fn parse_plain_in(spec: &'static Spec, args: &[Bytes], at: Where) -> Result<Command, Reply> {
     let mut command = parse_plain(spec, &with_keys(spec, args, at.database))?;
-    if let Command::Eval(eval) = &mut command {
+    if let Some(eval) = command.eval_mut() {
         eval.database = at.database;
     }
     if command.names_database_from(at.databases) {
