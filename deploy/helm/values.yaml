@@ -17,6 +17,7 @@ secret: ""
 #   maxmemory_policy: allkeys-s3fifo
 settings: {}
 
+# Without a CPU limit, a node starts a thread for each core of its host. `threads` in `settings` overrides that.
 resources:
   requests:
     cpu: "1"

@@ -20,6 +20,8 @@
 
 #[cfg(feature = "server")]
 mod busy;
+#[cfg(feature = "server")]
+mod cgroups;
 mod chance;
 #[cfg(feature = "server")]
 mod door;

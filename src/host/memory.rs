@@ -2,8 +2,10 @@
 //! put the process into. The lowest value counts.
 
 use std::fs::read_to_string;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
+
+use crate::cgroups::{Cgroup, Version};
 
 /// Memory in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +30,7 @@ pub fn system_memory(root: &Path) -> LookAtMemory {
     }
     let root = root.to_path_buf();
     // Read once, because the list of mounts may be long. A process is in its groups before it starts.
-    let groups = Hierarchy::all(&root);
+    let groups = Cgroup::all(&root, "memory");
     Arc::new(move || look(&root, &groups))
 }
 
@@ -48,16 +50,12 @@ fn without_proc() -> Option<Room> {
     (room.limit > 0).then_some(room)
 }
 
-fn look(root: &Path, groups: &[Hierarchy]) -> Option<Room> {
+fn look(root: &Path, groups: &[Cgroup]) -> Option<Room> {
     let machine = read_to_string(root.join("proc/meminfo")).ok()?;
     let of = |name| Some(field(&machine, name)?.saturating_mul(1024));
     let (total, available) = (of("MemTotal:")?, of("MemAvailable:")?);
     let own = read_to_string(root.join("proc/self/status")).unwrap_or_default();
-    let rooms = groups.iter().flat_map(|hierarchy| {
-        let groups = hierarchy.group.ancestors();
-        let inside = groups.take_while(|group| group.starts_with(&hierarchy.top));
-        inside.filter_map(|group| hierarchy.version.room(group))
-    });
+    let rooms = groups.iter().filter_map(room_in);
     let machine = Room {
         limit: total,
         free: available,
@@ -76,110 +74,38 @@ fn field(text: &str, name: &str) -> Option<u64> {
     lines.find_map(|mut words| (words.next() == Some(name)).then(|| words.next()?.parse().ok())?)
 }
 
-/// The version of control groups.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Version {
-    One,
-    Two,
-}
-
-impl Version {
-    /// A group's limit and free memory. `None`: it has no limit.
-    fn room(self, group: &Path) -> Option<(u64, u64)> {
-        let number =
-            |name: &str| -> Option<u64> { read_to_string(group.join(name)).ok()?.trim().parse().ok() };
-        let (limit, used, prefix) = match self {
-            Version::One => {
-                let limit = number("memory.limit_in_bytes")?;
-                (limit, number("memory.usage_in_bytes")?, "total_")
-            }
-            Version::Two => {
-                // Above `high` the kernel throttles the process so much that it stalls.
-                let limits = [number("memory.max"), number("memory.high")];
-                let limit = limits.into_iter().flatten().min()?;
-                (limit, number("memory.current")?, "")
-            }
-        };
-        let stat = read_to_string(group.join("memory.stat")).unwrap_or_default();
-        let pages = |name: &str| field(&stat, &format!("{prefix}{name}")).unwrap_or(0);
-        let (dirty, writeback) = match self {
-            Version::One => ("dirty", "writeback"),
-            Version::Two => ("file_dirty", "file_writeback"),
-        };
-        let files = pages("inactive_file") + pages("active_file");
-        let cache = files.saturating_sub(pages(dirty) + pages(writeback));
-        let free = limit.saturating_sub(used.saturating_sub(cache));
-        Some((limit, free))
-    }
-}
-
-/// A mounted hierarchy of control groups, and this process's group in it.
-#[derive(Debug, PartialEq, Eq)]
-struct Hierarchy {
-    version: Version,
-    top: PathBuf,
-    group: PathBuf,
-}
-
-impl Hierarchy {
-    /// All hierarchies that can limit memory.
-    fn all(root: &Path) -> Vec<Hierarchy> {
-        let text = |name| read_to_string(root.join(name)).unwrap_or_default();
-        let (mounts, groups) = (text("proc/self/mountinfo"), text("proc/self/cgroup"));
-        let mounted = mounts.lines().filter_map(|line| {
-            let (place, kind) = line.split_once(" - ")?;
-            let mut place = place.split(' ').skip(3);
-            let (shown, top) = (place.next()?, place.next()?);
-            let (kind, options) = kind.split_once(' ')?;
-            let version = match kind {
-                "cgroup2" => Version::Two,
-                "cgroup" if options.split([' ', ',']).any(|word| word == "memory") => Version::One,
-                _ => return None,
-            };
-            let own = groups.lines().find_map(|line| version.path(line))?;
-            // A container may see its own group as the root, while the path is the one outside the container.
-            let below = Path::new(own).strip_prefix(shown).unwrap_or(Path::new(""));
-            let top = root.join(top.trim_start_matches('/'));
-            Some(Hierarchy {
-                version,
-                group: top.join(below),
-                top,
-            })
-        });
-        mounted.collect()
-    }
-}
-
-impl Version {
-    /// The process's group, if this line of `/proc/self/cgroup` belongs to a memory hierarchy of this version.
-    fn path(self, line: &str) -> Option<&str> {
-        let (_, rest) = line.split_once(':')?;
-        let (controllers, path) = rest.split_once(':')?;
-        let fits = match self {
-            Version::One => controllers.split(',').any(|name| name == "memory"),
-            Version::Two => controllers.is_empty(),
-        };
-        fits.then_some(path)
-    }
+/// A group's limit and free memory. `None`: it has no limit.
+fn room_in(group: &Cgroup) -> Option<(u64, u64)> {
+    let (limit, used, prefix) = match group.version {
+        Version::One => {
+            let limit = group.number("memory.limit_in_bytes")?;
+            (limit, group.number("memory.usage_in_bytes")?, "total_")
+        }
+        Version::Two => {
+            // Above `high` the kernel throttles the process so much that it stalls.
+            let limits = [group.number("memory.max"), group.number("memory.high")];
+            let limit = limits.into_iter().flatten().min()?;
+            (limit, group.number("memory.current")?, "")
+        }
+    };
+    let stat = group.text("memory.stat").unwrap_or_default();
+    let pages = |name: &str| field(&stat, &format!("{prefix}{name}")).unwrap_or(0);
+    let (dirty, writeback) = match group.version {
+        Version::One => ("dirty", "writeback"),
+        Version::Two => ("file_dirty", "file_writeback"),
+    };
+    let files = pages("inactive_file") + pages("active_file");
+    let cache = files.saturating_sub(pages(dirty) + pages(writeback));
+    let free = limit.saturating_sub(used.saturating_sub(cache));
+    Some((limit, free))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
+    use crate::cgroups::tests::root;
 
     const MB: u64 = 1 << 20;
-
-    fn root(files: &[(&str, String)]) -> tempfile::TempDir {
-        let dir = tempfile::tempdir().expect("a directory");
-        for (name, text) in files {
-            let path = dir.path().join(name);
-            fs::create_dir_all(path.parent().expect("it has one")).expect("directories");
-            fs::write(path, text).expect("a file");
-        }
-        dir
-    }
 
     fn machine(total: u64, available: u64) -> (&'static str, String) {
         let text = format!(
