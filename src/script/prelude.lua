@@ -62,6 +62,15 @@ end
 -- The metatable of strings is shared by all runs: hide it from scripts.
 getmetatable("").__metatable = {}
 
+-- Like rawset, table.insert ignores __newindex.
+local insert = libraries.table.insert
+libraries.table.insert = function(...)
+    if guarded[(...)] then
+        error(READONLY, 0)
+    end
+    insert(...)
+end
+
 for name, library in pairs(libraries) do
     shared[name] = readonly(library)
 end
