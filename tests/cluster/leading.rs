@@ -64,6 +64,23 @@ fn while_counting(nodes: &Nodes, node: u64, round: usize, body: impl FnOnce()) -
 }
 
 #[test]
+fn a_node_that_still_loads_its_data_gets_no_leader() {
+    let mut nodes = start("spread");
+    nodes.kill(1);
+    nodes.launch(1, Some("node-loading"));
+    let transfers = || {
+        (nodes.said(2) + &nodes.said(3))
+            .matches(" to=1 preferred=")
+            .count()
+    };
+    let before = transfers();
+    assert_eq!(within(STAYS, || (transfers() > before).then_some(())), None);
+    nodes.kill(1);
+    nodes.start_node(1);
+    eventually("node 1 leads again", FOLLOWS, || led_at(&nodes, 1).then_some(()));
+}
+
+#[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn leadership_moves_to_the_node_that_most_writes_come_through() {
     let nodes = start("near");

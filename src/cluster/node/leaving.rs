@@ -1,13 +1,12 @@
 //! Gives up this node's leaderships and read leases before it stops. Otherwise writes would wait for an election or the end of a lease.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::Node;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::GroupId;
 use quorate_raft::Group;
 
 /// How often a group is handed over. It comes back if the other node stops at the same time.
@@ -31,24 +30,15 @@ impl Node {
         led.map(Group::id).collect()
     }
 
-    /// The members that can lead the group next. Slow ones count only if there are no others.
-    fn successors(&self, group: &Group) -> BTreeSet<NodeId> {
-        let heartbeat = Duration::from_millis(self.config().timeouts.heartbeat_ms);
-        let is_slow = |&node: &NodeId| {
-            self.node_state()
-                .leader_watch
-                .is_too_slow_to_lead(node, heartbeat)
-        };
-        let all = &group.members() & &self.router().electable();
-        let (slow, fast): (BTreeSet<_>, _) = all.into_iter().partition(is_slow);
-        if fast.is_empty() { slow } else { fast }
-    }
-
     async fn hand_over(&self, group: &Group, deadline: Instant) {
         let is_led_elsewhere = || group.leader().0.is_some_and(|leader| leader != self.id());
+        let heartbeat = Duration::from_millis(self.config().timeouts.heartbeat_ms);
         let mut tries = 0;
         while group.is_leader() && tries < TRIES && Instant::now() < deadline {
-            let electable = self.successors(group);
+            let electable = self
+                .node_state()
+                .leader_watch
+                .successors(group, self.router(), heartbeat);
             if electable.is_empty() {
                 return;
             }

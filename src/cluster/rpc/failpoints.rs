@@ -73,6 +73,18 @@ fn dies_before_the_answer() -> bool {
     false
 }
 
+/// A starting node's replicas take part in their groups, and it answers no requests yet.
+pub(crate) async fn loading() {
+    if never_ends_loading() {
+        std::future::pending::<()>().await;
+    }
+}
+
+fn never_ends_loading() -> bool {
+    fail_point!("node-loading", |_| true);
+    false
+}
+
 /// Test builds only: ends the process when the messages sent so far have had time to arrive.
 #[cfg_attr(
     not(test),

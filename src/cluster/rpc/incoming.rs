@@ -86,22 +86,19 @@ impl Router {
 
     /// Counts a client's write, because leadership follows the writes. A prepare comes from a coordinator, so only its id shows the gateway.
     fn note_write(&self, group: &Group, request: &Request, from: NodeId) {
-        match &request.body {
-            Body::Run { commands, .. } => {
-                let slot = || match commands.first()?.touches() {
-                    Touches::Keys(keys) => keys.first().map(|key| slot_of(key)),
-                    Touches::Everything | Touches::Shard(_) => None,
-                };
-                self.inner.writers.note(group.id(), from, slot);
-            }
-            Body::Prepare(prepare) => {
-                if let Some((gateway, _)) = gateway_of(prepare.attempt.txn.session) {
-                    let commands = prepare.commands.len() as u64;
-                    self.inner.writers.note_prepared(group.id(), gateway, commands);
-                }
-            }
-            _ => {}
-        }
+        let (gateway, commands) = match &request.body {
+            Body::Run { commands, .. } => (from, &commands[..]),
+            Body::Prepare(prepare) => match gateway_of(prepare.attempt.txn.session) {
+                Some((gateway, _)) => (gateway, &prepare.commands[..]),
+                None => return,
+            },
+            _ => return,
+        };
+        let writers = &self.inner.writers;
+        writers.note(group.id(), gateway, commands, |command| match command.touches() {
+            Touches::Keys(keys) => keys.first().map(|key| slot_of(key)),
+            Touches::Everything | Touches::Shard(_) => None,
+        });
     }
 
     /// Answers an encoded request of another node. The two frequent kinds are answered from a callback, the others

@@ -140,7 +140,7 @@ pub struct ShardLoad {
     pub keys: u64,
     /// Bytes that its keys and values take.
     pub bytes: u64,
-    /// Requests a second that write.
+    /// Commands a second, of the requests that write.
     pub writes: u64,
     /// How far the shard is with the slots that it gives away, in words. May be empty.
     pub progress: String,

@@ -10,7 +10,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_host::Stripes;
 
 /// One of so many writes is sampled. It is a prime, so that a client that uses a few keys in turn doesn't always show the same one.
-const SAMPLE_EVERY: u64 = 13;
+const SAMPLE_EVERY: usize = 13;
 /// So many of a group's newest samples are kept.
 const SAMPLES_MAX: usize = 8192;
 
@@ -24,8 +24,6 @@ pub struct Writers {
 #[derive(Debug, Default)]
 struct Counts {
     by: BTreeMap<GroupId, Writes>,
-    /// Commands of transactions over several shards. They aren't sampled, so they are no part of the rates.
-    prepared: BTreeMap<GroupId, Writes>,
     /// When the counts were last taken.
     taken: Option<Instant>,
     /// Writes a second between the last two times.
@@ -38,30 +36,30 @@ struct Counts {
 pub(crate) type Writes = BTreeMap<NodeId, u64>;
 
 impl Writers {
-    /// Counts a write to `group` that a client of `node` has sent. `slot` is called only if the write is sampled.
-    pub fn note(&self, group: GroupId, node: NodeId, slot: impl FnOnce() -> Option<u16>) {
+    /// Counts the commands of a write to `group` that clients of `node` have sent. `slot` is called only for the sampled ones.
+    pub(crate) fn note<C>(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        commands: &[C],
+        slot: impl Fn(&C) -> Option<u16>,
+    ) {
         let mut counts = self.counts.of(group.number());
         let count = counts.by.entry(group).or_default().entry(node).or_default();
-        *count += 1;
-        if count.is_multiple_of(SAMPLE_EVERY) {
+        let skipped = SAMPLE_EVERY - 1 - *count as usize % SAMPLE_EVERY;
+        *count += commands.len() as u64;
+        for slot in commands
+            .iter()
+            .skip(skipped)
+            .step_by(SAMPLE_EVERY)
+            .filter_map(slot)
+        {
             let samples = counts.samples.entry(group).or_default();
             if samples.len() == SAMPLES_MAX {
                 samples.pop_front();
             }
-            samples.extend(slot());
+            samples.push_back(slot);
         }
-    }
-
-    /// Counts commands of a transaction over several shards that clients of `node` have sent.
-    pub(crate) fn note_prepared(&self, group: GroupId, node: NodeId, commands: u64) {
-        *self
-            .counts
-            .of(group.number())
-            .prepared
-            .entry(group)
-            .or_default()
-            .entry(node)
-            .or_default() += commands;
     }
 
     /// Estimates the writes a minute to each slot of a group that is led here.
@@ -91,7 +89,7 @@ impl Writers {
         self.counts.each().flat_map(|mut counts| counts.take()).collect()
     }
 
-    /// Requests a second that have lately written to a group that is led here.
+    /// Commands a second that have lately written to a group that is led here.
     #[must_use]
     pub fn rate(&self, group: GroupId) -> u64 {
         self.counts
@@ -105,7 +103,7 @@ impl Writers {
 
 impl Counts {
     fn take(&mut self) -> BTreeMap<GroupId, Writes> {
-        let (mut taken, now) = (std::mem::take(&mut self.by), Instant::now());
+        let (taken, now) = (std::mem::take(&mut self.by), Instant::now());
         if let Some(before) = self.taken.replace(now) {
             let ms = u64::try_from((now - before).as_millis()).unwrap_or(u64::MAX);
             let rate = |writes: &Writes| writes.values().sum::<u64>() * 1000 / ms.max(1);
@@ -113,11 +111,6 @@ impl Counts {
                 .iter()
                 .map(|(&group, writes)| (group, rate(writes)))
                 .collect();
-        }
-        for (group, prepared) in std::mem::take(&mut self.prepared) {
-            for (node, commands) in prepared {
-                *taken.entry(group).or_default().entry(node).or_default() += commands;
-            }
         }
         taken
     }
@@ -132,10 +125,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_rate_is_divided_among_the_slots_of_the_newest_writes() {
         let (writers, group) = (Writers::default(), GroupId::Shard(0));
-        (0..1000).for_each(|_| writers.note(group, 1, || Some(1)));
+        writers.note(group, 1, &[1; 1000], |slot| Some(*slot));
         drop(writers.take());
-        for write in 0..120_000 {
-            writers.note(group, 1, || Some(if write % 4 == 0 { 7 } else { 9 }));
+        for _ in 0..30_000 {
+            writers.note(group, 1, &[7, 9, 9, 9], |slot| Some(*slot));
         }
         tokio::time::advance(Duration::from_secs(60)).await;
         drop(writers.take());

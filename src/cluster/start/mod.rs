@@ -30,6 +30,7 @@ use crate::joining::host::Callers;
 use crate::joining::remembered::{keep_map, last_map, last_settings};
 use crate::node::state::NodeState;
 use crate::node::{Inner, Node};
+use crate::rpc::failpoints;
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::router::Router;
 use crate::upkeep::disk_watch::DiskWatch;
@@ -320,6 +321,7 @@ async fn start_groups(
     for started in join_all(starting).await {
         started.map_err(StartError::Raft)?;
     }
+    failpoints::loading().await;
     Ok(replicas)
 }
 

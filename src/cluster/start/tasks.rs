@@ -86,6 +86,8 @@ pub(super) fn change_map_after(node: &Node, pending: Option<Pending>, store: Sto
 fn start_moving(node: &Node) {
     let inner = &node.inner;
     let moving = Moving {
+        leader_watch: inner.node_state.leader_watch.clone(),
+        heartbeat: Duration::from_millis(inner.config.timeouts.heartbeat_ms),
         router: inner.router.clone(),
         progress: inner.node_state.moves.clone(),
         stopping: Arc::clone(&inner.stopping),

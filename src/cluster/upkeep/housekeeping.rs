@@ -11,7 +11,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::filling::{Filling, Sizes};
 use super::leader_watch::LeaderWatch;
-use super::leaders::Leaders;
+use super::leaders::{Candidates, Leaders};
 use super::rules::Raising;
 use crate::blocking::blocked_clients::BlockedClients;
 use crate::memory::Memory;
@@ -264,16 +264,26 @@ impl Housekeeping {
             Leading::Near => writes.get(&group.id()).unwrap_or(&nobody),
             Leading::Spread => &nobody,
         };
-        let mut to = leaders.look(group.id(), self.me, replicas[0], writes, Instant::now());
-        if self.leader_watch.is_too_slow_to_lead(to, self.heartbeat) {
+        let is_fast = |node: &NodeId| !self.leader_watch.is_too_slow_to_lead(*node, self.heartbeat);
+        let eligible: Vec<NodeId> = replicas
+            .iter()
+            .filter(with_room)
+            .copied()
+            .filter(is_fast)
+            .collect();
+        let candidates = Candidates {
+            preferred: replicas[0],
+            eligible: &eligible,
+        };
+        let mut to = leaders.look(group.id(), self.me, candidates, writes, Instant::now());
+        if !eligible.contains(&to) {
             to = self.me;
         }
-        if self.leader_watch.clocks().off().is_some() && (to == self.me || !there.contains(&to)) {
+        if self.leader_watch.clocks().off().is_some() && to == self.me {
             let other = replicas.iter().copied().find(|node| with_room(&node));
             to = other.unwrap_or(self.me);
         }
-        let may_go = to != self.me && replicas.contains(&to) && with_room(&&to);
-        if may_go && group.transfer_leader(to).await {
+        if to != self.me && group.transfer_leader(to).await {
             tracing::info!(group = %group.id(), to, preferred = replicas[0], "transferring leadership");
         }
     }

@@ -59,8 +59,8 @@ struct Inner {
     clocks: Clocks,
     delays: Delays,
     loads: Loads,
-    /// The peers whose last pulse told of a slow disk.
-    slow_disks: Mutex<BTreeSet<NodeId>>,
+    /// The linked peers that have answered the last request for their pulse, and told of no slow disk.
+    fit: Mutex<BTreeSet<NodeId>>,
     confirmed: Mutex<BTreeMap<GroupId, Confirmation>>,
     /// Where the logs of the groups led here ended when that was last confirmed.
     ends: Mutex<BTreeMap<GroupId, (LogEnd, Instant)>>,
@@ -77,7 +77,7 @@ impl LeaderWatch {
             clocks,
             delays: Delays::default(),
             loads: Loads::default(),
-            slow_disks: Mutex::default(),
+            fit: Mutex::default(),
             confirmed: Mutex::default(),
             ends: Mutex::default(),
             agreed: Agreed::default(),
@@ -112,10 +112,19 @@ impl LeaderWatch {
     }
 
     /// Whether a transfer of leadership to the peer would probably only cause elections. With a slow disk it stores its vote too late.
-    /// And openraft waits only for one `heartbeat` interval for the answer to a heartbeat, so a distant leader loses its quorum.
+    /// And openraft waits only for one `heartbeat` interval for the answer to a heartbeat, so a distant leader loses its quorum. A
+    /// node that still loads its data would win the election, and answer no request.
     pub(crate) fn is_too_slow_to_lead(&self, peer: NodeId, heartbeat: Duration) -> bool {
         let round_trip = self.inner.delays.shortest(Delay::RoundTrip(peer));
-        round_trip.is_some_and(|time| time >= heartbeat) || self.inner.slow_disks.lock().contains(&peer)
+        round_trip.is_some_and(|time| time >= heartbeat) || !self.inner.fit.lock().contains(&peer)
+    }
+
+    /// The members that can lead a group which has to leave this node. Slow ones count only if there are no others.
+    pub(crate) fn successors(&self, group: &Group, router: &Router, heartbeat: Duration) -> BTreeSet<NodeId> {
+        let all = &group.members() & &router.electable();
+        let is_slow = |&node: &NodeId| self.is_too_slow_to_lead(node, heartbeat);
+        let (slow, fast): (BTreeSet<_>, _) = all.into_iter().partition(is_slow);
+        if fast.is_empty() { slow } else { fast }
     }
 
     /// This node's answer to [`PeerRequest::PulseWithLoad`].
@@ -226,6 +235,7 @@ impl LeaderWatch {
     async fn ask(&self, router: &Router) {
         let peers = async {
             let (begun, linked) = (Instant::now(), router.linked());
+            self.inner.fit.lock().retain(|peer| linked.contains(peer));
             let relying = join_all(linked.into_iter().map(|peer| self.ask_peer(peer, router))).await;
             self.rely_on_shards(relying.into_iter().flatten().collect(), begun);
             match self.inner.clocks.compare() {
@@ -324,12 +334,15 @@ impl LeaderWatch {
             })) => (pulse, load, has_slow_disk),
             Ok(Ok(PeerReply::Pulse(pulse))) => (pulse, None, false),
             // The peer did not answer in time, or is still starting.
-            _ => return None,
+            _ => {
+                self.inner.fit.lock().remove(&peer);
+                return None;
+            }
         };
         if has_slow_disk {
-            self.inner.slow_disks.lock().insert(peer);
+            self.inner.fit.lock().remove(&peer);
         } else {
-            self.inner.slow_disks.lock().remove(&peer);
+            self.inner.fit.lock().insert(peer);
         }
         if let Some(percent) = load {
             self.inner.loads.note(peer, percent, Instant::now());

@@ -28,6 +28,8 @@ const WRITES_MIN: u64 = 16;
 /// Leadership moves towards the writes after so many checks in a row have found the same node, and away from a
 /// busy node after so many have found it busy.
 const LOOKS: u32 = 2;
+/// If a group that followed the writes is back within this time, they were a short burst. The next move takes twice as many checks.
+const BOUNCE: Duration = Duration::from_secs(10);
 /// A leader that was near the writes stays for so many checks after they have stopped.
 const QUIET_LOOKS: u32 = 30;
 /// A leader that is younger than this has not seen enough writes.
@@ -51,6 +53,17 @@ pub(crate) struct Leaders {
     /// Whether this check may still hand a group back.
     may_hand_back: bool,
     handed_back: BTreeMap<GroupId, Instant>,
+    /// When each group was last sent towards its writes.
+    followed: BTreeMap<GroupId, Instant>,
+}
+
+/// Where a group's leadership can go.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Candidates<'a> {
+    /// The placement's choice.
+    pub preferred: NodeId,
+    /// The replicas that can take over now.
+    pub eligible: &'a [NodeId],
 }
 
 #[derive(Debug)]
@@ -59,6 +72,7 @@ struct Tenure {
     looked: Instant,
     /// The other node that most writes came from, and the number of checks in a row that have found it.
     sought: Option<(NodeId, u32)>,
+    looks_needed: u32,
     /// At the last check with enough writes, at least half of them came from this node's clients.
     was_near: bool,
     quiet: u32,
@@ -72,10 +86,12 @@ impl Leaders {
             self.tenures.remove(&group);
             return;
         }
+        let has_bounced = self.followed.get(&group).is_some_and(|&at| now < at + BOUNCE);
         self.tenures.entry(group).or_insert(Tenure {
             since: now,
             looked: now,
             sought: None,
+            looks_needed: if has_bounced { 2 * LOOKS } else { LOOKS },
             was_near: false,
             quiet: 0,
         });
@@ -93,13 +109,12 @@ impl Leaders {
         self.loads = loads;
     }
 
-    /// Returns the node that should lead the group, which `me` leads now. `preferred` is the placement's
-    /// choice, and `writes` are those since the last check.
+    /// Returns the node that should lead the group, which `me` leads now. `writes` are those since the last check.
     pub(crate) fn look(
         &mut self,
         group: GroupId,
         me: NodeId,
-        preferred: NodeId,
+        candidates: Candidates<'_>,
         writes: &Writes,
         now: Instant,
     ) -> NodeId {
@@ -111,8 +126,13 @@ impl Leaders {
         if now.duration_since(tenure.since) < NEW {
             return me;
         }
-        let (wanted, since) = (tenure.look(me, preferred, writes, seconds), tenure.since);
+        let wanted = tenure.look(me, candidates, writes, seconds);
+        let (preferred, since, follows_writes) =
+            (candidates.preferred, tenure.since, tenure.sought.is_some());
         if wanted != me && !(self.is_busy(wanted) && self.has_more_room(me, wanted, STAY_GAP)) {
+            if follows_writes {
+                self.followed.insert(group, now);
+            }
             return wanted;
         }
         let handed_back = self.handed_back.get(&group);
@@ -138,7 +158,8 @@ impl Leaders {
 }
 
 impl Tenure {
-    fn look(&mut self, me: NodeId, preferred: NodeId, writes: &Writes, seconds: f64) -> NodeId {
+    fn look(&mut self, me: NodeId, candidates: Candidates<'_>, writes: &Writes, seconds: f64) -> NodeId {
+        let Candidates { preferred, eligible } = candidates;
         let all: u64 = writes.values().sum();
         if all < WRITES_MIN || (all as f64) < WRITES_A_SECOND_MIN * seconds {
             self.sought = None;
@@ -148,12 +169,14 @@ impl Tenure {
         }
         self.quiet = 0;
         let of = |node: &NodeId| writes.get(node).copied().unwrap_or(0);
-        let most = writes.keys().copied().max_by_key(|node| (of(node), *node == me));
-        if let Some(node) = most.filter(|node| *node != me && of(node) * 4 >= all * 3) {
+        if let Some(&node) = eligible
+            .iter()
+            .find(|node| **node != me && of(node) * 4 >= all * 3)
+        {
             let before = self.sought.filter(|(sought, _)| *sought == node);
             let looks = before.map_or(0, |(_, looks)| looks) + 1;
             self.sought = Some((node, looks));
-            return if looks >= LOOKS { node } else { me };
+            return if looks >= self.looks_needed { node } else { me };
         }
         self.sought = None;
         self.was_near = of(&me) * 2 >= all;
@@ -167,6 +190,10 @@ mod tests {
     use crate::rpc::writers::Writers;
 
     const GROUP: GroupId = GroupId::Shard(0);
+    const CANDIDATES: Candidates<'_> = Candidates {
+        preferred: 2,
+        eligible: &[2, 3],
+    };
     const LOOK: Duration = Duration::from_secs(2);
 
     /// A group that node 1 leads and for which the placement prefers node 2.
@@ -188,7 +215,7 @@ mod tests {
         fn look(&mut self, writes: &[(NodeId, u64)]) -> NodeId {
             self.now += LOOK;
             let writes = writes.iter().copied().collect();
-            self.leaders.look(GROUP, 1, 2, &writes, self.now)
+            self.leaders.look(GROUP, 1, CANDIDATES, &writes, self.now)
         }
 
         /// A check in which all writes come from `gateway`, and nodes have these loads in percent.
@@ -234,8 +261,11 @@ mod tests {
         let (mut group, loads) = (Group::new(), [(1, 95), (2, 20)]);
         let other = GroupId::Shard(1);
         group.leaders.see(other, true, group.now);
-        let look_at_other =
-            |group: &mut Group| group.leaders.look(other, 1, 2, &[(1, 5000)].into(), group.now);
+        let look_at_other = |group: &mut Group| {
+            group
+                .leaders
+                .look(other, 1, CANDIDATES, &[(1, 5000)].into(), group.now)
+        };
         group.check(1, &loads, true);
         assert_eq!(group.check(1, &loads, true), 2);
         assert_eq!(look_at_other(&mut group), 1);
@@ -287,16 +317,33 @@ mod tests {
     }
 
     #[test]
+    fn the_preferred_node_leads_if_the_writes_come_from_one_that_cannot() {
+        assert_eq!(checked(4, &[], false), [2, 2]);
+    }
+
+    #[test]
+    fn a_group_that_came_straight_back_does_not_follow_the_next_short_burst() {
+        for (away, expected) in [(LOOK, [1, 1, 1, 3]), (BOUNCE, [1, 3, 3, 3])] {
+            let mut group = Group::new();
+            assert_eq!([(); 2].map(|()| group.look(&[(3, 5000)])), [1, 3]);
+            group.leaders.see(GROUP, false, group.now);
+            group.now += away;
+            group.leaders.see(GROUP, true, group.now);
+            assert_eq!([(); 4].map(|()| group.look(&[(3, 5000)])), expected);
+        }
+    }
+
+    #[test]
     fn a_new_leader_keeps_the_group_for_a_second() {
         let mut group = Group::new();
         let writes = Writes::default();
         let soon = group.now + NEW / 2;
-        assert_eq!(group.leaders.look(GROUP, 1, 2, &writes, soon), 1);
+        assert_eq!(group.leaders.look(GROUP, 1, CANDIDATES, &writes, soon), 1);
         // The rate counts: 400 writes in half a second are enough.
         assert_eq!(
             group
                 .leaders
-                .look(GROUP, 1, 2, &[(1, 400)].into(), soon + NEW / 2),
+                .look(GROUP, 1, CANDIDATES, &[(1, 400)].into(), soon + NEW / 2),
             1
         );
         group.leaders.see(GROUP, false, group.now);
@@ -306,10 +353,9 @@ mod tests {
     #[test]
     fn writes_are_counted_by_gateway_and_returned_once() {
         let writers = Writers::default();
-        for node in [1, 2, 2] {
-            writers.note(GROUP, node, || None);
+        for (node, commands) in [(1, 1), (2, 2), (2, 5)] {
+            writers.note(GROUP, node, &vec![(); commands], |()| None);
         }
-        writers.note_prepared(GROUP, 2, 5);
         assert_eq!(writers.clone().take(), [(GROUP, [(1, 1), (2, 7)].into())].into());
         assert_eq!(writers.take(), BTreeMap::new());
     }

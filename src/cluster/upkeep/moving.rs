@@ -11,6 +11,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::leader_watch::LeaderWatch;
 use super::rules::HOME;
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::router::Router;
@@ -47,6 +48,8 @@ impl Progress {
 
 pub(crate) struct Moving {
     pub router: Router,
+    pub leader_watch: LeaderWatch,
+    pub heartbeat: Duration,
     pub progress: Progress,
     pub stopping: Arc<AtomicBool>,
 }
@@ -89,6 +92,10 @@ impl<F: Future<Output = GroupId>> Steps<F> {
 }
 
 impl Moving {
+    fn successors(&self, group: &Group) -> BTreeSet<NodeId> {
+        self.leader_watch.successors(group, &self.router, self.heartbeat)
+    }
+
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
         let (me, mut steps) = (Arc::new(self), Steps::new());
@@ -116,7 +123,7 @@ impl Moving {
         };
         if self.router.map().is_old() {
             // The move may be over. Only what the group's log has begun is finished.
-            let finished = group.change_members(None, None, &self.router.electable()).await;
+            let finished = group.change_members(None, None, &self.successors(group)).await;
             return self
                 .progress
                 .note(id, finished.err().map(|e| format!("waits: {e}")));
@@ -138,7 +145,7 @@ impl Moving {
         if step.is_none() && from.is_none() && is_as_told {
             return self.progress.note(id, None);
         }
-        match group.change_members(to, from, &self.router.electable()).await {
+        match group.change_members(to, from, &self.successors(group)).await {
             Ok(Changing::Done(now)) => {
                 let mut order = step.map_or_else(|| voters.clone(), |step| voters_after(voters, step));
                 keep_to(&mut order, &now);
