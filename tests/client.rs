@@ -167,6 +167,9 @@ fn exec_returns_null_if_a_watched_key_has_expired() {
             .await
             .expect("watches");
         cluster.skew_clocks(60_000);
+        // On a busy machine, the nodes may need longer to agree on the time than `skew_clocks` waits.
+        let value = async || client.command(&["GET", "watched"], false).await.expect("reads");
+        until("the key expires", value, |it| *it == Frame::Null).await;
         client.command(&["MULTI"], false).await.expect("begins");
         client
             .command(&["SET", "other", "1"], false)

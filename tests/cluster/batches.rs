@@ -78,7 +78,7 @@ fn scripts_on_one_key_through_all_nodes_run_one_after_another_beside_plain_write
 #[test]
 fn a_slow_script_is_not_starved_by_quick_ones_on_its_key() {
     let nodes = Nodes::start(|text| text);
-    let (mut slow, mut quick) = (nodes.client(1), nodes.client(1));
+    let (mut slow, mut quick) = (nodes.client_for_slow_scripts(1), nodes.client(1));
     // Some tenths of a second.
     let long = "local n = redis.call('incr', KEYS[1]) for i = 1, 3e7 do end return n";
     slow.send(&encode(&["EVAL", long, "1", "n"]))

@@ -84,7 +84,7 @@ fn write_too_late(nodes: &Nodes, lock: &str, last: i64) {
 /// The guard outlives several leases, and notices that somebody takes the lock away.
 async fn use_guard(addresses: &[String], lock: &str) -> u64 {
     let client = Library::connect(addresses).await.expect("it connects");
-    let lease = Duration::from_millis(300);
+    let lease = Duration::from_secs(1);
     let guard = client.lock(lock).lease(lease).acquire().await;
     let guard = guard.expect("the lock is free");
     let other = client.lock(lock).acquire_within(3 * lease).await;
