@@ -298,7 +298,8 @@ impl Cluster {
             let status = self.nodes.status(node)?;
             for shard in status["ring"].as_array()? {
                 let prepared = shard["prepared"].as_u64().unwrap_or(0);
-                if prepared > 0 {
+                // A new replica replays transactions that its group has finished long ago.
+                if prepared > 0 && shard["filling"] != true {
                     all.push((node, shard["shard"].as_u64()?, prepared));
                 }
             }
