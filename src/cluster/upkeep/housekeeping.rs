@@ -223,7 +223,11 @@ impl Housekeeping {
             Leading::Near => others.chain([&self.me]).filter_map(load).collect(),
             Leading::Spread => BTreeMap::new(),
         };
-        leaders.begin_check(self.me, loads, has_surplus);
+        let shards = map
+            .groups
+            .keys()
+            .filter(|group| matches!(group, GroupId::Shard(_)));
+        leaders.begin_check(self.me, loads, has_surplus, shards.count());
         let writes = self.router.writers().take();
         for group in led() {
             self.hand_over(group, there, leaders, &writes).await;

@@ -22,8 +22,6 @@ use super::loads::{BUSY, Load};
 use crate::rpc::writers::Writes;
 use quorate_base::{GroupId, NodeId};
 
-/// At a lower rate of writes, another leader isn't worth an election.
-const WRITES_A_SECOND_MIN: f64 = 200.0;
 const WRITES_MIN: u64 = 16;
 /// Leadership moves towards the writes after so many checks in a row have found the same node, and away from a
 /// busy node after so many have found it busy.
@@ -42,12 +40,20 @@ const HAND_BACK_GAP: u8 = 30;
 /// enough load to close the gap between two nodes.
 const HAND_BACK_AGAIN: Duration = Duration::from_secs(60);
 
+/// At a lower rate of writes to a group, another leader isn't worth an election. More shards divide the same load into smaller rates. Below
+/// 25 a second, chance would too often make one of two equal gateways seem the main one.
+fn writes_a_second_min(shards: usize) -> f64 {
+    800.0 / shards.clamp(4, 32) as f64
+}
+
 /// The groups that are led here, with what their last checks have found.
 #[derive(Debug, Default)]
 pub(crate) struct Leaders {
     tenures: BTreeMap<GroupId, Tenure>,
     /// The loads that are known in this check.
     loads: BTreeMap<NodeId, Load>,
+    /// The number of shards in the cluster.
+    shards: usize,
     /// The number of checks in a row that have found this node at [`BUSY`] or above.
     busy_looks: u32,
     /// Whether this check may still hand a group back.
@@ -98,7 +104,13 @@ impl Leaders {
     }
 
     /// Begins a check of all groups. `has_surplus`: `me` leads more groups than the placement gives it.
-    pub(crate) fn begin_check(&mut self, me: NodeId, loads: BTreeMap<NodeId, Load>, has_surplus: bool) {
+    pub(crate) fn begin_check(
+        &mut self,
+        me: NodeId,
+        loads: BTreeMap<NodeId, Load>,
+        has_surplus: bool,
+        shards: usize,
+    ) {
         let is_busy = loads.get(&me).is_some_and(|load| load.percent >= BUSY);
         self.busy_looks = if is_busy {
             LOOKS.min(self.busy_looks + 1)
@@ -107,6 +119,7 @@ impl Leaders {
         };
         self.may_hand_back = has_surplus && self.busy_looks == LOOKS;
         self.loads = loads;
+        self.shards = shards;
     }
 
     /// Returns the node that should lead the group, which `me` leads now. `writes` are those since the last check.
@@ -126,7 +139,7 @@ impl Leaders {
         if now.duration_since(tenure.since) < NEW {
             return me;
         }
-        let wanted = tenure.look(me, candidates, writes, seconds);
+        let wanted = tenure.look(me, candidates, writes, writes_a_second_min(self.shards) * seconds);
         let (preferred, since, follows_writes) =
             (candidates.preferred, tenure.since, tenure.sought.is_some());
         if wanted != me && !(self.is_busy(wanted) && self.has_more_room(me, wanted, STAY_GAP)) {
@@ -158,10 +171,10 @@ impl Leaders {
 }
 
 impl Tenure {
-    fn look(&mut self, me: NodeId, candidates: Candidates<'_>, writes: &Writes, seconds: f64) -> NodeId {
+    fn look(&mut self, me: NodeId, candidates: Candidates<'_>, writes: &Writes, writes_min: f64) -> NodeId {
         let Candidates { preferred, eligible } = candidates;
         let all: u64 = writes.values().sum();
-        if all < WRITES_MIN || (all as f64) < WRITES_A_SECOND_MIN * seconds {
+        if all < WRITES_MIN || (all as f64) < writes_min {
             self.sought = None;
             self.quiet += 1;
             let stays = self.was_near && self.quiet < QUIET_LOOKS;
@@ -225,7 +238,7 @@ mod tests {
                 (node, Load { percent, busy })
             };
             self.leaders
-                .begin_check(1, loads.iter().map(load).collect(), has_surplus);
+                .begin_check(1, loads.iter().map(load).collect(), has_surplus, 4);
             self.look(&[(gateway, 5000)])
         }
     }
@@ -245,6 +258,16 @@ mod tests {
         let mut group = Group::new();
         group.check(3, &[(1, 20), (2, 90)], false);
         assert_eq!(group.look(&[]), 1, "nor to the preferred node");
+    }
+
+    #[test]
+    fn leaders_follow_a_load_that_is_divided_among_many_shards() {
+        for (shards, rate, leader) in [(4, 150, 2), (8, 150, 3), (32, 30, 3), (256, 30, 3), (256, 20, 2)] {
+            let mut group = Group::new();
+            group.leaders.begin_check(1, BTreeMap::new(), false, shards);
+            let [_, second] = [(); 2].map(|()| group.look(&[(3, rate * LOOK.as_secs())]));
+            assert_eq!(second, leader, "{shards} shards with {rate} writes a second each");
+        }
     }
 
     #[test]
