@@ -43,7 +43,7 @@ pub enum CodecError {
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     let mut scratch = SCRATCH.take();
     scratch.clear();
-    encode_to(value, &mut WithSlack(&mut scratch))?;
+    encode_onto(value, &mut scratch)?;
     if scratch.len() > LARGE_BYTES {
         return Ok(scratch);
     }
@@ -81,8 +81,7 @@ impl io::Write for WithSlack<'_> {
 /// # Errors
 /// As [`encode`].
 pub fn encode_onto<T: Serialize>(value: &T, buffer: &mut Vec<u8>) -> Result<(), CodecError> {
-    bincode::serde::encode_into_std_write(value, buffer, bincode::config::standard())?;
-    Ok(())
+    encode_to(value, &mut WithSlack(buffer))
 }
 
 /// Encodes `value` into a writer.
@@ -124,11 +123,10 @@ pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Co
 /// # Errors
 /// As [`decode`].
 pub fn decode_shared<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CodecError> {
-    let config = bincode::config::standard().with_limit::<FRAME_BYTES_MAX>();
     let before = SHARED.replace(bytes.clone());
-    let decoded = bincode::serde::borrow_decode_from_slice(bytes, config);
+    let decoded = decode(bytes);
     SHARED.set(before);
-    all_of(bytes, decoded?)
+    decoded
 }
 
 /// Decodes one value from the start of `bytes`, such as the first field of a struct.
@@ -136,9 +134,7 @@ pub fn decode_shared<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CodecError
 /// # Errors
 /// As [`decode_prefix`].
 pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    let config = bincode::config::standard().with_limit::<FRAME_BYTES_MAX>();
-    let (first, _) = bincode::serde::borrow_decode_from_slice(bytes, config)?;
-    Ok(first)
+    Ok(decode_prefix(bytes)?.0)
 }
 
 /// For `#[serde(deserialize_with = "codec::shared")]`: in [`decode_shared`] the field becomes a slice of the
