@@ -86,10 +86,7 @@ fn never_ends_loading() -> bool {
 }
 
 /// Test builds only: ends the process when the messages sent so far have had time to arrive.
-#[cfg_attr(
-    not(test),
-    allow(dead_code, reason = "called from failpoints, which release builds leave out")
-)]
+#[allow(dead_code, reason = "called from failpoints, which most builds leave out")]
 pub(crate) fn die_after_delivery(point: &'static str) {
     quorate_host::spawn(async move {
         tokio::time::sleep(Duration::from_millis(20)).await;
