@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::node::Node;
-use crate::rpc::errors::{busy, refused, unexpected};
+use crate::rpc::errors::{busy, not_read, refused, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::RouteError;
 use crate::scripts::run_within;
@@ -43,11 +43,7 @@ impl Node {
                 Ok(news)
             }
             Ok(other) => Err(unexpected(&other)),
-            Err(RouteError::Busy) => Err(busy()),
-            // A read has no effect, so its outcome is never unknown.
-            Err(RouteError::NotDone(why) | RouteError::NoRoom(why) | RouteError::Unknown(why)) => {
-                Err(Error::Unavailable(why))
-            }
+            Err(error) => Err(not_read(error)),
         }
     }
 

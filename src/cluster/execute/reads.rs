@@ -6,9 +6,8 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::node::Node;
-use crate::rpc::errors::{busy, unexpected};
+use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
-use crate::rpc::router::RouteError;
 use crate::rpc::sent::{self, Sent};
 use quorate_base::{Error, Events, GroupId, Reply, Result};
 use quorate_host::random_u64;
@@ -105,11 +104,7 @@ impl Node {
         match self.router().ask(group, request, deadline).await {
             Ok(PeerReply::Seen(seen)) => Ok(seen),
             Ok(other) => Err(unexpected(&other)),
-            Err(RouteError::Busy) => Err(busy()),
-            // A read has no effect, so its outcome is never unknown.
-            Err(RouteError::NotDone(why) | RouteError::NoRoom(why) | RouteError::Unknown(why)) => {
-                Err(Error::Unavailable(why))
-            }
+            Err(error) => Err(not_read(error)),
         }
     }
 

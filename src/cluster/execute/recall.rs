@@ -13,9 +13,8 @@ use tokio::time::Instant;
 use super::transact::by_shard;
 use super::{Number, ShardOutcome};
 use crate::node::Node;
-use crate::rpc::errors::{busy, unexpected};
+use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
-use crate::rpc::router::RouteError;
 use quorate_base::slot::slot_of;
 use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, Result, mutant};
 use quorate_machine::map::ClusterMap;
@@ -102,10 +101,7 @@ impl Node {
         {
             Ok(PeerReply::Seen(seen)) => Ok(seen),
             Ok(other) => Err(unexpected(&other)),
-            Err(RouteError::Busy) => Err(busy()),
-            Err(RouteError::NotDone(why) | RouteError::NoRoom(why) | RouteError::Unknown(why)) => {
-                Err(Error::Unavailable(why))
-            }
+            Err(error) => Err(not_read(error)),
         }
     }
 

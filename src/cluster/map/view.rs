@@ -10,10 +10,9 @@ use tokio::time::Instant;
 use super::planned::{not_begun, slots_row};
 use super::shards::moving_slots;
 use crate::node::Node;
-use crate::rpc::errors::{busy, unexpected};
+use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::About;
-use crate::rpc::router::RouteError;
 use quorate_base::{Error, GroupId, Millis, NodeId, Result};
 use quorate_machine::map::{ClusterMap, MapChange, Member, Move, Why};
 use quorate_machine::{Body, Read, Response, Seen};
@@ -85,11 +84,7 @@ pub async fn read_map(node: &Node) -> Result<Box<ClusterMap>> {
         Ok(PeerReply::Seen(Seen::Map(Some(map)))) => Ok(map),
         Ok(PeerReply::Seen(Seen::Map(None))) => Err(Error::Retry("there is no cluster map yet".into())),
         Ok(other) => Err(unexpected(&other)),
-        Err(RouteError::Busy) => Err(busy()),
-        // A read has no effect, so its outcome is never unknown.
-        Err(RouteError::NotDone(why) | RouteError::NoRoom(why) | RouteError::Unknown(why)) => {
-            Err(Error::Unavailable(why))
-        }
+        Err(error) => Err(not_read(error)),
     }
 }
 
