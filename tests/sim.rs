@@ -211,7 +211,7 @@ const OF_CONNECTIONS: Runs = Runs {
 };
 const OF_INCIDENTS: Runs = Runs {
     test: "single_faults_cost_little_time_and_few_elections",
-    seeds: 5,
+    seeds: 6,
     draw: Profile::draw_incidents,
 };
 const OF_PAUSES: Runs = Runs {

@@ -285,6 +285,8 @@ mutants! {
     ReadWithoutQuorum "read-without-quorum" "P1" Nodes;
     /// A leader without a quorum goes on with its heartbeats, so the followers that hear them elect no other.
     HeartbeatsWithoutQuorum "heartbeats-without-quorum" "P9" Nodes;
+    /// Followers replace a leader without a grace period if its link breaks a second time.
+    GraceOnlyOnce "grace-only-once" "P9" Nodes;
     /// A voter votes after a restart without waiting for a lease that it may have granted.
     LeaseForgottenAtRestart "lease-forgotten-at-restart" "P1" Leases;
     /// A voter changes its vote without waiting for its promises, so a follower's lease outlives its leader.

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::links::link::Links;
 use super::links::wire::{Call, LinkError, Return};
 use super::{Group, LogId, Vote, format};
-use quorate_base::NodeId;
+use quorate_base::{Mutant, NodeId, mutant};
 use quorate_machine::{Machine, Rules};
 
 /// A link to a living node is back within this time.
@@ -50,7 +50,11 @@ pub(crate) async fn run(group: Group, links: Links) {
         let mut pause = GRACE + TURN * turn as u32;
         for _ in 0..TRIES {
             sleep(pause).await;
-            if group.leader() != before {
+            // The link may have been back in between. Then the grace period begins again.
+            let is_lost_again = matches!(losses.has_changed(), Ok(true))
+                && links.version(leader).is_none()
+                && !mutant::is(Mutant::GraceOnlyOnce);
+            if group.leader() != before || is_lost_again {
                 break;
             }
             group.take_over(&links).await;

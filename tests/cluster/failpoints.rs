@@ -122,7 +122,9 @@ pub fn wait_leaders(nodes: &Nodes, at: u64, dead: u64) {
 
 fn wait_leading(nodes: &Nodes, node: u64, group: GroupId) {
     eventually(&format!("node {node} leads {group}"), HAND_OVER, || {
-        (nodes.leader(node, &group.to_string())? == node).then_some(())
+        // A leader that has been replaced may not know it yet.
+        let agrees = |&each: &u64| nodes.leader(each, &group.to_string()) == Some(node);
+        NODES.iter().all(agrees).then_some(())
     });
 }
 

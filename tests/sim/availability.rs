@@ -10,6 +10,7 @@ use rand::rngs::SmallRng;
 use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
+use crate::net::Flow;
 use crate::profile::{Profile, Scenario};
 use crate::world::{World, client_address};
 
@@ -31,14 +32,17 @@ pub enum Incident {
     DistantReader,
     /// The leader of five reaches one follower, without which the others have no quorum.
     Minority,
+    /// The leader's links break twice in a row and are back at once, as when a cluster forms.
+    Reconnects,
 }
 
-const INCIDENTS: [Incident; 5] = [
+const INCIDENTS: [Incident; 6] = [
     Incident::Restart,
     Incident::Pause,
     Incident::DistantLeader,
     Incident::DistantReader,
     Incident::Minority,
+    Incident::Reconnects,
 ];
 
 impl Profile {
@@ -98,6 +102,28 @@ impl World<'_> {
                 });
                 assert!(ms < 3500, "a write took {ms} ms");
             }
+            Incident::Reconnects => {
+                // A node notices a reset with its next read.
+                let (before, _writing) = (self.terms(one), self.repeat(leader, &["INCR", KEY]));
+                for gap in (130..220).step_by(10) {
+                    for ms in [gap, 800] {
+                        self.reset_connections(leader);
+                        self.run_for(Duration::from_millis(ms));
+                    }
+                    assert_eq!(
+                        self.terms(one),
+                        before,
+                        "resets {gap} ms apart caused an election"
+                    );
+                }
+            }
+        }
+    }
+
+    fn reset_connections(&self, node: usize) {
+        let faults = &self.hosts[node].paused_peers;
+        for connection in faults.connections() {
+            faults.set_flow(connection, Flow::Reset);
         }
     }
 

@@ -29,6 +29,7 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
         "lease-forgotten-at-restart" => Some(Scenario::Leasing(Trial::ResetAndRestart)),
         "lease-kept-after-slots-left" => Some(Scenario::Leasing(Trial::Slots)),
         "heartbeats-without-quorum" => Some(Scenario::Available(Incident::Minority)),
+        "grace-only-once" => Some(Scenario::Available(Incident::Reconnects)),
         "users-ignore-shards" => Some(Scenario::UsersCutOff),
         "failed-leader-trusted" => Some(Scenario::Unpublished(Publisher::Shard)),
         "recorded-before-messages" => Some(Scenario::Unpublished(Publisher::Coordinator)),
@@ -64,7 +65,9 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         _ if matches!(mutant, Mutant::RequestsUnnumbered | Mutant::UnknownToldAsRefused) => {
             &crate::OF_UNANSWERED
         }
-        _ if mutant == Mutant::HeartbeatsWithoutQuorum => &crate::OF_INCIDENTS,
+        _ if matches!(mutant, Mutant::HeartbeatsWithoutQuorum | Mutant::GraceOnlyOnce) => {
+            &crate::OF_INCIDENTS
+        }
         Hunt::Members => &OF_MEMBERS,
         Hunt::Emptied => &OF_EMPTIED,
         Hunt::Growing => &crate::OF_GROWTH,
