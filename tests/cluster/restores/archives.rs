@@ -126,7 +126,12 @@ fn a_group_that_nobody_archives_is_reported_and_fails_the_replay() {
     eventually("all nodes know", SOON, || {
         (1..=4).all(|node| unarchived(node) > Some(0)).then_some(())
     });
-    assert!(succeeds(nodes.command(&["status"])).starts_with("No node archives "));
+    // Replicas may move again once the planner knows the sizes of all shards. The nodes then disagree for a second.
+    eventually("the status tells", SOON, || {
+        succeeds(nodes.command(&["status"]))
+            .starts_with("No node archives ")
+            .then_some(())
+    });
     eventually("the log tells", SOON, || {
         nodes.said(2).contains("no node archives ").then_some(())
     });
