@@ -48,12 +48,13 @@ pub(crate) async fn run(group: Group, links: Links) {
         // The groups of one leader go to different nodes.
         let turn = (place + group.id().number() as usize) % voters.len();
         let mut pause = GRACE + TURN * turn as u32;
+        let last_loss = || losses.borrow().get(&leader).copied();
+        let loss = last_loss();
         for _ in 0..TRIES {
             sleep(pause).await;
             // The link may have been back in between. Then the grace period begins again.
-            let is_lost_again = matches!(losses.has_changed(), Ok(true))
-                && links.version(leader).is_none()
-                && !mutant::is(Mutant::GraceOnlyOnce);
+            let is_lost_again =
+                last_loss() != loss && links.version(leader).is_none() && !mutant::is(Mutant::GraceOnlyOnce);
             if group.leader() != before || is_lost_again {
                 break;
             }

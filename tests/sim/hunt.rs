@@ -48,7 +48,7 @@ fn first_seed_for(mutant: Mutant) -> u64 {
         "lease-kept-over-restart" | "lease-without-margin" => 24,
         "lease-kept-after-slots-left" | "records-follow-keys" => 10,
         "script-time-unseen" => 8,
-        "lease-counted-from-answer" => 55,
+        "lease-counted-from-answer" => 87,
         "one-replica-differs" => 6,
         "stamped-value-lost" => 5,
         "silent-home-taken-for-abort" => 4,

@@ -104,8 +104,8 @@ pub(crate) struct Inner {
     pub(super) hellos: watch::Sender<BTreeMap<NodeId, PeerHello>>,
     /// Changes with each new link, and when this node's own greeting changes.
     linked: watch::Sender<()>,
-    /// Changes when a link has ended.
-    lost: watch::Sender<()>,
+    /// The number of each peer's last link that has ended.
+    lost: watch::Sender<BTreeMap<NodeId, u64>>,
 }
 
 /// The connections to one peer.
@@ -147,7 +147,7 @@ impl Links {
                 admit: Mutex::default(),
                 hellos: watch::Sender::new(BTreeMap::new()),
                 linked: watch::Sender::new(()),
-                lost: watch::Sender::new(()),
+                lost: watch::Sender::default(),
             }),
         }
     }
@@ -201,8 +201,8 @@ impl Links {
         self.inner.linked.subscribe()
     }
 
-    /// Changes when a link has ended.
-    pub(crate) fn losses(&self) -> watch::Receiver<()> {
+    /// A peer's entry changes when its link has ended.
+    pub(crate) fn losses(&self) -> watch::Receiver<BTreeMap<NodeId, u64>> {
         self.inner.lost.subscribe()
     }
 
@@ -293,7 +293,9 @@ impl Links {
         }
         self.serve(peer, stream, served).await;
         self.leave(peer, number);
-        self.inner.lost.send_replace(());
+        self.inner.lost.send_modify(|lost| {
+            lost.insert(peer, number);
+        });
         Ok(())
     }
 
