@@ -1,7 +1,7 @@
 //! Converts between replies and Lua values, and between errors and error replies, by the rules of Redis.
 
 use bytes::{Bytes, BytesMut};
-use mlua::{Error, Lua, MultiValue, Table, Value};
+use mlua::{Either, Error, IntoLua, Lua, MultiValue, Table, Value};
 
 use super::memory::Room;
 use quorate_base::Reply;
@@ -170,17 +170,36 @@ pub(crate) fn from_reply(lua: &Lua, reply: &Reply, resp3: bool) -> mlua::Result<
 }
 
 fn sequence<'a>(lua: &Lua, items: impl Iterator<Item = &'a Reply>, resp3: bool) -> mlua::Result<Value> {
-    let items = items.map(|item| from_reply(lua, item, resp3));
-    array(lua, items).map(Value::Table)
+    let items = items.map(|item| match item {
+        Reply::Bulk(bytes) => string_item(lua, bytes),
+        other => value_item(from_reply(lua, other, resp3)),
+    });
+    lua.create_sequence_from(items).map(Value::Table)
 }
 
-/// Creates an array. Each item is stored at once, because Lua has space for only some 8,000 values that are in no table.
-pub(crate) fn array(lua: &Lua, items: impl Iterator<Item = mlua::Result<Value>>) -> mlua::Result<Table> {
-    let table = lua.create_table_with_capacity(items.size_hint().0, 0)?;
-    for (at, item) in (1_i64..).zip(items) {
-        table.raw_set(at, item?)?;
+/// An item for [`Lua::create_sequence_from`]. Create each only when the iterator is asked for it, because Lua has space for only some 8,000
+/// values that are in no table.
+pub(crate) type Item<'a> = Either<&'a str, Converted>;
+
+/// The result of a conversion. An error ends the creation of the array.
+pub(crate) struct Converted(mlua::Result<Value>);
+
+impl IntoLua for Converted {
+    fn into_lua(self, _: &Lua) -> mlua::Result<Value> {
+        self.0
     }
-    Ok(table)
+}
+
+pub(crate) fn value_item<'a>(value: mlua::Result<Value>) -> Item<'a> {
+    Either::Right(Converted(value))
+}
+
+/// mlua stores a `str` directly, and other strings by way of a reference, which costs several times as much.
+pub(crate) fn string_item<'a>(lua: &Lua, bytes: &'a [u8]) -> Item<'a> {
+    match str::from_utf8(bytes) {
+        Ok(text) => Either::Left(text),
+        Err(_) => value_item(lua.create_string(bytes).map(Value::String)),
+    }
 }
 
 fn verbatim(lua: &Lua, format: &[u8], text: &[u8]) -> mlua::Result<Value> {

@@ -13,7 +13,9 @@ use mlua::{
 };
 
 use super::calls::Calls;
-use super::convert::{ScriptName, array, failure, from_reply, raise, raised, text_of, thrown, to_reply};
+use super::convert::{
+    ScriptName, failure, from_reply, raise, raised, string_item, text_of, thrown, to_reply,
+};
 use super::globals::{Rights, Tables};
 use super::memory::{self, Room, converting};
 use super::random::{self, Random};
@@ -264,10 +266,8 @@ impl Engine {
     /// Creates a Lua array of strings.
     pub(crate) fn strings(&self, items: &[Bytes]) -> mlua::Result<Table> {
         let bytes = items.iter().map(|item| item.len() + 1).sum();
-        let items = items.iter().map(|item| self.lua.create_string(item));
-        converting(&self.lua, bytes, || {
-            array(&self.lua, items.map(|item| item.map(Value::String)))
-        })
+        let items = items.iter().map(|item| string_item(&self.lua, item));
+        converting(&self.lua, bytes, || self.lua.create_sequence_from(items))
     }
 
     /// Creates `redis.call` for `calls` and passes it to `run`. It works only until `run` returns.
@@ -419,7 +419,10 @@ impl Engine {
         self.has_caught.set(false);
         let result = self.watch(&around.stop, &around.budget).and_then(|()| {
             self.with_calls(&calls, |call| match run(call)? {
-                Ok(value) => to_reply(&value, self.resp3.get(), 0, &Room::of(&self.lua)).map(Ok),
+                // It creates only the names of the fields that it looks for.
+                Ok(value) => converting(&self.lua, 0, || {
+                    to_reply(&value, self.resp3.get(), 0, &Room::of(&self.lua)).map(Ok)
+                }),
                 Err(raised) => Ok(Err(raised)),
             })
         });

@@ -5,7 +5,7 @@ use std::io::Cursor;
 use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
 use rmpv::Value as Packed;
 
-use super::convert::{array, located};
+use super::convert::{located, string_item, value_item};
 use super::memory::{Room, converting};
 
 /// Maximum nesting of tables. Deeper ones are packed as nil.
@@ -132,7 +132,13 @@ fn from_packed(lua: &Lua, packed: &Packed) -> mlua::Result<Value> {
         Packed::F64(number) => Value::Number(*number),
         Packed::String(text) => Value::String(lua.create_string(text.as_bytes())?),
         Packed::Binary(bytes) => Value::String(lua.create_string(bytes)?),
-        Packed::Array(items) => Value::Table(array(lua, items.iter().map(|item| from_packed(lua, item)))?),
+        Packed::Array(items) => {
+            let items = items.iter().map(|item| match item {
+                Packed::String(text) => string_item(lua, text.as_bytes()),
+                other => value_item(from_packed(lua, other)),
+            });
+            Value::Table(lua.create_sequence_from(items)?)
+        }
         Packed::Map(pairs) => {
             let table = lua.create_table()?;
             for (key, value) in pairs {
