@@ -9,7 +9,17 @@ use crate::shard::removals::bucket_of;
 use crate::values::Kind;
 use crate::writes::version_after;
 use crate::{Command, Touches};
-use quorate_base::Reply;
+use quorate_base::{Millis, Reply};
+
+/// Changes a value, and returns whether it has changed anything.
+type Edit<'a> = &'a mut dyn FnMut(&mut Value) -> bool;
+
+/// What an edit does with a key that doesn't exist.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Absent {
+    Skipped,
+    Created,
+}
 
 impl Overlay<'_> {
     /// The collection at a key.
@@ -35,52 +45,7 @@ impl Overlay<'_> {
         kind: Kind,
         edit: impl FnOnce(&mut Value) -> (R, bool),
     ) -> Result<Option<R>, Reply> {
-        let Some(value) = self.collection(key, kind)? else {
-            return Ok(None);
-        };
-        if let Base::Kept(_) | Base::Scratch(_) = self.base {
-            let mut value = value.to_value();
-            let expires = self.get(key).and_then(|(_, expires)| expires);
-            // A large value that the buffer shared with this copy would have its nodes copied again for each command.
-            let buffered = self
-                .writes
-                .keys
-                .get_mut(key)
-                .and_then(Option::as_mut)
-                .map(|(own, _)| own);
-            let mut buffered = buffered.filter(|own| matches!(own, Value::Large(_)));
-            if let Some(own) = &mut buffered {
-                **own = Value::empty(Kind::List);
-            }
-            let (result, changed) = edit(&mut value);
-            if changed {
-                let write = (!value.is_empty()).then_some((value, expires));
-                self.write(key, write);
-            } else if let Some(own) = buffered {
-                *own = value;
-            }
-            return Ok(Some(result));
-        }
-        let Base::Direct {
-            keyspace,
-            version,
-            done,
-        } = &mut self.base
-        else {
-            return Ok(None);
-        };
-        let edited = keyspace.edit(key, version_after(keyspace, key, *version), edit);
-        let Some((result, edited)) = edited else {
-            return Ok(None);
-        };
-        done.changed |= edited != Edited::Nothing;
-        if edited == Edited::Removed {
-            done.removed.push(bucket_of(key, keyspace.rules));
-        }
-        if edited != Edited::Nothing {
-            self.touch(key, Before::There, edited == Edited::Changed);
-        }
-        Ok(Some(result))
+        self.edit_once(key, kind, Absent::Skipped, edit)
     }
 
     /// As [`Overlay::edit`], but creates the collection if the key is absent.
@@ -93,16 +58,79 @@ impl Overlay<'_> {
         kind: Kind,
         edit: impl FnOnce(&mut Value) -> (R, bool),
     ) -> Result<R, Reply> {
-        if self.collection(key, kind)?.is_none() {
-            let mut value = Value::empty(kind);
-            let (result, _) = edit(&mut value);
-            if !value.is_empty() {
-                self.put(key, value, None);
-            }
-            return Ok(result);
-        }
-        let edited = self.edit(key, kind, edit)?;
+        let edited = self.edit_once(key, kind, Absent::Created, edit)?;
         edited.ok_or_else(|| Reply::err("ERR the key that was looked up is gone"))
+    }
+
+    /// Hides the type of `edit`, so that the way to the value is compiled once, and not for each command.
+    fn edit_once<R>(
+        &mut self,
+        key: &Bytes,
+        kind: Kind,
+        absent: Absent,
+        edit: impl FnOnce(&mut Value) -> (R, bool),
+    ) -> Result<Option<R>, Reply> {
+        let (mut edit, mut done) = (Some(edit), None);
+        self.edit_value(key, kind, absent, &mut |value| {
+            done = edit.take().map(|edit| edit(value));
+            matches!(done, Some((_, true)))
+        })?;
+        Ok(done.map(|(result, _)| result))
+    }
+
+    fn edit_value(&mut self, key: &Bytes, kind: Kind, absent: Absent, edit: Edit<'_>) -> Result<(), Reply> {
+        match self.get(key) {
+            None if absent == Absent::Skipped => {}
+            None => {
+                let mut value = Value::empty(kind);
+                edit(&mut value);
+                if !value.is_empty() {
+                    self.put(key, value, None);
+                }
+            }
+            Some((value, _)) if value.kind() != Some(kind) => return Err(Reply::wrong_type()),
+            Some(_) if matches!(self.base, Base::Direct { .. }) => self.edit_in_place(key, edit),
+            Some((value, expires)) => self.edit_copy(key, value.to_value(), expires, edit),
+        }
+        Ok(())
+    }
+
+    fn edit_copy(&mut self, key: &Bytes, mut value: Value, expires: Option<Millis>, edit: Edit<'_>) {
+        // A large value that the buffer shared with this copy would have its nodes copied again for each command.
+        let mut buffered = match value {
+            Value::Large(_) => self.writes.keys.get_mut(key).and_then(Option::as_mut),
+            _ => None,
+        };
+        if let Some((own, _)) = &mut buffered {
+            *own = Value::empty(Kind::List);
+        }
+        if edit(&mut value) {
+            self.write(key, (!value.is_empty()).then_some((value, expires)));
+        } else if let Some((own, _)) = buffered {
+            *own = value;
+        }
+    }
+
+    fn edit_in_place(&mut self, key: &Bytes, edit: Edit<'_>) {
+        let Base::Direct {
+            keyspace,
+            version,
+            done,
+        } = &mut self.base
+        else {
+            return;
+        };
+        let version = version_after(keyspace, key, *version);
+        let Some(((), edited)) = keyspace.edit(key, version, |value| ((), edit(value))) else {
+            return;
+        };
+        done.changed |= edited != Edited::Nothing;
+        if edited == Edited::Removed {
+            done.removed.push(bucket_of(key, keyspace.rules));
+        }
+        if edited != Edited::Nothing {
+            self.touch(key, Before::There, edited == Edited::Changed);
+        }
     }
 
     /// Removes the expired fields of the command's keys, so that commands needn't look at the expiries of fields.
