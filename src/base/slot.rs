@@ -30,11 +30,32 @@ pub fn slot_of(key: &[u8]) -> u16 {
 /// The slot of a key with this name: CRC16 (XMODEM) of its hashed part, modulo [`SLOTS`].
 #[must_use]
 pub fn slot_of_name(name: &[u8]) -> u16 {
-    // Leading zeros don't change this CRC, so the incomplete word comes first.
-    let (head, words) = hash_tag(name).as_rchunks();
-    let head = head.iter().fold(0, |word, &byte| word << 8 | u64::from(byte));
+    let (head, words) = words_of(name);
+    // Most names have no tag, and are so short that a call of `memchr` would cost as much as their CRC.
+    let (head, words) = if has_brace(head) || words.iter().any(|word| has_brace(u64::from_ne_bytes(*word))) {
+        words_of(hash_tag(name))
+    } else {
+        (head, words)
+    };
     let next = |crc, word: &[u8; 8]| crc16(u64::from(crc) << 48 ^ u64::from_be_bytes(*word));
     words.iter().fold(crc16(head), next) % SLOTS
+}
+
+/// Splits bytes into words. Leading zeros don't change the CRC, so the incomplete one comes first.
+fn words_of(bytes: &[u8]) -> (u64, &[[u8; 8]]) {
+    let (head, words) = bytes.as_rchunks();
+    let head = match bytes.first_chunk() {
+        Some(first) => u64::from_be_bytes(*first).unbounded_shr(64 - 8 * head.len() as u32),
+        None => head.iter().fold(0, |word, &byte| word << 8 | u64::from(byte)),
+    };
+    (head, words)
+}
+
+/// Whether one of the eight bytes is `{`.
+fn has_brace(word: u64) -> bool {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let zero_at_braces = word ^ (ONES * u64::from(b'{'));
+    zero_at_braces.wrapping_sub(ONES) & !zero_at_braces & ONES << 7 != 0
 }
 
 /// The CRC of eight bytes: the remainder of `word` · x¹⁶ divided by x¹⁶ + x¹² + x⁵ + 1. Each lookup of a key needs it, and the tables of
@@ -72,6 +93,12 @@ mod tests {
         fn slots_match_the_crc_crate(name: Vec<u8>) {
             let crc = crc::Crc::<u16>::new(&crc::CRC_16_XMODEM).checksum(hash_tag(&name));
             assert_eq!(slot_of_name(&name), crc % SLOTS);
+        }
+
+        #[test]
+        fn a_tag_counts_wherever_it_is(before in "[^{]{0,20}", tag in "[a-z]{1,20}", after in ".{0,20}") {
+            let name = format!("{before}{{{tag}}}{after}");
+            assert_eq!(slot_of_name(name.as_bytes()), slot_of_name(tag.as_bytes()));
         }
     }
 
