@@ -164,6 +164,16 @@ fn remembered_keys(mut keys: Vec<(Key, Object)>) -> Vec<(Key, Object)> {
     keys
 }
 
+/// Replaces the contents of `framed` with the section and its length. This isn't generic, so that other crates don't compile the encoders again.
+fn frame(section: &Out<'_>, framed: &mut Vec<u8>) -> Result<(), CodecError> {
+    framed.clear();
+    framed.extend_from_slice(&[0; LENGTH_BYTES]);
+    codec::encode_onto(section, framed)?;
+    let length = (framed.len() - LENGTH_BYTES) as u64;
+    framed[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+    Ok(())
+}
+
 impl Frozen {
     /// See [`Machine::digest`].
     pub fn digest(mut self) -> Result<u32, CodecError> {
@@ -217,11 +227,7 @@ impl Frozen {
     pub fn sections<E: From<CodecError>>(self, mut put: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         let mut framed = Vec::new();
         let mut write = |section: &Out<'_>| -> Result<(), E> {
-            framed.clear();
-            framed.extend_from_slice(&[0; LENGTH_BYTES]);
-            codec::encode_onto(section, &mut framed)?;
-            let length = (framed.len() - LENGTH_BYTES) as u64;
-            framed[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+            frame(section, &mut framed)?;
             put(&framed)
         };
         write(&Section::Format(self.format()))?;

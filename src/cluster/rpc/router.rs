@@ -390,8 +390,7 @@ impl Router {
                 reply => Ok(reply),
             };
         }
-        let envelope = Envelope { group, ask };
-        let message = codec::encode(&envelope).map_err(|e| (Failure::Unknown(e.to_string()), false))?;
+        let message = encode_request(group, ask).map_err(|e| (Failure::Unknown(e.to_string()), false))?;
         let by_group = ask.may_be_reordered().then_some(group);
         match self
             .inner
@@ -409,12 +408,24 @@ impl Router {
     }
 }
 
+// The next two functions are neither generic nor async, so that crates which await a request don't compile the codecs of all messages again.
+
+#[inline(never)]
+fn encode_request(group: GroupId, ask: &PeerRequest) -> Result<Vec<u8>, CodecError> {
+    codec::encode(&Envelope { group, ask })
+}
+
+#[inline(never)]
+fn decode_reply(answer: &[u8]) -> Result<PeerReply, CodecError> {
+    codec::decode(answer)
+}
+
 /// Decodes an answer; a large one in another thread, since that takes long.
 async fn decoded(answer: Bytes) -> Result<PeerReply, CodecError> {
     if answer.len() > LARGE_BYTES {
-        return Box::pin(elsewhere(async move { codec::decode(&answer) })).await;
+        return Box::pin(elsewhere(async move { decode_reply(&answer) })).await;
     }
-    codec::decode(&answer)
+    decode_reply(&answer)
 }
 
 /// Why this node's replica of a group gave no answer in time, if the node reaches `there` of `all` replicas, its own among them.
