@@ -5,11 +5,13 @@ use mlua::{Either, Error, IntoLua, Lua, MultiValue, Table, Value};
 
 use super::memory::Room;
 use quorate_base::Reply;
-use quorate_base::float::general;
+use quorate_base::float::{general, general_with};
 use quorate_machine::commands::parse_f64;
 
 /// Maximum nesting of tables in a script's return value.
 const DEPTH_MAX: usize = 128;
+/// The digits of a number that Lua converts to a string.
+const LUA_DIGITS: i32 = 14;
 /// Enough for all arguments of most commands.
 const SHARED_BYTES: usize = 128;
 
@@ -20,6 +22,14 @@ pub(crate) fn argument(value: &Value) -> Option<Bytes> {
         Value::Integer(number) => Some(number.to_string().into()),
         Value::Number(number) => Some(general(*number).into()),
         _ => None,
+    }
+}
+
+/// Converts a Lua value to a string as Lua's own functions do, which give numbers fewer digits than [`argument`].
+pub(crate) fn string_of(value: &Value) -> Option<Bytes> {
+    match value {
+        Value::String(_) => argument(value),
+        other => number(other).map(|number| general_with(number, LUA_DIGITS).into()),
     }
 }
 
@@ -44,7 +54,13 @@ pub(crate) fn arguments(values: &MultiValue) -> Option<Vec<Bytes>> {
 /// Converts a Lua value to a number, if it is one or a string with one.
 pub(crate) fn number(value: &Value) -> Option<f64> {
     match value {
-        Value::String(text) => text.to_string_lossy().trim().parse().ok(),
+        Value::String(text) => {
+            let text = text.to_string_lossy().to_ascii_lowercase();
+            match text.trim().strip_prefix("0x") {
+                Some(digits) => u64::from_str_radix(digits, 16).ok().map(|number| number as f64),
+                None => text.trim().parse().ok(),
+            }
+        }
         #[expect(clippy::cast_precision_loss, reason = "Lua 5.1 has no integers")]
         Value::Integer(number) => Some(*number as f64),
         Value::Number(number) => Some(*number),

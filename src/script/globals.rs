@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mlua::{Function, Lua, MultiValue, Table, Value};
 
 use super::calls::knows;
-use super::convert::{argument, error_table, number, raise};
+use super::convert::{argument, error_table, number, raise, string_of};
 use super::sha1_hex;
 use quorate_base::REDIS_VERSION;
 use quorate_machine::commands::Guard;
@@ -73,7 +73,7 @@ fn for_all(lua: &Lua, redis: &Table) -> mlua::Result<()> {
         if !(0.0..4.0).contains(&level) {
             return Err(raise("ERR Invalid debug level."));
         }
-        let parts = args.iter().skip(1).filter_map(argument);
+        let parts = args.iter().skip(1).filter_map(string_of);
         let parts: Vec<String> = parts
             .map(|part| String::from_utf8_lossy(&part).into_owned())
             .collect();
@@ -110,7 +110,7 @@ fn while_running(lua: &Lua, redis: &Table) -> mlua::Result<()> {
     };
     redis.set("error_reply", lua.create_function(error)?)?;
     let sha = lua.create_function(|_, args: MultiValue| match (args.len(), args.front()) {
-        (1, Some(value)) => Ok(sha1_hex(&argument(value).unwrap_or_default())),
+        (1, Some(value)) => Ok(sha1_hex(&string_of(value).unwrap_or_default())),
         _ => Err(raise("ERR wrong number of arguments")),
     })?;
     redis.set("sha1hex", sha)?;

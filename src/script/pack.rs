@@ -1,8 +1,9 @@
-//! The library `cmsgpack` for scripts: MessagePack, encoded by `rmpv`, with the rules of lua-cmsgpack for tables and numbers.
+//! The library `cmsgpack` for scripts: MessagePack, encoded by `rmp` and decoded by `rmpv`, with the rules of lua-cmsgpack for tables and numbers.
 
 use std::io::Cursor;
 
 use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
+use rmp::encode::{self, ByteBuf};
 use rmpv::Value as Packed;
 
 use super::convert::{located, string_item, value_item};
@@ -14,15 +15,14 @@ const DEPTH_MAX: usize = 16;
 /// Creates the library's table.
 pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    let pack = lua.create_function(|lua, values: MultiValue| {
-        let (mut bytes, room) = (Vec::new(), Room::of(lua));
+    let all = lua.create_function(|lua, values: MultiValue| {
+        let (mut bytes, room) = (ByteBuf::new(), Room::of(lua));
         for value in &values {
-            let packed = to_packed(value, 0, &room)?;
-            rmpv::encode::write_value(&mut bytes, &packed).map_err(Error::external)?;
+            pack(value, 0, &room, &mut bytes)?;
         }
-        lua.create_string(bytes)
+        lua.create_string(bytes.as_slice())
     })?;
-    library.set("pack", pack)?;
+    library.set("pack", all)?;
     let unpack = lua.create_function(|lua, bytes: LuaString| unpack(lua, &bytes, None, 0))?;
     library.set("unpack", unpack)?;
     let one = lua.create_function(|lua, (bytes, offset): (LuaString, Option<i64>)| {
@@ -30,7 +30,9 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     })?;
     library.set("unpack_one", one)?;
     let some = lua.create_function(|lua, (bytes, limit, offset): (LuaString, i64, Option<i64>)| {
-        self::unpack(lua, &bytes, Some(limit), offset.unwrap_or(0))
+        let offset = offset.unwrap_or(0);
+        // In lua-cmsgpack, two zeros stand for all values.
+        self::unpack(lua, &bytes, (limit != 0 || offset != 0).then_some(limit), offset)
     })?;
     library.set("unpack_limit", some)?;
     library.set("_NAME", "cmsgpack")?;
@@ -77,50 +79,59 @@ fn unpack(lua: &Lua, bytes: &LuaString, limit: Option<i64>, offset: i64) -> mlua
     Ok(values)
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "checked to lose nothing")]
 /// Packs a number as an integer if it is one, else as the shortest float that loses nothing.
-fn of_number(number: f64) -> Packed {
-    if number.fract() == 0.0 && number.abs() < 9.2e18 {
-        return Packed::from(number as i64);
-    }
+fn pack_number(number: f64, out: &mut ByteBuf) -> mlua::Result<()> {
     let short = number as f32;
-    if f64::from(short).to_bits() == number.to_bits() {
-        return Packed::F32(short);
-    }
-    Packed::F64(number)
+    let written = if number.fract() == 0.0 && number.abs() < 9.2e18 {
+        encode::write_sint(out, number as i64).map(drop)
+    } else if f64::from(short).to_bits() == number.to_bits() {
+        encode::write_f32(out, short)
+    } else {
+        encode::write_f64(out, number)
+    };
+    written.map_err(Error::external)
 }
 
-fn to_packed(value: &Value, depth: usize, room: &Room) -> mlua::Result<Packed> {
+fn pack(value: &Value, depth: usize, room: &Room, out: &mut ByteBuf) -> mlua::Result<()> {
     room.take(value.as_string().map_or(0, |text| text.as_bytes().len()))?;
-    Ok(match value {
-        Value::Boolean(yes) => Packed::Boolean(*yes),
-        Value::Integer(number) => Packed::from(*number),
-        Value::Number(number) => of_number(*number),
-        Value::String(text) => match std::str::from_utf8(&text.as_bytes()) {
-            Ok(text) => Packed::from(text),
-            Err(_) => Packed::Binary(text.as_bytes().to_vec()),
-        },
-        Value::Table(_) if depth >= DEPTH_MAX => Packed::Nil,
-        Value::Table(table) => of_table(table, depth, room)?,
-        _ => Packed::Nil,
-    })
+    match value {
+        Value::Boolean(yes) => encode::write_bool(out, *yes).map_err(Error::external),
+        Value::Integer(number) => encode::write_sint(out, *number)
+            .map(drop)
+            .map_err(Error::external),
+        Value::Number(number) => pack_number(*number, out),
+        // Also if it isn't UTF-8, since Redis can't unpack MessagePack's binary type.
+        Value::String(text) => {
+            let text = text.as_bytes();
+            encode::write_str_len(out, text.len() as u32).map_err(Error::external)?;
+            out.as_mut_vec().extend_from_slice(&text);
+            Ok(())
+        }
+        Value::Table(table) if depth < DEPTH_MAX => pack_table(table, depth + 1, room, out),
+        _ => encode::write_nil(out).map_err(Error::external),
+    }
 }
 
-/// Packs a table as an array if its keys are 1, 2, 3, …, else as a map.
-fn of_table(table: &Table, depth: usize, room: &Room) -> mlua::Result<Packed> {
-    let len = table.raw_len();
-    if len == table.pairs::<Value, Value>().count() {
-        let items = (1..=len).map(|at| to_packed(&table.raw_get::<Value>(at)?, depth + 1, room));
-        return items.collect::<mlua::Result<_>>().map(Packed::Array);
+/// Packs a table as an array if its keys are 1, 2, 3, …, else as a map. Lua's length can't tell that of a table with holes.
+fn pack_table(table: &Table, depth: usize, room: &Room, out: &mut ByteBuf) -> mlua::Result<()> {
+    let (mut len, mut highest) = (0_u32, Some(0));
+    table.for_each(|key: Value, _: Value| {
+        let index = key.as_integer().filter(|&index| index > 0);
+        (len, highest) = (
+            len + 1,
+            highest.zip(index).map(|(highest, index)| index.max(highest)),
+        );
+        Ok(())
+    })?;
+    if highest == Some(len.into()) {
+        encode::write_array_len(out, len).map_err(Error::external)?;
+        return (1..=len).try_for_each(|at| pack(&table.raw_get(at)?, depth, room, out));
     }
-    let pairs = table.pairs::<Value, Value>().map(|pair| {
-        let (key, value) = pair?;
-        Ok((
-            to_packed(&key, depth + 1, room)?,
-            to_packed(&value, depth + 1, room)?,
-        ))
-    });
-    pairs.collect::<mlua::Result<_>>().map(Packed::Map)
+    encode::write_map_len(out, len).map_err(Error::external)?;
+    table.for_each(|key: Value, value: Value| {
+        pack(&key, depth, room, out)?;
+        pack(&value, depth, room, out)
+    })
 }
 
 fn from_packed(lua: &Lua, packed: &Packed) -> mlua::Result<Value> {

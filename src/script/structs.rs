@@ -10,7 +10,7 @@
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
-use super::convert::{argument, located, number as number_of};
+use super::convert::{located, number as number_of, string_of};
 
 /// Maximum size of an integer.
 const INTEGER_BYTES_MAX: usize = 32;
@@ -188,7 +188,7 @@ impl<'a> Format<'a> {
 
 /// The argument `place` (counted from 1) as a string.
 fn text(format: &Format<'_>, args: &MultiValue, place: usize) -> mlua::Result<Vec<u8>> {
-    let text = args.get(place - 1).and_then(argument);
+    let text = args.get(place - 1).and_then(string_of);
     text.map(Vec::from).ok_or_else(|| {
         let found = args.get(place - 1).map_or("no value", Value::type_name);
         format.argument(place, &format!("string expected, got {found}"))

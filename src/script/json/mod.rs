@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use mlua::{Error, Lua, MultiValue, Table, Value};
 
-use super::convert::{argument, located};
+use super::convert::{located, string_of};
 use super::memory::converting;
 pub(crate) use settings::Settings;
 
@@ -29,7 +29,7 @@ pub(crate) fn library(lua: &Lua, settings: &Rc<RefCell<Settings>>) -> mlua::Resu
     let own = Rc::clone(settings);
     let decode = lua.create_function(move |lua, args: MultiValue| {
         let value = only(lua, "decode", &args)?;
-        let Some(text) = argument(value) else {
+        let Some(text) = string_of(value) else {
             let why = format!("string expected, got {}", value.type_name());
             return Err(bad_argument(lua, "decode", 1, &why));
         };
