@@ -20,7 +20,7 @@ use crate::rpc::payloads::ScriptRequest;
 use crate::rpc::router::Router;
 use quorate_base::limits::{SCRIPT_COST, SCRIPTS_BYTES_MAX, SCRIPTS_RUNNING_MAX};
 use quorate_base::{GroupId, NodeId};
-use quorate_host::{blocking, random_u64};
+use quorate_host::blocking;
 use quorate_machine::Libraries;
 use quorate_machine::commands::Eval;
 use quorate_script::sha1_hex;
@@ -52,6 +52,8 @@ struct Run {
     began: Instant,
     /// Whether it has begun to run alone, as slow scripts do. The others only wait or are about to end.
     is_alone: bool,
+    /// Whether it is stopped if it begins to run alone.
+    is_killed_if_slow: bool,
     /// The first function among them, if there is one.
     function: Option<Box<Eval>>,
 }
@@ -125,9 +127,6 @@ pub struct Running {
     number: u64,
     /// Set when the run has to end.
     pub stop: Arc<AtomicBool>,
-    /// Seed for random numbers. It stays the same when the script is run again after a conflict. So keys with random
-    /// names are the same, too, and their values have been read meanwhile.
-    pub seed: u64,
 }
 
 impl Running {
@@ -135,6 +134,7 @@ impl Running {
     pub(crate) fn note_alone(&self) {
         if let Some(run) = self.scripts.inner.running.lock().get_mut(&self.number) {
             run.is_alone = true;
+            run.stop.fetch_or(run.is_killed_if_slow, Ordering::Relaxed);
         }
     }
 }
@@ -187,6 +187,7 @@ impl Scripts {
             stop: Arc::clone(&stop),
             began: Instant::now(),
             is_alone: false,
+            is_killed_if_slow: false,
             function: function.map(|eval| Box::new(eval.clone())),
         };
         self.inner.running.lock().insert(number, run);
@@ -194,19 +195,24 @@ impl Scripts {
             scripts: self.clone(),
             number,
             stop,
-            seed: random_u64(),
         }
     }
 
-    /// Stops the scripts, or the functions, that run alone. If there are none, it stops all, since a slow one may just have begun. Returns
-    /// their number.
+    /// Stops the scripts, or the functions, that run alone. If there are none, a slow one may just have begun, so it stops those of the
+    /// others that turn out to be slow. Returns how many it may stop.
     #[must_use]
     pub fn kill(&self, functions: bool) -> usize {
-        let running = self.inner.running.lock();
-        let all = || running.values().filter(|run| run.function.is_some() == functions);
-        let any_alone = all().any(|run| run.is_alone);
-        let meant = all().filter(|run| run.is_alone || !any_alone);
-        meant.map(|run| run.stop.store(true, Ordering::Relaxed)).count()
+        let mut running = self.inner.running.lock();
+        let is_meant = |run: &Run| run.function.is_some() == functions;
+        let any_alone = running.values().any(|run| is_meant(run) && run.is_alone);
+        let meant = running
+            .values_mut()
+            .filter(|run| is_meant(run) && run.is_alone == any_alone);
+        let kill = |run: &mut Run| {
+            run.is_killed_if_slow = true;
+            run.stop.fetch_or(run.is_alone, Ordering::Relaxed);
+        };
+        meant.map(kill).count()
     }
 
     /// Stops all running scripts and functions.

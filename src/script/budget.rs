@@ -10,39 +10,46 @@ pub(crate) const COMMAND: u64 = 100;
 #[derive(Clone)]
 pub struct Budget {
     left: Arc<AtomicU64>,
-    /// For a brief run: whether its time is over.
+    /// Whether the time is over. A command may take any time, whatever it counts for.
     is_late: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
+    is_brief: bool,
 }
 
 impl Budget {
+    /// For a script in a batch. It is also spent as soon as `is_late`.
     #[must_use]
-    pub fn new(instructions: u64) -> Budget {
+    pub fn new(instructions: u64, is_late: impl Fn() -> bool + Send + Sync + 'static) -> Budget {
         Budget {
             left: Arc::new(AtomicU64::new(instructions)),
-            is_late: None,
+            is_late: Some(Arc::new(is_late)),
+            is_brief: false,
         }
     }
 
-    /// For a run of a script that must end soon. It is also spent as soon as `is_late`. So that no single instruction takes long, the script
-    /// gets little memory, and lacks some functions (`brief.lua`). Any error may come from that, so the run [leaves](super::Left::Slow)
-    /// after one. A command that has begun runs to its end, as it would at a shard.
+    /// For a run of a script that must end soon. So that no single instruction takes long, the script gets little memory, and lacks some
+    /// functions (`brief.lua`). Any error may come from that, so the run [leaves](super::Left::Slow) after one. A command that has begun
+    /// runs to its end, as it would at a shard.
     #[must_use]
     pub fn brief(instructions: u64, is_late: impl Fn() -> bool + Send + Sync + 'static) -> Budget {
         Budget {
-            is_late: Some(Arc::new(is_late)),
-            ..Budget::new(instructions)
+            is_brief: true,
+            ..Budget::new(instructions, is_late)
         }
     }
 
     #[must_use]
     pub(crate) fn is_brief(&self) -> bool {
-        self.is_late.is_some()
+        self.is_brief
     }
 
     /// For a script that runs alone.
     #[must_use]
     pub fn unlimited() -> Budget {
-        Budget::new(u64::MAX)
+        Budget {
+            left: Arc::new(AtomicU64::new(u64::MAX)),
+            is_late: None,
+            is_brief: false,
+        }
     }
 
     pub(crate) fn spend(&self, instructions: u64) {

@@ -24,7 +24,7 @@ mod structs;
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
@@ -130,7 +130,7 @@ pub enum Ran {
 /// Why a script has left its run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Left {
-    /// It has used up its [`Budget`].
+    /// It has used up its [`Budget`], or was stopped.
     Slow,
     /// [`Outside`] could not get a value.
     Unread,
@@ -159,7 +159,8 @@ pub fn run_command(command: &Command, view: &mut Overlay<'_>, around: &RunContex
 
 fn perform(command: &Command, view: &mut Overlay<'_>, around: &RunContext<'_>) -> Ran {
     around.budget.spend(budget::COMMAND);
-    if around.budget.is_brief() && around.budget.is_spent() {
+    // The interpreter looks only after thousands of instructions, which may be hundreds of slow commands.
+    if around.budget.is_spent() || around.stop.load(Ordering::Relaxed) {
         return Ran::Left(Left::Slow);
     }
     if let Err(left) = around.prepare(command, view) {

@@ -352,6 +352,60 @@ fn script_kill_spares_the_scripts_that_wait_for_the_slow_one() {
     assert!(matches!(counted, Reply::Int(_)), "{counted:?}");
 }
 
+/// Calls a short script on the key `n` until `is_over`, and at least once. Each call must succeed.
+fn count_until(nodes: &Nodes, is_over: impl Fn(usize) -> bool) {
+    let mut client = nodes.client(1);
+    for calls in 1.. {
+        let counted = call(&mut client, &["EVAL", COUNT, "1", "n"]);
+        assert!(matches!(counted, Reply::Int(_)), "{counted:?}");
+        if is_over(calls) {
+            return;
+        }
+    }
+}
+
+#[test]
+fn script_kill_spares_short_scripts() {
+    let nodes = Nodes::start(|text| text);
+    count_until(&nodes, |_| true);
+    scope(|threads| {
+        let counting = threads.spawn(|| count_until(&nodes, |calls| calls == 200));
+        let mut admin = nodes.client(1);
+        while !counting.is_finished() {
+            call(&mut admin, &["SCRIPT", "KILL"]);
+        }
+    });
+}
+
+/// The interpreter's hook alone would end this script only after more than a thousand commands.
+#[test]
+fn a_script_with_slow_commands_ends_at_its_time_limit_and_fails_nobody_else() {
+    let nodes = Nodes::start(|text| text);
+    let mut slow = nodes.client(1);
+    let fill = "for i = 1, 20000 do redis.call('sadd', KEYS[1], 'm' .. i) end";
+    assert_eq!(call(&mut slow, &["EVAL", fill, "1", "large"]), Reply::Nil);
+    count_until(&nodes, |_| true);
+    assert!(call(&mut slow, &["CONFIG", "SET", "lua-time-limit", "500"]).is_ok());
+    let endless =
+        "redis.call('incr', KEYS[1]) while true do redis.call('sintercard', 2, KEYS[2], KEYS[2]) end";
+    scope(|threads| {
+        let failing = threads.spawn(move || {
+            for _ in 0..3 {
+                let reply = call(&mut slow, &["EVAL", endless, "2", "n", "large"]);
+                assert!(
+                    matches!(&reply, Reply::Error(why) if why.contains("500 ms")),
+                    "{reply:?}"
+                );
+            }
+        });
+        scope(|threads| {
+            for _ in 0..4 {
+                threads.spawn(|| count_until(&nodes, |_| failing.is_finished()));
+            }
+        });
+    });
+}
+
 #[test]
 fn a_node_with_many_threads_spreads_its_batches_over_two_coordinators() {
     const WRITES: u64 = 200;

@@ -33,6 +33,8 @@ use quorate_txn::{Scratch, Used};
 const INSTRUCTIONS_MAX: u64 = 1_000_000;
 /// Lua instructions of a whole batch. Transactions that come later wait for the next one.
 const BATCH_INSTRUCTIONS_MAX: u64 = 2_000_000;
+/// Time for one transaction in a batch, whose commands may be slow, and time after which the batch begins no further one.
+const SHARED_TIME_MAX: Duration = Duration::from_millis(250);
 /// A batch runs in place, in the thread that serves its clients, if it is expected to take at most this time.
 const IN_PLACE: Duration = Duration::from_millis(1);
 /// A run in place is given up after this time, or after so many Lua instructions of one transaction.
@@ -111,6 +113,8 @@ pub(super) struct Run {
     may_exceed_memory: bool,
     /// Whether others wait for the end, so that no transaction may take long.
     shared: bool,
+    /// The setting `lua-time-limit`.
+    time_limit: Duration,
     databases: u16,
     rules: Rules,
     profiles: Arc<ScriptProfiles>,
@@ -133,6 +137,7 @@ impl Node {
             events: self.settings().selected_events(),
             may_exceed_memory: !self.node_state().memory.is_limited_by_machine(),
             shared,
+            time_limit: self.settings().script_time_limit(),
             databases: self.databases(),
             rules: self.agreed_rules(),
             profiles: Arc::clone(&self.execution().profiles),
@@ -187,11 +192,12 @@ impl Run {
     }
 
     async fn in_thread(self, node: &Node, values: Values, whole: Option<Whole>) -> Result<Results> {
-        let stops: Vec<_> = self.tasks.iter().map(|task| Arc::clone(&task.stop)).collect();
+        // A slow transaction leaves its batch instead, so that only it fails.
+        let alone = self.tasks.iter().filter(|_| !self.shared);
+        let stops: Vec<_> = alone.map(|task| Arc::clone(&task.stop)).collect();
         let stop = || stops.iter().for_each(|stop| stop.store(true, Ordering::Relaxed));
         let _slot = node.scripts().slot().await;
-        let began = Instant::now();
-        let limit = node.settings().script_time_limit();
+        let (began, limit) = (Instant::now(), self.time_limit);
         let ran = run_within(limit, stop, move || self.run(values, whole, Place::Thread)).await;
         let failed = |why: &dyn Display| Error::Stopped(format!("the thread that runs a script: {why}"));
         let results = ran
@@ -273,18 +279,15 @@ impl Run {
     ) -> Option<(Vec<Found>, bool)> {
         let (mut spent, mut needs_memory) = (0, false);
         let mut done = Vec::with_capacity(self.tasks.len());
+        let mut last_start = None;
         for task in &self.tasks {
-            if spent > BATCH_INSTRUCTIONS_MAX || !scratch.may_run(&task.conditions) {
+            let began = Instant::now();
+            let is_late = began > *last_start.get_or_insert(began + SHARED_TIME_MAX);
+            if spent > BATCH_INSTRUCTIONS_MAX || is_late || !scratch.may_run(&task.conditions) {
                 done.push((Done::Waits, Vec::new()));
                 continue;
             }
-            let budget = match (place, self.shared) {
-                (Place::Here(end), _) => {
-                    Budget::brief(IN_PLACE_INSTRUCTIONS_MAX, move || Instant::now() > end)
-                }
-                (Place::Thread, true) => Budget::new(INSTRUCTIONS_MAX * task.commands.len() as u64),
-                (Place::Thread, false) => Budget::unlimited(),
-            };
+            let budget = self.budget(task, place, began);
             let most = budget.left();
             let around = RunContext {
                 databases: self.databases,
@@ -297,7 +300,6 @@ impl Run {
                 effects: RefCell::default(),
                 needs_memory: Cell::default(),
             };
-            let began = Instant::now();
             let ran = run_one(task, &around, values, scratch, peaks);
             // One that had to leave has nothing left of its budget.
             if matches!(ran, Done::Ran(..) | Done::Left(Left::Slow)) {
@@ -317,6 +319,18 @@ impl Run {
             done.push((ran, found));
         }
         Some((done, needs_memory))
+    }
+
+    fn budget(&self, task: &Task, place: Place, began: Instant) -> Budget {
+        let after = |end| move || Instant::now() > end;
+        match place {
+            Place::Here(end) => Budget::brief(IN_PLACE_INSTRUCTIONS_MAX, after(end)),
+            Place::Thread if self.shared => {
+                let end = began + SHARED_TIME_MAX.min(self.time_limit);
+                Budget::new(INSTRUCTIONS_MAX * task.commands.len() as u64, after(end))
+            }
+            Place::Thread => Budget::unlimited(),
+        }
     }
 }
 
