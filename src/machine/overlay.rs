@@ -20,7 +20,6 @@ use super::rules::Rules;
 use super::shard::removals::bucket_of;
 use super::values::{Draft, Text, stream};
 use super::writes::{Writes, version_after, write_key};
-use quorate_base::database::split;
 use quorate_base::{Millis, Mutant, Reply, mutant};
 
 /// The keyspace below an overlay.
@@ -176,9 +175,7 @@ impl<'a> Overlay<'a> {
         if self.writes.databases.is_unchanged() {
             return self.base().get(key);
         }
-        let (database, name) = split(key);
-        let source = self.writes.databases.source(database)?;
-        self.base().database(source)?.get(name)
+        self.base().get_after(&self.writes.databases, key)
     }
 
     /// Ends a transaction of direct writes, for feeds.
@@ -365,7 +362,8 @@ impl<'a> Overlay<'a> {
     /// Removes or exchanges whole databases.
     pub(crate) fn arrange(&mut self, arrangement: &Arrangement) {
         match &mut self.base {
-            Base::Kept(_) | Base::Scratch(_) => self.writes.arrange(arrangement),
+            Base::Kept(keyspace) => self.writes.arrange(arrangement, keyspace),
+            Base::Scratch(keyspace) => self.writes.arrange(arrangement, keyspace),
             Base::Direct {
                 keyspace,
                 version,

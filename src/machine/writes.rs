@@ -29,16 +29,35 @@ impl Writes {
         self.databases.is_unchanged() && self.keys.is_empty()
     }
 
-    /// Removes or exchanges whole databases. Feeds stay where they are, as in a keyspace.
-    pub(crate) fn arrange(&mut self, arrangement: &Arrangement) {
-        self.databases = self.databases.then(arrangement);
+    /// Removes or exchanges whole databases. Feeds stay where they are, as in a keyspace: those in the buffer, and those of `base`.
+    pub(crate) fn arrange(&mut self, arrangement: &Arrangement, base: &Keyspace) {
+        let all = self.databases.then(arrangement);
+        let earlier = std::mem::replace(&mut self.databases, all);
+        let arriving = |key: &Bytes| {
+            let source = key_in(arrangement.source(split(key).0)?, &name_of(key));
+            let stored = base.get_after(&earlier, &source)?;
+            Some((stored.value().to_value(), stored.expires()))
+        };
         let is_feed = |(value, _): &(Value, _)| Feed::of(value.view()).is_some();
-        let before = std::mem::take(&mut self.keys).into_iter();
-        let (feeds, others): (Vec<_>, Vec<_>) =
-            before.partition(|(_, write)| write.as_ref().is_some_and(is_feed));
-        let moved = |(key, write)| Some((moved(&key, arrangement)?, write));
-        self.keys = others.into_iter().filter_map(moved).collect();
-        self.keys.extend(feeds);
+        let had_feed = |key: &Bytes| base.get(key).is_some_and(|it| Feed::of(it.value()).is_some());
+        let before = std::mem::take(&mut self.keys);
+        let has_feed = |key: &Bytes| {
+            before
+                .get(key)
+                .map_or_else(|| had_feed(key), |it| it.as_ref().is_some_and(is_feed))
+        };
+        for (key, write) in &before {
+            let target = moved(key, arrangement);
+            if has_feed(key) || target.as_ref().is_some_and(has_feed) {
+                self.keys.insert(key.clone(), write.clone());
+                continue;
+            }
+            // A feed that the transaction has removed must not come back.
+            if had_feed(key) {
+                self.keys.entry(key.clone()).or_insert_with(|| arriving(key));
+            }
+            self.keys.extend(target.map(|target| (target, write.clone())));
+        }
     }
 
     /// Applies the writes as part of the log entry `version`.

@@ -311,3 +311,43 @@ fn a_feed_goes_on_if_shards_restart_before_the_first_coordinator() {
     }
     write_and_read(&nodes);
 }
+
+#[test]
+fn a_transaction_that_flushes_or_swaps_databases_still_sees_a_feed_and_leaves_it() {
+    let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(1);
+    ok(&mut client, "FEED CREATE changes");
+    let mut exec = |commands: &str| {
+        for command in ["MULTI"].into_iter().chain(commands.split("; ")) {
+            ok(&mut client, command);
+        }
+        let replies = items(&call(&mut client, "EXEC")).to_vec();
+        ok(&mut client, "SELECT 0");
+        (replies, call(&mut client, "FEED INFO changes") != Reply::Nil)
+    };
+    let (replies, is_there) = exec("FLUSHALL; EXISTS changes; XADD changes * changes forged");
+    assert!(
+        matches!(replies[..], [_, Reply::Int(1), Reply::Error(_)]) && is_there,
+        "{replies:?}"
+    );
+    let (replies, is_there) = exec("SWAPDB 0 1; SET changes x NX; SELECT 1; EXISTS changes");
+    assert!(
+        matches!(replies[..], [_, Reply::Nil, _, Reply::Int(0)]) && is_there,
+        "{replies:?}"
+    );
+    let (replies, is_there) = exec("SELECT 1; SET changes x; SWAPDB 0 1; STRLEN changes");
+    assert!(
+        matches!(replies[..], [.., Reply::Int(1)]) && is_there,
+        "{replies:?}"
+    );
+    let script = "redis.call('flushdb') return redis.call('exists', 'changes')";
+    assert_eq!(
+        nodes.client(2).call(&["EVAL", script, "0"]).ok(),
+        Some(Reply::Int(1))
+    );
+    let (replies, is_there) = exec("DEL changes; SWAPDB 0 1; STRLEN changes");
+    assert!(
+        matches!(replies[..], [.., Reply::Int(1)]) && !is_there,
+        "{replies:?}"
+    );
+}

@@ -126,6 +126,22 @@ impl Keyspace {
             .collect()
     }
 
+    /// What a key would have after [`Keyspace::arrange`], which leaves feeds where they are.
+    pub(crate) fn get_after(&self, arrangement: &Arrangement, key: &[u8]) -> Option<Stored<'_>> {
+        let (database, name) = split(key);
+        let get = |database| self.database(database)?.get(name);
+        let is_feed = |stored: &Stored<'_>| Feed::of(stored.value()).is_some();
+        if let Some(feed) = get(database).filter(is_feed) {
+            return Some(feed);
+        }
+        let source = arrangement.source(database)?;
+        match get(source)? {
+            // The key that the feed displaces takes its place.
+            feed if is_feed(&feed) => get(arrangement.source(source)?).filter(|it| !is_feed(it)),
+            other => Some(other),
+        }
+    }
+
     /// Returns feeds to their keys. Another key of the same name stays where it was, too.
     pub(crate) fn put_back(&mut self, feeds: BTreeMap<Bytes, Object>, arrangement: &Arrangement) {
         for key in feeds.keys() {
