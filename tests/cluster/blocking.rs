@@ -443,6 +443,27 @@ fn the_element_of_a_transaction_over_shards_goes_to_the_blocked_client() {
 }
 
 #[test]
+fn the_element_that_swapdb_brings_goes_to_the_blocked_client() {
+    let nodes = start();
+    let mut pusher = nodes.client(3);
+    for _ in 0..5 {
+        wait_in_line(&nodes, &NODES, 0);
+        let mut blocked = waiting(&nodes, 2, &["BLPOP", "q", "20"]);
+        wait_in_line(&nodes, &NODES, 1);
+        let push: [&[&str]; 5] = [
+            &["SELECT", "1"],
+            &["RPUSH", "q", "job"],
+            &["SWAPDB", "0", "1"],
+            &["SELECT", "0"],
+            &["LPOP", "q"],
+        ];
+        let replies = pusher.pipeline(&push.map(words)).expect("the node is up");
+        assert_eq!(replies.last(), Some(&Reply::Nil));
+        assert_eq!(answer(&mut blocked), bulks(&["q", "job"]));
+    }
+}
+
+#[test]
 fn numbered_requests_yield_to_blocked_clients_without_being_aborted() {
     let nodes = start();
     let scripts = [

@@ -14,6 +14,7 @@ use crate::overlay::Overlay;
 use crate::request::{Body, Condition, Mode, Request};
 use crate::rules::Rules;
 use crate::values::ValueRef;
+use crate::writes::{Writes, Written};
 use quorate_base::{Millis, Mutant, mutant};
 
 /// A key that expires sooner may be gone before a woken client has run its command.
@@ -242,17 +243,23 @@ impl Preview<'_> {
     fn expect_commit(&mut self, key: &Bytes, depends: bool) {
         let head = &self.shard.head;
         let intent = head.locks.owner(key).and_then(|owner| head.prepared.get(&owner));
-        let Some(write) = intent.and_then(|intent| intent.writes.keys.get(key)) else {
+        let Some(write) = intent.and_then(|intent| self.written_by(&intent.writes, key)) else {
             return;
         };
         let held = write.as_ref().map(|(value, expires)| (value.view(), *expires));
         if depends || !self.due_in(key, held).is_less_than(&self.due(key)) {
-            self.view
-                .writes
-                .keys
-                .entry(key.clone())
-                .or_insert_with(|| write.clone());
+            self.view.writes.keys.entry(key.clone()).or_insert(write);
         }
+    }
+
+    /// What these writes leave at the key, also by way of whole databases. `None`: they don't change it.
+    fn written_by(&self, writes: &Writes, key: &Bytes) -> Option<Written> {
+        writes.keys.get(key).cloned().or_else(|| {
+            (!writes.databases.is_unchanged()).then(|| {
+                let stored = self.shard.keyspace.get_after(&writes.databases, key)?;
+                Some((stored.value().to_value(), stored.expires()))
+            })
+        })
     }
 
     /// Returns whether any of the commands may write a wanted key.
