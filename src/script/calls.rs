@@ -254,9 +254,10 @@ impl<'a, 'b> Calls<'a, 'b> {
         }
     }
 
-    /// Ends the run. Returns an error for the script, which no client will see.
+    /// Ends the run. Returns an error for the script, which no client will see. If the script catches it, its next commands fail for want of
+    /// a budget, so only the first reason counts.
     fn leave(&mut self, why: Left) -> Reply {
-        self.left = Some(why);
+        self.left.get_or_insert(why);
         self.around.budget.spend(u64::MAX);
         Reply::err("ERR the script can't go on in this run")
     }
