@@ -18,8 +18,8 @@ mod time;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use cutting::Cutting;
@@ -231,18 +231,26 @@ impl Cluster {
     }
 }
 
-/// Assigns free ports to all nodes. They are held until all are found, so that no port is assigned twice. They lie below the range that
-/// operating systems use for outgoing connections, which could otherwise take the port of a node that is stopped for a while.
+/// A port that this process hasn't tried for a long time, since that of a stopped node seems free, too. The ports lie below the range that
+/// operating systems use for outgoing connections, for the same reason.
+fn next_port() -> u16 {
+    const PORTS: u64 = 20_000;
+    /// It has no factor in common with `PORTS`, so all ports come before the first one comes again.
+    const STEP: u64 = 7919;
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "test processes that run at the same time need different ports"
+    )]
+    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(rand::random::<u16>().into()));
+    10_000 + (NEXT.fetch_add(STEP, Ordering::Relaxed) % PORTS) as u16
+}
+
+/// Assigns free ports to all nodes. They are held until all are found.
 fn assign_free_ports(config: &mut Config) -> std::io::Result<()> {
     let mut held = Vec::new();
     let mut free = || -> std::io::Result<SocketAddr> {
         loop {
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "test processes that run at the same time need different ports"
-            )]
-            let port = 10_000 + rand::random::<u16>() % 20_000;
-            match TcpListener::bind(("127.0.0.1", port)) {
+            match TcpListener::bind(("127.0.0.1", next_port())) {
                 Ok(listener) => {
                     let address = listener.local_addr()?;
                     held.push(listener);
@@ -260,4 +268,26 @@ fn assign_free_ports(config: &mut Config) -> std::io::Result<()> {
         node.memcached = Some(free()?);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A stopped node doesn't hold its ports, and must get them back.
+    #[test]
+    fn no_two_clusters_of_a_process_get_the_same_port() {
+        let mut taken = std::collections::BTreeSet::new();
+        for _ in 0..100 {
+            let mut config = Config::dev(3, 1, 1, PathBuf::from("unused")).expect("it is valid");
+            assign_free_ports(&mut config).expect("there are free ports");
+            for address in config
+                .nodes
+                .iter()
+                .flat_map(|node| [node.client, node.peer, node.admin])
+            {
+                assert!(taken.insert(address), "{address} is assigned twice");
+            }
+        }
+    }
 }
