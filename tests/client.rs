@@ -4,6 +4,8 @@
 
 #[path = "client/contended.rs"]
 mod contended;
+#[path = "client/restarts.rs"]
+mod restarts;
 #[path = "client/typed.rs"]
 mod typed;
 #[path = "client/waiting.rs"]

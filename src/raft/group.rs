@@ -5,8 +5,8 @@ mod leading;
 mod reads;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -67,6 +67,17 @@ pub enum GroupError {
 #[derive(Clone)]
 pub struct Group {
     pub(super) inner: Arc<Inner>,
+}
+
+/// A handle that doesn't keep its replica alive.
+pub struct WeakGroup(Weak<Inner>);
+
+impl WeakGroup {
+    /// `None`: the replica has ended.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<Group> {
+        self.0.upgrade().map(|inner| Group { inner })
+    }
 }
 
 pub(super) struct Inner {
@@ -199,6 +210,11 @@ impl Group {
         self.inner.id
     }
 
+    #[must_use]
+    pub fn downgrade(&self) -> WeakGroup {
+        WeakGroup(Arc::downgrade(&self.inner))
+    }
+
     pub(super) fn raft(&self) -> &Raft {
         &self.inner.raft
     }
@@ -236,7 +252,8 @@ impl Group {
         self.propose_timed(request).map_ok(|applied| applied.response)
     }
 
-    /// As [`Group::propose_timed`], but passes the result to `then`.
+    /// As [`Group::propose_timed`], but passes the result to `then`. The replica keeps `then` meanwhile, so that may own only a
+    /// [`WeakGroup`]. A [`Group`] would keep the journal open and the data directory locked after the node has ended.
     pub fn propose_then(
         &self,
         request: Request,

@@ -53,7 +53,7 @@ pub use clocks::{ClockVerdict, Clocks};
 pub use confirm::Confirmer;
 pub use disk_space::{DiskLevel, DiskSpace, Need};
 pub use gathering::Gathering;
-pub use group::{Group, GroupError};
+pub use group::{Group, GroupError, WeakGroup};
 pub use groups::Groups;
 pub use hibernation::HibernationOptions;
 pub use lease::{LeaseOptions, LeaseScope};

@@ -17,7 +17,7 @@ use quorate_base::slot::slot_of;
 use quorate_base::{AttemptId, GroupId, NodeId, codec, gateway_of};
 use quorate_host::elsewhere;
 use quorate_machine::{Body, Request, Response, Touches};
-use quorate_raft::{Applied, Group, GroupError, Responder, SlowSteps};
+use quorate_raft::{Applied, Group, GroupError, Responder, SlowSteps, WeakGroup};
 
 /// Answers the requests that are neither proposals nor reads.
 pub trait Service: Send + Sync {
@@ -38,14 +38,12 @@ impl Router {
             (PeerRequest::Propose(request), Some(group)) => {
                 self.note_write(&group, &request, self.inner.me);
                 let followed = Followed::begin(id, &request, self.slow_steps());
-                let (step, attempt) = (Step::of(&request), voted_on(&request));
+                let (step, vote) = (Step::of(&request), voted_on(&request, &group));
                 step.asked();
                 let answer = group.propose_timed(request).await;
                 step.applied();
                 followed.end(&answer);
-                reply_of(
-                    answer.map(|applied| with_messages(applied, attempt.map(|attempt| (attempt, group)))),
-                )
+                reply_of(answer.map(|applied| with_messages(applied, vote)))
             }
             (PeerRequest::Read(read), Some(group)) => reply_of(group.read(read).await.map(PeerReply::Seen)),
             (PeerRequest::Propose(_) | PeerRequest::Read(_), None) => self.not_here(id),
@@ -149,7 +147,7 @@ fn propose_then(
 ) {
     let followed = Followed::begin(group.id(), &request, slow);
     let step = Step::of(&request);
-    let vote = voted_on(&request).map(|attempt| (attempt, group.clone()));
+    let vote = voted_on(&request, group);
     step.asked();
     group.propose_then(request, move |answer| {
         step.applied();
@@ -158,20 +156,23 @@ fn propose_then(
     });
 }
 
-/// The attempt for which a request asks a participant's vote.
-fn voted_on(request: &Request) -> Option<AttemptId> {
+/// The attempt for which a request asks a participant's vote, and that participant.
+fn voted_on(request: &Request, group: &Group) -> Option<(AttemptId, WeakGroup)> {
     match &request.body {
-        Body::Prepare(prepare) => Some(prepare.attempt),
-        Body::Inquire { attempt, .. } => Some(*attempt),
+        Body::Prepare(prepare) => Some((prepare.attempt, group.downgrade())),
+        Body::Inquire { attempt, .. } => Some((*attempt, group.downgrade())),
         _ => None,
     }
 }
 
 /// The reply with a response. If that is the vote of a group on an attempt, the attempt's messages go with it.
-fn with_messages(applied: Applied, vote: Option<(AttemptId, Group)>) -> PeerReply {
+fn with_messages(applied: Applied, vote: Option<(AttemptId, WeakGroup)>) -> PeerReply {
     let vote = vote.filter(|_| applied.may_have_messages);
-    let messages =
-        vote.and_then(|(attempt, group)| group.interest(|interest, _| interest.notices.of_vote(attempt)));
+    let messages = vote.and_then(|(attempt, group)| {
+        group
+            .upgrade()?
+            .interest(|interest, _| interest.notices.of_vote(attempt))
+    });
     match (applied.response, messages) {
         (Response::Vote(vote), Some(messages)) if !messages.is_empty() => PeerReply::Vote(vote, messages),
         (response, _) => PeerReply::Response(response),
