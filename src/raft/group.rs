@@ -252,7 +252,7 @@ impl Group {
         self.propose_timed(request).map_ok(|applied| applied.response)
     }
 
-    /// As [`Group::propose_timed`], but passes the result to `then`. The replica keeps `then` meanwhile, so that may own only a
+    /// As [`Group::propose_timed`], but passes the result to `then`. The replica stores `then`, which may therefore own only a
     /// [`WeakGroup`]. A [`Group`] would keep the journal open and the data directory locked after the node has ended.
     pub fn propose_then(
         &self,

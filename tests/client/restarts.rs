@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::{run, until};
 
-/// Each waits for something else in the node. `#` stands for the number of a client.
+/// A mix of reads, writes, scripts and cross-shard transactions. `#` stands for the number of a client.
 const REQUESTS: [&str; 5] = [
     "MSET a# 1 b# 1 c# 1 d# 1",
     "INCR a#",
