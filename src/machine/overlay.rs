@@ -74,6 +74,8 @@ pub struct Overlay<'a> {
     pub(super) database: u16,
     /// The fencing tokens for locks that commands take.
     pub grants: Grants,
+    /// Whether a script has called the current command.
+    pub in_script: bool,
 }
 
 impl<'a> Overlay<'a> {
@@ -120,6 +122,7 @@ impl<'a> Overlay<'a> {
             lookups: Lookups::Ignored,
             database: 0,
             grants,
+            in_script: false,
         }
     }
 

@@ -218,7 +218,10 @@ impl<'a, 'b> Calls<'a, 'b> {
                 self.when_full = WhenFull::None;
             }
         }
-        match super::perform(&command, self.view, self.around) {
+        self.view.in_script = true;
+        let ran = super::perform(&command, self.view, self.around);
+        self.view.in_script = false;
+        match ran {
             Ran::Replied(reply) => Ok(reply),
             Ran::Left(why) => Err(self.leave(why)),
         }

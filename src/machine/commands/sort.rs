@@ -126,12 +126,13 @@ impl Sort {
         let mut elements = self.elements(view)?;
         let kind = view.get(&self.key).and_then(|(value, _)| value.kind());
         if self.by == Some(Pattern::Nothing) {
-            // A set has no defined order, but a list that is stored needs one.
+            // A set has no defined order, but Redis gives it one for a stored list and for a script.
             let is_set = kind == Some(Kind::Set);
-            if is_set && self.store.is_some() {
+            let needs_order = self.store.is_some() || view.in_script;
+            if is_set && needs_order {
                 elements.sort();
             }
-            if self.descending && (!is_set || self.store.is_some()) {
+            if self.descending && (!is_set || needs_order) {
                 elements.reverse();
             }
             return Ok(elements);
