@@ -136,7 +136,8 @@ fn pack_table(table: &Table, depth: usize, room: &Room, out: &mut ByteBuf) -> ml
 
 fn from_packed(lua: &Lua, packed: &Packed) -> mlua::Result<Value> {
     Ok(match packed {
-        Packed::Nil | Packed::Ext(..) => Value::Nil,
+        Packed::Nil => Value::Nil,
+        Packed::Ext(..) => return Err(located(lua, "Bad data format in input.")),
         Packed::Boolean(yes) => Value::Boolean(*yes),
         Packed::Integer(number) => Value::Number(number.as_f64().unwrap_or(f64::NAN)),
         Packed::F32(number) => Value::Number(f64::from(*number)),
