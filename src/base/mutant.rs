@@ -364,6 +364,8 @@ mutants! {
     PipelinesHidePushes "pipelines-hide-pushes" "P19" Blocked;
     /// Scripts that push and pop share a commit, although a client waits for the key.
     BatchesHidePushes "batches-hide-pushes" "P19" Blocked;
+    /// The leader doesn't expect the elements that a prepared `SWAPDB` brings.
+    SwapsHideElements "swaps-hide-elements" "P19" Blocked;
 
     // ── Large replies
     /// A write runs although its reply is too large to be sent.

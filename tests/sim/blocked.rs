@@ -17,7 +17,7 @@ const WAITS: [&str; 3] = [
     "BLMOVE LIST OTHER:done LEFT LEFT 1",
 ];
 /// Each is sent as one pipeline.
-const WRITES: [&str; 10] = [
+const WRITES: [&str; 13] = [
     "RPUSH LIST job; LPOP LIST",
     "RPUSH LIST job; INCR OTHER; LPOP LIST; INCR OTHER",
     "EVAL redis.call('rpush',KEYS[1],'job') 1 LIST; EVAL redis.call('lpop',KEYS[1]) 1 LIST",
@@ -27,6 +27,9 @@ const WRITES: [&str; 10] = [
     "MULTI; INCR OTHER; RPUSH LIST job; EXEC; MULTI; INCR OTHER; LPOP LIST; EXEC",
     "RPUSH LIST job; LMOVE LIST OTHER:taken LEFT LEFT",
     "RPUSH LIST:source job; LMOVE LIST:source LIST LEFT LEFT; LPOP LIST",
+    "SELECT 2; RPUSH LIST job; MOVE LIST 1; SELECT 1; LPOP LIST",
+    "SELECT 2; RPUSH LIST job; SWAPDB 1 2; SELECT 1; LPOP LIST",
+    "RPUSH LIST job; SWAPDB 1 2",
     "RPUSH LIST job; FLUSHDB",
 ];
 /// Clients that block one after another, and writes that must not get ahead of the last one.

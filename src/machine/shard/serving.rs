@@ -255,7 +255,7 @@ impl Preview<'_> {
     /// What these writes leave at the key, also by way of whole databases. `None`: they don't change it.
     fn written_by(&self, writes: &Writes, key: &Bytes) -> Option<Written> {
         writes.keys.get(key).cloned().or_else(|| {
-            (!writes.databases.is_unchanged()).then(|| {
+            (!writes.databases.is_unchanged() && !mutant::is(Mutant::SwapsHideElements)).then(|| {
                 let stored = self.shard.keyspace.get_after(&writes.databases, key)?;
                 Some((stored.value().to_value(), stored.expires()))
             })
