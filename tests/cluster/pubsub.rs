@@ -103,6 +103,26 @@ fn every_subscriber_at_every_node_gets_all_messages_in_order() {
 }
 
 #[test]
+fn a_transaction_counts_the_subscriber_that_leaves_with_its_message() {
+    let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(1);
+    let requests: [&[&str]; 4] = [&["MULTI"], &["SET", "k", "x"], &["PUBLISH", "c", "m"], &["EXEC"]];
+    for node in NODES.repeat(10) {
+        let mut heard = listener(&nodes, node, &["SUBSCRIBE", "c"]);
+        client
+            .send(&requests.map(encode).concat())
+            .expect("the node is up");
+        assert_eq!(next(&mut heard), array(&["message", "c", "m"]));
+        call(&mut heard, &["UNSUBSCRIBE"]);
+        let [.., exec] = requests.map(|_| next(&mut client));
+        let Reply::Array(replies) = exec else {
+            panic!("EXEC answers {exec:?}");
+        };
+        assert!(replies[1].number() >= Some(1), "{replies:?}");
+    }
+}
+
+#[test]
 fn transactions_and_scripts_publish_once_and_only_if_they_commit() {
     let nodes = Nodes::start(|text| text);
     let mut heard = listener(&nodes, 2, &["SUBSCRIBE", "c"]);

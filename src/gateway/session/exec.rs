@@ -11,6 +11,8 @@
 //!
 //! A queued `LOCKCHECK` or `XACKCHECK` is a condition for the whole transaction, strict or not: unless it holds, nothing takes effect.
 
+use std::vec::IntoIter;
+
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -96,6 +98,7 @@ impl Session {
         let asker = self.tracker.asker(&remember).await;
         burst::note_writes(&self.node, &execution.commands, &mut self.wrote);
         self.shared.hot_keys.look_at(&execution.commands);
+        let mut reached = self.count_subscribers(&execution.commands).await;
         let mut replies = match run_for_client(asker, self.node.execute(execution)).await {
             Ok(Outcome::Replies(replies)) => replies.into_iter(),
             Ok(Outcome::Conflict) => return self.explain_conflict(Reply::NilArray, checks).await,
@@ -110,7 +113,7 @@ impl Session {
         let mut all = Vec::with_capacity(multi.queue.len());
         for (name, queued) in multi.queue {
             all.push(match queued {
-                Queued::Data(command) => self.reply_to_data(&command, replies.next()).await,
+                Queued::Data(command) => reply_to_data(&command, replies.next(), &mut reached),
                 Queued::Failed(reply) => reply,
                 Queued::Own(request) => self.own_queued(name, &request).await,
             });
@@ -120,15 +123,17 @@ impl Session {
         Reply::Array(all)
     }
 
-    /// The reply to a data command that has run. Shards don't know how many subscribers a message has.
-    async fn reply_to_data(&self, command: &Command, reply: Option<Reply>) -> Reply {
-        match command {
-            Command::Publish { messages, .. } => {
+    /// The reply to each `PUBLISH` among the commands, which shards don't know. It is counted before the commit, since a subscriber may
+    /// leave as soon as it has the message.
+    async fn count_subscribers(&self, commands: &[Command]) -> IntoIter<Reply> {
+        let mut counts = Vec::new();
+        for command in commands {
+            if let Command::Publish { messages, .. } = command {
                 let reached = Box::pin(self.node.subscribers(&messages[0])).await;
-                Reply::Int(i64::try_from(reached).unwrap_or(i64::MAX))
+                counts.push(Reply::Int(i64::try_from(reached).unwrap_or(i64::MAX)));
             }
-            _ => reply.unwrap_or(Reply::Nil),
         }
+        counts.into_iter()
     }
 
     /// Replaces the reply to a transaction whose conditions didn't hold by the error of a check that fails, if there is one. Otherwise a
@@ -241,6 +246,7 @@ impl Session {
         let begun = Instant::now();
         burst::note_writes(&self.node, &execution.commands, &mut self.wrote);
         self.shared.hot_keys.look_at(&execution.commands);
+        let mut reached = self.count_subscribers(&execution.commands).await;
         let mut replies = match run_for_client(asker, self.node.execute(execution)).await {
             Ok(Outcome::Replies(replies)) => replies.into_iter(),
             Ok(Outcome::Conflict) => return Reply::NilArray,
@@ -252,7 +258,7 @@ impl Session {
             answers.push(match (reply, queued) {
                 (Some(reply), _) => reply,
                 (None, Queued::Own(request)) => self.own_queued(name, request).await,
-                (None, Queued::Data(command)) => self.reply_to_data(command, replies.next()).await,
+                (None, Queued::Data(command)) => reply_to_data(command, replies.next(), &mut reached),
                 (None, Queued::Failed(reply)) => reply.clone(),
             });
         }
@@ -272,6 +278,15 @@ impl Session {
         }
         reply
     }
+}
+
+/// The reply to a data command that has run. `reached` has those to `PUBLISH`.
+fn reply_to_data(command: &Command, reply: Option<Reply>, reached: &mut IntoIter<Reply>) -> Reply {
+    match command {
+        Command::Publish { .. } => reached.next(),
+        _ => reply,
+    }
+    .unwrap_or(Reply::Nil)
 }
 
 /// Makes each `PUBLISH` a data command, if the transaction has others or a number.
