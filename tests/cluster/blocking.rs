@@ -443,6 +443,25 @@ fn the_element_of_a_transaction_over_shards_goes_to_the_blocked_client() {
 }
 
 #[test]
+fn client_unblock_replies_1_only_if_the_client_gets_no_element() {
+    let nodes = start();
+    let (mut blocked, mut other) = (waiting(&nodes, 2, &["CLIENT", "ID"]), nodes.client(2));
+    let id = answer(&mut blocked).number().expect("an id").to_string();
+    for round in 0..20 {
+        let key = format!("q{round}");
+        wait_in_line(&nodes, &NODES, 0);
+        blocked
+            .send(&encode(&["BLPOP", &key, "0"]))
+            .expect("the node is up");
+        wait_in_line(&nodes, &NODES, 1);
+        other.call(&["RPUSH", &key, "job"]).expect("the node is up");
+        let unblocked = other.call(&["CLIENT", "UNBLOCK", &id]).expect("the node is up");
+        let got = answer(&mut blocked);
+        assert_eq!(unblocked, Reply::Int((got == Reply::NilArray).into()), "{got:?}");
+    }
+}
+
+#[test]
 fn the_element_that_swapdb_brings_goes_to_the_blocked_client() {
     let nodes = start();
     let mut pusher = nodes.client(3);

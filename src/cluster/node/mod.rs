@@ -244,7 +244,8 @@ impl Node {
         }
     }
 
-    pub(crate) fn request_timeout(&self) -> Duration {
+    #[must_use]
+    pub fn request_timeout(&self) -> Duration {
         Duration::from_millis(self.inner.config.timeouts.request_ms)
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout};
 
 use super::buffers::Buffers;
 use super::filters::{About, Asks, Filters};
@@ -35,14 +35,16 @@ pub(crate) struct Client {
     certified: OnceLock<String>,
     since: Instant,
     pub buffers: Buffers,
-    seen: Mutex<Seen>,
-    signal: Mutex<Option<Signal>>,
+    pub(super) seen: Mutex<Seen>,
+    pub(super) signal: Mutex<Option<Signal>>,
     /// False if `signal` is `None`. Every request reads it, so it needs no lock. Changed only while `signal` is locked.
-    has_signal: AtomicBool,
+    pub(super) has_signal: AtomicBool,
+    /// Tells the last `CLIENT UNBLOCK` that it has ended the blocked command.
+    pub(super) unblocker: Mutex<Option<oneshot::Sender<()>>>,
     /// Whether the connection is waiting for requests.
     listens: AtomicBool,
     /// Notified when there is a signal or a message in the inbox.
-    signalled: Arc<Notify>,
+    pub(super) signalled: Arc<Notify>,
     /// Invalidation messages for the client's cached copies (`CLIENT TRACKING`).
     pub inbox: Arc<Inbox>,
     /// Tells `CLIENT PAUSE` whether requests are running.
@@ -146,72 +148,6 @@ impl Client {
         !seen.waits && !listens && seen.at.elapsed() > timeout
     }
 
-    fn send(&self, told: Signal) {
-        let mut signal = self.signal.lock();
-        if told == Signal::Kill || !signal.is_some_and(Signal::is_last) {
-            *signal = Some(told);
-            self.has_signal.store(true, Ordering::Release);
-        }
-        drop(signal);
-        self.signalled.notify_one();
-    }
-
-    /// Waits for a signal. Later calls return `Kill` and `Leave` again. They return `Inbox` until the inbox is emptied, but only if
-    /// `hears`, which means that the client can take more messages.
-    pub(crate) async fn signal(&self, hears: bool) -> Signal {
-        loop {
-            if let Some(told) = self.told(hears) {
-                return told;
-            }
-            self.signalled.notified().await;
-        }
-    }
-
-    fn told(&self, hears: bool) -> Option<Signal> {
-        let told = if self.has_signal.load(Ordering::Acquire) {
-            self.take_signal()
-        } else {
-            None
-        };
-        told.or_else(|| (hears && self.inbox.has_some()).then_some(Signal::Inbox))
-    }
-
-    /// Returns the signal, and forgets it unless it is the last one.
-    fn take_signal(&self) -> Option<Signal> {
-        let mut signal = self.signal.lock();
-        let told = *signal;
-        if !told.is_some_and(Signal::is_last) {
-            *signal = None;
-            self.has_signal.store(false, Ordering::Release);
-        }
-        told
-    }
-
-    /// Waits until another connection kills this one.
-    pub(crate) async fn killed(&self) {
-        while !self.is_killed() {
-            self.signalled.notified().await;
-        }
-    }
-
-    /// Marks the connection as blocked in a command.
-    pub(crate) fn begin_wait(&self) {
-        let mut seen = self.seen.lock();
-        seen.waits = true;
-        // Drops a signal that was meant for an earlier blocked command.
-        let _ = self.take_signal();
-    }
-
-    /// Signals the connection if it is blocked in a command, and returns whether it was. `seen` stays locked meanwhile, so that the signal
-    /// can't reach a later command.
-    fn unblock(&self, told: Signal) -> bool {
-        let seen = self.seen.lock();
-        if seen.waits {
-            self.send(told);
-        }
-        seen.waits
-    }
-
     #[must_use]
     pub(crate) fn is_killed(&self) -> bool {
         self.has_signal.load(Ordering::Acquire) && *self.signal.lock() == Some(Signal::Kill)
@@ -312,6 +248,7 @@ impl Clients {
             }),
             signal: Mutex::new(None),
             has_signal: AtomicBool::new(false),
+            unblocker: Mutex::default(),
             listens: AtomicBool::new(true),
             inbox: Arc::new(Inbox::new(Arc::clone(&signalled))),
             signalled,
@@ -409,8 +346,8 @@ impl Clients {
         Reply::Verbatim(line.into())
     }
 
-    /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
-    pub(crate) fn unblock(&self, args: &[Bytes]) -> Reply {
+    /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`. Waits up to `limit` for the other connection, whose client may not be reading.
+    pub(crate) async fn unblock(&self, args: &[Bytes], limit: Duration) -> Reply {
         let Some(id) = args.first().and_then(|id| parse_i64(id)) else {
             return Reply::not_an_integer();
         };
@@ -422,7 +359,11 @@ impl Clients {
         let client = u64::try_from(id)
             .ok()
             .and_then(|id| self.all.lock().get(&id).cloned());
-        Reply::Int(i64::from(client.is_some_and(|client| client.unblock(signal))))
+        let Some(client) = client else {
+            return Reply::Int(0);
+        };
+        let has_ended_by_itself = matches!(timeout(limit, client.unblock(signal)).await, Ok(Err(_)));
+        Reply::Int(i64::from(!has_ended_by_itself))
     }
 
     /// `CLIENT KILL address` or `CLIENT KILL filter …`. Also returns whether `me`, the connection that sent the command, is killed.

@@ -26,7 +26,7 @@ impl Session {
         match args[0].to_ascii_lowercase().as_slice() {
             b"list" => clients.list(rest, self.state.id, databases, &accounts),
             b"info" => clients.info(self.state.id),
-            b"unblock" => clients.unblock(rest),
+            b"unblock" => clients.unblock(rest, self.node.request_timeout()).await,
             b"tracking" => self.tracker.track(clients, rest).await,
             b"caching" => self.tracker.caching(&rest[0]),
             b"getredir" => self.tracker.redirect(),

@@ -267,10 +267,7 @@ impl Session {
                 .stats
                 .ran(&[Some(place)], std::slice::from_ref(reply), Duration::ZERO, false);
         }
-        self.client.note(|seen| {
-            seen.waits = false;
-            seen.at = Instant::now();
-        });
+        self.client.end_wait();
         self.tracker.forget_caching();
         sent::forget();
         waited
@@ -339,10 +336,10 @@ impl Session {
                 },
                 signal = self.client.signal(hears) => match signal {
                     Signal::Kill | Signal::Leave => return Ok(Waited::Gone),
-                    Signal::TimeOut => return Ok(Waited::Answered(Reply::NilArray)),
-                    Signal::Unblock => {
-                        let why = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-                        return Ok(Waited::Answered(Reply::err(why)));
+                    Signal::TimeOut | Signal::Unblock => {
+                        self.client.confirm_unblock();
+                        let error = Reply::err("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+                        return Ok(Waited::Answered(if signal == Signal::Unblock { error } else { Reply::NilArray }));
                     }
                     Signal::Inbox => {
                         self.tell_stale();
