@@ -222,6 +222,9 @@ fn tracking_options_choose_which_invalidations_go_where() {
         &["GET", "e"],
         &["EXEC"],
         &["GET", "f"],
+        &["CLIENT", "CACHING", "YES"],
+        &["QUORATE", "ONCE", "a", "1", "1"],
+        &["EVAL", "return redis.call('get', KEYS[1])", "1", "g"],
     ] {
         chosen.call(request);
     }
@@ -229,15 +232,15 @@ fn tracking_options_choose_which_invalidations_go_where() {
     others.call(&["GET", "a"]);
     others.call(&["CLIENT", "CACHING", "NO"]);
     others.call(&["GET", "b"]);
-    for key in ["a", "b", "c", "d", "e", "f"] {
+    for key in ["a", "b", "c", "d", "e", "f", "g"] {
         write(key);
     }
     let mut told = Vec::new();
-    eventually("all three copies are invalidated", SOON, || {
+    eventually("all four copies are invalidated", SOON, || {
         told.extend(chosen.pushes(Duration::from_millis(20)));
-        (told.len() == 3).then_some(())
+        (told.len() == 4).then_some(())
     });
-    assert!(["b", "d", "e"].iter().all(|key| told.contains(&stale(key))));
+    assert!(["b", "d", "e", "g"].iter().all(|key| told.contains(&stale(key))));
     others.expect(&[stale("a")]);
     // With NOLOOP, a client isn't told of its own writes, nor of its transactions over shards.
     for request in [

@@ -97,7 +97,8 @@ impl Session {
                     command = table::full_name(&request).or(command);
                     self.show(command);
                     self.answer(&request).await;
-                    if self.transaction.is_open() || request[0].eq_ignore_ascii_case(b"client") {
+                    let prepares_next = self.transaction.is_open() || self.transaction.number().is_some();
+                    if prepares_next || request[0].eq_ignore_ascii_case(b"client") {
                         continue;
                     }
                 }
