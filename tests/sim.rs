@@ -47,6 +47,8 @@ mod crowding;
 mod disk;
 #[path = "sim/emptied.rs"]
 mod emptied;
+#[path = "sim/expiring.rs"]
+mod expiring;
 #[path = "sim/feeds.rs"]
 mod feeds;
 #[path = "sim/growing.rs"]
@@ -191,6 +193,12 @@ const OF_BLOCKED: Runs = Runs {
     test: "no_write_takes_the_element_of_a_blocked_client",
     seeds: 2,
     draw: Profile::draw_blocked,
+};
+/// Runs in which scripts read keys that keep expiring.
+const OF_EXPIRING: Runs = Runs {
+    test: "scripts_are_committed_while_their_keys_keep_expiring",
+    seeds: 2,
+    draw: Profile::draw_expiring,
 };
 /// Runs in which writes are executed without an answer.
 const OF_UNANSWERED: Runs = Runs {
@@ -489,6 +497,13 @@ fn messages_follow_commits() {
         (&all, seeds),
         &["messages in order", "new subscriptions"],
     );
+}
+
+#[test]
+fn scripts_are_committed_while_their_keys_keep_expiring() {
+    if let Some((all, seeds)) = run_all(&OF_EXPIRING) {
+        check_rare(&OF_EXPIRING, (&all, seeds), &["all expiring keys counted"]);
+    }
 }
 
 #[test]

@@ -189,6 +189,8 @@ pub const MEMORY_RESERVE_BYTES_MAX: u64 = 512 << 20;
 pub const OPTIMISTIC_TRIES_MAX: u32 = 64;
 /// How long writes wait at most for a transaction that has lost against them again and again.
 pub const RESERVED_MS_MAX: u64 = 5_000;
+/// How long before its time a gateway sends a commit that needs a log entry with that time.
+pub const TIMED_EARLY_MS: u64 = 500;
 /// Values up to this size may be read from a shard's leader on another node although there is a replica here. For larger ones, the gateway
 /// waits until its own replica has caught up.
 pub const SMALL_VALUES_BYTES: u64 = 32 << 10;

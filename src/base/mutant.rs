@@ -377,6 +377,14 @@ mutants! {
     /// A script's time ignores that of the script whose writes it reads.
     ScriptTimeUnseen "script-time-unseen" "P1" Homes;
 
+    // ── Commits at a given time
+    /// A commit that has run as of some time is accepted at any.
+    CommitTimeUnchecked "commit-time-unchecked" "P6" Expiries;
+    /// A leader doesn't wait for the time of such a commit, so it hardly ever succeeds.
+    CommitTimeIgnored "commit-time-ignored" "P7" Timed;
+    /// A sweep hides the writes before it from a commit that has read the whole shard.
+    SweepsHideWrites "sweeps-hide-writes" "P1" Expiries;
+
     // ── The order of messages
     /// A shard answers, or votes, before the messages of its earlier writes are delivered.
     AnswersOvertakeMessages "answers-overtake-messages" "P15" Messages;

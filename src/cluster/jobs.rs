@@ -13,6 +13,7 @@ use super::rpc::sent::Sent;
 use super::scripts::Running;
 use quorate_base::NodeId;
 use quorate_base::measures::Count;
+use quorate_machine::Condition;
 use quorate_txn::{BatchId, Job, Needs, Next, Scheduler};
 
 /// A batch keeps its keys and its room for at least this long, and for this many times as long as the last one took. After that it goes on
@@ -33,6 +34,11 @@ pub(crate) struct Scheduled {
     /// What to expect of the commands.
     pub profile: ScriptProfile,
     pub deadline: Instant,
+    /// If its next run is to see the keys as they will be so much later, and to be committed at that time. Otherwise keys that keep
+    /// expiring would fail each commit.
+    pub lead: Option<Duration>,
+    /// If plain writes are to be held back during its next run: what its last batch has read, and how long that took.
+    pub reservation: Option<(Vec<Condition>, Duration)>,
     /// The gateway of its client.
     pub gateway: NodeId,
 }

@@ -184,6 +184,7 @@ pub fn scope_of(commands: &[Command], conditions: &[Condition]) -> Scope {
             | Condition::Time(_)
             | Condition::RepliesWithin(_)
             | Condition::AllowsOom
+            | Condition::At(_)
             | Condition::Yield(_) => {}
         }
     }

@@ -305,7 +305,11 @@ impl Shard {
             Condition::Key { key, version } => {
                 self.version(key, self.head.time) == *version && !self.keeps_expired_fields(key)
             }
+            Condition::Whole { version } if conditions.iter().any(|one| one.at().is_some()) => {
+                self.head.last_change() <= *version && !self.keyspace.has_expired_fields(self.head.time)
+            }
             Condition::Whole { version } => self.head.last_write == *version && !self.keeps_expired(),
+            Condition::At(time) => self.head.time == *time || mutant::is(Mutant::CommitTimeUnchecked),
             Condition::Held { key, token } => self.token(key) == Some(*token),
             Condition::Pending { key, delivery } => self.is_pending(key, delivery.as_deref()),
             // These are not about keys, and are dealt with elsewhere.

@@ -362,6 +362,17 @@ impl Request {
         }
     }
 
+    /// The time that the request's log entry must have, if any.
+    #[must_use]
+    pub fn at(&self) -> Option<Millis> {
+        let conditions = match &self.body {
+            Body::Run { conditions, .. } => conditions,
+            Body::Prepare(prepare) => &prepare.conditions,
+            _ => return None,
+        };
+        conditions.iter().find_map(Condition::at)
+    }
+
     /// Whether the request may add data.
     #[must_use]
     pub fn grows(&self) -> bool {

@@ -89,6 +89,8 @@ impl Rules {
     pub const JSON: Rules = Rules::WHOLE_REPLIES;
     /// [`Condition::Yield`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const YIELDS: Rules = Rules::WHOLE_REPLIES;
+    /// [`Condition::At`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub const TIMED_COMMITS: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -174,6 +176,7 @@ impl Request {
             Condition::RepliesWithin(_) => Rules::WHOLE_REPLIES,
             Condition::AllowsOom => Rules::REDO,
             Condition::Yield(_) => Rules::YIELDS,
+            Condition::At(_) => Rules::TIMED_COMMITS,
             Condition::Pending { .. } => Rules::QUEUES,
             _ => Rules::FIRST,
         });

@@ -22,6 +22,7 @@ pub(crate) mod eviction;
 mod feeds;
 pub(crate) mod finished;
 mod first_phase;
+mod head;
 pub(crate) mod listing;
 pub(crate) mod parked;
 pub(crate) mod recovery;
@@ -37,15 +38,13 @@ pub(crate) mod strict;
 pub(crate) mod warming;
 pub(crate) mod yielding;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use self::finished::Finished;
-use self::parked::{Parked, ParkedTable};
-use self::removals::Removals;
-use self::second_phase::Kept;
+pub(crate) use self::head::Head;
+use self::parked::Parked;
 use self::warming::warm;
 use super::Command;
 use super::functions::Libraries;
@@ -55,7 +54,7 @@ use super::keyspace::{Garbage, Keyspace};
 use super::locks::{Locks, Scope, scope_of};
 use super::request::{Age, Batch, Body, Condition, No, Prepared, Refusal, Request, Response, Ticket, Vote};
 use super::rules::Rules;
-use super::sessions::{Known, Sessions};
+use super::sessions::Known;
 use super::slots::SlotState;
 use super::writes::Writes;
 use quorate_base::limits::PARKED_MAX;
@@ -91,22 +90,6 @@ pub enum Fate {
 pub(super) enum Answered {
     Done(Response),
     Parked(Ticket),
-}
-
-/// The state of a shard without its keys and function libraries. It is small, and one section of a snapshot.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Head {
-    pub(super) locks: Locks,
-    pub(super) prepared: BTreeMap<AttemptId, Intent>,
-    /// Attempts that were committed or refused. Kept until their deadline, because late messages may refer to them.
-    pub(super) finished: Finished,
-    /// The votes of committed attempts that may still be staged in the coordinator's log.
-    pub(super) kept: BTreeMap<AttemptId, Kept>,
-    pub(super) parked: ParkedTable,
-    pub(super) sessions: Sessions<Answered>,
-    pub(super) time: Millis,
-    pub(super) last_write: u64,
-    pub(super) removals: Removals,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -343,7 +326,7 @@ impl Shard {
         {
             // Keys are in other buckets from now on.
             self.head.removals.note_buckets(true, [], version);
-            self.head.last_write = version;
+            self.head.note_write(version);
         }
         self.keyspace.follow(rules)
     }
@@ -454,7 +437,7 @@ impl Shard {
     /// Gives the keys `version`, which may be lower than that of the log entry, `now`.
     fn write_as(&mut self, writes: Writes, version: u64, now: u64) {
         if !writes.is_empty() {
-            self.head.last_write = now;
+            self.head.note_write(now);
             self.head.removals.note(&writes, now, self.keyspace.rules);
             writes.apply(&mut self.keyspace, version);
         }

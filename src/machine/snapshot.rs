@@ -65,6 +65,8 @@ enum Section<S, H, C, M, L> {
     Uses(Vec<u32>),
     /// Changes that are captured for a feed.
     Captured(feed::Section),
+    /// Follows a shard's head if its last writes have only removed expired keys: the version of the write before them.
+    BeforeSweeps(u64),
 }
 
 /// An immutable copy of the state.
@@ -261,6 +263,9 @@ impl Frozen {
                 ..
             } => {
                 write(&Section::Shard(&head))?;
+                if let Some(version) = head.before_sweeps {
+                    write(&Section::BeforeSweeps(version))?;
+                }
                 if libraries.version() > 0 {
                     write(&Section::Libraries(&libraries))?;
                 }
@@ -377,6 +382,12 @@ impl Thaw {
                 Section::Format(FORMAT_OLDEST..=FORMAT_VERSION) => self.versioned = true,
                 Section::Format(other) => return Err(format!("snapshot format {other} is not known here")),
                 Section::Shard(head) => self.head = Some(head),
+                Section::BeforeSweeps(version) => {
+                    self.head
+                        .as_mut()
+                        .ok_or("a shard's head is missing")?
+                        .before_sweeps = Some(version);
+                }
                 Section::Coordinator(coordinator) => self.coordinator = Some(coordinator),
                 Section::Database { number, placed } => {
                     self.database = number;

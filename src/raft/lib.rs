@@ -45,6 +45,7 @@ mod reader;
 mod reservation;
 mod runtime;
 mod state;
+mod timed;
 mod upkeep;
 mod waiter;
 

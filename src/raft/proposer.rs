@@ -32,7 +32,9 @@ use super::precedence::{self, Precedence};
 use super::state::figures::Figures;
 use super::state::shared::{Proposed, Shared, State};
 use super::state::slow::Applied;
+use super::timed::Timed;
 use super::waiter::Waiter;
+use quorate_base::Millis;
 use quorate_base::codec::{self, CodecError};
 use quorate_base::limits::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, ENTRY_BYTES_MAX};
 use quorate_host::{elsewhere, random_u64};
@@ -84,6 +86,7 @@ pub(crate) struct Proposer {
     /// Writes that wait for the end of a reservation, and when it ends.
     held: Vec<Proposal>,
     reserved: Option<Instant>,
+    timed: Timed,
     precedence: Precedence,
     backpressure: Backpressure,
     /// Follow-up requests that are delayed, and until when.
@@ -139,6 +142,7 @@ impl Proposer {
             figures: options.figures.clone(),
             held: Vec::new(),
             reserved: None,
+            timed: Timed::default(),
             precedence: Precedence::default(),
             backpressure: Backpressure::default(),
             lingering: Vec::new(),
@@ -186,13 +190,8 @@ impl Proposer {
                     {
                         waiting.push(more);
                     }
-                    self.shared.occupation.over().await;
-                    self.reserved = self.shared.reservations.hold_back(&mut waiting, &mut self.held);
-                    self.put_off(&mut waiting);
                 }
-                () = until(self.reserved), if free && self.reserved.is_some() => {
-                    self.reserved = self.shared.reservations.hold_back(&mut waiting, &mut self.held);
-                }
+                () = until(self.reserved.into_iter().chain(self.timed.wake_at()).min()), if free => {}
                 () = until(self.holds_any().then(|| Instant::now() + precedence::LOOK)), if free => {}
                 Ok(()) = self.hurry.changed(), if lingers => {}
                 () = tokio::time::sleep_until(self.until), if lingers => {}
@@ -217,8 +216,12 @@ impl Proposer {
         self.precedence.holds_any() || self.backpressure.holds_any()
     }
 
-    /// Leaves in `waiting` the proposals that wait neither for a blocked client nor for memory. Returns whether memory is full.
+    /// Leaves in `waiting` the proposals that wait neither for their time, a reservation, company, a blocked client nor memory. Returns
+    /// whether memory is full.
     fn arrange(&mut self, waiting: &mut Vec<Proposal>) -> bool {
+        self.timed.arrange(waiting, || self.shared.now(self.clocks.now()));
+        self.reserved = self.shared.reservations.hold_back(waiting, &mut self.held);
+        self.put_off(waiting);
         self.shared
             .with(|state| self.precedence.arrange(&state.machine, waiting));
         self.backpressure
@@ -255,7 +258,7 @@ impl Proposer {
             waiters.insert(0, Waiter::nobody());
             requests.insert(0, Request::anonymous(Body::Full));
         }
-        let time = self.shared.now(self.clocks.now());
+        let time = self.time_of(&requests);
         let seed = random_u64();
         let origin = Origin {
             node: self.shared.node,
@@ -309,6 +312,16 @@ impl Proposer {
         })
     }
 
+    /// The time of an entry with these requests. It is earlier than the clock only for a timed request, which is the last one.
+    fn time_of(&self, requests: &[Request]) -> Millis {
+        let timed = requests
+            .last()
+            .and_then(Request::at)
+            .into_iter()
+            .chain(self.timed.next());
+        timed.fold(self.shared.now(self.clocks.now()), Millis::min)
+    }
+
     fn take_apart(batch: Vec<Proposal>) -> (Vec<Request>, Vec<Waiter<Applied>>, Option<Presence>) {
         let mut present: Option<Presence> = None;
         let (mut requests, mut waiters) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
@@ -342,11 +355,15 @@ async fn until(end: Option<Instant>) {
 }
 
 fn take_batch(waiting: &mut Vec<Proposal>) -> Vec<Proposal> {
-    let mut bytes = 0;
+    let (mut bytes, mut is_timed, mut has_clients) = (0, false, false);
     let fitting = waiting.iter().take_while(|proposal| {
-        let fits = bytes == 0 || bytes + proposal.request.weight() <= BATCH_BYTES_MAX;
-        bytes += proposal.request.weight();
-        fits
+        let request = &proposal.request;
+        // Only follow-ups share the entry of a timed request: the expiries that clients set must count from the present.
+        let is_apart = is_timed || has_clients && request.at().is_some();
+        let fits = bytes == 0 || bytes + request.weight() <= BATCH_BYTES_MAX;
+        (bytes, is_timed) = (bytes + request.weight(), request.at().is_some());
+        has_clients |= !request.is_follow_up();
+        fits && !is_apart
     });
     let count = fitting.count();
     let rest = waiting.split_off(count);

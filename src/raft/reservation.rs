@@ -51,12 +51,14 @@ impl Reservation {
         (now < self.until).then_some(self.until)
     }
 
-    /// Whether the request is a plain write of any of these keys.
+    /// Whether the request is a plain write of any of these keys. If all keys are reserved, the commits of others on this shard alone count
+    /// too, since they take no turns with the transaction.
     fn holds_back(&self, request: &Request) -> bool {
         match &request.body {
             Body::Run {
                 commands, conditions, ..
-            } => conditions.is_empty() && self.touches(&scope_of(commands, &[])),
+            } if self.keys.is_some() => conditions.is_empty() && self.touches(&scope_of(commands, &[])),
+            Body::Run { .. } => !self.ends_with(request),
             _ => false,
         }
     }
@@ -68,7 +70,10 @@ impl Reservation {
             Body::Prepare(prepare) => &prepare.conditions,
             _ => return false,
         };
-        !conditions.is_empty() && self.touches(&scope_of(&[], conditions))
+        match (&self.keys, scope_of(&[], conditions)) {
+            (None, scope) => scope == Scope::All,
+            (Some(_), scope) => self.touches(&scope),
+        }
     }
 
     fn touches(&self, scope: &Scope) -> bool {

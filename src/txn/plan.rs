@@ -106,7 +106,8 @@ impl Plan {
                 plan.add_condition(shard, condition.clone());
             }
         }
-        let is_for_all = |one: &&Condition| matches!(one, Condition::Time(_) | Condition::AllowsOom);
+        let is_for_all =
+            |one: &&Condition| matches!(one, Condition::Time(_) | Condition::At(_) | Condition::AllowsOom);
         for condition in conditions.iter().filter(is_for_all) {
             for work in plan.work.values_mut() {
                 work.conditions.push(condition.clone());

@@ -439,3 +439,79 @@ fn a_node_with_many_threads_spreads_its_batches_over_two_coordinators() {
     let used = added.iter().filter(|&&entries| entries >= WRITES / 8).count();
     assert!(used >= 2, "log entries by coordinator: {added:?}");
 }
+
+/// Runs `test` while a client at each of the given nodes repeats its request, with `#` replaced by a number that counts up.
+fn beside(nodes: &Nodes, others: &[(u64, &[&str])], copies: usize, test: impl FnOnce() + Send) {
+    let stop = AtomicBool::new(false);
+    scope(|scope| {
+        for &(node, request) in others {
+            let (mut client, stop) = (nodes.client(node), &stop);
+            scope.spawn(move || {
+                for n in (1_u64..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+                    let request: Vec<String> = request
+                        .iter()
+                        .map(|word| word.replace('#', &n.to_string()))
+                        .collect();
+                    for _ in 0..copies {
+                        call(
+                            &mut client,
+                            &request.iter().map(String::as_str).collect::<Vec<_>>(),
+                        );
+                    }
+                }
+            });
+        }
+        let passed = scope.spawn(test).join().is_ok();
+        stop.store(true, Ordering::Relaxed);
+        assert!(passed);
+    });
+}
+
+fn succeeds_at_each_node(nodes: &Nodes, request: &[&str]) {
+    for node in NODES.repeat(3) {
+        let reply = call(&mut nodes.client(node), request);
+        assert!(matches!(reply, Reply::Int(_)), "at node {node}: {reply:?}");
+    }
+}
+
+#[test]
+fn a_slow_script_is_not_starved_by_quick_ones_and_plain_writes_together() {
+    let nodes = Nodes::start(|text| text);
+    let (quick, plain) = (&["EVAL", COUNT, "1", "n"][..], &["INCR", "n"][..]);
+    let slow = "local n = redis.call('incr', KEYS[1]) for i = 1, 3e6 do end return n";
+    beside(
+        &nodes,
+        &[(1, quick), (2, quick), (3, quick), (1, plain)],
+        1,
+        || {
+            succeeds_at_each_node(&nodes, &["EVAL", slow, "1", "n"]);
+        },
+    );
+}
+
+#[test]
+fn a_script_on_all_keys_is_not_starved_by_scripts_on_one_shard() {
+    let nodes = Nodes::start(|text| text);
+    let other = &["EVAL", "return redis.call('incr', KEYS[1])", "1", "k#"][..];
+    let all = "local n = redis.call('dbsize') for i = 1, 1e6 do end redis.call('set', 'size', n) return n";
+    beside(&nodes, &NODES.map(|node| (node, other)), 1, || {
+        succeeds_at_each_node(&nodes, &["EVAL", all, "0"]);
+    });
+}
+
+#[test]
+fn retries_of_other_clients_abort_no_numbered_script() {
+    let nodes = Nodes::start(|text| text);
+    let retried = |session| ["QUORATE", "CALL", session, "#", "#", "EVAL", COUNT, "1", "n"];
+    let (a, b, c) = (retried("a"), retried("b"), retried("c"));
+    let others: [(u64, &[&str]); 4] = [(1, &a), (2, &b), (3, &c), (1, &["INCRBY", "n", "0"])];
+    beside(&nodes, &others, 2, || {
+        let mut clients = NODES.map(|node| nodes.client(node));
+        for n in 1..=150_usize {
+            let seq = n.to_string();
+            let request = ["QUORATE", "CALL", "d", &seq, &seq, "EVAL", COUNT, "1", "n"];
+            let reply = call(&mut clients[n % 3], &request);
+            assert!(matches!(reply, Reply::Int(_)), "{reply:?}");
+        }
+    });
+}

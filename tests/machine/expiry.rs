@@ -2,8 +2,10 @@
 
 use quorate::base::Reply;
 use quorate::base::limits::EXPIRE_KEYS_MAX;
-use quorate::machine::{No, ReadOutcome, Response, Seen};
+use quorate::machine::{Condition, No, ReadOutcome, Response, Rules, Seen};
 
+use crate::digest::thawed;
+use crate::mutants::mutate;
 use crate::talk::*;
 
 #[test]
@@ -188,4 +190,51 @@ fn a_sweep_that_removes_nothing_does_not_count_as_a_write() {
     let before = talk.state().last_write();
     talk.ask(sweep());
     assert_eq!(talk.state().last_write(), before);
+}
+
+#[test]
+fn a_timed_commit_holds_only_at_its_time() {
+    mutate();
+    let mut talk = Talk::under(SHARD, Rules::NEWEST);
+    for (now, response) in [
+        (1099, Response::Conflict),
+        (1100, ok()),
+        (1101, Response::Conflict),
+    ] {
+        talk.now = now;
+        assert_eq!(talk.ask(run_if("SET a 1", &[Condition::At(1100)])), response);
+    }
+}
+
+#[test]
+fn a_timed_commit_on_the_whole_shard_ignores_expiries_but_no_write() {
+    mutate();
+    for between in [None, Some("SET b 1"), Some("DEL kept")] {
+        let mut talk = Talk::under(SHARD, Rules::NEWEST);
+        talk.run("SET kept 1; SET x 1 PX 10; SET y 1 PX 20; SET z 1 PX 30");
+        let version = talk.state().last_write();
+        talk.now += 10;
+        talk.entry([sweep()].into_iter().chain(between.map(run)).collect());
+        talk.now += 10;
+        talk.ask(sweep());
+        talk.now += 10;
+        talk.machine = thawed(&talk.machine);
+        let whole = Condition::Whole { version };
+        assert_eq!(
+            talk.ask(run_if("SET a 1", std::slice::from_ref(&whole))),
+            Response::Conflict
+        );
+        let timed = talk.ask(run_if("SET a 1", &[whole, Condition::At(talk.now)]));
+        assert_eq!(
+            timed,
+            between.map_or_else(ok, |_| Response::Conflict),
+            "{between:?}"
+        );
+    }
+}
+
+#[cfg(any(feature = "mutants", debug_assertions))]
+#[test]
+fn the_faults_of_timed_commits_are_found() {
+    crate::mutants::assert_found(quorate::base::mutant::Hunt::Expiries, &["expiry::a_timed"]);
 }

@@ -72,7 +72,7 @@ const CASES: [(&[&str], &str); 9] = [
 const JOIN: Duration = Duration::from_millis(60);
 
 /// Sends commands to database 1, since the keys of the final checks must not be flushed. Returns the last reply.
-async fn send(host: usize, lines: &str) -> Frame {
+pub async fn send(host: usize, lines: &str) -> Frame {
     let parsed = |line: &str| command(&line.split(' ').collect::<Vec<_>>());
     let commands: Vec<Frame> = ["SELECT 1"]
         .into_iter()

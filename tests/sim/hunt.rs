@@ -75,6 +75,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Homes => &OF_SCRIPTS,
         Hunt::Pipelines => &crate::OF_PIPELINES,
         Hunt::Blocked => &crate::OF_BLOCKED,
+        Hunt::Timed => &crate::OF_EXPIRING,
         Hunt::Feeds => &crate::OF_FEEDS,
         Hunt::Leases => &crate::OF_LEASES,
         Hunt::Messages if scenario_for(mutant).is_some() => &crate::OF_UNPUBLISHED,
@@ -213,4 +214,11 @@ fn the_simulation_finds_writes_that_overtake_blocked_clients() {
         let is_overtaken = |(_, seen): (u64, String)| seen.starts_with("a blocked client is overtaken");
         assert!(found.is_some_and(is_overtaken), "{}", mutant.name());
     }
+}
+
+#[test]
+fn the_simulation_finds_a_leader_that_ignores_the_time_of_a_commit() {
+    let found = hunt(Mutant::CommitTimeIgnored, 1);
+    println!("{found:?}");
+    assert!(found.is_some_and(|(_, seen)| seen.starts_with("a script is not committed while keys expire")));
 }

@@ -58,6 +58,8 @@ pub enum Scenario {
     Unpublished(Publisher),
     /// Writes try to take the elements of blocked clients (`blocked.rs`).
     Blocked,
+    /// Scripts read keys that keep expiring (`expiring.rs`).
+    Expiring,
     /// Nodes hear nothing while their own messages arrive (`unanswered.rs`).
     Unanswered,
     /// Nodes stand still for a while (`pauses.rs`).
@@ -152,6 +154,7 @@ impl Profile {
             | Scenario::Publishing
             | Scenario::Unpublished(_)
             | Scenario::Blocked
+            | Scenario::Expiring
             | Scenario::Unanswered
             | Scenario::Pausing
             | Scenario::Available(_)
@@ -270,6 +273,14 @@ impl Profile {
             scenario: Scenario::Blocked,
             latency_ms: rng.random_range(1..4),
             ..Profile::draw_unpublished(seed, rng)
+        }
+    }
+
+    /// Draws a run with keys that keep expiring.
+    pub fn draw_expiring(seed: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            scenario: Scenario::Expiring,
+            ..Profile::draw_blocked(seed, rng)
         }
     }
 

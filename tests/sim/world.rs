@@ -186,6 +186,7 @@ impl World<'_> {
             Scenario::Pipelining => self.have_clients_pipeline(),
             Scenario::Publishing => self.have_clients_publish(),
             Scenario::Unpublished(publisher) => self.have_a_publisher_crash(publisher),
+            Scenario::Expiring => self.count_expiring_keys(),
             Scenario::Blocked => self.have_blocked_clients_overtaken(),
             Scenario::Unanswered => self.have_answers_stay_away(),
             Scenario::Leasing(trial) => self.have_leases_tried(trial),

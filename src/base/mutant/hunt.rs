@@ -33,6 +33,10 @@ pub enum Hunt {
     Feeds,
     /// `tests/sim/blocked.rs`.
     Blocked,
+    /// `tests/sim/expiring.rs`.
+    Timed,
+    /// `tests/machine/expiry.rs`.
+    Expiries,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.

@@ -27,8 +27,9 @@ use crate::rpc::payloads::Source;
 use crate::rpc::work_time::time_for_commands;
 use crate::scripts::Running;
 use crate::tracking;
-use quorate_base::{Error, GroupId, Reply, Result};
-use quorate_machine::{Condition, Mode};
+use quorate_base::limits::TIMED_EARLY_MS;
+use quorate_base::{Error, GroupId, Millis, Reply, Result};
+use quorate_machine::{Condition, Mode, Rules};
 use quorate_script::Left;
 use quorate_txn::{Commit, Job, Next, Optimistic, Protocol, Route, Tried, Used, Work};
 
@@ -36,6 +37,8 @@ use quorate_txn::{Commit, Job, Next, Optimistic, Protocol, Route, Tried, Used, W
 pub(super) const READ: Duration = Duration::from_millis(200);
 /// Most bytes of replies from one shard to jobs with plans that are committed together.
 const VOTE_BYTES_MAX: u64 = 2 << 20;
+/// A timed run is committed after half as long again as the last try took, and this.
+const LEAD_MORE: Duration = Duration::from_millis(10);
 
 type Batch = [Box<Scheduled>];
 type Replies = BTreeMap<u16, Vec<Reply>>;
@@ -113,11 +116,20 @@ impl Node {
         }
         let keys = keys_of(batch);
         let (turn, fresh) = self.take_turn(batch, &keys).await;
-        let began = Instant::now();
-        let mut results = self.run(batch, &keys, fresh).await.map_err(|error| match error {
-            Error::Unavailable(_) => Tried::Late(error),
-            error => Tried::Error(error),
-        })?;
+        // Only now, or the batch with the turn before would use the reservation up.
+        let wanted = batch.iter_mut().filter_map(|one| one.reservation.take());
+        if let Some((touched, took)) = wanted.max_by_key(|(_, took)| *took) {
+            Box::pin(self.reserve(&touched, took)).await;
+        }
+        let (began, lead) = (Instant::now(), batch.first_mut().and_then(|one| one.lead.take()));
+        let at = lead.map(|lead| self.now() + lead.as_millis() as Millis);
+        let mut results = self
+            .run(batch, &keys, fresh, at)
+            .await
+            .map_err(|error| match error {
+                Error::Unavailable(_) => Tried::Late(error),
+                error => Tried::Error(error),
+            })?;
         // The next run reads what the scripts have found together with the other keys.
         for (one, (_, found)) in batch.iter_mut().zip(&results.done) {
             one.job.keys.extend(found.iter().cloned());
@@ -129,7 +141,16 @@ impl Node {
         let committed = self.commit_run(batch, &mut results).await;
         tracing::debug!(count = batch.len(), ?took, whole = ?began.elapsed(), "a batch has ended");
         if matches!(committed, Err(Tried::Changed)) {
-            Box::pin(self.learn_from_conflict(batch, &results.touched, took, turn.is_some())).await;
+            let took = self
+                .time_next_try(batch, results.next_expiry, began.elapsed())
+                .unwrap_or(took);
+            Box::pin(self.learn_from_conflict(
+                batch,
+                std::mem::take(&mut results.touched),
+                took,
+                turn.is_some(),
+            ))
+            .await;
         }
         drop(turn);
         let unknown = match committed {
@@ -149,6 +170,25 @@ impl Node {
         Ok(each
             .map(|(one, (done, _))| self.tried(&one.job, done, unknown.as_ref()))
             .collect())
+    }
+
+    /// Times the next try of a job if its keys have expired while this one took `took`. Returns how long the next one will take. That
+    /// delays the job, so it must have failed before, or be alone anyway.
+    fn time_next_try(
+        &self,
+        batch: &mut Batch,
+        next_expiry: Option<Millis>,
+        took: Duration,
+    ) -> Option<Duration> {
+        let [one] = batch else { return None };
+        let has_expired = next_expiry.is_some_and(|at| at <= self.now());
+        if has_expired
+            && (one.job.is_alone || one.job.conflicts > 0)
+            && self.agreed_rules() >= Rules::TIMED_COMMITS
+        {
+            (one.job.is_alone, one.lead) = (true, Some(took * 3 / 2 + LEAD_MORE));
+        }
+        one.lead
     }
 
     /// `unknown` is the error of a commit whose outcome isn't known. It is only about the jobs whose effects that has.
@@ -173,8 +213,8 @@ impl Node {
         }
     }
 
-    /// Reads what the jobs need, and runs them.
-    async fn run(&self, batch: &Batch, keys: &[Bytes], fresh: Fresh) -> Result<Results> {
+    /// Reads what the jobs need, and runs them. With `at`, they see the keys as they will be at that time.
+    async fn run(&self, batch: &Batch, keys: &[Bytes], fresh: Fresh, at: Option<Millis>) -> Result<Results> {
         let timeouts = batch.iter().map(|one| one.job.timeouts).max().unwrap_or(0);
         let (now, mut whole) = (Instant::now(), None);
         let latest = batch
@@ -192,7 +232,7 @@ impl Node {
             }
             // Before the values, which tell the time of the scripts that have written it.
             if one.job.needs_all {
-                whole = Some(Box::pin(self.read_whole(limit)).await?);
+                whole = Some(Box::pin(self.read_whole(at, limit)).await?);
             }
         }
         let calls_function = |one: &Scheduled| evals(&one.job.request).any(|eval| eval.function.is_some());
@@ -206,7 +246,7 @@ impl Node {
         let tasks = batch.iter().map(|one| Task::of(one)).collect();
         let is_shared = !batch.iter().any(|one| one.job.is_alone);
         let run = self.new_run(tasks, libraries?, is_shared);
-        run.perform(self, values?, whole).await
+        run.perform(self, values?.timed(at), whole).await
     }
 
     /// Whether to read only the elements that the job's command moves. If all values are here, that gains nothing.
@@ -267,9 +307,17 @@ impl Node {
         if batch.iter().any(|one| yields(&one.job)) {
             self.offer_to_yield(&mut commit.work, std::mem::take(&mut results.peaks));
         }
+        let at = results.touched.iter().find_map(Condition::at);
+        if let Some(at) = at {
+            let early = at.saturating_sub(self.now() + TIMED_EARLY_MS);
+            tokio::time::sleep(Duration::from_millis(early)).await;
+        }
         let (recent, committed) = (&self.execution().recent, self.commit(&mut commit).await);
         let forget = |_: &Tried| recent.forget(results.touched.iter().filter_map(Condition::key));
         let mut replies = committed.inspect_err(forget)?;
+        if let Some(at) = at {
+            self.execution().time.observe(at * 1000 + 999);
+        }
         match commit.stamps(&mut replies) {
             Some(stamps) => recent.note(used.stamped(&stamps)),
             None => recent.forget(used.written()),

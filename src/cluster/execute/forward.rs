@@ -282,6 +282,8 @@ mod tests {
                 seed: 0,
                 profile: ScriptProfile::default(),
                 deadline: Instant::now(),
+                lead: None,
+                reservation: None,
                 gateway: 1,
             };
             let PeerRequest::Visit(visit) = visit_of(&one, number, 0) else {

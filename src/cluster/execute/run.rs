@@ -21,7 +21,7 @@ use crate::profiles::{ScriptProfile, ScriptProfiles};
 use crate::rpc::sent::{self, Sent};
 use crate::scripts::run_within;
 use quorate_base::limits::RECENT_KEYS_MAX;
-use quorate_base::{Error, Events, Reply, Result};
+use quorate_base::{Error, Events, Millis, Reply, Result};
 use quorate_machine::key_table::KeySet;
 use quorate_machine::keyspace::Keyspace;
 use quorate_machine::overlay::Overlay;
@@ -100,6 +100,8 @@ pub(super) struct Results {
     pub used: Used,
     /// See [`Peaks`].
     pub peaks: BTreeMap<Bytes, usize>,
+    /// When the first of the keys that were read expires.
+    pub next_expiry: Option<Millis>,
     /// How long the run took.
     pub took: Duration,
 }
@@ -211,6 +213,7 @@ impl Run {
 
     /// `None` only for [`Place::Here`], if a transaction needs a thread.
     fn run(&self, values: Values, whole: Option<Whole>, place: Place) -> Option<Results> {
+        let expiry_of_all = whole.as_ref().and_then(|whole| whole.next_expiry);
         let (keyspace, mut touched, known) = match whole {
             Some(whole) => (whole.keyspace, whole.touched, None),
             None => (
@@ -229,6 +232,7 @@ impl Run {
         let peaks = peaks.above(scratch.values());
         let (mut commands, published) = scratch.commit();
         let (ring, time) = (values.ring(), values.latest_time());
+        let next_expiry = expiry_of_all.or(values.next_expiry());
         touched.extend(values.into_touched());
         let mut used = Used::default();
         if self.shared && touched.len() <= RECENT_KEYS_MAX && self.rules >= Rules::STAMPS {
@@ -264,6 +268,7 @@ impl Run {
             touched,
             used,
             peaks,
+            next_expiry,
             took: Duration::ZERO,
         })
     }

@@ -111,6 +111,8 @@ impl Node {
             order: self.execution().jobs.next_order(),
             seed: random_u64(),
             deadline,
+            lead: None,
+            reservation: None,
             gateway: self.id(),
         })
     }

@@ -61,8 +61,8 @@ impl Node {
     /// Improves the chances of the jobs of a batch whose conditions didn't hold. `took`: how long it needed until its commit.
     pub(super) async fn learn_from_conflict(
         &self,
-        batch: &[Box<Scheduled>],
-        touched: &[Condition],
+        batch: &mut [Box<Scheduled>],
+        touched: Vec<Condition>,
         took: Duration,
         had_turn: bool,
     ) {
@@ -70,7 +70,7 @@ impl Node {
         let conflicts = batch.iter().map(|one| one.job.conflicts).max().unwrap_or(0);
         let watches = batch.iter().any(|one| !one.job.request.conditions.is_empty());
         if watches || !had_turn {
-            let changed = self.changed_keys(touched).await;
+            let changed = self.changed_keys(&touched).await;
             if watches && changed.is_empty() {
                 return;
             }
@@ -83,8 +83,8 @@ impl Node {
             // Plain writes are held back by now, so the second conflict is probably with a gateway that takes no turns.
             self.renew_contention(touched.iter().filter_map(Condition::key).cloned().collect());
         }
-        if had_turn || is_alone {
-            self.reserve(touched, took).await;
+        if let Some(first) = batch.first_mut().filter(|_| had_turn || is_alone) {
+            first.reservation = Some((touched, took));
         }
     }
 
@@ -129,7 +129,7 @@ impl Node {
     }
 
     /// Holds back plain writes of what a transaction has read, until it has run again. `took`: how long its last run took.
-    async fn reserve(&self, touched: &[Condition], took: Duration) {
+    pub(super) async fn reserve(&self, touched: &[Condition], took: Duration) {
         let ring = self.ring();
         let mut shards: BTreeMap<u16, Option<Vec<Bytes>>> = BTreeMap::new();
         for condition in touched {

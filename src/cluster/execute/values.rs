@@ -28,6 +28,10 @@ pub(super) struct Values {
     pub deadline: Option<Instant>,
     /// The time at which the commands run.
     pub now: Millis,
+    /// Whether that time is still to come, and the commit has to be at it.
+    is_timed: bool,
+    /// When the first of the keys that were needed expires.
+    next_expiry: Cell<Option<Millis>>,
     /// Values that no command has needed yet.
     ready: RefCell<KeyTable<Bytes, Fetched>>,
     /// The conditions of all values that were needed.
@@ -54,6 +58,8 @@ impl Values {
         let ready = node.fetch(keys, fresh, deadline).await?;
         Ok(Values {
             now: moment(node.precise_now() / 1000, ready.values().map(|(held, _)| held)),
+            is_timed: false,
+            next_expiry: Cell::default(),
             node: node.clone(),
             runtime: Handle::current(),
             deadline: Some(deadline),
@@ -68,11 +74,21 @@ impl Values {
         })
     }
 
+    /// Lets the commands see the keys as they will be at `time`, if there is one. Their commit is then valid only at that time.
+    pub(crate) fn timed(self, time: Option<Millis>) -> Values {
+        Values {
+            now: time.unwrap_or(self.now),
+            is_timed: time.is_some(),
+            ..self
+        }
+    }
+
     /// A copy for a run without a thread of its own. `None` if a value is large.
     pub(crate) fn without_thread(&self) -> Option<Values> {
         let ready = self.ready.borrow();
         let are_small = ready.values().all(|(held, _)| is_small(held));
         are_small.then(|| Values {
+            next_expiry: Cell::default(),
             node: self.node.clone(),
             runtime: self.runtime.clone(),
             ready: RefCell::new(ready.clone()),
@@ -125,9 +141,29 @@ impl Values {
         self.script_time.get().is_some_and(is_past) && keys.iter().any(exists)
     }
 
+    pub(crate) fn next_expiry(&self) -> Option<Millis> {
+        self.next_expiry.get()
+    }
+
     /// The conditions under which the run is valid.
     pub(crate) fn into_touched(self) -> Vec<Condition> {
-        self.touched.into_inner()
+        let mut touched = self.touched.into_inner();
+        touched.extend(self.is_timed.then_some(Condition::At(self.now)));
+        touched
+    }
+
+    /// Notes when a key expires. A timed run takes it for absent if that is before its commit.
+    fn with_expiry(&self, key: &Bytes, fetched: Fetched) -> Fetched {
+        let Some((_, Some(expires))) = fetched.0 else {
+            return fetched;
+        };
+        self.next_expiry
+            .update(|next| Some(next.map_or(expires, |next| next.min(expires))));
+        if self.is_timed && expires <= self.now {
+            let key = key.clone();
+            return (None, Condition::Key { key, version: 0 });
+        }
+        fetched
     }
 
     /// Reads keys during the run, in the thread of the script. `None`: the run has to be repeated with the values of the keys.
@@ -197,7 +233,7 @@ impl Outside for Values {
         let mut all = Vec::with_capacity(keys.len());
         for key in keys {
             // A key that is named twice has no condition of its own the second time.
-            let Some((held, condition)) = ready.remove(key) else {
+            let Some((held, condition)) = ready.remove(key).map(|one| self.with_expiry(key, one)) else {
                 let again = keys.iter().position(|other| other == key)?;
                 all.push(all.get(again).cloned()?);
                 continue;
@@ -217,7 +253,12 @@ impl Outside for Values {
     }
 
     fn time(&self) -> Micros {
-        let next = || self.node.execution().time.next();
+        // The node's other scripts must not see the time of a timed run before it has come.
+        let next = || match self.latest_time.get() {
+            _ if !self.is_timed => self.node.execution().time.next(),
+            Some(latest) => latest + 1,
+            None => self.node.execution().time.next().max(self.now * 1000),
+        };
         let time = self.script_time.get().unwrap_or_else(next);
         self.script_time.set(Some(time));
         self.latest_time.set(Some(time));

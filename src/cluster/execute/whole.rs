@@ -8,26 +8,57 @@ use tokio::time::{Instant, timeout_at};
 use super::reads::ReadOptions;
 use crate::node::Node;
 use quorate_base::database::key_in;
-use quorate_base::{Error, GroupId, Reply, Result};
-use quorate_machine::keyspace::{Keyspace, Object};
+use quorate_base::{Error, GroupId, Millis, Reply, Result};
+use quorate_machine::keyspace::{Keyspace, Object, Value};
 use quorate_machine::{Command, Condition, Shard};
 use quorate_raft::Group;
 use quorate_txn::Work;
 
 /// All keys, and the conditions that no shard has changed.
+#[derive(Default)]
 pub(super) struct Whole {
     pub keyspace: Keyspace,
     /// One for each shard, in order: [`Plan`](quorate_txn::Plan) relies on that.
     pub touched: Vec<Condition>,
+    /// When the first key expires.
+    pub next_expiry: Option<Millis>,
+    /// Keys that expire by this time are left out.
+    as_of: Option<Millis>,
+}
+
+impl Whole {
+    fn add_shard(&mut self, shard: &Keyspace) {
+        self.keyspace.add_shard(shard);
+        self.note_expiry(shard.next_expiry());
+        for (_, key) in self.as_of.into_iter().flat_map(|time| shard.expiring(time)) {
+            self.keyspace.set(&key, None);
+        }
+    }
+
+    fn add_key(&mut self, key: &[u8], value: Value, expires: Option<Millis>) {
+        self.note_expiry(expires);
+        if expires
+            .zip(self.as_of)
+            .is_none_or(|(expires, time)| expires > time)
+        {
+            self.keyspace.set(key, Some(Object::new(value, expires, 1)));
+        }
+    }
+
+    fn note_expiry(&mut self, expires: Option<Millis>) {
+        self.next_expiry = self.next_expiry.into_iter().chain(expires).min();
+    }
 }
 
 impl Node {
+    /// Leaves out the keys that expire by `as_of`.
+    ///
     /// # Errors
     /// As for a read of all shards.
-    pub(super) async fn read_whole(&self, deadline: Instant) -> Result<Whole> {
+    pub(super) async fn read_whole(&self, as_of: Option<Millis>, deadline: Instant) -> Result<Whole> {
         let mut whole = Whole {
-            keyspace: Keyspace::default(),
-            touched: Vec::new(),
+            as_of,
+            ..Whole::default()
         };
         let ring = self.ring();
         let shards = || (0..ring.shards()).map(|shard| (shard, ring.given(shard)));
@@ -41,7 +72,7 @@ impl Node {
                     group.wait_until_free().await;
                     let version = group.peek(|machine| {
                         let shard = machine.as_shard()?;
-                        whole.keyspace.add_shard(shard.keyspace());
+                        whole.add_shard(shard.keyspace());
                         Some(shard.last_write())
                     });
                     let version = version.unwrap_or_default();
@@ -107,8 +138,9 @@ impl Node {
             .fetch_of(GroupId::Shard(shard), keys.clone(), deadline)
             .await?;
         for (key, held) in keys.iter().zip(held) {
-            let object = held.map(|(value, expires)| Object::new(value, expires, 1));
-            whole.keyspace.set(key, object);
+            if let Some((value, expires)) = held {
+                whole.add_key(key, value, expires);
+            }
         }
         whole.touched.push(Condition::Whole { version });
         Ok(())

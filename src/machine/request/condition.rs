@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::Yield;
-use quorate_base::Micros;
+use quorate_base::{Micros, Millis};
 
 /// A condition for a request: that data has not changed since it was read, or that a lock or an entry of a stream is still held.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +40,9 @@ pub enum Condition {
     },
     /// Always holds, and concerns the precedence of blocked clients.
     Yield(Yield),
+    /// Replicated time is exactly this, which the leader tries to arrange (`raft/timed.rs`). The request has seen the keys as they are at
+    /// that time, so their expiry is no change for its [`Condition::Whole`].
+    At(Millis),
 }
 
 impl Condition {
@@ -70,7 +73,17 @@ impl Condition {
             | Condition::Time(_)
             | Condition::RepliesWithin(_)
             | Condition::Yield(_)
+            | Condition::At(_)
             | Condition::AllowsOom => None,
+        }
+    }
+
+    /// The time of a [`Condition::At`].
+    #[must_use]
+    pub fn at(&self) -> Option<Millis> {
+        match self {
+            Condition::At(time) => Some(*time),
+            _ => None,
         }
     }
 

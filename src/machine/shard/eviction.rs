@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::Applying;
 use super::Shard;
+use crate::Rules;
 use crate::feed::Cause;
 use crate::keyspace::access::{Access, Use};
 use crate::keyspace::sampling::{Candidate, Walk};
@@ -148,7 +149,11 @@ impl Shard {
             databases: Arrangement::default(),
             keys: keys.into_iter().map(|key| (key, None)).collect(),
         };
+        let last_change = self.head.last_change();
         self.write(writes, version);
+        if expired > 0 && self.keyspace.rules >= Rules::TIMED_COMMITS {
+            self.head.before_sweeps = Some(last_change);
+        }
         self.sweep_fields(EXPIRE_KEYS_MAX - expired, version);
     }
 

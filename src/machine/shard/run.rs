@@ -78,7 +78,7 @@ impl Shard {
     /// Records what direct writes have changed.
     pub(super) fn note_done(&mut self, done: Done, version: u64) {
         if done.changed {
-            self.head.last_write = version;
+            self.head.note_write(version);
             self.head
                 .removals
                 .note_buckets(done.flushed, done.removed, version);

@@ -72,6 +72,7 @@ impl SlotState {
                 Condition::Time(_)
                 | Condition::RepliesWithin(_)
                 | Condition::AllowsOom
+                | Condition::At(_)
                 | Condition::Yield(_) => false,
             })
     }
@@ -215,7 +216,7 @@ impl Shard {
 
     /// Records that keys have come or gone, for conditions on the whole shard, blocked clients and tracked keys.
     pub(super) fn note_moved(&mut self, version: u64) {
-        self.head.last_write = version;
+        self.head.note_write(version);
         self.keyspace.interest.note_all();
     }
 

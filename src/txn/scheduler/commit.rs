@@ -130,9 +130,12 @@ impl Commit {
 
     #[must_use]
     pub fn protocol(&self) -> Protocol {
+        // Only a log entry has a time that can be chosen.
+        let needs_entry =
+            |work: &Work| !work.commands.is_empty() || work.conditions.iter().any(|one| one.at().is_some());
         match self.own {
             Some(number) => Protocol::Own(number.id, number.below),
-            None if self.work.values().all(|work| work.commands.is_empty()) => Protocol::Check,
+            None if !self.work.values().any(needs_entry) => Protocol::Check,
             None if self.work.len() == 1 && self.members.is_empty() => Protocol::Write,
             None => Protocol::Shared(self.coordinator),
         }

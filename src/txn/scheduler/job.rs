@@ -250,10 +250,9 @@ impl Job {
             self.count_conflict(false);
             return Next::AwaitMove;
         }
-        let may_be_anothers = matches!(error, Error::Invalid(_)) && !self.is_alone;
-        if self.has_clients_number() && !self.has_own_txn && !may_be_anothers {
-            // The batch may have been refused because an earlier copy has an outcome.
-            (self.has_own_txn, self.is_alone) = (true, true);
+        if self.has_clients_number() && !self.has_own_txn && self.is_alone {
+            // An earlier copy may have an outcome. In a shared batch it may be another job's, and this one would lose its further tries.
+            self.has_own_txn = true;
             return Next::Again;
         }
         match error {

@@ -1,0 +1,58 @@
+//! The scenario in which a key expires each millisecond, while scripts that read all of them must be committed.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use redis_protocol::resp2::types::BytesFrame as Frame;
+
+use crate::blocked::send;
+use crate::world::World;
+
+const KEYS: i64 = 1500;
+/// Key `n` expires `n` milliseconds after the time that this replies.
+const FILL: &str = "local\tt=redis.call('time');t=t[1]*1000+math.floor(t[2]/1000)+200;\
+    for\tn=1,ARGV[1]\tdo\tredis.call('set','k'..n,1,'pxat',t+n)end;return\tt";
+/// Ways to count the keys. The first needs no other key, and the last writes nothing.
+const COUNTS: [&str; 3] = [
+    "for\tn=1,ARGV[1]\tdo\tcount=count+redis.call('exists','k'..n)end;redis.call('set','count',count)",
+    "count=#redis.call('keys','k*');redis.call('set','count',count)",
+    "count=redis.call('dbsize')",
+];
+
+fn number(frame: &Frame) -> i64 {
+    match frame {
+        Frame::Integer(number) => *number,
+        other => panic!("{other:?} is no number"),
+    }
+}
+
+impl World<'_> {
+    pub fn count_expiring_keys(&mut self) {
+        self.run_for(Duration::from_secs(5));
+        let hosts = COUNTS.map(|_| self.rng.random_range(0..self.hosts.len()));
+        let history = self.history.clone();
+        self.sim.client("expiring", async move {
+            for (count, host) in COUNTS.into_iter().zip(hosts) {
+                // The first run of a script finds its keys, and a simulated one can't wait for those of other nodes.
+                let keys: Vec<String> = (1..=KEYS).map(|n| format!("k{n}")).collect();
+                let keys = format!("{KEYS} {}", keys.join(" "));
+                let first = number(&send(host, &format!("FLUSHDB; EVAL {FILL} {keys} {KEYS}")).await);
+                tokio::time::sleep(Duration::from_millis(250)).await;
+                let script = format!(
+                    "local\tcount=0;{count};local\tt=redis.call('time');return{{count,t[1]*1000+math.floor(t[2]/1000)}}"
+                );
+                let Frame::Array(reply) = send(host, &format!("EVAL {script} {keys} {KEYS}")).await else {
+                    panic!("the script has no result");
+                };
+                let (seen, time) = (number(&reply[0]), number(&reply[1]));
+                assert!(seen > 0, "a script is not committed while keys expire: {count}");
+                assert_eq!(seen, KEYS - (time - first), "the keys at the script's time: {count}");
+                let later = number(&send(host, "DEL count; DBSIZE").await);
+                assert!(later <= seen, "{later} keys after a script that saw {seen}");
+            }
+            history.count("all expiring keys counted");
+            Ok(())
+        });
+        self.run_for(Duration::from_secs(6));
+    }
+}
