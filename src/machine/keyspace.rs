@@ -347,15 +347,8 @@ impl Keyspace {
     /// Whether a key, or a field of a hash, expires at or before `now`.
     #[must_use]
     pub fn has_expired(&self, now: Millis) -> bool {
-        self.next_expiry().is_some_and(|at| at <= now)
-    }
-
-    /// When the first key or field of a hash expires.
-    #[must_use]
-    pub fn next_expiry(&self) -> Option<Millis> {
         self.databases()
-            .filter_map(|(_, database)| database.next_expiry())
-            .min()
+            .any(|(_, database)| database.next_expiry().is_some_and(|at| at <= now))
     }
 
     /// Whether a field of any hash expires at or before `now`.

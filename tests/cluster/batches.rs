@@ -515,3 +515,37 @@ fn retries_of_other_clients_abort_no_numbered_script() {
         }
     });
 }
+
+/// Lets one of the keys `k1`, `k2`, … expire every 10 ms, for a minute.
+fn start_expiries(nodes: &Nodes) {
+    let fill = "for n = 1, 6000 do redis.call('set', 'k' .. n, 1, 'px', 10 * n) end";
+    assert_eq!(call(&mut nodes.client(1), &["EVAL", fill, "0"]), Reply::Nil);
+}
+
+#[test]
+fn scripts_on_all_keys_do_not_abort_each_other_while_keys_expire() {
+    let nodes = Nodes::start(|text| text);
+    start_expiries(&nodes);
+    let all = "local n = redis.call('dbsize') for i = 1, 1e6 do end redis.call('set', 'size', n) return n";
+    let (all, plain) = (&["EVAL", all, "0"][..], &["SET", "other", "#"][..]);
+    beside(&nodes, &[(1, all), (2, all), (3, all), (1, plain)], 1, || {
+        succeeds_at_each_node(&nodes, all);
+    });
+}
+
+#[test]
+fn a_script_that_ran_as_of_a_later_time_is_not_answered_before_it() {
+    let nodes = Nodes::start(|text| text);
+    start_expiries(&nodes);
+    // Only a timed run sees a whole millisecond, and it then touches no key.
+    let script = "local t = redis.call('time') if t[2] % 1000 == 0 then return t[1] * 1000 + t[2] / 1000 end \
+        for n = 1, 6000 do redis.call('exists', 'k' .. n) end for i = 1, 2e7 do end return 0";
+    let seen = eventually("the script has a timed run", READY, || {
+        call(&mut nodes.client(1), &["EVAL", script, "0"])
+            .number()
+            .filter(|&time| time > 0)
+    });
+    let now = "local t = redis.call('time') return t[1] * 1000 + math.floor(t[2] / 1000)";
+    let later = call(&mut nodes.client(2), &["EVAL", now, "0"]).number();
+    assert!(later >= Some(seen), "{later:?} follows {seen}");
+}

@@ -19,6 +19,7 @@ use super::moved::is_moved;
 use super::reads::ReadOptions;
 use super::run::{Done, Results, Task};
 use super::schedule::evals;
+use super::timing::lead_for;
 use super::values::Values;
 use super::{Execution, Outcome, Ran, WriteOptions};
 use crate::jobs::Scheduled;
@@ -29,7 +30,7 @@ use crate::scripts::Running;
 use crate::tracking;
 use quorate_base::limits::TIMED_EARLY_MS;
 use quorate_base::{Error, GroupId, Millis, Reply, Result};
-use quorate_machine::{Condition, Mode, Rules};
+use quorate_machine::{Condition, Mode};
 use quorate_script::Left;
 use quorate_txn::{Commit, Job, Next, Optimistic, Protocol, Route, Tried, Used, Work};
 
@@ -37,8 +38,6 @@ use quorate_txn::{Commit, Job, Next, Optimistic, Protocol, Route, Tried, Used, W
 pub(super) const READ: Duration = Duration::from_millis(200);
 /// Most bytes of replies from one shard to jobs with plans that are committed together.
 const VOTE_BYTES_MAX: u64 = 2 << 20;
-/// A timed run is committed after half as long again as the last try took, and this.
-const LEAD_MORE: Duration = Duration::from_millis(10);
 
 type Batch = [Box<Scheduled>];
 type Replies = BTreeMap<u16, Vec<Reply>>;
@@ -115,6 +114,7 @@ impl Node {
             return Err(recalled.map_or_else(Tried::Error, Tried::Ended));
         }
         let keys = keys_of(batch);
+        let _all = self.take_turn_on_all_keys(batch).await;
         let (turn, fresh) = self.take_turn(batch, &keys).await;
         // Only now, or the batch with the turn before would use the reservation up.
         let wanted = batch.iter_mut().filter_map(|one| one.reservation.take());
@@ -141,16 +141,13 @@ impl Node {
         let committed = self.commit_run(batch, &mut results).await;
         tracing::debug!(count = batch.len(), ?took, whole = ?began.elapsed(), "a batch has ended");
         if matches!(committed, Err(Tried::Changed)) {
+            let waited = lead.unwrap_or_default().saturating_sub(took);
+            let needs = lead.max(Some(lead_for(began.elapsed().saturating_sub(waited))));
             let took = self
-                .time_next_try(batch, results.next_expiry, began.elapsed())
+                .time_next_try(batch, results.next_expiry, needs)
                 .unwrap_or(took);
-            Box::pin(self.learn_from_conflict(
-                batch,
-                std::mem::take(&mut results.touched),
-                took,
-                turn.is_some(),
-            ))
-            .await;
+            let touched = std::mem::take(&mut results.touched);
+            Box::pin(self.learn_from_conflict(batch, touched, took, turn.is_some())).await;
         }
         drop(turn);
         let unknown = match committed {
@@ -170,25 +167,6 @@ impl Node {
         Ok(each
             .map(|(one, (done, _))| self.tried(&one.job, done, unknown.as_ref()))
             .collect())
-    }
-
-    /// Times the next try of a job if its keys have expired while this one took `took`. Returns how long the next one will take. That
-    /// delays the job, so it must have failed before, or be alone anyway.
-    fn time_next_try(
-        &self,
-        batch: &mut Batch,
-        next_expiry: Option<Millis>,
-        took: Duration,
-    ) -> Option<Duration> {
-        let [one] = batch else { return None };
-        let has_expired = next_expiry.is_some_and(|at| at <= self.now());
-        if has_expired
-            && (one.job.is_alone || one.job.conflicts > 0)
-            && self.agreed_rules() >= Rules::TIMED_COMMITS
-        {
-            (one.job.is_alone, one.lead) = (true, Some(took * 3 / 2 + LEAD_MORE));
-        }
-        one.lead
     }
 
     /// `unknown` is the error of a commit whose outcome isn't known. It is only about the jobs whose effects that has.
@@ -308,16 +286,13 @@ impl Node {
             self.offer_to_yield(&mut commit.work, std::mem::take(&mut results.peaks));
         }
         let at = results.touched.iter().find_map(Condition::at);
-        if let Some(at) = at {
-            let early = at.saturating_sub(self.now() + TIMED_EARLY_MS);
-            tokio::time::sleep(Duration::from_millis(early)).await;
-        }
+        self.wait_until(at.map(|at| at.saturating_sub(TIMED_EARLY_MS)))
+            .await;
         let (recent, committed) = (&self.execution().recent, self.commit(&mut commit).await);
         let forget = |_: &Tried| recent.forget(results.touched.iter().filter_map(Condition::key));
         let mut replies = committed.inspect_err(forget)?;
-        if let Some(at) = at {
-            self.execution().time.observe(at * 1000 + 999);
-        }
+        // A script may reply that time. It has not come yet if no shard took part, or if their clocks are ahead.
+        self.wait_until(at.map(|at| at + 1)).await;
         match commit.stamps(&mut replies) {
             Some(stamps) => recent.note(used.stamped(&stamps)),
             None => recent.forget(used.written()),

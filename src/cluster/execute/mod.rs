@@ -18,6 +18,7 @@ mod reads;
 mod recall;
 mod run;
 mod schedule;
+mod timing;
 mod transact;
 mod turns;
 mod unanswered;

@@ -26,6 +26,8 @@ const TELL: Duration = Duration::from_millis(200);
 const RESERVE: Duration = Duration::from_secs(2);
 /// A reservation lasts twice as long as the last run, and this.
 const MORE: Duration = Duration::from_millis(20);
+/// The name of the group for jobs on all keys.
+const ALL_KEYS: Bytes = Bytes::from_static(b"__quorate__:all-keys");
 
 impl Node {
     /// If any of a batch's keys is contended, waits for a turn among all batches of the cluster on its group. The turn ends when it is
@@ -44,6 +46,19 @@ impl Node {
             self.renew_contention(self.execution().contention.ending(keys.iter()));
         }
         let is_usual = !has_failed && self.home_node(&group) == self.id();
+        let client = self.wait_for_turn(group).await;
+        (Some(client), if is_usual { Fresh::Turn } else { Fresh::Newest })
+    }
+
+    /// Jobs on all keys take turns with each other too, before any other turn. Each would use up the other's reservation.
+    pub(super) async fn take_turn_on_all_keys(&self, batch: &[Box<Scheduled>]) -> Option<QueuedClient> {
+        if !batch.iter().any(|one| one.job.needs_all) {
+            return None;
+        }
+        Some(Box::pin(self.wait_for_turn(ALL_KEYS)).await)
+    }
+
+    async fn wait_for_turn(&self, group: Bytes) -> QueuedClient {
         let has_queue = self.has_leader(self.ring().shard_of(&group));
         // Blocking commands wait for the same key in queues of their own.
         let waits = Waits {
@@ -55,7 +70,7 @@ impl Node {
             // Without a turn, the batch runs as if its keys weren't contended.
             let _ = timeout(self.settings().script_time_limit() + TURN, client.turn()).await;
         }
-        (Some(client), if is_usual { Fresh::Turn } else { Fresh::Newest })
+        client
     }
 
     /// Improves the chances of the jobs of a batch whose conditions didn't hold. `took`: how long it needed until its commit.

@@ -29,7 +29,7 @@ pub(super) struct Whole {
 impl Whole {
     fn add_shard(&mut self, shard: &Keyspace) {
         self.keyspace.add_shard(shard);
-        self.note_expiry(shard.next_expiry());
+        self.note_expiry(shard.expiring(Millis::MAX).next().map(|(at, _)| at));
         for (_, key) in self.as_of.into_iter().flat_map(|time| shard.expiring(time)) {
             self.keyspace.set(&key, None);
         }
