@@ -23,6 +23,13 @@ fn the_commands_of_a_pipeline_share_no_limit_and_a_transaction_beyond_it_has_no_
     let (keys, mut client) = (nodes.key_per_shard("k"), nodes.client(1));
     client.wait_for(Duration::from_secs(150)).expect("it is open");
     for key in &keys[..2] {
+        // With such slow elections, clients may be served before a shard follows the newest rules, which JSON needs as well.
+        crate::eventually("the shard follows the newest rules", crate::nodes::READY, || {
+            say(&mut client, &format!("JSON.SET {key} $ 1"))
+                .is_ok()
+                .then_some(())
+        });
+        say(&mut client, &format!("DEL {key}"));
         say(&mut client, &format!("SETRANGE {key} {} x", MIB - 1));
     }
     let count = REPLIES_BYTES_MAX / MIB + 2;
