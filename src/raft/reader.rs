@@ -50,10 +50,11 @@ pub(crate) enum Question {
     Index(Waiter<ReadIndex>),
 }
 
-/// A read whose leader is confirmed. `asked` is the log index that was applied when the read was first tried.
+/// A read whose leader is confirmed. `asked` has the applied log index and the time when it was first tried. It waits for no later locks
+/// and expiries, of which there may always be some.
 struct Waiting {
     query: Query,
-    asked: Option<u64>,
+    asked: Option<(u64, Millis)>,
 }
 
 pub(crate) struct Reader {
@@ -278,7 +279,7 @@ fn look(shared: &Shared, now: Millis, looked_at: Vec<Waiting>, occupied: Option<
             if query.answer.is_closed() {
                 continue;
             }
-            let asked = asked.unwrap_or(applied);
+            let (asked, now) = asked.unwrap_or((applied, now));
             let outcome = state.machine.read(&query.read, now, asked);
             if let ReadOutcome::Ready(seen) = outcome {
                 answers.push((query.answer, seen));
@@ -288,7 +289,7 @@ fn look(shared: &Shared, now: Millis, looked_at: Vec<Waiting>, occupied: Option<
             locked |= outcome == ReadOutcome::Locked;
             waiting.push(Waiting {
                 query,
-                asked: Some(asked),
+                asked: Some((asked, now)),
             });
         }
     });

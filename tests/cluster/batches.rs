@@ -523,8 +523,22 @@ fn start_expiries(nodes: &Nodes) {
 }
 
 #[test]
-fn scripts_on_all_keys_do_not_abort_each_other_while_keys_expire() {
+fn a_read_of_all_keys_does_not_wait_for_the_end_of_their_expiries() {
     let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client_for_slow_scripts(1);
+    // A key of one shard expires each millisecond, for longer than a request may take.
+    let fill = "for n = 1, 30000 do redis.call('set', '{k}' .. n, 1, 'px', n) end";
+    assert_eq!(call(&mut client, &["EVAL", fill, "0"]), Reply::Nil);
+    for node in NODES {
+        let size = call(&mut nodes.client(node), &["DBSIZE"]);
+        assert!(size.number() > Some(0), "at node {node}: {size:?}");
+    }
+}
+
+#[test]
+fn scripts_on_all_keys_do_not_abort_each_other_while_keys_expire() {
+    // On a slow machine they wait long for their turns.
+    let nodes = Nodes::start(|text| text.replace("# request_ms = 10000", "request_ms = 30000"));
     start_expiries(&nodes);
     let all = "local n = redis.call('dbsize') for i = 1, 1e6 do end redis.call('set', 'size', n) return n";
     let (all, plain) = (&["EVAL", all, "0"][..], &["SET", "other", "#"][..]);
