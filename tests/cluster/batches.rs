@@ -524,10 +524,10 @@ fn start_expiries(nodes: &Nodes) {
 
 #[test]
 fn a_read_of_all_keys_does_not_wait_for_the_end_of_their_expiries() {
-    let nodes = Nodes::start(|text| text);
+    let nodes = on_slow_disks();
     let mut client = nodes.client_for_slow_scripts(1);
-    // A key of one shard expires each millisecond, for longer than a request may take.
-    let fill = "for n = 1, 30000 do redis.call('set', '{k}' .. n, 1, 'px', n) end";
+    // Keys of one shard expire faster than a sync, for longer than a request may take.
+    let fill = "for n = 1, 10000 do redis.call('set', '{k}' .. n, 1, 'px', 3 * n) end";
     assert_eq!(call(&mut client, &["EVAL", fill, "0"]), Reply::Nil);
     for node in NODES {
         let size = call(&mut nodes.client(node), &["DBSIZE"]);

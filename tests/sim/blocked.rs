@@ -84,7 +84,7 @@ pub async fn send(host: usize, lines: &str) -> Frame {
     };
     assert!(
         !replies.iter().any(|reply| matches!(reply, Frame::Error(_))),
-        "{lines}: {replies:?}"
+        "{replies:?} for {lines}"
     );
     replies.pop().expect("a reply to each command")
 }
