@@ -37,6 +37,7 @@ impl World<'_> {
                 let keys: Vec<String> = (1..=KEYS).map(|n| format!("k{n}")).collect();
                 let keys = format!("{KEYS} {}", keys.join(" "));
                 let first = number(&send(host, &format!("FLUSHDB; EVAL {FILL} {keys} {KEYS}")).await);
+                // Simulated time: the keys have begun to expire after this.
                 tokio::time::sleep(Duration::from_millis(250)).await;
                 let script = format!(
                     "local\tcount=0;{count};local\tt=redis.call('time');return{{count,t[1]*1000+math.floor(t[2]/1000)}}"

@@ -116,7 +116,7 @@ impl Node {
         let keys = keys_of(batch);
         let _all = self.take_turn_on_all_keys(batch).await;
         let (turn, fresh) = self.take_turn(batch, &keys).await;
-        // Only now, or the batch with the turn before would use the reservation up.
+        // Reserves only with the turn: the commit of a batch ahead of this one would end the reservation.
         let wanted = batch.iter_mut().filter_map(|one| one.reservation.take());
         if let Some((touched, took)) = wanted.max_by_key(|(_, took)| *took) {
             Box::pin(self.reserve(&touched, took)).await;
