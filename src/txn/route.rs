@@ -14,7 +14,7 @@ const MERGED_BYTES_MAX: usize = 64 << 10;
 pub enum Route {
     /// One read on each shard of the plan, if it has any.
     Read,
-    /// Reads of several shards as of one moment. If their keys keep changing, it takes locks like [`Route::Commit`].
+    /// Reads of several shards as of one moment. If their keys keep changing, [`with_locks`] chooses another route.
     Snapshot,
     /// One entry in the log of the only shard.
     Write,
@@ -69,7 +69,8 @@ pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situa
     if shards == 1 && !by_number {
         return Route::Write;
     }
-    if !may_merge(request) || !may_share(request, situation) {
+    let joins = |command: &Command| can_join(command) && !command.takes_lock();
+    if !may_merge(request, joins) || !may_share(request, situation) {
         return Route::Commit;
     }
     // The record of a number has the same form for all copies of a request, so a numbered one stays as it is.
@@ -83,6 +84,19 @@ pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situa
         return Route::Commit;
     }
     Route::Merge
+}
+
+/// The route of a read of several shards whose keys keep changing. Locks are exclusive, so reads of the same keys share a transaction
+/// instead of queueing for them.
+#[must_use]
+pub fn with_locks(request: &Execution, situation: &impl Situation) -> Route {
+    let joins = |command: &Command| can_join(command) || matches!(command.touches(), Touches::Everything);
+    // One with conditions may be the check of a batch that has its keys already.
+    let is_plain = request.id.is_none() && request.conditions.is_empty();
+    if is_plain && may_merge(request, joins) && situation.rules() >= Rules::WHOLE_REPLIES {
+        return Route::Merge;
+    }
+    Route::Commit
 }
 
 /// Whether a request may share its commit with others.
@@ -103,12 +117,9 @@ fn may_share(request: &Execution, situation: &impl Situation) -> bool {
 }
 
 /// Whether the commands can run on their shards in one transaction with those of other clients.
-fn may_merge(request: &Execution) -> bool {
+fn may_merge(request: &Execution, joins: impl Fn(&Command) -> bool) -> bool {
     !request.is_all_or_nothing()
-        && request
-            .commands
-            .iter()
-            .all(|command| can_join(command) && !command.takes_lock())
+        && request.commands.iter().all(joins)
         && request.commands.iter().map(Command::weight).sum::<usize>() <= MERGED_BYTES_MAX
 }
 

@@ -1,6 +1,6 @@
 //! Clusters on slow disks: transactions hold their locks for long, and a node with a stalled disk must not get leaders.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -33,25 +33,39 @@ fn start() -> Nodes {
     nodes
 }
 
-/// Runs `meanwhile` beside clients at node 1 that write, and others whose `DBSIZE` therefore has to lock all keys. Returns the errors
-/// that `DBSIZE` has got.
-fn beside_reads_of_all_keys(nodes: &mut Nodes, meanwhile: impl FnOnce(&mut Nodes)) -> Vec<String> {
-    let (stop, reads) = (&AtomicBool::new(false), &AtomicU64::new(0));
+/// So many readers would time out if they took their locks one after another.
+const READERS: usize = 64;
+
+fn written_keys(nodes: &Nodes) -> Vec<String> {
+    let keys = (0..4).flat_map(|n| nodes.key_per_shard(&format!("written{n}")));
+    keys.collect()
+}
+
+/// Runs `meanwhile` beside clients at node 1 that write, and others whose `read` therefore has to take locks. Returns the errors that
+/// the readers have got.
+fn beside_reads(nodes: &mut Nodes, read: &[&str], meanwhile: impl FnOnce(&mut Nodes)) -> Vec<String> {
+    let (stop, reads) = (&AtomicBool::new(false), &AtomicUsize::new(0));
+    let connect = || {
+        let mut client = nodes.client(1);
+        client.wait_for(5 * READY).expect("it is open");
+        client
+    };
+    let (writers, readers) = (written_keys(nodes), [(); READERS].map(|()| connect()));
+    let writers: Vec<_> = writers.into_iter().map(|key| (connect(), key)).collect();
     thread::scope(|scope| {
         let end = StopAtEnd(stop);
-        for key in (0..4).flat_map(|n| nodes.key_per_shard(&format!("written{n}"))) {
-            let mut client = nodes.client_for_slow_scripts(1);
+        for (mut client, key) in writers {
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     client.call(&["INCR", &key]).expect("the node answers");
                 }
             });
         }
-        let readers = [(); 8].map(|()| {
-            let (mut client, mut errors) = (nodes.client_for_slow_scripts(1), Vec::new());
+        let readers = readers.map(|mut client| {
+            let mut errors = Vec::new();
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
-                    if let Reply::Error(why) = client.call(&["DBSIZE"]).expect("the node answers") {
+                    if let Reply::Error(why) = client.call(read).expect("the node answers") {
                         errors.push(why);
                     }
                     reads.fetch_add(1, Ordering::Relaxed);
@@ -60,7 +74,7 @@ fn beside_reads_of_all_keys(nodes: &mut Nodes, meanwhile: impl FnOnce(&mut Nodes
             })
         });
         eventually("the readers are under way", READY, || {
-            (reads.load(Ordering::Relaxed) > 20).then_some(())
+            (reads.load(Ordering::Relaxed) > READERS).then_some(())
         });
         meanwhile(nodes);
         drop(end);
@@ -75,7 +89,7 @@ fn slots_of_first_shard(nodes: &Nodes) -> Option<u64> {
 
 #[test]
 fn slots_move_beside_transactions_on_all_keys() {
-    let errors = beside_reads_of_all_keys(&mut start(), |nodes| {
+    let errors = beside_reads(&mut start(), &["DBSIZE"], |nodes| {
         // One move might be lucky, and find a moment without a transaction.
         for _ in 0..3 {
             let before = slots_of_first_shard(nodes).expect("the cluster is up");
@@ -90,8 +104,26 @@ fn slots_move_beside_transactions_on_all_keys() {
 }
 
 #[test]
+fn many_reads_of_the_same_busy_keys_do_not_time_out() {
+    let mut nodes = start();
+    let keys = written_keys(&nodes);
+    let read: Vec<&str> = ["MGET"]
+        .into_iter()
+        .chain(keys.iter().map(String::as_str))
+        .collect();
+    let errors = beside_reads(&mut nodes, &read, |nodes| {
+        let mut client = nodes.client(1);
+        client.wait_for(READY).expect("it is open");
+        for _ in 0..10 {
+            ok(&mut client, &format!("MSET {} 0 {} 0", keys[0], keys[1]));
+        }
+    });
+    assert_eq!(errors, Vec::<String>::new());
+}
+
+#[test]
 fn a_read_that_takes_locks_has_no_unknown_outcome_when_the_quorum_is_lost() {
-    let errors = beside_reads_of_all_keys(&mut start(), |nodes| {
+    let errors = beside_reads(&mut start(), &["DBSIZE"], |nodes| {
         nodes.kill(2);
         nodes.kill(3);
     });

@@ -74,6 +74,7 @@ impl Node {
     }
 
     async fn commit_alone(&self, job: &mut Job) -> Next {
+        let if_moved = job.after_move();
         let (mut plan, asked) = (
             job.plan.take().unwrap_or_default(),
             self.write_options(&job.request),
@@ -85,7 +86,7 @@ impl Node {
             .execute_planned(&job.request, plan, Route::Commit, asked)
             .await
         {
-            done if is_moved(&done) => Next::Leave,
+            done if is_moved(&done) => if_moved,
             done => Next::Answer(done),
         }
     }

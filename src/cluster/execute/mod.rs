@@ -18,6 +18,7 @@ mod reads;
 mod recall;
 mod run;
 mod schedule;
+mod snapshot;
 mod timing;
 mod transact;
 mod turns;
@@ -43,16 +44,12 @@ use crate::rpc::messages::PeerRequest;
 use crate::rpc::sent::{self, Sent};
 use crate::rpc::work_time::time_for_commands;
 use crate::tracking;
-use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, Result, mutant};
+use quorate_base::{GroupId, Mutant, Reply, RequestId, Result, mutant};
 use quorate_host::BoxFuture;
 use quorate_machine::{Body, Command, Condition, Failed, Mode, Read, Request, Rules, Yield};
 use quorate_txn::{Commit, Optimistic, Plan, Route, Situation, Work, classify};
 pub use quorate_txn::{Execution, Outcome};
 
-/// Maximum number of tries to read several shards without locks.
-const SNAPSHOT_TRIES: usize = 3;
-/// No further try begins after this time. A try that takes longer has mostly waited for the locks of writers, and so would the next one.
-const SNAPSHOT_TIME: Duration = Duration::from_millis(2);
 /// Most bytes of replies from one shard to a pipeline that runs as a transaction.
 const PIPELINE_VOTE_BYTES: u64 = 128 << 10;
 
@@ -161,7 +158,10 @@ impl Node {
             if is_transaction && request.yields_after(waits.count) {
                 self.offer_to_yield(&mut plan.work, BTreeMap::new());
             }
-            let done = Box::pin(self.execute_planned(&request, plan, route, asked)).await;
+            let done = match route {
+                Route::Snapshot => Box::pin(self.read_shards(&request, plan, may_merge, asked)).await,
+                _ => Box::pin(self.execute_planned(&request, plan, route, asked)).await,
+            };
             if is_moved(&done) && Box::pin(waits.wait(self)).await {
                 continue;
             }
@@ -213,12 +213,12 @@ impl Node {
         route: Route,
         asked: WriteOptions,
     ) -> Result<Outcome> {
-        let (shards, read_only) = (plan.work.len(), matches!(route, Route::Read | Route::Snapshot));
-        if !read_only {
+        let shards = plan.work.len();
+        if !request.only_reads() {
             Work::check_size(plan.work.values())?;
-        }
-        if request.is_pipeline && route == Route::Commit {
-            self.limit_replies(&mut plan.work, PIPELINE_VOTE_BYTES);
+            if request.is_pipeline && route == Route::Commit {
+                self.limit_replies(&mut plan.work, PIPELINE_VOTE_BYTES);
+            }
         }
         let ran = match route {
             Route::Read => {
@@ -227,21 +227,17 @@ impl Node {
                     .await?;
                 read.map_or(Ran::Conflict, |(replies, _)| Ran::Replies(replies))
             }
-            Route::Snapshot => match self.read_snapshot(&plan, asked.deadline).await? {
-                Some(ran) => ran,
-                None => match Box::pin(self.transact_plan(&mut plan, asked)).await {
-                    // A read has no effect, whether it was committed or not.
-                    Err(Error::Unknown { why, .. }) if request.id.is_none() => {
-                        return Err(Error::Unavailable(why));
-                    }
-                    ran => ran?,
-                },
-            },
             Route::Write => self.write_only(std::mem::take(&mut plan.work), asked).await?,
-            Route::Commit | Route::Merge | Route::Compute { .. } => {
-                Box::pin(self.transact_plan(&mut plan, asked)).await?
+            _ => {
+                let commit = Commit::of(std::mem::take(&mut plan.work));
+                Box::pin(self.transact(&commit, asked)).await?
             }
         };
+        self.outcome_of(request, &plan, shards, ran).await
+    }
+
+    /// Merges what so many shards have replied to a plan.
+    async fn outcome_of(&self, request: &Execution, plan: &Plan, shards: usize, ran: Ran) -> Result<Outcome> {
         Ok(match ran {
             Ran::Conflict => Outcome::Conflict,
             Ran::Failed(_, failed) if !request.strict && shards < 2 => Outcome::Replies(vec![failed.reply]),
@@ -254,22 +250,15 @@ impl Node {
             }
             Ran::Replies(replies) => {
                 let replies = match request.id {
-                    Some(_) => self.recorded_replies(request, &plan, &replies).await,
+                    Some(_) => self.recorded_replies(request, plan, &replies).await,
                     None => plan.merge(&replies),
                 };
-                match Optimistic::failed(&replies).filter(|_| read_only && request.strict) {
+                match Optimistic::failed(&replies).filter(|_| request.strict && request.only_reads()) {
                     Some((at, reply)) => Outcome::Failed(at, reply),
                     None => Outcome::Replies(replies),
                 }
             }
         })
-    }
-
-    async fn transact_plan(&self, plan: &mut Plan, asked: WriteOptions) -> Result<Ran> {
-        let commit = Commit::of(std::mem::take(&mut plan.work));
-        let ran = self.transact(&commit, asked).await;
-        plan.work = commit.work;
-        ran
     }
 
     pub(crate) fn plan_for(&self, commands: &[Command], conditions: &[Condition]) -> Option<Plan> {
@@ -300,37 +289,6 @@ impl Node {
             let touched = seen?.map(|(_, touched)| touched).unwrap_or_default();
             return Ok(touched.into_values().flatten().collect());
         }
-    }
-
-    /// Reads several shards as of one moment. `None`: the data has changed during each try, so locks are needed.
-    async fn read_snapshot(&self, plan: &Plan, deadline: Instant) -> Result<Option<Ran>> {
-        let last_try = Instant::now() + SNAPSHOT_TIME;
-        for _ in 0..SNAPSHOT_TRIES {
-            let wanted = ReadOptions {
-                versions: true,
-                ..ReadOptions::REPLIES
-            };
-            let Some((replies, touched)) = self.read_each(&plan.work, wanted, deadline).await? else {
-                return Ok(Some(Ran::Conflict));
-            };
-            let check = |(shard, mut conditions): (u16, Vec<Condition>)| {
-                conditions.extend(plan.work.get(&shard).and_then(Work::given));
-                let commands = Vec::new();
-                (shard, Work { commands, conditions })
-            };
-            let checks: BTreeMap<u16, Work> = touched.into_iter().map(check).collect();
-            if self
-                .read_each(&checks, ReadOptions::REPLIES, deadline)
-                .await?
-                .is_some()
-            {
-                return Ok(Some(Ran::Replies(replies)));
-            }
-            if Instant::now() >= last_try {
-                break;
-            }
-        }
-        Ok(None)
     }
 
     pub(crate) fn number(&self, id: Option<(RequestId, u64)>, group: GroupId) -> Number {

@@ -109,14 +109,14 @@ impl Job {
         let keys = Optimistic::keys(&request.commands);
         Job {
             // Commands on all keys name none.
-            is_alone: keys.is_none(),
+            is_alone: keys.is_none() && plan.is_none(),
+            needs_all: keys.is_none() && plan.is_some(),
             keys: keys.unwrap_or_default(),
             request,
             plan,
             number,
             has_own_txn: false,
             has_events: false,
-            needs_all: false,
             stays: false,
             conflicts: 0,
             timeouts: 0,
@@ -138,6 +138,7 @@ impl Job {
         let mut shards = named().map(|key| shard_of(key));
         let is_late = self.timeouts > 0;
         let shards = match shards.next() {
+            _ if self.needs_all && self.plan.is_some() => Shards::All,
             first if is_late => Shards::Late(shards.chain(first).collect()),
             Some(only) if shards.all(|shard| shard == only) => Shards::One(only),
             _ => Shards::Several,
@@ -151,7 +152,8 @@ impl Job {
         // Conditions are checked before all commands of a commit, so they would miss the writes of earlier jobs. And messages of plans
         // are published shard by shard, not in the order of the jobs.
         let publishes = |command: &Command| self.has_events || matches!(command, Command::Publish { .. });
-        let is_ordered = self.plan.is_some() && self.request.commands.iter().any(publishes);
+        let is_ordered =
+            self.plan.is_some() && self.request.commands.iter().any(publishes) && !self.is_read();
         let own = self
             .keys
             .iter()
@@ -167,6 +169,20 @@ impl Job {
                 shards,
             },
         }
+    }
+
+    /// Whether it is a read that takes locks ([`with_locks`](crate::with_locks)).
+    fn is_read(&self) -> bool {
+        self.plan.is_some() && self.request.only_reads()
+    }
+
+    /// What to do with a job with a plan whose keys are moving. A read may need no locks after the move.
+    #[must_use]
+    pub fn after_move(&self) -> Next {
+        if self.is_read() {
+            return Next::Answer(Err(Error::moved()));
+        }
+        Next::Leave
     }
 
     fn has_clients_number(&self) -> bool {
@@ -191,6 +207,7 @@ impl Job {
         match tried {
             Tried::Ended(outcome) => self.ended(Ok(outcome)),
             Tried::Error(error) if !error.is_definite() => self.after_unknown(error),
+            Tried::Error(error) if error.is_moved() && self.plan.is_some() => self.after_move(),
             _ if self.plan.is_some() => Next::Leave,
             Tried::Failed(error) => self.ended(Err(error)),
             Tried::Skipped => Next::Again,

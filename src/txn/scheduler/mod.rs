@@ -24,6 +24,8 @@ pub use self::job::{Forwarded, Job, Next, Number, Tried};
 
 /// Most jobs in one batch.
 const JOBS_MAX: usize = 256;
+/// The same for reads of all keys, each of which may take long at its shards.
+const READS_OF_ALL_MAX: usize = 32;
 /// After a watched key has changed, so many jobs with conditions have to succeed before such jobs share commits again.
 const WATCHES_TO_TRUST: u32 = 64;
 
@@ -42,6 +44,8 @@ struct Lane {
 enum Shards {
     One(u16),
     Several,
+    /// Reads of all keys. Their coordinator runs one batch at a time.
+    All,
     /// Exactly these, of which one may be down.
     Late(BTreeSet<u16>),
 }
@@ -51,7 +55,7 @@ impl Lane {
     /// is one task, so the number also limits how many threads a lane can use.
     fn width(&self, threads: usize) -> usize {
         match (&self.shards, self.is_computed) {
-            (Shards::Late(_), _) => 1,
+            (Shards::Late(_) | Shards::All, _) => 1,
             // Such batches can share a log entry.
             (Shards::One(_), true) => 8,
             (Shards::One(_), false) => 2,
@@ -96,9 +100,13 @@ impl<T> Forming<T> {
         let is_alike = |lane: &Lane| {
             lane.is_computed == needs.lane.is_computed && lane.is_blocking == needs.lane.is_blocking
         };
+        let most = match needs.lane.shards {
+            Shards::All => READS_OF_ALL_MAX,
+            _ => JOBS_MAX,
+        };
         !needs.is_alone
             && self.taken.lane.as_ref().is_some_and(is_alike)
-            && self.jobs.len() < JOBS_MAX
+            && self.jobs.len() < most
             && (coordinators.is_none_or(|(ours, its)| ours == its) || mutant::is(Mutant::CoordinatorsMixed))
     }
 }
