@@ -385,6 +385,10 @@ mutants! {
     /// A sweep hides the writes before it from a commit that has read the whole shard.
     SweepsHideWrites "sweeps-hide-writes" "P1" Expiries;
 
+    // ── Reservations
+    /// Coordinators hold no transactions back for a script on all keys, so it hardly ever succeeds beside them.
+    CoordinatorsUnreserved "coordinators-unreserved" "P7" Timed;
+
     // ── The order of messages
     /// A shard answers, or votes, before the messages of its earlier writes are delivered.
     AnswersOvertakeMessages "answers-overtake-messages" "P15" Messages;

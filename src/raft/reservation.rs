@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Transactions over several shards are never held back: they may hold locks on another shard already, for which the other one would wait. Those
-//! that run at gateways take turns instead (`cluster/execute/turns.rs`).
+//! that run at gateways take turns instead (`cluster/execute/turns.rs`), and for a script on all keys they wait at their coordinators
+//! (`txn/reservation.rs`).
 //!
 //! Only the leader's memory has the reservation, and only the order of writes depends on it. If it is lost, the transaction tries again.
 

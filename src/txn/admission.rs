@@ -12,38 +12,72 @@ use quorate_machine::key_table::{self, KeyTable};
 /// The hash of a key. Each has a queue of the transactions that use it.
 pub(super) type Lane = u64;
 
+/// What has a place in line.
+#[derive(Debug, PartialEq)]
+enum Entry {
+    Keys(TxnId, Vec<Lane>),
+    Alone(TxnId),
+    /// It runs alone too, and only holds the others back (`reservation.rs`).
+    Reservation,
+}
+
+impl Entry {
+    fn txn(&self) -> Option<TxnId> {
+        match self {
+            Entry::Keys(txn, _) | Entry::Alone(txn) => Some(*txn),
+            Entry::Reservation => None,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     lanes: KeyTable<Lane, SmallVec<[TxnId; 1]>>,
     /// Transactions in these queues, running or not, with the number of queues in which they are not first.
     blocked: BTreeMap<TxnId, usize>,
-    /// The next transaction that has to run alone, and all that arrived after it. `None` stands for one that
-    /// runs alone.
-    held: VecDeque<(TxnId, Option<Vec<Lane>>)>,
-    alone: Option<TxnId>,
+    /// The next entry that has to run alone, and all that arrived after it.
+    held: VecDeque<Entry>,
+    alone: Option<Entry>,
 }
 
 impl Admission {
     /// Adds a transaction and returns those that may start now. `lanes` is `None` for one that has to run
     /// alone.
     pub(crate) fn enter(&mut self, txn: TxnId, lanes: Option<Vec<Lane>>) -> Vec<TxnId> {
-        self.held.push_back((txn, lanes));
+        self.held
+            .push_back(lanes.map_or(Entry::Alone(txn), |lanes| Entry::Keys(txn, lanes)));
         self.admit()
     }
 
     /// Removes a finished transaction and returns those that may start now.
     pub(crate) fn leave(&mut self, txn: TxnId, lanes: &[Lane]) -> Vec<TxnId> {
         let mut started = Vec::new();
-        self.held.retain(|(held, _)| *held != txn);
-        if self.alone == Some(txn) {
-            self.alone = None;
-        }
+        self.held.retain(|held| held.txn() != Some(txn));
+        self.alone.take_if(|alone| alone.txn() == Some(txn));
         if self.blocked.remove(&txn).is_some() {
             started.extend(lanes.iter().filter_map(|lane| self.leave_lane(txn, *lane)));
             key_table::trim(&mut self.lanes);
         }
         started.extend(self.admit());
         started
+    }
+
+    /// Removes the reservation, and puts a new one in line if that `is_wanted`. Returns the transactions that may start now.
+    pub(crate) fn reserve(&mut self, is_wanted: bool) -> Vec<TxnId> {
+        self.held.retain(|held| *held != Entry::Reservation);
+        self.alone.take_if(|alone| *alone == Entry::Reservation);
+        self.held.extend(is_wanted.then_some(Entry::Reservation));
+        self.admit()
+    }
+
+    /// Whether the reservation has its turn.
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.alone == Some(Entry::Reservation)
+    }
+
+    /// Gives the reservation's turn to a new transaction, which may start at once.
+    pub(crate) fn hand_over(&mut self, txn: TxnId) {
+        self.alone = Some(Entry::Alone(txn));
     }
 
     /// Removes a transaction from a queue. Returns the next one if it may start now.
@@ -71,10 +105,16 @@ impl Admission {
     /// The transactions that `txn` waits for, and the key they share; no key if one of the two has to run
     /// alone.
     pub(crate) fn ahead_of(&self, txn: TxnId, lanes: &[Lane]) -> Vec<(TxnId, Option<Lane>)> {
-        if let Some(place) = self.held.iter().position(|(held, _)| *held == txn) {
-            let first = self.held.front().map(|(held, _)| *held).filter(|_| place > 0);
+        if let Some(place) = self.held.iter().position(|held| held.txn() == Some(txn)) {
+            let first = self.held.front().filter(|_| place > 0);
             let running = self.blocked.keys().copied().filter(|_| place == 0);
-            let ahead = self.alone.or(first).into_iter().chain(running);
+            let ahead = self
+                .alone
+                .as_ref()
+                .or(first)
+                .and_then(Entry::txn)
+                .into_iter()
+                .chain(running);
             return ahead.map(|ahead| (ahead, None)).collect();
         }
         let turn = |lane: &Lane| {
@@ -87,17 +127,11 @@ impl Admission {
     fn admit(&mut self) -> Vec<TxnId> {
         let mut started = Vec::new();
         while self.alone.is_none() {
-            match self.held.front() {
-                None => break,
-                Some((_, None)) if !self.blocked.is_empty() => break,
-                Some(_) => {}
+            if !self.blocked.is_empty() && !matches!(self.held.front(), Some(Entry::Keys(..))) {
+                break;
             }
             match self.held.pop_front() {
-                Some((txn, None)) => {
-                    self.alone = Some(txn);
-                    started.push(txn);
-                }
-                Some((txn, Some(lanes))) => {
+                Some(Entry::Keys(txn, lanes)) => {
                     let mut behind = 0;
                     for lane in lanes {
                         let queue = self.lanes.entry(lane).or_default();
@@ -111,6 +145,10 @@ impl Admission {
                     if behind == 0 {
                         started.push(txn);
                     }
+                }
+                Some(alone) => {
+                    started.extend(alone.txn());
+                    self.alone = Some(alone);
                 }
                 None => break,
             }
@@ -166,5 +204,22 @@ mod tests {
         assert_eq!(admission.enter(txn(3), Some(lanes(&["z"]))), []);
         assert_eq!(admission.leave(txn(1), &lanes(&["a"])), [txn(2)]);
         assert_eq!(admission.leave(txn(2), &[]), [txn(3)]);
+    }
+
+    #[test]
+    fn a_reservation_waits_in_line_also_if_it_is_renewed() {
+        let mut admission = Admission::default();
+        assert_eq!(admission.enter(txn(1), Some(lanes(&["a"]))), [txn(1)]);
+        assert_eq!(admission.reserve(true), []);
+        assert_eq!(admission.enter(txn(2), Some(lanes(&["z"]))), []);
+        assert!(!admission.is_reserved());
+        assert_eq!(admission.leave(txn(1), &lanes(&["a"])), []);
+        assert!(admission.is_reserved());
+        assert_eq!(admission.reserve(true), [txn(2)]);
+        assert_eq!(admission.enter(txn(3), Some(lanes(&["b"]))), []);
+        assert_eq!(admission.leave(txn(2), &lanes(&["z"])), []);
+        admission.hand_over(txn(4));
+        assert_eq!(admission.reserve(false), [], "the transaction has the turn now");
+        assert_eq!(admission.leave(txn(4), &[]), [txn(3)]);
     }
 }

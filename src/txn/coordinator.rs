@@ -158,6 +158,8 @@ pub struct Coordinator {
     pub(super) term: u64,
     pub(super) active: BTreeMap<TxnId, Active>,
     pub(super) admission: Admission,
+    /// Steady time at which the reservation ends, if there is one (`reservation.rs`).
+    pub(super) reserved_until: Option<Millis>,
     pub(super) resolving: Resolving,
     /// Committed transactions that some participant has not acknowledged, or that are not recorded in the
     /// log.
@@ -179,6 +181,7 @@ impl Coordinator {
             term,
             active: BTreeMap::new(),
             admission: Admission::default(),
+            reserved_until: None,
             resolving: Resolving::default(),
             committing: BTreeMap::new(),
             moved: BTreeMap::new(),
@@ -327,6 +330,7 @@ impl Coordinator {
             .map(|(&txn, _)| txn)
             .collect();
         let mut effects: Vec<Effect> = due.iter().flat_map(|&txn| self.resume(txn, now)).collect();
+        effects.extend(self.end_late_reservation(now));
         effects.extend(self.record_when_due(now));
         effects.extend(self.forget_moved(now));
         effects

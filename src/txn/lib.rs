@@ -28,6 +28,7 @@ mod moved;
 mod now;
 mod optimistic;
 mod plan;
+mod reservation;
 mod resolving;
 mod route;
 mod scheduler;

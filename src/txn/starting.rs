@@ -26,7 +26,7 @@ impl Coordinator {
         }
         let id = txn.id;
         let lanes = lanes(&txn.parts);
-        let moved = self.moved.remove(&id);
+        let (moved, is_awaited) = (self.moved.remove(&id), self.take_reservation(&txn));
         let active = Active {
             ends: now.steady + txn.deadline.saturating_sub(now.replicated),
             txn,
@@ -38,6 +38,9 @@ impl Coordinator {
             phase: Phase::Queued,
         };
         self.active.insert(id, active);
+        if is_awaited {
+            return self.start(id, now);
+        }
         let started = self.admission.enter(id, lanes);
         self.start_all(&started, now)
     }

@@ -500,6 +500,30 @@ fn a_script_on_all_keys_is_not_starved_by_scripts_on_one_shard() {
 }
 
 #[test]
+fn a_script_on_all_keys_is_not_starved_by_writes_over_shards() {
+    let nodes = Nodes::start(|text| text);
+    let other = &["MSET", "a#", "1", "b#", "1", "c#", "1", "d#", "1"][..];
+    beside(&nodes, &NODES.map(|node| (node, other)), 1, || {
+        for write in ["redis.call('set', 'size', n)", ""] {
+            let all = format!("local n = redis.call('dbsize') for i = 1, 1e6 do end {write} return n");
+            succeeds_at_each_node(&nodes, &["EVAL", &all, "0"]);
+        }
+    });
+}
+
+#[test]
+fn writes_over_shards_are_not_starved_by_scripts_on_all_keys() {
+    let nodes = Nodes::start(|text| text);
+    let all = "local n = redis.call('dbsize') for i = 1, 1e6 do end redis.call('set', 'size', n) return n";
+    let (all, plain) = (&["EVAL", all, "0"][..], &["SET", "other", "#"][..]);
+    beside(&nodes, &[(1, all), (2, all), (3, all), (1, plain)], 1, || {
+        for _ in 0..3 {
+            succeeds_at_each_node(&nodes, &["DEL", "a", "b", "c", "d", "e"]);
+        }
+    });
+}
+
+#[test]
 fn retries_of_other_clients_abort_no_numbered_script() {
     let nodes = Nodes::start(|text| text);
     let retried = |session| ["QUORATE", "CALL", session, "#", "#", "EVAL", COUNT, "1", "n"];

@@ -1,7 +1,9 @@
-//! The scenario in which a key expires each millisecond, while scripts that read all of them must be committed.
+//! The scenario in which scripts that read all keys must be committed: while a key expires each millisecond, and beside writes over shards.
 
+use std::cell::Cell;
 use std::time::Duration;
 
+use futures::future::{join, join_all};
 use rand::RngExt;
 use redis_protocol::resp2::types::BytesFrame as Frame;
 
@@ -9,6 +11,8 @@ use crate::blocked::send;
 use crate::world::World;
 
 const KEYS: i64 = 1500;
+/// The writers give up after so many writes.
+const WRITES_MAX: u32 = 300;
 /// Key `n` expires `n` milliseconds after the time that this replies.
 const FILL: &str = "local\tt=redis.call('time');t=t[1]*1000+math.floor(t[2]/1000)+200;\
     for\tn=1,ARGV[1]\tdo\tredis.call('set','k'..n,1,'pxat',t+n)end;return\tt";
@@ -24,6 +28,31 @@ fn number(frame: &Frame) -> i64 {
         Frame::Integer(number) => *number,
         other => panic!("{other:?} is no number"),
     }
+}
+
+/// Counts the keys, of which each write adds eight, while clients of several nodes write without a pause.
+async fn count_beside_writes(hosts: [usize; 3]) {
+    let (written, counted) = (&Cell::new(0), &Cell::new(false));
+    let write = async |host: usize| {
+        while !counted.get() && written.get() < WRITES_MAX {
+            let n = written.replace(written.get() + 1);
+            let pairs = (0..8).map(|key| format!(" w{n}:{key} 1"));
+            send(host, &format!("MSET{}", pairs.collect::<String>())).await;
+        }
+    };
+    let count = async {
+        for host in hosts {
+            let script = "local\tn=#redis.call('keys','w*');redis.call('set','count',n);return\tn";
+            let seen = number(&send(host, &format!("EVAL {script} 1 count")).await);
+            assert!(
+                written.get() < WRITES_MAX,
+                "a script is not committed beside writes over shards"
+            );
+            assert_eq!(seen % 8, 0, "a script has seen a part of a write");
+        }
+        counted.set(true);
+    };
+    join(join_all(hosts.repeat(2).into_iter().map(write)), count).await;
 }
 
 impl World<'_> {
@@ -51,9 +80,11 @@ impl World<'_> {
                 let later = number(&send(host, "DEL count; DBSIZE").await);
                 assert!(later <= seen, "{later} keys after a script that saw {seen}");
             }
+            send(hosts[0], "FLUSHDB").await;
+            count_beside_writes(hosts).await;
             history.count("all expiring keys counted");
             Ok(())
         });
-        self.run_for(Duration::from_secs(6));
+        self.run_for(Duration::from_secs(9));
     }
 }

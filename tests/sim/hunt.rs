@@ -222,3 +222,10 @@ fn the_simulation_finds_a_leader_that_ignores_the_time_of_a_commit() {
     println!("{found:?}");
     assert!(found.is_some_and(|(_, seen)| seen.contains("ABORTED")));
 }
+
+#[test]
+fn the_simulation_finds_a_coordinator_that_ignores_a_reservation() {
+    let found = hunt(Mutant::CoordinatorsUnreserved, 1);
+    println!("{found:?}");
+    assert!(found.is_some_and(|(_, seen)| seen.starts_with("a script is not committed beside writes")));
+}

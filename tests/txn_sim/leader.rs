@@ -11,6 +11,9 @@ use super::message::{Decider, Message, OpId, Waiter};
 use super::workload::Kind;
 use super::world::World;
 
+/// How long a reservation holds transactions back.
+const RESERVED_MS: u64 = 30;
+
 /// A message that is repeated until it is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Delivery {
@@ -271,6 +274,11 @@ impl World {
             let now = self.clock();
             let effects = self.coordinator(term).map(|c| c.tick(now));
             self.perform(term, effects.unwrap_or_default());
+            // For a script on all keys that never comes.
+            if !self.healing && self.rng.per_mille(5) {
+                let effects = self.coordinator(term).map(|c| c.reserve(RESERVED_MS, now));
+                self.perform(term, effects.unwrap_or_default());
+            }
             if self.healing || self.rng.per_mille(200) {
                 self.take_over(term);
             }

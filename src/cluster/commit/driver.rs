@@ -21,7 +21,7 @@ use super::unpublished::Unpublished;
 use crate::pubsub::PubSub;
 use crate::rpc::messages::{Failure, PeerReply};
 use crate::rpc::router::Router;
-use quorate_base::limits::TXNS_ACTIVE_MAX;
+use quorate_base::limits::{RESERVED_MS_MAX, TXNS_ACTIVE_MAX};
 use quorate_base::spent::micros;
 use quorate_base::{AttemptId, GroupId, Millis, Mutant, Spent, TxnId, mutant};
 use quorate_host::{Clock, elsewhere};
@@ -77,6 +77,8 @@ pub(super) struct Leading {
     retiring: Vec<TxnId>,
     retired: Instant,
     unpublished: Unpublished,
+    /// Waits until the reservation has begun.
+    reserving: Option<oneshot::Sender<PeerReply>>,
 }
 
 impl Driver {
@@ -166,6 +168,7 @@ impl Driver {
                 retiring: Vec::new(),
                 retired: Instant::now(),
                 unpublished: Unpublished::default(),
+                reserving: None,
             });
             self.perform(effects.unwrap_or_default());
         }
@@ -201,6 +204,7 @@ impl Driver {
         let not_leader = PeerReply::Failed(Failure::NotLeader(leader));
         match call {
             DriverCall::Begin { answer, .. }
+            | DriverCall::Reserve { answer, .. }
             | DriverCall::Query { answer, .. }
             | DriverCall::Inspect { answer, .. }
             | DriverCall::Settle { answer, .. }
@@ -209,6 +213,7 @@ impl Driver {
                 send(answer, not_leader);
             }
             DriverCall::Begin { txn, answer } => self.begin(*txn, answer),
+            DriverCall::Reserve { ms, answer } => self.reserve(ms, answer),
             DriverCall::Query {
                 attempt,
                 deadline,
@@ -255,6 +260,17 @@ impl Driver {
                 crate::rpc::failpoints::die_after_delivery("txn-prepares-sent");
             });
         }
+    }
+
+    fn reserve(&mut self, ms: Millis, answer: oneshot::Sender<PeerReply>) {
+        let now = self.now();
+        let Some(leading) = &mut self.leading else { return };
+        let effects = leading.coordinator.reserve(ms.min(RESERVED_MS_MAX), now);
+        // Whoever has asked before needn't wait for a reservation that is replaced.
+        if let Some(earlier) = leading.reserving.replace(answer) {
+            send(earlier, PeerReply::Reserved);
+        }
+        self.perform(effects);
     }
 
     /// The decision in the log. If the log only shows the transaction as staged, this leader may still know that it
@@ -388,6 +404,11 @@ impl Driver {
     /// If the effects commit a transaction with messages, all of them wait until these are delivered. So the prepare of the next
     /// transaction on the same keys stays behind the commit.
     fn perform(&mut self, mut effects: Vec<Effect>) {
+        if let Some(leading) = &mut self.leading
+            && let Some(answer) = leading.reserving.take_if(|_| !leading.coordinator.is_reserving())
+        {
+            send(answer, PeerReply::Reserved);
+        }
         let leading = self.leading.as_mut();
         let due = leading.map(|leading| leading.unpublished.take_due(&mut effects));
         let Some(due) = due.filter(|due| !due.is_empty()) else {

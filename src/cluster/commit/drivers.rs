@@ -20,6 +20,11 @@ pub(crate) enum DriverCall {
         txn: Box<Txn>,
         answer: oneshot::Sender<PeerReply>,
     },
+    /// Answered when the earlier transactions have ended.
+    Reserve {
+        ms: Millis,
+        answer: oneshot::Sender<PeerReply>,
+    },
     Query {
         attempt: AttemptId,
         deadline: Millis,

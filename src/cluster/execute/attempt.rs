@@ -119,9 +119,10 @@ impl Node {
         let (turn, fresh) = self.take_turn(batch, &keys).await;
         // Reserves only with the turn: the commit of a batch ahead of this one would end the reservation.
         let wanted = batch.iter_mut().filter_map(|one| one.reservation.take());
-        if let Some((touched, took)) = wanted.max_by_key(|(_, took)| *took) {
-            Box::pin(self.reserve(&touched, took)).await;
-        }
+        let _reserved = match wanted.max_by_key(|(_, took)| *took) {
+            Some((touched, took)) => Box::pin(self.reserve(&touched, took)).await,
+            None => None,
+        };
         let (began, lead) = (Instant::now(), batch.first_mut().and_then(|one| one.lead.take()));
         let at = lead.map(|lead| self.now() + lead.as_millis() as Millis);
         let mut results = self

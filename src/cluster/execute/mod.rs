@@ -16,6 +16,7 @@ mod moved;
 mod outcome;
 mod reads;
 mod recall;
+mod reserving;
 mod run;
 mod schedule;
 mod snapshot;

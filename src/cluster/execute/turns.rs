@@ -1,7 +1,7 @@
-//! Orders the batches of nodes that keep changing each other's keys, and protects them from plain writes. Without that, those on busy keys
-//! would fail again and again. Correctness doesn't depend on it.
+//! Orders the batches of nodes that keep changing each other's keys. Without that, those on busy keys would fail again and again.
+//! Correctness doesn't depend on it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,10 +22,6 @@ use quorate_machine::commands::{Need, Waits};
 const TURN: Duration = Duration::from_secs(1);
 /// Time for other nodes to hear of contended keys.
 const TELL: Duration = Duration::from_millis(200);
-/// Time for shards to reserve keys. That takes up to two log entries.
-const RESERVE: Duration = Duration::from_secs(2);
-/// A reservation lasts twice as long as the last run, and this.
-const MORE: Duration = Duration::from_millis(20);
 /// The name of the group for jobs on all keys.
 const ALL_KEYS: Bytes = Bytes::from_static(b"__quorate__:all-keys");
 
@@ -141,33 +137,5 @@ impl Node {
             });
             join_all(told).await;
         });
-    }
-
-    /// Holds back plain writes of what a transaction has read, until it has run again. `took`: how long its last run took.
-    pub(super) async fn reserve(&self, touched: &[Condition], took: Duration) {
-        let ring = self.ring();
-        let mut shards: BTreeMap<u16, Option<Vec<Bytes>>> = BTreeMap::new();
-        for condition in touched {
-            if let Some(key) = condition.key() {
-                let keys = shards.entry(ring.shard_of(key));
-                keys.or_insert_with(|| Some(Vec::new()))
-                    .iter_mut()
-                    .for_each(|keys| keys.push(key.clone()));
-            }
-        }
-        if touched
-            .iter()
-            .any(|condition| matches!(condition, Condition::Whole { .. }))
-        {
-            shards = (0..ring.shards()).map(|shard| (shard, None)).collect();
-        }
-        let ms = u64::try_from((took * 2 + MORE).as_millis()).unwrap_or(u64::MAX);
-        let limit = Instant::now() + RESERVE;
-        let reserved = shards.into_iter().map(|(shard, keys)| async move {
-            let request = PeerRequest::Reserve { keys, ms };
-            // Without a reservation, the next run may fail as the last one did.
-            let _ = self.router().ask(GroupId::Shard(shard), &request, limit).await;
-        });
-        join_all(reserved).await;
     }
 }

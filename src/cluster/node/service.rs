@@ -168,6 +168,9 @@ impl NodeState {
             PeerRequest::Size => done(size(&group)),
             PeerRequest::Load => done(self.load(&group, router)),
             PeerRequest::SlotLoads => Box::pin(slot_loads(group, router).map(reply_of)),
+            PeerRequest::Reserve { ms, .. } if matches!(group.id(), GroupId::Coordinator(_)) => self
+                .drivers
+                .ask(&group, |answer| DriverCall::Reserve { ms, answer }),
             PeerRequest::Reserve { keys, ms } => Box::pin(async move {
                 let reserved = group.reserve(keys, Duration::from_millis(ms)).await;
                 reply_of(reserved.map(|()| PeerReply::Reserved))

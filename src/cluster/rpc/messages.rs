@@ -96,6 +96,7 @@ pub enum PeerRequest {
         timeout_ms: u64,
     },
     /// Shard: hold back plain writes of these keys, or of all for `None`. See [`Group::reserve`](quorate_raft::Group::reserve).
+    /// Coordinator, since wire version 18: hold back all transactions. See [`Coordinator::reserve`](quorate_txn::Coordinator::reserve).
     Reserve {
         keys: Option<Vec<Bytes>>,
         ms: u64,
