@@ -167,6 +167,7 @@ const BATCH_EVENTS: &[&str] = &[
     "computed batches",
     "keys found",
     "pipelines over shards",
+    "reads scheduled",
     "copies sent",
     "outcomes asked for",
     "unknown outcomes that were commits",

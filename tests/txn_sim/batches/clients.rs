@@ -76,7 +76,12 @@ impl World {
     /// Draws a job, reads the key that it watches, and adds it to the history.
     async fn some_job(self: &Rc<Self>, number: Option<Number>) -> (Job, Rc<[Op]>, u8) {
         let strict = self.chance(self.profile.scripted / 4);
-        let (ops, mut watched, mut conditions) = (self.some_ops(strict), None, Vec::new());
+        let (mut ops, mut watched, mut conditions) = (self.some_ops(strict), None, Vec::new());
+        if number.is_none() && !strict && self.chance(100) {
+            ops = [(); 3]
+                .map(|()| Op::Get(self.below(self.profile.keys) as usize))
+                .into();
+        }
         let n = self.below(self.profile.keys) as usize;
         if self.chance(self.profile.watching)
             && let Some((held, condition)) = self.fetch(n).await

@@ -8,7 +8,7 @@ use quorate::base::{Error, GroupId, Millis, RequestId, Result};
 use quorate::machine::{Condition, Held, Rules};
 use quorate::txn::{
     BatchId, Execution, Forwarded, Job, Next, Number, Optimistic, Outcome, Route, Scheduler, Situation,
-    Tried, classify,
+    Tried, classify, with_locks,
 };
 
 use super::super::checks::check;
@@ -175,18 +175,19 @@ impl World {
             deadline,
         };
         gateway.jobs.set(gateway.jobs.get() + 1);
-        let mut next = match classify(
-            &ticket.job.request,
-            ticket.job.plan.as_ref(),
-            &Known(self, gateway),
-        ) {
+        let (request, known) = (&ticket.job.request, Known(self, gateway));
+        let mut next = match classify(request, ticket.job.plan.as_ref(), &known) {
             Route::Merge => Next::Again,
-            Route::Write | Route::Commit => Next::Leave,
+            // All reads take locks here.
+            Route::Snapshot if with_locks(request, &known) == Route::Merge => {
+                self.count("reads scheduled");
+                Next::Again
+            }
+            Route::Read | Route::Snapshot | Route::Write | Route::Commit => Next::Leave,
             Route::Compute { is_alone } => {
                 (ticket.job.plan, ticket.job.is_alone) = (None, is_alone);
                 Next::Again
             }
-            other => unreachable!("a job that writes has the route {other:?}"),
         };
         loop {
             let Job {
