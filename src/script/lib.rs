@@ -22,6 +22,7 @@ mod random;
 mod shebang;
 mod structs;
 
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -59,6 +60,9 @@ pub trait Outside {
 
     /// The reply to `TIME`. It stays the same while a script runs.
     fn time(&self) -> Micros;
+
+    /// The shard of each slot in the cluster's first ring, which gives the order of `SCAN`.
+    fn first_shards(&self) -> Arc<[u16]>;
 
     /// How many subscribers a message would reach.
     fn subscribers(&self, message: &ChannelMessage) -> u64;
@@ -166,8 +170,14 @@ fn perform(command: &Command, view: &mut Overlay<'_>, around: &RunContext<'_>) -
     if let Err(left) = around.prepare(command, view) {
         return Ran::Left(left);
     }
+    let mut command = Cow::Borrowed(command);
+    if matches!(command.plain(), Command::Scan(_))
+        && let Command::Scan(scan) = command.to_mut().plain_mut()
+    {
+        scan.cover(around.outside.first_shards());
+    }
     let reply = command.run(view);
-    around.effects.borrow_mut().note(command, &reply, view);
+    around.effects.borrow_mut().note(&command, &reply, view);
     let reply = match command.plain() {
         Command::RandomKey => choose_random_key(vec![reply]),
         _ => reply,

@@ -197,3 +197,23 @@ fn scans_find_every_lasting_element_while_leaders_are_killed() {
         }
     });
 }
+
+/// A script's scan had another order than a plain one, so a cursor that went from one to the other skipped keys.
+#[test]
+fn scripts_and_plain_commands_go_on_with_each_others_cursors() {
+    let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(1);
+    let puts: Vec<Vec<String>> = (0..STAY).map(|n| put(0, &stays(n))).collect();
+    client.pipeline(&puts).expect("the cluster is up");
+    let script = Kind {
+        words: &["EVAL", "return redis.call('SCAN', unpack(ARGV))", "0"],
+        each: 1,
+    };
+    for kinds in [[script, script], [script, KINDS[0]], [KINDS[0], script]] {
+        let mut scan = Scan::new(kinds[0]);
+        while scan.step(&nodes, &NODES) {
+            scan.kind = kinds[scan.steps % 2];
+        }
+        assert_eq!(scan.seen.len(), STAY, "{:?}", kinds.map(|kind| kind.words[0]));
+    }
+}

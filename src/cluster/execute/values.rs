@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::fetching::{Fetched, Fresh, soonest};
 use crate::node::Node;
+use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, Micros, Millis, Reply, Result};
 use quorate_host::is_simulated;
 use quorate_machine::key_table::KeyTable;
@@ -263,6 +264,11 @@ impl Outside for Values {
         self.script_time.set(Some(time));
         self.latest_time.set(Some(time));
         time
+    }
+
+    fn first_shards(&self) -> Arc<[u16]> {
+        let ring = self.node.first_ring();
+        (0..SLOTS).map(|slot| ring.shard_of_slot(slot)).collect()
     }
 
     fn subscribers(&self, message: &ChannelMessage) -> u64 {

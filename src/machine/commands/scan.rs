@@ -50,6 +50,9 @@ pub struct ScanCommand {
     /// Set at the gateway if the scan is confined to some slots.
     #[serde(skip)]
     only: Option<Arc<SlotSet>>,
+    /// Set for a script, which has the keys of all shards: the shard of each slot in the first ring.
+    #[serde(skip)]
+    shard_of: Option<Arc<[u16]>>,
 }
 
 fn cursor(slot: u16, place: u64) -> u64 {
@@ -98,6 +101,33 @@ impl ScanCommand {
         self.behind = next.map_or(0, |slot| cursor(slot, 0));
     }
 
+    /// Lets the page go on through later shards, for a view that has the keys of all. `shard_of` has the shard of each slot in the first ring.
+    pub fn cover(&mut self, shard_of: Arc<[u16]>) {
+        let shards = shard_of.iter().max().map_or(1, |last| last + 1);
+        self.find_shard(shards, |slot| shard_of[usize::from(slot)]);
+        (self.behind, self.shard_of) = (0, Some(shard_of));
+    }
+
+    /// The slots that are still to be scanned and may have keys, in order.
+    fn slots<'a>(&'a self, view: &'a Overlay<'_>) -> impl Iterator<Item = u16> + 'a {
+        let shard_of = |slot: u16| {
+            self.shard_of
+                .as_ref()
+                .map_or(self.shard, |all| all[usize::from(slot)])
+        };
+        // The slots of later shards are looked for only if the page gets that far.
+        let later = self.shard_of.iter().flat_map(move |_| {
+            let mut later: Vec<u16> = view
+                .slots_from(0)
+                .filter(|slot| shard_of(*slot) > self.shard)
+                .collect();
+            later.sort_by_key(|slot| shard_of(*slot));
+            later
+        });
+        let own = view.slots_from(self.slot);
+        own.filter(move |slot| shard_of(*slot) == self.shard).chain(later)
+    }
+
     /// Whether this is a scan's first page.
     #[must_use]
     pub fn begins(&self) -> bool {
@@ -137,6 +167,7 @@ pub(crate) fn parse_scan(args: &mut Args<'_>) -> Result<Command, Reply> {
         count: 10,
         spread: None,
         only: None,
+        shard_of: None,
     };
     while let Some(word) = args.word() {
         match word.as_str() {
@@ -158,7 +189,7 @@ pub(crate) fn scan(view: &Overlay<'_>, scan: &ScanCommand) -> Reply {
     let (pattern, kind) = (scan.pattern.as_ref(), scan.kind.as_ref());
     let (mut found, mut bytes, mut seen) = (Vec::new(), 0, 0);
     let mut next = scan.behind;
-    for slot in view.slots_from(scan.slot) {
+    for slot in scan.slots(view) {
         let from = if slot == scan.slot { scan.place } else { 0 };
         if seen >= scan.count || bytes >= SCAN_PAGE_BYTES_MAX {
             next = cursor(slot, from);

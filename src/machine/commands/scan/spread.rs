@@ -48,6 +48,7 @@ impl ScanCommand {
             kind: self.kind.clone(),
             spread: None,
             only: None,
+            shard_of: None,
             ..*self
         }
     }
