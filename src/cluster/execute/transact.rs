@@ -160,8 +160,9 @@ impl Node {
                 if matches!(answer, Answer::Committed(_)) || !(again || id.is_some()) {
                     return Ok(answer);
                 }
+                let why = format!("{coordinator} has not told in time whether an earlier copy was committed");
                 let settled = self
-                    .resolve(coordinator, number, txn_deadline, deadline, "asked again".into())
+                    .resolve(coordinator, number, txn_deadline, deadline, why)
                     .await?;
                 Ok(if matches!(settled, Answer::Committed(_)) {
                     settled
