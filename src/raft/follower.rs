@@ -99,7 +99,6 @@ impl FollowerReader {
     /// Lets reads of large values wait until this replica has applied what they must see, because sending the values from the leader
     /// would cost more than the delay.
     fn put_off(&self, waiting: &mut Vec<Query>, told: ReadIndex) {
-        let is_large = |read: &Read| matches!(read, Read::Values { most, .. } if *most > SMALL_VALUES_BYTES);
         let patient = waiting.extract_if(.., |query| is_large(&query.read));
         for Query { read, answer } in patient {
             let (shared, leader) = (Arc::clone(&self.shared), Arc::clone(&self.leader));
@@ -110,7 +109,7 @@ impl FollowerReader {
                 let there = tokio::time::timeout(CATCH_UP, there).await.is_ok();
                 shared.occupation.over().await;
                 let outcome = if there {
-                    shared.with(|state| state.machine.read(&read, told.now, told.index))
+                    shared.with(|state| state.machine.read(&read, time_for(&read, told), told.index))
                 } else {
                     ReadOutcome::Locked
                 };
@@ -136,6 +135,16 @@ impl FollowerReader {
     }
 }
 
+fn is_large(read: &Read) -> bool {
+    matches!(read, Read::Values { most, .. } if *most > SMALL_VALUES_BYTES)
+}
+
+/// The time by which all expiries must be logged for a read. A read of large values follows one at the leader, which has logged those before
+/// it. If it waited for later ones, a hash whose fields keep expiring would have to be sent whole each time.
+fn time_for(read: &Read, told: ReadIndex) -> Millis {
+    if is_large(read) { 0 } else { told.now }
+}
+
 /// Answers reads from the current state, if the read index is applied.
 fn look(
     shared: &Shared,
@@ -148,7 +157,7 @@ fn look(
         let applied = state.applied.map_or(0, |id| id.index);
         let told = told.filter(|told| told.index <= applied);
         let look = |read: &Read| match told {
-            Some(told) => state.machine.read(read, told.now, applied),
+            Some(told) => state.machine.read(read, time_for(read, told), applied),
             None => ReadOutcome::Locked,
         };
         let looked = queries.into_iter().map(|query| (query.answer, look(&query.read)));
