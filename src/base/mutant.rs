@@ -384,6 +384,8 @@ mutants! {
     CommitTimeIgnored "commit-time-ignored" "P7" Timed;
     /// A sweep hides the writes before it from a commit that has read the whole shard.
     SweepsHideWrites "sweeps-hide-writes" "P1" Expiries;
+    /// A commit that has read a hash with expiring fields is accepted whatever has happened to the hash.
+    DigestUnchecked "digest-unchecked" "P1" Expiries;
 
     // ── Reservations
     /// Coordinators hold no transactions back for a script on all keys, so it hardly ever succeeds beside them.

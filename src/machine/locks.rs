@@ -176,6 +176,7 @@ pub fn scope_of(commands: &[Command], conditions: &[Condition]) -> Scope {
             Condition::Key { key, .. }
             | Condition::Absent { key, .. }
             | Condition::Held { key, .. }
+            | Condition::Digest { key, .. }
             | Condition::Pending { key, .. } => {
                 keys.push(key.clone());
             }

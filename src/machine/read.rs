@@ -306,11 +306,18 @@ impl Shard {
                 self.version(key, self.head.time) == *version && !self.keeps_expired_fields(key)
             }
             Condition::Whole { version } if conditions.iter().any(|one| one.at().is_some()) => {
-                self.head.last_change() <= *version && !self.keyspace.has_expired_fields(self.head.time)
+                self.head.last_change() <= *version
             }
             Condition::Whole { version } => self.head.last_write == *version && !self.keeps_expired(),
             Condition::At(time) => self.head.time == *time || mutant::is(Mutant::CommitTimeUnchecked),
-            Condition::Held { key, token } => self.token(key) == Some(*token),
+            Condition::Digest { key, .. } => {
+                let is_same =
+                    |it: Stored<'_>| Condition::digest(key.clone(), it.value(), it.expires()) == *condition;
+                self.living(key).is_some_and(is_same) || mutant::is(Mutant::DigestUnchecked)
+            }
+            Condition::Held { key, token } => {
+                self.living(key).and_then(|it| it.value().token()) == Some(*token)
+            }
             Condition::Pending { key, delivery } => self.is_pending(key, delivery.as_deref()),
             // These are not about keys, and are dealt with elsewhere.
             Condition::Given(_)
@@ -324,11 +331,10 @@ impl Shard {
         })
     }
 
-    /// The fencing token with which the lock is held at replicated time.
-    fn token(&self, key: &[u8]) -> Option<u64> {
-        let object = self.keyspace.get(key)?;
-        let held = !object.expired(self.head.time);
-        object.value().token().filter(|_| held)
+    /// The key, unless it has expired by replicated time.
+    fn living(&self, key: &[u8]) -> Option<Stored<'_>> {
+        let object = self.keyspace.get(key);
+        object.filter(|object| !object.expired(self.head.time))
     }
 
     /// Whether the entry is pending as it was delivered, at replicated time.
@@ -336,11 +342,7 @@ impl Shard {
         if mutant::is(Mutant::AcknowledgementUnchecked) {
             return true;
         }
-        let object = self
-            .keyspace
-            .get(key)
-            .filter(|object| !object.expired(self.head.time));
-        let stream = object.and_then(|object| stream::of(object.value()));
+        let stream = self.living(key).and_then(|object| stream::of(object.value()));
         delivery
             .zip(stream)
             .is_some_and(|(delivery, stream)| delivery.is_pending_in(stream))
@@ -357,8 +359,7 @@ impl Shard {
         if !self.keyspace.has_expired_fields(now) {
             return false;
         }
-        let object = self.keyspace.get(key).filter(|object| !object.expired(now));
-        let expires = object.and_then(|object| object.value().next_expiry());
+        let expires = self.living(key).and_then(|object| object.value().next_expiry());
         expires.is_some_and(|at| at <= now)
     }
 

@@ -89,7 +89,7 @@ impl Rules {
     pub const JSON: Rules = Rules::WHOLE_REPLIES;
     /// [`Condition::Yield`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const YIELDS: Rules = Rules::WHOLE_REPLIES;
-    /// [`Condition::At`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`Condition::At`] and [`Condition::Digest`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const TIMED_COMMITS: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
@@ -176,7 +176,7 @@ impl Request {
             Condition::RepliesWithin(_) => Rules::WHOLE_REPLIES,
             Condition::AllowsOom => Rules::REDO,
             Condition::Yield(_) => Rules::YIELDS,
-            Condition::At(_) => Rules::TIMED_COMMITS,
+            Condition::At(_) | Condition::Digest { .. } => Rules::TIMED_COMMITS,
             Condition::Pending { .. } => Rules::QUEUES,
             _ => Rules::FIRST,
         });

@@ -192,6 +192,20 @@ fn a_sweep_that_removes_nothing_does_not_count_as_a_write() {
     assert_eq!(talk.state().last_write(), before);
 }
 
+/// Each transaction is prepared right behind the commit of the one before, so every sweep finds the key locked.
+#[test]
+fn transactions_without_a_pause_dont_keep_an_expired_key() {
+    for text in ["DBSIZE; SET w 1", "GET x; SET w 1"] {
+        let mut talk = Talk::under(SHARD, Rules::NEWEST);
+        talk.run("SET x 1 PX 10");
+        talk.ask(first_phase(prepare(attempt(1, 0), text)));
+        talk.now += 10;
+        let next = first_phase(prepare(attempt(2, 0), text));
+        talk.entry(vec![finish(attempt(1, 0), true), next, sweep()]);
+        assert!(talk.state().keyspace().get(b"x").is_none(), "{text}");
+    }
+}
+
 #[test]
 fn a_timed_commit_holds_only_at_its_time() {
     mutate();
@@ -212,6 +226,7 @@ fn a_timed_commit_on_the_whole_shard_ignores_expiries_but_no_write() {
     for between in [None, Some("SET b 1"), Some("DEL kept")] {
         let mut talk = Talk::under(SHARD, Rules::NEWEST);
         talk.run("SET kept 1; SET x 1 PX 10; SET y 1 PX 20; SET z 1 PX 30");
+        talk.run("HSET h kept 1; HSETEX h PX 10 FIELDS 1 x 1; HSETEX h PX 30 FIELDS 1 z 1");
         let version = talk.state().last_write();
         talk.now += 10;
         talk.entry([sweep()].into_iter().chain(between.map(run)).collect());
@@ -230,6 +245,46 @@ fn a_timed_commit_on_the_whole_shard_ignores_expiries_but_no_write() {
             between.map_or_else(ok, |_| Response::Conflict),
             "{between:?}"
         );
+    }
+}
+
+#[test]
+fn a_timed_commit_on_a_hash_ignores_expired_fields_but_no_write() {
+    mutate();
+    let writes = [
+        "HSET h kept 2",
+        "HPERSIST h FIELDS 1 z",
+        "HPEXPIRE h 900 FIELDS 1 later",
+        "PEXPIRE h 900",
+        "DEL h",
+    ];
+    for fields in [1, 1000] {
+        for between in writes.map(Some).into_iter().chain([None]) {
+            let mut talk = Talk::under(SHARD, Rules::NEWEST);
+            let more: Vec<String> = (0..fields).map(|field| format!("{field} 1")).collect();
+            talk.run(&format!("HSET h kept 1 {}", more.join(" ")));
+            for (field, ms) in [("x", 10), ("z", 30), ("later", 500)] {
+                talk.run(&format!("HSETEX h PX {ms} FIELDS 1 {field} 1"));
+            }
+            let (mut left, at) = (
+                talk.state().keyspace().get(b"h").unwrap().value().to_value(),
+                talk.now + 30,
+            );
+            assert_eq!(left.drop_expired(at), 2);
+            talk.now += 10;
+            talk.entry([sweep()].into_iter().chain(between.map(run)).collect());
+            talk.machine = thawed(&talk.machine);
+            talk.now = at;
+            let conditions = [
+                Condition::digest("h".into(), left.view(), None),
+                Condition::At(at),
+            ];
+            assert_eq!(
+                talk.ask(run_if("SET a 1", &conditions)),
+                between.map_or_else(ok, |_| Response::Conflict),
+                "{between:?} on {fields} fields"
+            );
+        }
     }
 }
 

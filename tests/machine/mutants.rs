@@ -8,7 +8,7 @@ pub fn mutate() {
     }
 }
 
-/// Asserts that, with each fault of a hunt, exactly one of the two tests that `filters` select fails.
+/// Asserts that, with each fault of a hunt, exactly one of the tests that `filters` select fails.
 #[cfg(any(feature = "mutants", debug_assertions))]
 pub fn assert_found(hunt: quorate::base::mutant::Hunt, filters: &[&str]) {
     for mutant in quorate::base::Mutant::ALL
@@ -21,7 +21,7 @@ pub fn assert_found(hunt: quorate::base::mutant::Hunt, filters: &[&str]) {
             .output();
         let said = output.expect("this test can be run").stdout;
         assert!(
-            String::from_utf8_lossy(&said).contains("1 passed; 1 failed"),
+            String::from_utf8_lossy(&said).contains(" passed; 1 failed"),
             "{}",
             mutant.name()
         );

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::Yield;
+use crate::values::ValueRef;
 use quorate_base::{Micros, Millis};
 
 /// A condition for a request: that data has not changed since it was read, or that a lock or an entry of a stream is still held.
@@ -41,11 +42,21 @@ pub enum Condition {
     /// Always holds, and concerns the precedence of blocked clients.
     Yield(Yield),
     /// Replicated time is exactly this, which the leader tries to arrange (`raft/timed.rs`). The request has seen the keys as they are at
-    /// that time, so their expiry is no change for its [`Condition::Whole`].
+    /// that time, so the expiry of keys and fields is no change for its [`Condition::Whole`].
     At(Millis),
+    /// The key's value and expiry have this digest, without the fields that have expired. A request with [`Condition::At`] has it for a
+    /// hash with fields that expire before that time, since the removal of each changes the version.
+    Digest { key: Bytes, digest: u64 },
 }
 
 impl Condition {
+    /// The condition that a key has this value and expiry.
+    #[must_use]
+    pub fn digest(key: Bytes, value: ValueRef<'_>, expires: Option<Millis>) -> Condition {
+        let digest = value.hash() ^ expires.unwrap_or(0);
+        Condition::Digest { key, digest }
+    }
+
     /// Approximate size in bytes, for limits.
     #[must_use]
     pub fn weight(&self) -> usize {
@@ -67,6 +78,7 @@ impl Condition {
             Condition::Key { key, .. }
             | Condition::Absent { key, .. }
             | Condition::Held { key, .. }
+            | Condition::Digest { key, .. }
             | Condition::Pending { key, .. } => Some(key),
             Condition::Whole { .. }
             | Condition::Given(_)

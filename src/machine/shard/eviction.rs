@@ -19,7 +19,7 @@ use crate::notices::{Notice, Publication};
 use crate::overlay::Overlay;
 use crate::request::{Body, Condition};
 use crate::{Arrangement, Writes};
-use crate::{Command, Failed};
+use crate::{Command, Failed, Scope};
 use quorate_base::database::split;
 use quorate_base::events::Events;
 use quorate_base::limits::EXPIRE_KEYS_MAX;
@@ -151,10 +151,28 @@ impl Shard {
         };
         let last_change = self.head.last_change();
         self.write(writes, version);
-        if expired > 0 && self.keyspace.rules >= Rules::TIMED_COMMITS {
+        self.note_sweep(last_change);
+        self.sweep_fields(EXPIRE_KEYS_MAX - expired, version);
+    }
+
+    /// Sweeps if a transaction is about to lock an expired key. While transactions follow each other without a pause, no other sweep finds
+    /// the key free.
+    pub(super) fn sweep_before_locking(&mut self, scope: &Scope, version: u64) {
+        let now = self.head.time;
+        if self.keyspace.rules < Rules::TIMED_COMMITS || !self.keyspace.has_expired(now) {
+            return;
+        }
+        let has_expired = |key: &Bytes| self.keyspace.get(key).is_some_and(|it| it.expired(now));
+        if !matches!(scope, Scope::Keys(keys) if !keys.iter().any(has_expired)) {
+            self.sweep(version);
+        }
+    }
+
+    /// Notes that the writes since `last_change` have only removed what had expired.
+    fn note_sweep(&mut self, last_change: u64) {
+        if last_change != self.head.last_write && self.keyspace.rules >= Rules::TIMED_COMMITS {
             self.head.before_sweeps = Some(last_change);
         }
-        self.sweep_fields(EXPIRE_KEYS_MAX - expired, version);
     }
 
     /// Removes the expired fields of up to `most` hashes.
@@ -187,7 +205,9 @@ impl Shard {
         let notices = view.take_published();
         let done = view.done();
         self.keyspace.interest.notices.tell(notices);
+        let last_change = self.head.last_change();
         self.note_done(done, version);
+        self.note_sweep(last_change);
     }
 }
 

@@ -112,6 +112,7 @@ impl Shard {
         if let Some(failed) = left_out.or_else(|| Yield::failure(&prepare.conditions)) {
             return self.refuse(prepare, No::Failed(failed));
         }
+        self.sweep_before_locking(&prepare.scope, applying.version);
         let mut view = Overlay::new(&self.keyspace, self.head.time, applying.seed);
         // The key is locked from now on, so no other grant can come between this entry and that of the commit.
         view.grants = self.keyspace.grants.within(applying.version);

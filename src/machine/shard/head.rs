@@ -27,7 +27,7 @@ pub struct Head {
     pub(crate) time: Millis,
     pub(crate) last_write: u64,
     pub(crate) removals: Removals,
-    /// If the last writes have only removed expired keys, the version of the write before them. It has a section of its own in snapshots.
+    /// If the last writes have only removed expired keys and fields, the version of the write before them. It has a section of its own in snapshots.
     #[serde(skip)]
     pub(crate) before_sweeps: Option<u64>,
 }
@@ -39,7 +39,7 @@ impl Head {
             .take_if(|_| !mutant::is(Mutant::SweepsHideWrites));
     }
 
-    /// The version of the last write that did more than remove expired keys.
+    /// The version of the last write that did more than remove expired keys and fields.
     pub(crate) fn last_change(&self) -> u64 {
         self.before_sweeps.unwrap_or(self.last_write)
     }

@@ -66,6 +66,7 @@ impl SlotState {
                 Condition::Key { key, .. }
                 | Condition::Absent { key, .. }
                 | Condition::Held { key, .. }
+                | Condition::Digest { key, .. }
                 | Condition::Pending { key, .. } => refuses(key),
                 Condition::Whole { .. } => refuses_whole,
                 Condition::Given(_) => is_outdated,
