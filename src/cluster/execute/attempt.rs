@@ -123,7 +123,10 @@ impl Node {
             Some((touched, took)) => Box::pin(self.reserve(&touched, took)).await,
             None => None,
         };
-        let (began, lead) = (Instant::now(), batch.first_mut().and_then(|one| one.lead.take()));
+        let (began, lead) = (
+            Instant::now(),
+            batch.iter_mut().filter_map(|one| one.lead.take()).max(),
+        );
         let at = lead.map(|lead| self.now() + lead.as_millis() as Millis);
         let mut results = self
             .run(batch, &keys, fresh, at)
@@ -278,6 +281,9 @@ impl Node {
         let ran: Vec<_> = ran.collect();
         if ran.is_empty() {
             return Ok(None);
+        }
+        if results.is_late {
+            return Err(Tried::Changed);
         }
         let commands = std::mem::take(&mut results.commands);
         let used: Used = std::mem::take(&mut results.used);

@@ -198,3 +198,9 @@ pub(super) fn soonest(held: &Held) -> Option<Millis> {
     let (value, expires) = held.as_ref()?;
     value.view().next_expiry().into_iter().chain(*expires).min()
 }
+
+/// What is left of a key at `time`, if nobody writes it.
+pub(super) fn as_of(held: Held, time: Millis) -> Held {
+    let (mut value, expires) = held.filter(|(_, expires)| expires.is_none_or(|at| at > time))?;
+    (value.drop_expired(time) == 0 || !value.is_empty()).then_some((value, expires))
+}

@@ -100,8 +100,10 @@ pub(super) struct Results {
     pub used: Used,
     /// See [`Peaks`].
     pub peaks: BTreeMap<Bytes, usize>,
-    /// When the first of the keys that were read expires.
+    /// When the first of the keys or fields that were read expires.
     pub next_expiry: Option<Millis>,
+    /// See [`Values::is_late`].
+    pub is_late: bool,
     /// How long the run took.
     pub took: Duration,
 }
@@ -232,7 +234,7 @@ impl Run {
         let peaks = peaks.above(scratch.values());
         let (mut commands, published) = scratch.commit();
         let (ring, time) = (values.ring(), values.latest_time());
-        let next_expiry = expiry_of_all.or(values.next_expiry());
+        let (next_expiry, is_late) = (expiry_of_all.or(values.next_expiry()), values.is_late());
         touched.extend(values.into_touched());
         let mut used = Used::default();
         if self.shared && touched.len() <= RECENT_KEYS_MAX && self.rules >= Rules::STAMPS {
@@ -269,6 +271,7 @@ impl Run {
             used,
             peaks,
             next_expiry,
+            is_late,
             took: Duration::ZERO,
         })
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::fetching::{Fetched, Fresh, soonest};
+use super::fetching::{Fetched, Fresh, as_of, soonest};
 use crate::node::Node;
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, Micros, Millis, Reply, Result};
@@ -31,7 +31,7 @@ pub(super) struct Values {
     pub now: Millis,
     /// Whether that time is still to come, and the commit has to be at it.
     is_timed: bool,
-    /// When the first of the keys that were needed expires.
+    /// When the first of the keys or fields that were needed expires.
     next_expiry: Cell<Option<Millis>>,
     /// Values that no command has needed yet.
     ready: RefCell<KeyTable<Bytes, Fetched>>,
@@ -142,6 +142,11 @@ impl Values {
         self.script_time.get().is_some_and(is_past) && keys.iter().any(exists)
     }
 
+    /// Whether a script of a timed run may have seen a later time than that of its keys. The run must not be committed then.
+    pub(crate) fn is_late(&self) -> bool {
+        self.is_timed && self.latest_time().is_some() && self.node.now() > self.now
+    }
+
     pub(crate) fn next_expiry(&self) -> Option<Millis> {
         self.next_expiry.get()
     }
@@ -153,18 +158,22 @@ impl Values {
         touched
     }
 
-    /// Notes when a key expires. A timed run takes it for absent if that is before its commit.
+    /// Notes when a key or a field of it expires. A timed run takes it for absent if that is before its commit.
     fn with_expiry(&self, key: &Bytes, fetched: Fetched) -> Fetched {
-        let Some((_, Some(expires))) = fetched.0 else {
+        let Some(first) = soonest(&fetched.0) else {
             return fetched;
         };
         self.next_expiry
-            .update(|next| Some(next.map_or(expires, |next| next.min(expires))));
-        if self.is_timed && expires <= self.now {
-            let key = key.clone();
-            return (None, Condition::Key { key, version: 0 });
+            .update(|next| Some(next.map_or(first, |next| next.min(first))));
+        if !self.is_timed || first > self.now {
+            return fetched;
         }
-        fetched
+        let (key, held) = (key.clone(), as_of(fetched.0, self.now));
+        let condition = match &held {
+            Some((value, expires)) => Condition::digest(key, value.view(), *expires),
+            None => Condition::Key { key, version: 0 },
+        };
+        (held, condition)
     }
 
     /// Reads keys during the run, in the thread of the script. `None`: the run has to be repeated with the values of the keys.

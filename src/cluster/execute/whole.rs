@@ -5,12 +5,13 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
+use super::fetching::{as_of, soonest};
 use super::reads::ReadOptions;
 use crate::node::Node;
 use quorate_base::database::key_in;
 use quorate_base::{Error, GroupId, Millis, Reply, Result};
-use quorate_machine::keyspace::{Keyspace, Object, Value};
-use quorate_machine::{Command, Condition, Shard};
+use quorate_machine::keyspace::{Keyspace, Object};
+use quorate_machine::{Command, Condition, Held, Shard};
 use quorate_raft::Group;
 use quorate_txn::Work;
 
@@ -20,29 +21,35 @@ pub(super) struct Whole {
     pub keyspace: Keyspace,
     /// One for each shard, in order: [`Plan`](quorate_txn::Plan) relies on that.
     pub touched: Vec<Condition>,
-    /// When the first key expires.
+    /// When the first key or field expires.
     pub next_expiry: Option<Millis>,
-    /// Keys that expire by this time are left out.
+    /// Keys and fields that expire by this time are left out.
     as_of: Option<Millis>,
 }
 
 impl Whole {
     fn add_shard(&mut self, shard: &Keyspace) {
         self.keyspace.add_shard(shard);
-        self.note_expiry(shard.expiring(Millis::MAX).next().map(|(at, _)| at));
-        for (_, key) in self.as_of.into_iter().flat_map(|time| shard.expiring(time)) {
-            self.keyspace.set(&key, None);
+        let first = shard.expiring(Millis::MAX).take(1);
+        for (at, _) in first.chain(shard.expiring_fields(Millis::MAX).take(1)) {
+            self.note_expiry(Some(at));
+        }
+        let Some(time) = self.as_of else { return };
+        for (_, key) in shard.expiring(time).chain(shard.expiring_fields(time)) {
+            self.set(
+                &key,
+                shard.get(&key).map(|it| (it.value().to_value(), it.expires())),
+            );
         }
     }
 
-    fn add_key(&mut self, key: &[u8], value: Value, expires: Option<Millis>) {
-        self.note_expiry(expires);
-        if expires
-            .zip(self.as_of)
-            .is_none_or(|(expires, time)| expires > time)
-        {
-            self.keyspace.set(key, Some(Object::new(value, expires, 1)));
+    fn set(&mut self, key: &[u8], mut held: Held) {
+        self.note_expiry(soonest(&held));
+        if let Some(time) = self.as_of {
+            held = as_of(held, time);
         }
+        self.keyspace
+            .set(key, held.map(|(value, expires)| Object::new(value, expires, 1)));
     }
 
     fn note_expiry(&mut self, expires: Option<Millis>) {
@@ -51,7 +58,7 @@ impl Whole {
 }
 
 impl Node {
-    /// Leaves out the keys that expire by `as_of`.
+    /// Leaves out the keys and fields that expire by `as_of`.
     ///
     /// # Errors
     /// As for a read of all shards.
@@ -138,9 +145,7 @@ impl Node {
             .fetch_of(GroupId::Shard(shard), keys.clone(), deadline)
             .await?;
         for (key, held) in keys.iter().zip(held) {
-            if let Some((value, expires)) = held {
-                whole.add_key(key, value, expires);
-            }
+            whole.set(key, held);
         }
         whole.touched.push(Condition::Whole { version });
         Ok(())
