@@ -1,6 +1,7 @@
 //! Two-phase commit: runs the coordinators that this node leads (`txn/` has the rules), and finishes what was left
 //! prepared.
 
+mod calls;
 mod deliveries;
 pub(crate) mod driver;
 pub(crate) mod drivers;
