@@ -2,10 +2,10 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::bank::{Counts, count, keep_busy, under_kills};
+use crate::bank::{Counts, StopAtEnd, count, keep_busy, under_kills};
 use crate::eventually;
 use crate::nodes::{NODES, Nodes};
 use crate::wait::now;
@@ -421,4 +421,45 @@ fn replicas_store_the_large_values_that_the_script_has_seen() {
         assert_eq!(call(&mut client, &["STRLEN", "string"]).number(), Some(5000));
     }
     crate::digests::assert_equal(&nodes);
+}
+
+/// The runs of the script take different times, so some end after the time that was chosen for their commit.
+#[test]
+fn a_script_sees_expiring_fields_as_they_are_at_its_time() {
+    const FIELDS: i64 = 4000;
+    const NOW: &str =
+        "local time = redis.call('time') local now = time[1] * 1000 + math.floor(time[2] / 1000)";
+    let nodes = Nodes::start(|text| text.replace("# debug_commands = false", "debug_commands = true"));
+    let mut client = nodes.client(1);
+    // Otherwise most late commits fail anyway, because a sweep has had a later time.
+    assert!(call(&mut client, &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]).is_ok());
+    let fill = format!(
+        "{NOW} for n = 1, {FIELDS} do redis.call('hsetex', 'h', 'pxat', now + 200 + n, 'fields', 1, n, 1) end return now + 200"
+    );
+    let first = call(&mut client, &["EVAL", &fill, "1", "h"])
+        .number()
+        .expect("a time");
+    let count = format!(
+        "local left = redis.call('hlen', 'h') for _ = 1, left % 2 == 0 and 1e6 or 8e6 do end {NOW} redis.call('incr', 'runs') return {{left, now}}"
+    );
+    let (mut other, stop) = (nodes.client(1), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _stopping = StopAtEnd(&stop);
+        // The time of a node's scripts advances when one begins.
+        scope.spawn(|| {
+            while !stop.load(Ordering::SeqCst) {
+                call(&mut other, &["EVAL", "return 1", "0"]);
+            }
+        });
+        let mut left = FIELDS;
+        while left > 0 {
+            let reply = call(&mut client, &["EVAL", &count, "2", "h", "runs"]);
+            let Reply::Array(seen) = &reply else {
+                panic!("{reply:?}")
+            };
+            let [fields, now] = [0, 1].map(|at| seen[at].number().expect("a number"));
+            assert_eq!(fields, (FIELDS - (now - first)).clamp(0, FIELDS));
+            left = fields;
+        }
+    });
 }

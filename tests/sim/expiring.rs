@@ -74,7 +74,7 @@ async fn count_together(hosts: [usize; 3]) {
     let counted = join_all(counts.map(|host| count_at(host, count, "2 hash count", first))).await;
     assert_eq!(
         number(&send(hosts[0], "INCRBY count 0").await),
-        counted.len() as i64
+        i64::try_from(counted.len()).expect("a count")
     );
 }
 
