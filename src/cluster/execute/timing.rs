@@ -1,5 +1,5 @@
-//! Chooses the time for a batch that keeps losing to the expiry of its keys or their fields. It then runs as of that time, and its commit gets a log entry
-//! with exactly that time (`raft/timed.rs`).
+//! Chooses the time for a batch that keeps losing to the expiry of its keys or their fields. It then runs as of that time, and its commit
+//! gets a log entry with exactly that time (`raft/timed.rs`).
 
 use std::time::Duration;
 

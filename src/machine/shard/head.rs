@@ -27,7 +27,8 @@ pub struct Head {
     pub(crate) time: Millis,
     pub(crate) last_write: u64,
     pub(crate) removals: Removals,
-    /// If the last writes have only removed expired keys and fields, the version of the write before them. It has a section of its own in snapshots.
+    /// If the last writes have only removed expired keys and fields, the version of the write before them. It has a section of its own
+    /// in snapshots.
     #[serde(skip)]
     pub(crate) before_sweeps: Option<u64>,
 }
