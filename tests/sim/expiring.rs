@@ -1,4 +1,5 @@
-//! The scenario in which scripts that read all keys must be committed: while a key or a field expires each millisecond, and beside writes over shards.
+//! The scenario in which scripts that read all keys must be committed: while a key or a field expires each millisecond, and beside
+//! writes over shards.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -43,8 +44,8 @@ fn number(frame: &Frame) -> i64 {
 /// Lets `script` add what expires, waits until that has begun, and returns the script's reply.
 async fn fill(host: usize, script: &str, keys: &str) -> i64 {
     let first = number(&send(host, &format!("FLUSHDB; EVAL {script} {keys} {KEYS}")).await);
-    // This is simulated time.
-    tokio::time::sleep(Duration::from_millis(250)).await;
+    // The script has added either keys or fields.
+    while number(&send(host, "EXISTS k50").await) + number(&send(host, "HEXISTS hash 50").await) > 0 {}
     first
 }
 
