@@ -16,9 +16,11 @@ use crate::values::packed::{Items, push};
 const HAS_ID: u64 = 1;
 const HAS_NAMES: u64 = 2;
 /// A lookup decodes a block from its beginning, and the first write after a snapshot copies it.
-const ENTRIES_MAX: usize = 512;
-/// A little below one of the allocator's size classes, which leaves room for the last entry's id.
-const BYTES_MAX: usize = (4 << 10) - 32;
+const ENTRIES_MAX: usize = 256;
+/// Room for the numbers of an entry.
+const NUMBERS_BYTES: usize = 32;
+/// With the numbers of the last entry, this is one of the allocator's size classes.
+const BYTES_MAX: usize = (4 << 10) - NUMBERS_BYTES;
 
 /// The fields and values of an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -84,14 +86,13 @@ struct Decoded {
     values: Range<usize>,
 }
 
-/// Appends an entry that follows one with this id and these names.
-fn encode(bytes: &mut Vec<u8>, before: (Id, &[u8]), id: Id, fields: Fields<'_>) {
-    let has_id = id.ms != before.0.ms || id.seq != before.0.seq.wrapping_add(1);
-    let has_names = fields.names != before.1;
+/// Appends an entry that follows the one with the id `before`. `has_names`: their names differ.
+fn encode(bytes: &mut Vec<u8>, before: Id, has_names: bool, id: Id, fields: Fields<'_>) {
+    let has_id = id.ms != before.ms || id.seq != before.seq.wrapping_add(1);
     let flags = u64::from(has_id) * HAS_ID + u64::from(has_names) * HAS_NAMES;
     put_number(bytes, fields.values.len() as u64 * 4 + flags);
     if has_id {
-        put_number(bytes, id.ms - before.0.ms);
+        put_number(bytes, id.ms - before.ms);
         put_number(bytes, id.seq);
     }
     if has_names {
@@ -127,11 +128,9 @@ impl Block {
 
     /// Appends an entry, whose id must be above the last one.
     pub(super) fn push(&mut self, id: Id, fields: Fields<'_>) {
-        let mut entry = Vec::with_capacity(fields.bytes() + 32);
-        encode(&mut entry, self.last(), id, fields);
         let has_names = fields.names != self.last().1;
-        self.bytes.reserve_exact(entry.len());
-        self.bytes.extend_from_slice(&entry);
+        self.bytes.reserve_exact(fields.bytes() + NUMBERS_BYTES);
+        encode(&mut self.bytes, self.last, has_names, id, fields);
         if has_names {
             let end = self.bytes.len() - fields.values.len();
             self.last_names = end - fields.names.len()..end;
@@ -139,6 +138,7 @@ impl Block {
         (self.last, self.count) = (id, self.count + 1);
     }
 
+    #[inline]
     fn after(&self, before: &Decoded) -> Option<Decoded> {
         let (bytes, mut at) = (&self.bytes[..], before.at.end);
         let head = take_number(bytes, &mut at)?;
@@ -165,12 +165,13 @@ impl Block {
         })
     }
 
-    fn decoded(&self) -> impl Iterator<Item = Decoded> {
-        let mut current = Decoded::default();
-        std::iter::from_fn(move || {
-            current = self.after(&current)?;
-            Some(current.clone())
-        })
+    /// The last entry with a smaller id, or the beginning of the block.
+    fn before(&self, id: Id) -> Decoded {
+        let mut before = Decoded::default();
+        while let Some(next) = self.after(&before).filter(|next| next.id < id) {
+            before = next;
+        }
+        before
     }
 
     fn fields(&self, entry: &Decoded) -> Fields<'_> {
@@ -180,14 +181,24 @@ impl Block {
         }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (Id, Fields<'_>)> {
-        self.decoded().map(|entry| (entry.id, self.fields(&entry)))
+    /// The entries with this id or a greater one.
+    pub(super) fn iter_from(&self, id: Id) -> impl Iterator<Item = (Id, Fields<'_>)> {
+        let mut current = self.before(id);
+        std::iter::from_fn(move || {
+            current = self.after(&current)?;
+            Some((current.id, self.fields(&current)))
+        })
+    }
+
+    /// The names of the last entry with a smaller id, if the block has one.
+    pub(super) fn names_before(&self, id: Id) -> Option<&[u8]> {
+        let before = self.before(id);
+        (!before.at.is_empty()).then(|| self.fields(&before).names)
     }
 
     /// Removes an entry, which must not be the only one.
     pub(super) fn remove(&mut self, id: Id) {
-        let before = self.decoded().take_while(|entry| entry.id < id).last();
-        let before = before.unwrap_or_default();
+        let before = self.before(id);
         let Some(entry) = self.after(&before).filter(|entry| entry.id == id) else {
             return;
         };
@@ -198,13 +209,15 @@ impl Block {
             (self.last, self.last_names) = (before.id, before.names);
             return;
         };
-        let (mut new, names) = (Vec::new(), self.fields(&before).names);
-        encode(&mut new, (before.id, names), next.id, self.fields(&next));
+        let fields = self.fields(&next);
+        let has_names = fields.names != self.fields(&before).names;
+        let mut new = Vec::with_capacity(fields.bytes() + NUMBERS_BYTES);
+        encode(&mut new, before.id, has_names, next.id, fields);
         let (old_end, new_end) = (next.at.end, entry.at.start + new.len());
         let moved = |range: &Range<usize>| range.start + new_end - old_end..range.end + new_end - old_end;
         self.last_names = if self.last_names.start > old_end {
             moved(&self.last_names)
-        } else if self.fields(&next).names == names {
+        } else if !has_names {
             before.names
         } else {
             let end = new_end - next.values.len();

@@ -12,9 +12,12 @@ impl Stream {
             old.extend(was);
             new.extend(is);
         }
-        let mut new = new.into_iter().flat_map(|block| block.iter()).peekable();
+        let mut new = new
+            .into_iter()
+            .flat_map(|block| block.iter_from(Id::ZERO))
+            .peekable();
         let (mut removed, mut added) = (Vec::new(), Vec::new());
-        for entry in old.into_iter().flat_map(|block| block.iter()) {
+        for entry in old.into_iter().flat_map(|block| block.iter_from(Id::ZERO)) {
             added.extend(std::iter::from_fn(|| new.next_if(|(id, _)| *id < entry.0)));
             if new.next_if_eq(&entry).is_none() {
                 removed.push(entry.0);

@@ -47,36 +47,53 @@ impl Entries {
     }
 
     pub(super) fn get(&self, id: Id) -> Option<Fields<'_>> {
-        let (_, block) = self.blocks.get_prev(&id)?;
-        let (found, fields) = block.iter().find(|(other, _)| *other >= id)?;
+        let (found, fields) = self.range(id..).next()?;
         (found == id).then_some(fields)
     }
 
-    /// The blocks that may have entries in a range.
-    fn blocks(&self, (from, to): (Bound<Id>, Bound<Id>)) -> impl DoubleEndedIterator<Item = &Block> {
-        let first = match from {
-            Bound::Included(id) | Bound::Excluded(id) => self.blocks.get_prev(&id).map(|(first, _)| *first),
-            Bound::Unbounded => None,
+    /// The block with the first entry from this id on, and its key. Most lookups are near an end, which needs no search of the tree.
+    fn block_from(&self, id: Id) -> Option<(Id, &Block)> {
+        let (oldest, newest) = (self.blocks.get_min()?, self.blocks.get_max()?);
+        let reaches = |block: &Block| block.last().0 >= id;
+        let (first, block) = if reaches(&oldest.1) {
+            (&oldest.0, &oldest.1)
+        } else if newest.0 <= id {
+            reaches(&newest.1).then_some((&newest.0, &newest.1))?
+        } else {
+            let around = self.blocks.get_prev(&id).filter(|(_, block)| reaches(block));
+            around.or_else(|| self.blocks.get_next(&id))?
         };
-        let last = match to {
-            Bound::Included(id) | Bound::Excluded(id) => id,
-            Bound::Unbounded => Id::MAX,
-        };
-        let blocks = self.blocks.range(first.unwrap_or(Id::ZERO).min(last)..=last);
-        blocks.map(|(_, block)| &**block)
+        Some((*first, block))
     }
 
     pub(super) fn range(&self, range: impl RangeBounds<Id>) -> impl Iterator<Item = (Id, Fields<'_>)> {
         let range = (range.start_bound().cloned(), range.end_bound().cloned());
-        let entries = self.blocks(range).flat_map(Block::iter);
-        entries.filter(move |(id, _)| range.contains(id))
+        let mut next = match range.0 {
+            Bound::Included(id) => Some(id),
+            Bound::Excluded(id) => id.next(),
+            Bound::Unbounded => Some(Id::ZERO),
+        };
+        let blocks = std::iter::from_fn(move || {
+            let from = next?;
+            let (_, block) = self.block_from(from)?;
+            next = block.last().0.next();
+            Some(block.iter_from(from))
+        });
+        blocks.flatten().take_while(move |(id, _)| range.contains(id))
     }
 
     /// As [`Entries::range`], beginning with the newest entry.
     pub(super) fn range_back(&self, range: impl RangeBounds<Id>) -> impl Iterator<Item = (Id, Fields<'_>)> {
         let range = (range.start_bound().cloned(), range.end_bound().cloned());
-        let blocks = self.blocks(range).rev();
-        let entries = blocks.flat_map(|block| block.iter().collect::<Vec<_>>().into_iter().rev());
+        let id_of = |bound, unbounded| match bound {
+            Bound::Included(id) | Bound::Excluded(id) => id,
+            Bound::Unbounded => unbounded,
+        };
+        let (from, to) = (id_of(range.0, Id::ZERO), id_of(range.1, Id::MAX));
+        let blocks = self.blocks.range(..=to).rev().map(|(_, block)| block);
+        let blocks = blocks.take_while(move |block| block.last().0 >= from);
+        let entries =
+            blocks.flat_map(move |block| block.iter_from(from).collect::<Vec<_>>().into_iter().rev());
         entries.filter(move |(id, _)| range.contains(id))
     }
 
@@ -103,12 +120,15 @@ impl Entries {
 
     /// Removes an entry, and returns it.
     pub(super) fn remove(&mut self, id: Id) -> Option<Packed> {
-        let (&first, block) = self.blocks.get_prev(&id)?;
-        let earlier = first.prev().and_then(|before| self.blocks.get_prev(&before));
-        let before = block.iter().take_while(|(other, _)| *other < id).last();
-        let before = before.map(|(_, fields)| fields.names);
-        let before = before
-            .or(earlier.map(|(_, block)| block.last().1))
+        let (first, block) = self.block_from(id)?;
+        let of_earlier_block = || {
+            let is_oldest = self.blocks.get_min()?.0 == first;
+            let (_, earlier) = self.blocks.get_prev(&first.prev().filter(|_| !is_oldest)?)?;
+            Some(earlier.last().1)
+        };
+        let before = block
+            .names_before(id)
+            .or_else(of_earlier_block)
             .unwrap_or_default();
         let (removed, freed, added) = {
             let mut following = self.range(id..);
@@ -118,8 +138,9 @@ impl Entries {
             let freed = size(before, fields) + next_after(fields.names);
             (fields.to_packed(), freed, next_after(before))
         };
+        let is_only = block.len() == 1;
         (self.len, self.bytes) = (self.len - 1, self.bytes + added - freed);
-        if block.len() == 1 {
+        if is_only {
             self.blocks.remove(&first);
         } else if let Some(block) = self.blocks.get_mut(&first) {
             Arc::make_mut(block).remove(id);
