@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use super::proposer::Proposal;
-use quorate_machine::{Ahead, Machine, Shard};
+use quorate_machine::{Ahead, Machine, Preview, Shard};
 
 /// Pause before the writes that are held back are looked at again, if no request comes.
 pub(crate) const LOOK: Duration = Duration::from_millis(1);
@@ -57,8 +57,14 @@ impl Precedence {
             return;
         };
         let (before, new) = (std::mem::take(&mut self.held), std::mem::take(waiting));
-        for mut proposal in new {
-            match preview.add(&mut proposal.request) {
+        let last = new
+            .iter()
+            .rposition(|one| !before.is_empty() || Preview::may_stop(&one.request));
+        for (at, mut proposal) in new.into_iter().enumerate() {
+            match (Some(at) <= last)
+                .then(|| preview.add(&mut proposal.request))
+                .flatten()
+            {
                 Some(ahead) => self.held.push(Held {
                     proposal,
                     ahead,

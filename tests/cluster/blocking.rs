@@ -421,6 +421,29 @@ fn a_write_behind_the_push_does_not_take_the_element_of_a_blocked_client() {
 }
 
 #[test]
+fn an_xadd_that_trims_does_not_take_the_entry_of_a_blocked_client() {
+    let nodes = start();
+    let mut pusher = nodes.client(3);
+    let created = pusher.call(&["XGROUP", "CREATE", "s", "g", "$", "MKSTREAM"]);
+    assert!(created.expect("the node is up").is_ok());
+    let read = "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s >";
+    for (id, trim) in [("1-1", ["MAXLEN", "0"]), ("2-1", ["minid", "9"])] {
+        wait_in_line(&nodes, &NODES, 0);
+        let mut blocked = waiting(&nodes, 2, &Vec::from_iter(read.split(' ')));
+        wait_in_line(&nodes, &NODES, 1);
+        let next = format!("{id}0");
+        let adds = [
+            words(&["XADD", "s", id, "f", "v"]),
+            words(&["XADD", "s", trim[0], trim[1], &next, "f", "w"]),
+        ];
+        pusher.pipeline(&adds).expect("the node is up");
+        let entry = Reply::Array(vec![Reply::Bulk(id.into()), bulks(&["f", "v"])]);
+        let stream = Reply::Array(vec![Reply::Bulk("s".into()), Reply::Array(vec![entry])]);
+        assert_eq!(answer(&mut blocked), Reply::Array(vec![stream]), "{trim:?}");
+    }
+}
+
+#[test]
 fn the_element_of_a_transaction_over_shards_goes_to_the_blocked_client() {
     let nodes = start();
     let keys = nodes.key_per_shard("q");

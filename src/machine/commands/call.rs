@@ -107,6 +107,14 @@ impl Call {
         self.spec.waiting().is_some()
     }
 
+    /// Whether the command blocks with these arguments, unless others of them are wrong.
+    #[must_use]
+    pub(crate) fn blocks(&self) -> bool {
+        self.spec
+            .waiting()
+            .is_some_and(|waiting| waiting(&self.args).is_some())
+    }
+
     /// What the command waits for if it finds nothing; `None` if it doesn't block or its arguments are wrong.
     #[must_use]
     pub fn waits(&self) -> Option<Waits> {

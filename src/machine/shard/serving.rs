@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Shard;
 use super::yielding::{Yield, elements};
-use crate::commands::{Command, Need, Touches};
+use crate::commands::{Call, Command, Need, Touches};
 use crate::keyspace::Stored;
 use crate::overlay::Overlay;
 use crate::request::{Body, Condition, Mode, Request};
@@ -78,13 +78,55 @@ struct Due {
 }
 
 impl Due {
+    fn is_any(&self) -> bool {
+        self.clients.iter().any(|&due| due > 0)
+    }
+
     fn is_less_than(&self, before: &Due) -> bool {
         let mut each = self.clients.iter().zip(&before.clients);
         each.any(|(&now, &then)| now < then || then > 0 && self.until < before.until)
     }
 }
 
+/// Whether the command can't leave less for blocked clients than there was.
+fn only_adds(command: &Command) -> bool {
+    let Command::Call(call) = command else {
+        return false;
+    };
+    let trims = |word: &Bytes| word.eq_ignore_ascii_case(b"maxlen") || word.eq_ignore_ascii_case(b"minid");
+    match call.parts() {
+        ("lpush" | "rpush" | "zadd" | "xack", _) => true,
+        ("xadd", args) => !args.iter().any(trims),
+        _ => false,
+    }
+}
+
+/// The command of a blocked client that was called, if this is one. It never waits for others.
+fn called(commands: &[Command], mode: Mode) -> Option<&Call> {
+    match (mode, commands) {
+        (Mode::Each, [Command::Call(call)]) => call.blocks().then_some(call),
+        _ => None,
+    }
+}
+
 impl Preview<'_> {
+    /// Whether [`Preview::add`] may hold back or change this request. Requests behind the last such one needn't be added.
+    #[must_use]
+    pub fn may_stop(request: &Request) -> bool {
+        match &request.body {
+            Body::Run {
+                commands,
+                conditions,
+                mode,
+            } if conditions.is_empty() => {
+                called(commands, *mode).is_none() && !commands.iter().all(only_adds)
+            }
+            Body::Run { conditions, .. } => Yield::Offered.is_in(conditions),
+            Body::Prepare(prepare) => Yield::Offered.is_in(&prepare.conditions),
+            _ => false,
+        }
+    }
+
     /// Whether these clients have left.
     #[must_use]
     pub fn has_passed(&self, ahead: &Ahead) -> bool {
@@ -119,11 +161,8 @@ impl Preview<'_> {
         if !self.note_sources(commands) {
             return None;
         }
-        // This is how a blocked client runs its command when it was called.
-        if let (Mode::Each, [only]) = (mode, &commands[..])
-            && let Some(waits) = only.waits()
-        {
-            let is_due = |(key, _): &(Bytes, Need)| self.due(key).clients.iter().any(|&due| due > 0);
+        if let Some(waits) = called(commands, mode).and_then(Call::waits) {
+            let is_due = |(key, _): &(Bytes, Need)| self.due(key).is_any();
             if let Some((key, _)) = waits.keys.into_iter().find(is_due) {
                 *self.served.entry(key).or_default() += 1;
             }
@@ -208,28 +247,32 @@ impl Preview<'_> {
 
     /// Runs commands that are atomic. If they `may_wait` and less is due afterwards, takes them back and returns whom they wait for.
     fn run(&mut self, commands: &[Command], may_wait: bool) -> Option<Ahead> {
+        if !commands.iter().any(|command| self.matters(command)) {
+            return None;
+        }
         let keys: Vec<Bytes> = commands
             .iter()
             .flat_map(|command| self.wanted_by(command))
             .collect();
-        if !commands.iter().any(|command| self.matters(command)) {
-            return None;
-        }
         for key in &keys {
             self.expect_commit(key, false);
         }
-        let before: Vec<Due> = keys.iter().map(|key| self.due(key)).collect();
-        let writes = self.view.writes.clone();
+        let before = keys
+            .into_iter()
+            .filter(|_| may_wait)
+            .map(|key| (self.due(&key), key));
+        let before: Vec<(Due, Bytes)> = before.filter(|(due, _)| due.is_any()).collect();
+        // While this copy exists, the commands have to copy what they change.
+        let writes = (!before.is_empty()).then(|| self.view.writes.clone());
         for command in commands {
             if self.matters(command) {
                 command.run(&mut self.view);
             }
         }
-        let (key, due) = keys
+        let (due, key) = before
             .into_iter()
-            .zip(before)
-            .find(|(key, due)| may_wait && self.due(key).is_less_than(due))?;
-        self.view.writes = writes;
+            .find(|(due, key)| self.due(key).is_less_than(due))?;
+        self.view.writes = writes?;
         let left = self.view.base().interest.wanted.get(&key)?.left;
         let served = self.served.get(&key).copied().unwrap_or(0);
         Some(Ahead {
@@ -325,6 +368,33 @@ impl Preview<'_> {
                 .and_then(|(_, expires)| expires)
                 .unwrap_or(Millis::MAX)
                 .min(now + SERVED_WITHIN_MS),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::parsed;
+
+    #[test]
+    fn only_requests_that_can_take_something_need_a_preview() {
+        for (lines, expected) in [
+            ("RPUSH q a; ZADD z 1 a; XADD s * f v; XACK s g 1-1", false),
+            ("BLPOP q 0", false),
+            ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", false),
+            ("XREADGROUP GROUP g c STREAMS s >", true),
+            ("RPUSH q a; BLPOP q 0", true),
+            ("RPUSH q a; DEL q", true),
+            ("XADD s NOMKSTREAM maxlen ~ 0 * f v", true),
+            ("XADD s MINID 9 * f v", true),
+        ] {
+            let request = Request::anonymous(Body::Run {
+                commands: lines.split("; ").map(parsed).collect(),
+                conditions: Vec::new(),
+                mode: Mode::Each,
+            });
+            assert_eq!(Preview::may_stop(&request), expected, "{lines}");
         }
     }
 }
