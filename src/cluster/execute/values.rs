@@ -1,7 +1,7 @@
 //! The values for commands that run at the gateway: those of the keys that they name are read before the run, those of keys that scripts
 //! find are read on the way ([`Outside`]).
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -48,6 +48,8 @@ pub(super) struct Values {
     /// The time that the running script has seen, and the latest one that any has.
     script_time: Cell<Option<Micros>>,
     latest_time: Cell<Option<Micros>>,
+    /// See [`Outside::first_shards`]. A script may call `SCAN` many times.
+    first_shards: OnceCell<Arc<[u16]>>,
 }
 
 impl Values {
@@ -72,6 +74,7 @@ impl Values {
             is_heavy: Cell::default(),
             script_time: Cell::default(),
             latest_time: Cell::default(),
+            first_shards: OnceCell::new(),
         })
     }
 
@@ -100,6 +103,7 @@ impl Values {
             is_heavy: Cell::default(),
             script_time: Cell::default(),
             latest_time: Cell::default(),
+            first_shards: OnceCell::new(),
             ..*self
         })
     }
@@ -277,7 +281,8 @@ impl Outside for Values {
 
     fn first_shards(&self) -> Arc<[u16]> {
         let ring = self.node.first_ring();
-        (0..SLOTS).map(|slot| ring.shard_of_slot(slot)).collect()
+        let all = || (0..SLOTS).map(|slot| ring.shard_of_slot(slot)).collect();
+        Arc::clone(self.first_shards.get_or_init(all))
     }
 
     fn subscribers(&self, message: &ChannelMessage) -> u64 {
