@@ -164,6 +164,18 @@ async function fairness() {
   return { 'hot key: the mean client': all / CLIENTS, 'hot key: the slowest client': slowest };
 }
 
+// Tasks that share one connection, as most Node.js programs have it.
+async function shared() {
+  const [client] = await connect(1);
+  const set = () => client.set(`${run}:${below(100_000)}`, 'v');
+  const rates = {
+    'one connection: 8 tasks with SET': await rate(set, 8),
+    'one connection: Promise.all of 10 SETs': await rate(() => Promise.all(Array.from({ length: 10 }, set)), 1),
+  };
+  client.disconnect();
+  return rates;
+}
+
 // Workers wait for one queue. Each producer adds its next element when a worker has got the last one.
 async function handedOver(count, add, take) {
   const [workers, waiting] = [await connect(count), new Map()];
@@ -225,5 +237,5 @@ async function bullmq() {
   return { 'BullMQ: add': (jobs / (added - begin)) * 1000, 'BullMQ: process': (jobs / (end - ready)) * 1000 };
 }
 
-console.log(JSON.stringify(await { limiters, locks, shards, mixed, fairness, waiters, bullmq }[test]()));
+console.log(JSON.stringify(await { limiters, locks, shards, mixed, fairness, shared, waiters, bullmq }[test]()));
 process.exit(0);

@@ -36,7 +36,7 @@ from support.npm import install
 from support.ports import is_free
 
 NODES = 3
-TESTS = ["commands", "limiters", "locks", "shards", "mixed", "fairness", "waiters", "bullmq", "rq", "celery"]
+TESTS = ["commands", "limiters", "locks", "shards", "mixed", "fairness", "shared", "waiters", "bullmq", "rq", "celery"]
 DURABLE = ["--appendonly", "yes", "--appendfsync", "always"]
 START_SECONDS = 60
 

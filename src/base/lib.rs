@@ -9,6 +9,8 @@
 #[cfg(feature = "server")]
 pub mod ascending;
 #[cfg(feature = "server")]
+pub mod backoff;
+#[cfg(feature = "server")]
 pub mod codec;
 pub mod database;
 #[cfg(feature = "server")]
@@ -40,6 +42,8 @@ pub mod version;
 
 #[cfg(feature = "server")]
 pub use ascending::Ascending;
+#[cfg(feature = "server")]
+pub use backoff::Backoff;
 pub use error::{Error, Result};
 #[cfg(feature = "server")]
 pub use events::Events;

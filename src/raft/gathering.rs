@@ -22,13 +22,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
+use quorate_base::Backoff;
+
 /// The longest wait. tokio's timers round it up to its next millisecond.
 const TIMEOUT_MAX: Duration = Duration::from_millis(1);
 /// An entry with this many requests isn't delayed: waiting for more would leave disk and processors idle, which costs more than another
 /// entry. With 64 clients, a limit of 4 costs 17 % of SETs; 8, 16, 48 and 64 make no clear difference.
 const ENOUGH: usize = 24;
-/// The largest number of entries that aren't delayed after a wait in vain.
-const SKIPPED_MAX: u32 = 1 << 10;
 
 /// Decides how long groups wait for further requests. All groups of a node share one.
 #[derive(Default)]
@@ -46,10 +46,7 @@ struct State {
     most: usize,
     /// Set during a wait: the first request after this time ends it.
     until: Option<Instant>,
-    /// How many waits were skipped after the last one in vain. The next one in vain doubles it.
-    doubt: u32,
-    /// How many waits are still to be skipped.
-    skip: u32,
+    backoff: Backoff,
 }
 
 /// Counts one or more requests as present until it is dropped.
@@ -95,11 +92,7 @@ impl Gathering {
         }
         let (over, mine) = {
             let mut state = self.state.lock();
-            if state.complete() {
-                return;
-            }
-            if state.skip > 0 {
-                state.skip -= 1;
+            if state.complete() || state.backoff.skips() {
                 return;
             }
             let until = Instant::now() + took.min(TIMEOUT_MAX);
@@ -118,12 +111,9 @@ impl Gathering {
         if state.until.take().is_none() {
             return;
         }
-        if state.complete() {
-            state.doubt /= 2;
-        } else {
+        state.backoff.note(state.complete());
+        if !state.complete() {
             state.most = state.present;
-            state.doubt = (state.doubt * 2).clamp(1, SKIPPED_MAX);
-            state.skip = state.doubt;
         }
         self.over.notify_waiters();
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use quorate::testing::Cluster;
@@ -71,6 +71,38 @@ fn a_long_pipeline_may_be_written_before_any_reply_is_read() {
     let get = format!("get item{}\r\n", " ".repeat(1500));
     let reply = format!("VALUE item 0 10000\r\n{item}\r\nEND\r\n");
     write_before_reading(memcached, get.as_bytes(), reply.as_bytes());
+}
+
+/// The node learns that this client has several writes in flight, and lets the first ones wait for the others.
+#[test]
+fn writes_that_are_sent_one_by_one_all_run_in_order_although_the_expected_ones_never_come() {
+    let nodes = Nodes::start(|config| config);
+    let increment = encode(&["INCR", "n"]);
+    let mut count = 0;
+    for ending in ["", "*2\r\n$4\r\nINCR\r\n$1", "*1\r\nno bulk\r\n"] {
+        let mut client = nodes.client(1);
+        let mut socket = client.sender().expect("the socket is open");
+        for (wave, size) in [[12; 20], [1; 20], [12; 20]]
+            .concat()
+            .into_iter()
+            .chain([2])
+            .enumerate()
+        {
+            for _ in 0..size {
+                socket.write_all(&increment).expect("the node is up");
+            }
+            if size == 2 {
+                socket.write_all(ending.as_bytes()).expect("the node is up");
+                socket.shutdown(Shutdown::Write).expect("the socket is open");
+            }
+            for _ in 0..size {
+                count += 1;
+                assert_eq!(client.receive().ok(), Some(Reply::Int(count)), "wave {wave}");
+            }
+        }
+        let is_refused = matches!(client.receive(), Ok(Reply::Error(why)) if why.contains("Protocol error"));
+        assert_eq!(is_refused, ending.contains("no bulk"), "{ending:?}");
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use super::gathering::Gathering;
 use crate::connections::large::Ticket;
 use quorate_base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX};
 use quorate_base::resp::RequestReader;
@@ -25,6 +26,7 @@ pub(super) struct Input {
     pub buffer: BytesMut,
     pub ticket: Option<Ticket>,
     pub had_ticket: bool,
+    pub gathering: Gathering,
     /// Space for the next read, by the size of the last ones.
     room: usize,
     /// Whether the buffer is larger than usual.
@@ -38,6 +40,7 @@ impl Input {
             buffer: BytesMut::with_capacity(BUFFER_BYTES),
             ticket: None,
             had_ticket: false,
+            gathering: Gathering::default(),
             room: 0,
             is_flooded: false,
         }
@@ -53,6 +56,11 @@ impl Input {
         }
         let room = self.room.saturating_sub(self.buffer.len());
         self.buffer.reserve(room.max(self.reader.missing(&self.buffer)));
+    }
+
+    /// Whether no large request has begun or has just ended. Those are read only with a ticket.
+    pub(crate) fn is_small(&self) -> bool {
+        !self.had_ticket && self.reader.unfinished() + self.buffer.len() < BUFFER_BYTES
     }
 
     pub(crate) fn note_read(&mut self, bytes: usize) {

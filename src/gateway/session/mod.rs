@@ -17,6 +17,7 @@ mod client_state;
 mod control;
 mod debug;
 mod exec;
+mod gathering;
 mod input;
 mod leases;
 mod login;

@@ -30,7 +30,7 @@ use quorate_machine::Command;
 /// Bytes to read from a client while its command blocks. If it has sent more, its disconnection is noticed late.
 const AHEAD_BYTES: usize = 64 << 10;
 
-type Requests = VecDeque<Vec<Bytes>>;
+pub(super) type Requests = VecDeque<Vec<Bytes>>;
 
 /// Why no further requests are run for now.
 pub(crate) enum Stop {
@@ -58,13 +58,16 @@ impl Session {
         let mut input = Input::new();
         let mut requests = VecDeque::new();
         loop {
+            let mut failed = input.take(&mut requests);
+            if failed.is_none() && self.expects_more(&mut input, &requests) {
+                failed = Box::pin(self.gather(&mut stream, &mut input, &mut requests)).await;
+            }
             // The requests of a killed client are not run, nor new ones while the node stops. A client that sends without a pause never
             // waits for its signals, so this has to be checked here.
             if self.client.has_to_end() {
                 return self.replies.out.end(&mut stream).await;
             }
-            let failed = input.take(&mut requests);
-            let mut has_none = requests.is_empty();
+            let (mut has_none, began) = (requests.is_empty(), Instant::now());
             while !requests.is_empty() && !self.replies.is_closing() {
                 let stop = if input.had_ticket || self.takes_long(&requests) {
                     let stop;
@@ -107,12 +110,24 @@ impl Session {
                     continue;
                 }
             }
+            if !has_none && !self.replies.is_closing() {
+                let is_followed = self.read_early(&mut stream, &mut input);
+                input.gathering.end(began.elapsed(), is_followed);
+            }
             self.write(&mut stream).await?;
             let needs_more = has_none || input.buffer.is_empty();
             if self.replies.is_closing() || (needs_more && !self.read(&mut stream, &mut input).await?) {
                 return self.leave(&mut stream).await;
             }
         }
+    }
+
+    /// Counts a read of so many bytes, and reads the rest if it was a large one.
+    pub(super) fn note_read(&self, stream: &mut Stream, input: &mut Input, read: usize) {
+        input.note_read(read);
+        let more = input.read_rest(stream, read);
+        self.shared.stats.bytes_in.add(read + more);
+        self.shared.stats.reads.add(1);
     }
 
     /// Ends the connection, after the data if the client has asked for it.
@@ -229,12 +244,7 @@ impl Session {
         self.client.note_listening(false);
         match read.transpose()? {
             Some(Exchanged::Read(0)) => return Ok(false),
-            Some(Exchanged::Read(read)) => {
-                input.note_read(read);
-                let more = input.read_rest(stream, read);
-                self.shared.stats.bytes_in.add(read + more);
-                self.shared.stats.reads.add(1);
-            }
+            Some(Exchanged::Read(read)) => self.note_read(stream, input, read),
             Some(Exchanged::Sent) => {}
             None => {
                 self.reply(&Reply::err(STALLED));
