@@ -151,15 +151,24 @@ pub fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Er
 /// # Errors
 /// The deserializer's.
 pub fn shared_pairs<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<(Bytes, Bytes)>, D::Error> {
-    #[derive(Deserialize)]
-    struct Field(#[serde(deserialize_with = "shared")] Bytes);
-
     let pairs = Vec::<(Field, Field)>::deserialize(deserializer)?;
     Ok(pairs
         .into_iter()
         .map(|(first, second)| (first.0, second.0))
         .collect())
 }
+
+/// As [`shared`], for a list of byte strings.
+///
+/// # Errors
+/// The deserializer's.
+pub fn shared_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Bytes>, D::Error> {
+    let list = Vec::<Field>::deserialize(deserializer)?;
+    Ok(list.into_iter().map(|field| field.0).collect())
+}
+
+#[derive(Deserialize)]
+struct Field(#[serde(deserialize_with = "shared")] Bytes);
 
 struct Shared;
 

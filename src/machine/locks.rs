@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 use super::key_table::{self, KeyTable};
 use super::request::Condition;
 use super::{Command, Ticket, Touches};
-use quorate_base::{AttemptId, Mutant, mutant};
+use quorate_base::{AttemptId, Mutant, codec, mutant};
 
 /// The keys that a request reads or writes in one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Scope {
-    Keys(Vec<Bytes>),
+    Keys(#[serde(deserialize_with = "codec::shared_list")] Vec<Bytes>),
     /// All keys, also those that don't exist yet (`FLUSHALL`, `DBSIZE`).
     All,
 }
@@ -22,7 +22,7 @@ pub enum Scope {
 impl Scope {
     /// A copy that doesn't share the keys' bytes, which may be slices of a large buffer.
     #[must_use]
-    pub(crate) fn detached(&self) -> Scope {
+    pub fn detached(&self) -> Scope {
         match self {
             Scope::Keys(keys) => Scope::Keys(keys.iter().map(|key| Bytes::copy_from_slice(key)).collect()),
             Scope::All => Scope::All,

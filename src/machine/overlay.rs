@@ -199,8 +199,8 @@ impl<'a> Overlay<'a> {
             self.touch(key, self.before(key), write.is_some());
         }
         match &mut self.base {
-            // Copied, because a slice would keep the request's whole buffer in memory for as long as the intent exists.
-            Base::Kept(_) => drop(self.writes.keys.insert(Bytes::copy_from_slice(key), write)),
+            // Like the scope of an intent, the key may keep its log entry in memory until the decision.
+            Base::Kept(_) => drop(self.writes.keys.insert(key.clone(), write)),
             Base::Scratch(_) => {
                 self.written.push(key.clone());
                 self.writes.keys.insert(key.clone(), write);

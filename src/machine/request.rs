@@ -323,12 +323,15 @@ impl Request {
         }
     }
 
-    /// Copies the commands' arguments out of the buffer that they were decoded from, so that storing the request doesn't keep the whole
+    /// Copies keys and arguments out of the buffer that they were decoded from, so that storing the request doesn't keep the whole
     /// buffer in memory.
     pub fn detach(&mut self) {
         let commands = match &mut self.body {
             Body::Run { commands, .. } => &mut commands[..],
-            Body::Prepare(prepare) => Arc::make_mut(&mut prepare.commands),
+            Body::Prepare(prepare) => {
+                prepare.scope = prepare.scope.detached();
+                Arc::make_mut(&mut prepare.commands)
+            }
             _ => return,
         };
         commands.iter_mut().for_each(Command::detach);

@@ -1,19 +1,17 @@
 //! Converts between replies and Lua values, and between errors and error replies, by the rules of Redis.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use mlua::{Either, Error, IntoLua, Lua, MultiValue, Table, Value};
 
 use super::memory::Room;
 use quorate_base::Reply;
 use quorate_base::float::{general, general_with};
-use quorate_machine::commands::parse_f64;
+use quorate_machine::commands::{Copies, parse_f64};
 
 /// Maximum nesting of tables in a script's return value.
 const DEPTH_MAX: usize = 128;
 /// The digits of a number that Lua converts to a string.
 const LUA_DIGITS: i32 = 14;
-/// Enough for all arguments of most commands.
-const SHARED_BYTES: usize = 128;
 
 /// Converts a Lua value to a command argument. `None` if it is neither a string nor a number.
 pub(crate) fn argument(value: &Value) -> Option<Bytes> {
@@ -35,16 +33,11 @@ pub(crate) fn string_of(value: &Value) -> Option<Bytes> {
 
 /// As [`argument`], for all arguments of a command. Small ones share a buffer.
 pub(crate) fn arguments(values: &MultiValue) -> Option<Vec<Bytes>> {
-    let (mut buffer, mut all) = (
-        BytesMut::with_capacity(SHARED_BYTES),
-        Vec::with_capacity(values.len()),
-    );
+    let (mut copies, mut all) = (Copies::default(), Vec::with_capacity(values.len()));
     for value in values {
         all.push(match value {
-            Value::String(text) => {
-                buffer.extend_from_slice(&text.as_bytes());
-                buffer.split().freeze()
-            }
+            Value::String(text) => copies.of(&text.as_bytes()),
+            Value::Integer(number) => copies.of(itoa::Buffer::new().format(*number).as_bytes()),
             other => argument(other)?,
         });
     }

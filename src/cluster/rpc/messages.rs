@@ -186,11 +186,12 @@ impl PeerRequest {
     /// Copies the parts that refer to the received message, so that its buffer can be freed.
     pub fn detach(&mut self) {
         if let PeerRequest::Begin(txn) | PeerRequest::BeginBatch(txn, _) = self {
-            let commands = txn
-                .parts
-                .iter_mut()
-                .flat_map(|part| Arc::make_mut(&mut part.commands));
-            commands.for_each(Command::detach);
+            for part in &mut txn.parts {
+                part.scope = part.scope.detached();
+                Arc::make_mut(&mut part.commands)
+                    .iter_mut()
+                    .for_each(Command::detach);
+            }
         }
     }
 

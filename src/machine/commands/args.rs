@@ -75,8 +75,8 @@ impl<'a> Args<'a> {
         self.rest.next().ok_or_else(Reply::syntax)
     }
 
-    pub fn all(&mut self) -> Vec<Bytes> {
-        self.rest.by_ref().cloned().collect()
+    pub fn all(&mut self) -> &'a [Bytes] {
+        std::mem::take(&mut self.rest).as_slice()
     }
 
     pub fn end(&mut self) -> Result<(), Reply> {

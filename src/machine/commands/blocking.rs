@@ -242,19 +242,18 @@ pub(crate) fn timeout_then_sorted_sets(args: &[Bytes]) -> Option<Waits> {
 }
 
 /// The keys in front of the timeout, after checking the timeout.
-fn keys(a: &mut Args<'_>) -> Result<Vec<Bytes>, Reply> {
-    let mut keys = a.all();
-    let last = keys.pop().ok_or_else(Reply::syntax)?;
-    timeout(&last)?;
+fn keys<'a>(a: &mut Args<'a>) -> Result<&'a [Bytes], Reply> {
+    let (last, keys) = a.all().split_last().ok_or_else(Reply::syntax)?;
+    timeout(last)?;
     Ok(keys)
 }
 
 fn pop_first(view: View<'_, '_>, a: &mut Args<'_>, end: lists::End) -> Done {
     for key in keys(a)? {
-        let popped = lists::take(view, &key, end, 1)?;
+        let popped = lists::take(view, key, end, 1)?;
         if let Some(element) = popped.and_then(|popped| popped.into_iter().next()) {
             return Ok(Reply::Array(vec![
-                Reply::Bulk(name_of(&key)),
+                Reply::Bulk(name_of(key)),
                 Reply::Bulk(element),
             ]));
         }
@@ -290,9 +289,9 @@ pub(crate) fn brpoplpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 fn pop_score(view: View<'_, '_>, a: &mut Args<'_>, from_top: bool) -> Done {
     for key in keys(a)? {
-        let taken = zsets::take(view, &key, from_top, 1)?;
+        let taken = zsets::take(view, key, from_top, 1)?;
         if let Some((member, score)) = taken.and_then(|taken| taken.into_iter().next()) {
-            return Ok(Reply::Array(vec![Reply::Bulk(name_of(&key)), member, score]));
+            return Ok(Reply::Array(vec![Reply::Bulk(name_of(key)), member, score]));
         }
     }
     Ok(Reply::NilArray)

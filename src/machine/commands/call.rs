@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use super::args::{Args, parse_i64};
 use super::blocking::Waits;
+use super::copies::Arguments;
 use super::table::{self, Flag, Movable, Spec};
 use super::{Command, Done};
 use super::{geo, hashes, json, sort, streams, strings};
@@ -201,7 +202,7 @@ impl Serialize for Call {
 
 impl<'de> Deserialize<'de> for Call {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (name, args) = <(String, Vec<Bytes>)>::deserialize(deserializer)?;
+        let (name, Arguments(args)) = <(String, Arguments)>::deserialize(deserializer)?;
         let unknown = || D::Error::custom(format!("unknown command {name:?}"));
         let plain = name.strip_suffix(RESP3);
         let spec = table::find(plain.unwrap_or(&name).as_bytes()).ok_or_else(unknown)?;

@@ -67,8 +67,8 @@ pub(crate) fn hget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 pub(crate) fn hmget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = read(view, &key)?;
-    let one = |field: Bytes| bulk(value.and_then(|value| hash::get(value, &field)));
-    Ok(Reply::Array(a.all().into_iter().map(one).collect()))
+    let one = |field: &Bytes| bulk(value.and_then(|value| hash::get(value, field)));
+    Ok(Reply::Array(a.all().iter().map(one).collect()))
 }
 
 pub(crate) fn hdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {

@@ -23,7 +23,7 @@ fn push(view: View<'_, '_>, a: &mut Args<'_>, end: End, only_existing: bool) -> 
         return Ok(Reply::Int(0));
     }
     let len = view.edit_or_new(&key, Kind::List, |value| {
-        for element in &elements {
+        for element in elements {
             list::push(value, end, element);
         }
         (value.len(), true)

@@ -67,12 +67,8 @@ pub(crate) fn sismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 pub(crate) fn smismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = read(view, &key)?;
-    let one = |member: Bytes| {
-        Reply::Int(i64::from(
-            value.is_some_and(|value| set::contains(value, &member)),
-        ))
-    };
-    Ok(Reply::Array(a.all().into_iter().map(one).collect()))
+    let one = |member: &Bytes| Reply::Int(i64::from(value.is_some_and(|value| set::contains(value, member))));
+    Ok(Reply::Array(a.all().iter().map(one).collect()))
 }
 
 pub(crate) fn scard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -199,13 +195,13 @@ fn combined<'a>(
 }
 
 fn reply(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
-    let items = combined(view, &a.all(), algebra, usize::MAX)?;
+    let items = combined(view, a.all(), algebra, usize::MAX)?;
     Ok(Reply::Set(items.into_iter().map(bulk).collect()))
 }
 
 fn store(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     let (to, keys) = (a.key()?, a.all());
-    let items = combined(view, &keys, algebra, usize::MAX)?;
+    let items = combined(view, keys, algebra, usize::MAX)?;
     let result = set::of(items.iter().map(|item| &**item));
     Ok(replace(view, &to, result))
 }

@@ -172,7 +172,7 @@ pub(crate) fn zadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     }
     let rest = a.all();
     options.check(rest.len().div_ceil(2))?;
-    let words: Vec<&Bytes> = std::iter::once(first).chain(&rest).collect();
+    let words: Vec<&Bytes> = std::iter::once(first).chain(rest).collect();
     let pairs = words
         .chunks_exact(2)
         .map(|pair| Ok((float::score(pair[0])?, pair[1].clone())));

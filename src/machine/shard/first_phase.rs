@@ -38,7 +38,7 @@ impl Shard {
         }
         match self.waits(prepare) {
             Some(true) => {
-                let scope = prepare.scope.clone();
+                let scope = prepare.scope.detached();
                 let prepare = prepare.clone();
                 self.head.locks.wait(&scope, ticket);
                 self.head.parked.insert(ticket, request, scope, Some(&prepare));

@@ -58,7 +58,7 @@ fn fields(word: Option<&str>, a: &mut Args<'_>, too_few: &str) -> Result<Vec<Byt
     let count = parse_i64(a.next()?).and_then(|count| usize::try_from(count).ok());
     match count {
         None | Some(0) => Err(Reply::err(format!("ERR {too_few}"))),
-        Some(count) if count == a.remaining() => Ok(a.all()),
+        Some(count) if count == a.remaining() => Ok(a.all().to_vec()),
         Some(_) => Err(Reply::err(
             "ERR The `numfields` parameter must match the number of arguments",
         )),

@@ -143,7 +143,7 @@ pub(crate) fn xadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         return Ok(Reply::Nil);
     }
     let now = view.now();
-    let message = idempotent.message(&fields);
+    let message = idempotent.message(fields);
     if let Some(message) = &message
         && let Some(added) = message.added_before(view, &key)?
     {
@@ -152,7 +152,7 @@ pub(crate) fn xadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let id = new.after(last, now)?;
     view.edit_or_new(&key, Kind::Stream, |value| {
         let stream = stream::of_mut(value);
-        stream.add(id, &Packed::of(&fields));
+        stream.add(id, &Packed::of(fields));
         if let Some(message) = &message {
             message.remember(stream, id, now);
         }

@@ -218,9 +218,9 @@ pub(crate) fn xpending(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         .is_some_and(|word| word.eq_ignore_ascii_case(b"IDLE"))
     {
         min_idle = parse_i64(&rest[1]).ok_or_else(Reply::not_an_integer)?;
-        rest.drain(..2);
+        rest = &rest[2..];
     }
-    let wanted = match rest.as_slice() {
+    let wanted = match rest {
         [] => None,
         [from, to, count, ..] => {
             let count = parse_i64(count).ok_or_else(Reply::not_an_integer)?;

@@ -91,7 +91,8 @@ fn times(number: u64) -> Reply {
 }
 
 fn id_reply(id: Id) -> Reply {
-    Reply::bulk(id.to_string())
+    let (mut ms, mut seq) = (itoa::Buffer::new(), itoa::Buffer::new());
+    Reply::bulk([ms.format(id.ms), "-", seq.format(id.seq)].concat())
 }
 
 /// An entry as all commands reply it: its id, and an array of its fields and values.

@@ -33,7 +33,7 @@ pub(crate) fn xdelay(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         return Err(wrong_arity(a.name()));
     }
     view.edit_or_new(&key, Kind::Stream, |value| {
-        (stream::of_mut(value).delay(due, Packed::of(&fields)), true)
+        (stream::of_mut(value).delay(due, Packed::of(fields)), true)
     })?;
     Ok(times(due))
 }

@@ -250,7 +250,7 @@ pub(crate) fn bitop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         _ => return Err(Reply::syntax()),
     }
     let mut strings = Vec::new();
-    for key in &from {
+    for key in from {
         strings.push(view.get_str(key)?.unwrap_or_default());
     }
     let len = strings.iter().copied().map(Text::len).max().unwrap_or(0);

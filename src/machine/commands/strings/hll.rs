@@ -236,7 +236,7 @@ pub(crate) fn pfadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         && text.len() == HEADER.len() + DENSE_BYTES
         && text.part(0..KIND_AT + 1)[..] == HEADER[..=KIND_AT]
     {
-        let changed = add_to_dense(&text.whole(), &a.all());
+        let changed = add_to_dense(&text.whole(), a.all());
         if let Some(bytes) = &changed {
             view.put_str(&key, bytes, expires);
         }
@@ -246,7 +246,7 @@ pub(crate) fn pfadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let mut changed = found.is_none();
     let (mut registers, dense, expires) = found.unwrap_or_else(|| (vec![0; REGISTERS], false, None));
     for element in a.all() {
-        let (register, run) = place(&element);
+        let (register, run) = place(element);
         if run > registers[register] {
             registers[register] = run;
             changed = true;
@@ -274,14 +274,14 @@ fn united(view: &Overlay<'_>, keys: &[Bytes]) -> Result<(Registers, bool), Reply
 }
 
 pub(crate) fn pfcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    let (registers, _) = united(view, &a.all())?;
+    let (registers, _) = united(view, a.all())?;
     Ok(Reply::Int(estimate(&registers)))
 }
 
 pub(crate) fn pfmerge(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let keys = a.all();
     let to = keys.first().ok_or_else(Reply::syntax)?;
-    let (registers, dense) = united(view, &keys)?;
+    let (registers, dense) = united(view, keys)?;
     let expires = view.get(to).and_then(|(_, expires)| expires);
     view.put_str(to, &encode(&registers, dense), expires);
     Ok(Reply::ok())

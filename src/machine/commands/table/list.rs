@@ -78,7 +78,7 @@ commands! {
     "getdel" 2 Write ONE, "Returns the string value of a key after deleting it.",
         |a| Ok(Command::GetDel { key: a.key()? });
     "getex" -2 Write ONE, "Returns the string value of a key after setting its expiration time.", parse_get_ex;
-    "mget" -2 ReadOnly ALL, "Atomically returns the string values of keys.", |a| Ok(Command::MGet { keys: a.all() });
+    "mget" -2 ReadOnly ALL, "Atomically returns the string values of keys.", |a| Ok(Command::MGet { keys: a.all().to_vec() });
     "mset" -3 Write PAIRS, "Atomically creates or modifies the string values of keys.",
         |a| Ok(Command::MSet { pairs: parse_pairs(a)? });
     "msetnx" -3 Write PAIRS, "Atomically sets the string values of keys when none of them exists.",
@@ -101,12 +101,12 @@ commands! {
     "setrange" 4 Write ONE, "Overwrites a part of a string value with another by an offset.", parse_set_range;
     }
     Own "generic" {
-    "del" -2 Write ALL, "Deletes one or more keys.", |a| Ok(Command::Del { keys: a.all() });
-    "unlink" -2 Write ALL, "Deletes one or more keys.", |a| Ok(Command::Del { keys: a.all() });
+    "del" -2 Write ALL, "Deletes one or more keys.", |a| Ok(Command::Del { keys: a.all().to_vec() });
+    "unlink" -2 Write ALL, "Deletes one or more keys.", |a| Ok(Command::Del { keys: a.all().to_vec() });
     "exists" -2 ReadOnly ALL, "Determines whether one or more keys exist.",
-        |a| Ok(Command::Exists { keys: a.all() });
+        |a| Ok(Command::Exists { keys: a.all().to_vec() });
     "touch" -2 ReadOnly ALL, "Returns the number of existing keys out of those specified.",
-        |a| Ok(Command::Touch { keys: a.all() });
+        |a| Ok(Command::Touch { keys: a.all().to_vec() });
     "type" 2 ReadOnly ONE, "Determines the type of value stored at a key.", |a| Ok(Command::Type { key: a.key()? });
     "expire" -3 Write ONE, "Sets the expiration time of a key in seconds.", |a| parse_expire(a, true, false);
     "pexpire" -3 Write ONE, "Sets the expiration time of a key in milliseconds.", |a| parse_expire(a, false, false);

@@ -143,7 +143,7 @@ pub fn parse_plain(spec: &'static Spec, args: &[Bytes]) -> Result<Command, Reply
     let command = match spec.form {
         Form::Own(parse) => parse(&mut rest)?,
         Form::Called(run) | Form::Waits((run, _)) | Form::Scripted((run, _)) | Form::Container((run, _)) => {
-            let call = Call::new(spec, run, rest.all())?;
+            let call = Call::new(spec, run, rest.all().to_vec())?;
             match spec.name {
                 "hscan" | "sscan" | "zscan" => Command::Page(call),
                 _ => Command::Call(call),
