@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::commands::Copies;
 use super::key_table::{self, KeyTable};
 use super::request::Condition;
 use super::{Command, Ticket, Touches};
@@ -23,8 +24,9 @@ impl Scope {
     /// A copy that doesn't share the keys' bytes, which may be slices of a large buffer.
     #[must_use]
     pub fn detached(&self) -> Scope {
+        let mut copies = Copies::default();
         match self {
-            Scope::Keys(keys) => Scope::Keys(keys.iter().map(|key| Bytes::copy_from_slice(key)).collect()),
+            Scope::Keys(keys) => Scope::Keys(keys.iter().map(|key| copies.of(key)).collect()),
             Scope::All => Scope::All,
         }
     }

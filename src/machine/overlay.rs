@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::Command;
 use super::arrangement::Arrangement;
+use super::commands::Copies;
 use super::feed::Feed;
 use super::keyspace::grants::Grants;
 use super::keyspace::{Blob, Keyspace, Object, Stored, Value, ValueRef};
@@ -58,6 +59,8 @@ pub struct Done {
 pub struct Overlay<'a> {
     base: Base<'a>,
     pub writes: Writes,
+    /// For the keys of `writes`.
+    copies: Copies,
     now: Millis,
     /// Random seed from the log entry, for commands such as `RANDOMKEY`.
     pub seed: u64,
@@ -113,6 +116,7 @@ impl<'a> Overlay<'a> {
         Overlay {
             base,
             writes: Writes::default(),
+            copies: Copies::default(),
             now,
             seed,
             looked: Cell::default(),
@@ -199,8 +203,8 @@ impl<'a> Overlay<'a> {
             self.touch(key, self.before(key), write.is_some());
         }
         match &mut self.base {
-            // Like the scope of an intent, the key may keep its log entry in memory until the decision.
-            Base::Kept(_) => drop(self.writes.keys.insert(key.clone(), write)),
+            // Copied, because a slice would keep the request's whole buffer in memory for as long as the intent exists.
+            Base::Kept(_) => drop(self.writes.keys.insert(self.copies.of(key), write)),
             Base::Scratch(_) => {
                 self.written.push(key.clone());
                 self.writes.keys.insert(key.clone(), write);

@@ -346,7 +346,6 @@ impl Request {
             Body::Run {
                 commands, conditions, ..
             } => conditions.is_empty() && commands.iter().all(copied),
-            // Its keys stay only until the decision.
             Body::Prepare(prepare) => prepare.commands.iter().all(copied),
             Body::Finish(_) | Body::Forget(_) => true,
             _ => false,

@@ -1,4 +1,4 @@
-//! Copies the arguments of a command with few allocations, which would otherwise cost more than most commands.
+//! Copies keys and arguments with few allocations, which would otherwise cost more than most commands.
 
 use std::fmt;
 

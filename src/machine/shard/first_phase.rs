@@ -134,7 +134,7 @@ impl Shard {
             deadline: prepare.deadline,
             since: self.head.time,
             at: applying.index,
-            scope: prepare.scope.clone(),
+            scope: prepare.scope.detached(),
             writes: view.writes,
             replies: replies.clone(),
         };
