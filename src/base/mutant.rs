@@ -367,6 +367,8 @@ mutants! {
     BatchesHidePushes "batches-hide-pushes" "P19" Blocked;
     /// The leader doesn't expect the elements that a prepared `SWAPDB` brings.
     SwapsHideElements "swaps-hide-elements" "P19" Blocked;
+    /// A push doesn't wait although it only replaces the element of a woken client.
+    PushesReplaceElements "pushes-replace-elements" "P19" Blocked;
 
     // ── Large replies
     /// A write runs although its reply is too large to be sent.

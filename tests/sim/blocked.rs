@@ -33,11 +33,15 @@ const WRITES: [&str; 13] = [
     "RPUSH LIST job; FLUSHDB",
 ];
 /// Clients that block one after another, and writes that must not get ahead of the last one.
-const CASES: [(&[&str], &str); 9] = [
+const CASES: [(&[&str], &str); 10] = [
     (&["BLPOP LIST 1"], "RPUSH LIST job; PEXPIRE LIST 1"),
     (
         &["BLPOP LIST 1"],
         "RPUSH LIST job; SET LIST:text x; RENAME LIST:text LIST; DEL LIST",
+    ),
+    (
+        &["BZPOPMIN LIST 1", "BZPOPMIN LIST 1"],
+        "ZADD LIST 0 job; ZADD LIST 0 job",
     ),
     (
         &["BLPOP LIST 1"],

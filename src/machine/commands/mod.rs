@@ -61,6 +61,7 @@ pub use redo::Redo;
 pub use scan::{ScanCommand, cursor_at, slot_at};
 pub use script::{Eval, Guard};
 pub use split::SplitCommand;
+pub(crate) use streams::CALLED_MAX;
 pub use streams::Delivery;
 pub(crate) use streams::added_up_to;
 pub use streams::{Append, FeedCommand, has_block_option, message_id};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Shard;
 use super::yielding::{Yield, elements};
-use crate::commands::{Call, Command, Need, Touches};
+use crate::commands::{CALLED_MAX, Call, Command, Need, Touches};
 use crate::keyspace::Stored;
 use crate::overlay::Overlay;
 use crate::request::{Body, Condition, Mode, Request};
@@ -73,6 +73,8 @@ pub struct Ahead {
 struct Due {
     /// How many of them would find something, by their need.
     clients: Vec<usize>,
+    /// How many elements the key has for them, by their need.
+    elements: Vec<usize>,
     /// When the key expires, if that is within [`SERVED_WITHIN_MS`].
     until: Millis,
 }
@@ -86,19 +88,35 @@ impl Due {
         let mut each = self.clients.iter().zip(&before.clients);
         each.any(|(&now, &then)| now < then || then > 0 && self.until < before.until)
     }
+
+    /// Whether a push has left woken clients no more elements than they had, so it has replaced one. In Redis they would have taken that
+    /// before. A stream's entries are counted only up to [`CALLED_MAX`].
+    fn is_same_as(&self, before: &Due) -> bool {
+        let mut each = before.clients.iter().zip(&before.elements).zip(&self.elements);
+        each.any(|((&due, &then), &now)| due > 0 && then < CALLED_MAX && now <= then)
+            && !mutant::is(Mutant::PushesReplaceElements)
+    }
 }
 
-/// Whether the command can't leave less for blocked clients than there was.
+/// Whether the command can't take or replace an element.
 fn only_adds(command: &Command) -> bool {
     let Command::Call(call) = command else {
         return false;
     };
     let trims = |word: &Bytes| word.eq_ignore_ascii_case(b"maxlen") || word.eq_ignore_ascii_case(b"minid");
     match call.parts() {
-        ("lpush" | "rpush" | "zadd" | "xack", _) => true,
+        ("lpush" | "rpush" | "xack", _) => true,
         ("xadd", args) => !args.iter().any(trims),
         _ => false,
     }
+}
+
+/// Whether the command adds an element to this key, unless the key has it already.
+fn pushes_to(command: &Command, key: &Bytes) -> bool {
+    let Command::Call(call) = command else {
+        return false;
+    };
+    matches!(call.parts(), ("lpush" | "rpush" | "xadd" | "zadd" | "zincrby", [first, ..]) if first == key)
 }
 
 /// The command of a blocked client that was called, if this is one. It never waits for others.
@@ -245,7 +263,7 @@ impl Preview<'_> {
             && !mutant::is(Mutant::BatchesHidePushes)
     }
 
-    /// Runs commands that are atomic. If they `may_wait` and less is due afterwards, takes them back and returns whom they wait for.
+    /// Runs commands that are atomic. If they `may_wait` and take or replace what is due, takes them back and returns whom they wait for.
     fn run(&mut self, commands: &[Command], may_wait: bool) -> Option<Ahead> {
         if !commands.iter().any(|command| self.matters(command)) {
             return None;
@@ -269,9 +287,12 @@ impl Preview<'_> {
                 command.run(&mut self.view);
             }
         }
-        let (due, key) = before
-            .into_iter()
-            .find(|(due, key)| self.due(key).is_less_than(due))?;
+        let has_lost = |(before, key): &(Due, Bytes)| {
+            let due = self.due(key);
+            due.is_less_than(before)
+                || due.is_same_as(before) && commands.iter().any(|one| pushes_to(one, key))
+        };
+        let (due, key) = before.into_iter().find(has_lost)?;
         self.view.writes = writes?;
         let left = self.view.base().interest.wanted.get(&key)?.left;
         let served = self.served.get(&key).copied().unwrap_or(0);
@@ -350,20 +371,22 @@ impl Preview<'_> {
     fn due_in(&self, key: &[u8], held: Option<(ValueRef<'_>, Option<Millis>)>) -> Due {
         let (value, now) = (held.map(|(value, _)| value), self.view.now());
         let served = self.served.get(key).copied().unwrap_or(0);
-        let due = |(need, clients): &(Need, usize)| match (need, need.served_by(value, now)) {
+        let count = |(need, _): &(Need, usize)| match (need, need.served_by(value, now)) {
             // Locks are granted by their own rules, and the clients of a missing group only get an error.
             (Need::Turn | Need::Lock(_), _) | (Need::Undelivered(_) | Need::Claimable { .. }, usize::MAX) => {
                 0
             }
-            (_, most) => most.min(clients.saturating_sub(served)),
+            (_, elements) => elements,
         };
         let wanted = self.view.base().interest.wanted.get(key);
+        let needs = || wanted.iter().flat_map(|wanted| &wanted.clients);
+        let elements: Vec<usize> = needs().map(count).collect();
+        let due = |((_, clients), &elements): (&(Need, usize), &usize)| {
+            elements.min(clients.saturating_sub(served))
+        };
         Due {
-            clients: wanted
-                .iter()
-                .flat_map(|wanted| &wanted.clients)
-                .map(due)
-                .collect(),
+            clients: needs().zip(&elements).map(due).collect(),
+            elements,
             until: held
                 .and_then(|(_, expires)| expires)
                 .unwrap_or(Millis::MAX)
@@ -380,12 +403,13 @@ mod tests {
     #[test]
     fn only_requests_that_can_take_something_need_a_preview() {
         for (lines, expected) in [
-            ("RPUSH q a; ZADD z 1 a; XADD s * f v; XACK s g 1-1", false),
+            ("RPUSH q a; XADD s * f v; XACK s g 1-1", false),
             ("BLPOP q 0", false),
             ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", false),
             ("XREADGROUP GROUP g c STREAMS s >", true),
             ("RPUSH q a; BLPOP q 0", true),
             ("RPUSH q a; DEL q", true),
+            ("ZADD z 1 a", true),
             ("XADD s NOMKSTREAM maxlen ~ 0 * f v", true),
             ("XADD s MINID 9 * f v", true),
         ] {

@@ -44,7 +44,7 @@ pub(crate) use producing::{xcfgset, xidmprecord};
 pub(crate) use progress::added_up_to;
 pub(crate) use queues::{xdeadletter, xdelay, xpromote, xqueueinfo};
 pub use reading::has_block_option;
-pub(crate) use reading::{keys, selects_by_time, share, waits, xread, xreadgroup};
+pub(crate) use reading::{CALLED_MAX, keys, selects_by_time, share, waits, xread, xreadgroup};
 pub(crate) use releasing::xnack;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;

@@ -481,4 +481,4 @@ impl Need {
 }
 
 /// The most consumers that are woken at once. Each may read many entries.
-const CALLED_MAX: usize = 64;
+pub(crate) const CALLED_MAX: usize = 64;
