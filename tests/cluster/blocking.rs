@@ -1,5 +1,6 @@
 //! Blocking commands: the order of clients at several nodes, keys on several shards, a leader's death, clients that disconnect.
 
+use std::net::Shutdown;
 use std::time::Duration;
 
 use crate::eventually;
@@ -429,7 +430,7 @@ fn an_xadd_that_trims_does_not_take_the_entry_of_a_blocked_client() {
     let read = "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s >";
     for (id, trim) in [("1-1", ["MAXLEN", "0"]), ("2-1", ["minid", "9"])] {
         wait_in_line(&nodes, &NODES, 0);
-        let mut blocked = waiting(&nodes, 2, &Vec::from_iter(read.split(' ')));
+        let mut blocked = waiting(&nodes, 2, &read.split(' ').collect::<Vec<_>>());
         wait_in_line(&nodes, &NODES, 1);
         let next = format!("{id}0");
         let adds = [
@@ -440,6 +441,58 @@ fn an_xadd_that_trims_does_not_take_the_entry_of_a_blocked_client() {
         let entry = Reply::Array(vec![Reply::Bulk(id.into()), bulks(&["f", "v"])]);
         let stream = Reply::Array(vec![Reply::Bulk("s".into()), Reply::Array(vec![entry])]);
         assert_eq!(answer(&mut blocked), Reply::Array(vec![stream]), "{trim:?}");
+    }
+}
+
+#[test]
+fn a_push_that_would_merge_with_a_woken_clients_element_waits_for_that_client() {
+    let nodes = start();
+    let mut pusher = nodes.client(3);
+    let created = pusher.call(&["XGROUP", "CREATE", "s", "g", "$", "MKSTREAM"]);
+    assert!(created.expect("the node is up").is_ok());
+    let split = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    for (wait, push) in [
+        ("BZPOPMIN z 20", "ZADD z 0 marker"),
+        (
+            "XREADGROUP GROUP g c BLOCK 20000 STREAMS s >",
+            "XADD s MAXLEN 1 * f v",
+        ),
+    ] {
+        wait_in_line(&nodes, &NODES, 0);
+        let mut blocked = [1, 2].map(|node| waiting(&nodes, node, &split(wait)));
+        wait_in_line(&nodes, &NODES, 2);
+        let pushes = [words(&split(push)), words(&split(push))];
+        let replies = pusher.pipeline(&pushes).expect("the node is up");
+        assert_ne!(replies[1], Reply::Int(0), "the second push adds an element, too");
+        for client in &mut blocked {
+            assert!(
+                matches!(answer(client), Reply::Array(found) if !found.is_empty()),
+                "{wait}"
+            );
+        }
+    }
+}
+
+#[test]
+fn after_a_half_close_a_blocking_command_is_answered_unless_it_has_no_effect() {
+    let nodes = start();
+    let mut other = nodes.client(1);
+    let mut call = |request: &[&str]| other.call(request).expect("the node is up");
+    let finish = |node, request: &[&str]| {
+        let mut client = waiting(&nodes, node, request);
+        client.send(&encode(&["PING"])).expect("the node is up");
+        let socket = client.sender().expect("the socket is open");
+        socket.shutdown(Shutdown::Write).expect("the socket is open");
+        std::iter::from_fn(|| client.receive().ok()).count()
+    };
+    call(&["XADD", "s", "1-1", "f", "v"]);
+    for node in NODES.repeat(10) {
+        assert_eq!(finish(node, &["XREAD", "BLOCK", "0", "STREAMS", "s", "0"]), 2);
+        assert_eq!(finish(node, &["XREAD", "BLOCK", "0", "STREAMS", "s", "1-1"]), 0);
+        call(&["RPUSH", "from", "job"]);
+        let replies = finish(node, &["BLMOVE", "from", "to", "LEFT", "LEFT", "0"]);
+        let is_moved = call(&["DEL", "to"]) == Reply::Int(1);
+        assert_eq!(replies, if is_moved { 2 } else { 0 });
     }
 }
 

@@ -341,7 +341,7 @@ impl Session {
             let group = tokio::select! {
                 biased;
                 exchanged = self.replies.out.exchange(stream, ahead) => match exchanged? {
-                    Exchanged::Read(0) => return Ok(Waited::Gone),
+                    Exchanged::Read(0) => return Ok(self.run_after_end(name, &command).await),
                     _ => continue,
                 },
                 signal = self.client.signal(hears) => match signal {
@@ -380,12 +380,32 @@ impl Session {
                 continue;
             }
             let ended = stream.read_buf(buffer).now_or_never();
-            if matches!(ended, Some(Ok(0) | Err(_))) || self.client.is_killed() {
-                put_back(&self.node, &command, &reply).await;
-                return Ok(Waited::Gone);
-            }
-            return Ok(Waited::Answered(reply));
+            return Ok(self.hand_over(&command, reply, ended).await);
         }
+    }
+
+    /// Ends a blocking command whose client sends no more. It may still read its replies, so a read that needn't wait is answered. Nothing
+    /// is popped, since it may also be gone.
+    async fn run_after_end(&mut self, name: &str, command: &Command) -> Waited {
+        if command.is_write() {
+            return Waited::Gone;
+        }
+        match self.run_waiting(name, command).await {
+            reply if Command::found_nothing(&reply) => Waited::Gone,
+            reply => Waited::Answered(reply),
+        }
+    }
+
+    /// Answers a blocking command, or undoes it if its client may be gone. `read` is what the socket has given since the command ran.
+    async fn hand_over(&self, command: &Command, reply: Reply, read: Option<io::Result<usize>>) -> Waited {
+        let is_gone = matches!(read, Some(Err(_))) || self.client.is_killed();
+        let may_be_gone = is_gone || matches!(read, Some(Ok(0)));
+        // After a command that can't be undone, those behind it have to run, too.
+        let is_undone = may_be_gone && put_back(&self.node, command, &reply).await;
+        if is_gone || is_undone {
+            return Waited::Gone;
+        }
+        Waited::Answered(reply)
     }
 }
 
