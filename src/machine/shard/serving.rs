@@ -91,7 +91,7 @@ impl Due {
 
     /// Whether a push has left woken clients no more elements than they had, so it has replaced one. In Redis they would have taken that
     /// before. A stream's entries are counted only up to [`CALLED_MAX`].
-    fn is_same_as(&self, before: &Due) -> bool {
+    fn has_not_grown(&self, before: &Due) -> bool {
         let mut each = before.clients.iter().zip(&before.elements).zip(&self.elements);
         each.any(|((&due, &then), &now)| due > 0 && then < CALLED_MAX && now <= then)
             && !mutant::is(Mutant::PushesReplaceElements)
@@ -290,7 +290,7 @@ impl Preview<'_> {
         let has_lost = |(before, key): &(Due, Bytes)| {
             let due = self.due(key);
             due.is_less_than(before)
-                || due.is_same_as(before) && commands.iter().any(|one| pushes_to(one, key))
+                || due.has_not_grown(before) && commands.iter().any(|one| pushes_to(one, key))
         };
         let (due, key) = before.into_iter().find(has_lost)?;
         self.view.writes = writes?;
