@@ -368,3 +368,34 @@ fn client_info_has_every_field_of_redis_with_true_values() {
     );
     assert_ne!(listed["queues"]["multi-mem"], "0");
 }
+
+#[test]
+fn nothing_of_a_killed_client_takes_effect_after_client_kill_has_replied() {
+    let nodes = Nodes::start(|text| text);
+    let mut killer = nodes.client_for_slow_scripts(1);
+    let slow = "for i = 1, 3e7 do end return redis.call('set', KEYS[1], 'killed')";
+    for running in [&["EVAL", slow, "1", "owner"][..], &["WAIT", "9", "0"]] {
+        let mut killed = nodes.client_for_slow_scripts(1);
+        let id = call(&mut killed, &["CLIENT", "ID"])
+            .number()
+            .expect("an id")
+            .to_string();
+        let pipeline = [&["SET", "begun", &id], running, &["SET", "owner", "killed"]];
+        killed
+            .send(&pipeline.map(encode).concat())
+            .expect("the node is up");
+        crate::eventually("the pipeline has begun", TIMEOUT, || {
+            call(&mut killer, &["GET", "begun"])
+                .text()
+                .filter(|begun| *begun == id)
+        });
+        assert_eq!(call(&mut killer, &["CLIENT", "KILL", "ID", &id]), Reply::Int(1));
+        ok(&mut killer, &["SET", "owner", "killer"]);
+        while killed.receive().is_ok() {}
+        assert_eq!(
+            call(&mut killer, &["GET", "owner"]).text().as_deref(),
+            Some("killer"),
+            "{running:?}"
+        );
+    }
+}

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::buffers::Buffers;
 use super::filters::{About, Asks, Filters};
@@ -47,7 +47,7 @@ pub(crate) struct Client {
     pub(super) signalled: Arc<Notify>,
     /// Invalidation messages for the client's cached copies (`CLIENT TRACKING`).
     pub inbox: Arc<Inbox>,
-    /// Tells `CLIENT PAUSE` whether requests are running.
+    /// Tells `CLIENT PAUSE` and `CLIENT KILL` whether requests are running.
     pub runs: Arc<Runs>,
 }
 
@@ -150,7 +150,7 @@ impl Client {
 
     #[must_use]
     pub(crate) fn is_killed(&self) -> bool {
-        self.has_signal.load(Ordering::Acquire) && *self.signal.lock() == Some(Signal::Kill)
+        self.has_signal.load(Ordering::SeqCst) && *self.signal.lock() == Some(Signal::Kill)
     }
 
     /// Whether no more of the connection's requests may run: it is killed, or the node stops.
@@ -366,13 +366,19 @@ impl Clients {
         Reply::Int(i64::from(!has_ended_by_itself))
     }
 
-    /// `CLIENT KILL address` or `CLIENT KILL filter …`. Also returns whether `me`, the connection that sent the command, is killed.
-    pub(crate) fn kill(&self, args: &[Bytes], me: u64, databases: u16, accounts: &Accounts) -> (Reply, bool) {
+    /// `CLIENT KILL address` or `CLIENT KILL filter …`. `me` is the connection that has sent it. Also returns those that are killed.
+    pub(crate) fn kill(
+        &self,
+        args: &[Bytes],
+        me: u64,
+        databases: u16,
+        accounts: &Accounts,
+    ) -> (Reply, Vec<u64>) {
         if let [address] = args {
             let found = self.kill_where(|client| client.address.as_bytes() == address.as_ref());
             return match found.as_slice() {
-                [] => (Reply::err("ERR No such client"), false),
-                killed => (Reply::ok(), killed.contains(&me)),
+                [] => (Reply::err("ERR No such client"), found),
+                _ => (Reply::ok(), found),
             };
         }
         let asks = Asks {
@@ -382,10 +388,20 @@ impl Clients {
         };
         let filters = match Filters::parse(args, asks) {
             Ok(filters) => filters,
-            Err(reply) => return (reply, false),
+            Err(reply) => return (reply, Vec::new()),
         };
         let killed = self.kill_where(|client| client.is_selected(&filters, me));
-        (Reply::count(killed.len()), killed.contains(&me))
+        (Reply::count(killed.len()), killed)
+    }
+
+    /// Waits until these killed connections run no more commands. They begin none, as during a [pause](super::pause).
+    pub(crate) async fn until_stopped(&self, killed: &[u64]) {
+        let is_busy = |client: &Arc<Client>| client.runs.under_way().is_some() || client.seen.lock().waits;
+        for id in killed {
+            while self.all.lock().get(id).is_some_and(is_busy) {
+                sleep(Duration::from_millis(1)).await;
+            }
+        }
     }
 
     /// Ends each connection as soon as its running commands are answered.

@@ -45,7 +45,7 @@ impl Runs {
         }
     }
 
-    fn under_way(&self) -> Option<u64> {
+    pub(super) fn under_way(&self) -> Option<u64> {
         let count = self.0.load(Ordering::SeqCst);
         (count % 2 == 1).then_some(count)
     }

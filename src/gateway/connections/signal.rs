@@ -34,7 +34,7 @@ impl Client {
         let mut signal = self.signal.lock();
         if told == Signal::Kill || !signal.is_some_and(Signal::is_last) {
             *signal = Some(told);
-            self.has_signal.store(true, Ordering::Release);
+            self.has_signal.store(true, Ordering::SeqCst);
         }
         drop(signal);
         self.signalled.notify_one();

@@ -202,6 +202,10 @@ impl Session {
     async fn run(&mut self) {
         self.client.runs.begin();
         self.client.note(|seen| seen.at = Instant::now());
+        // `CLIENT KILL` waits only for requests that have begun.
+        if self.client.is_killed() {
+            (self.burst, self.waiting, self.closing) = (Burst::default(), VecDeque::new(), true);
+        }
         while self.flush().await && !self.waiting.is_empty() {
             self.gather().await;
         }

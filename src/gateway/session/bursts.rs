@@ -50,15 +50,25 @@ impl Session {
             return;
         };
         self.client.runs.begin();
-        self.flush(Instant::now(), &mut burst).await;
+        if !self.is_over() {
+            self.flush(Instant::now(), &mut burst).await;
+        }
         self.client.runs.end(&self.shared.pause);
+    }
+
+    /// Whether no further request may run. `CLIENT KILL` waits only for those that have begun.
+    fn is_over(&mut self) -> bool {
+        if self.client.is_killed() {
+            self.replies.close();
+        }
+        self.replies.is_closing()
     }
 
     async fn run_until(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<Stop> {
         let mut burst = Burst::for_requests(requests.len());
         let (mut command, mut count, mut stop) = (None, 0, None);
         while stop.is_none()
-            && !self.replies.is_closing()
+            && !self.is_over()
             && let Some(request) = requests.pop_front()
         {
             if request.is_empty() {

@@ -39,8 +39,9 @@ impl Session {
             b"reply" => self.replies.switch(&args[1]),
             b"no-evict" => self.set_no_evict(&args[1]),
             b"kill" => {
-                let (reply, me) = clients.kill(rest, self.state.id, databases, &accounts);
-                if me {
+                let (reply, killed) = clients.kill(rest, self.state.id, databases, &accounts);
+                self.aside(clients.until_stopped(&killed)).await;
+                if killed.contains(&self.state.id) {
                     self.replies.close();
                 }
                 reply
