@@ -30,7 +30,7 @@ SHARDS = 4
 TYPES: dict[str, tuple[str | None, Callable[[int], str], list[str]]] = {
     "list": ("RPUSH {key} {values}", lambda n: f"element:{n:010}", [
         "LPUSH {key} new", "LPOP {key}", "RPUSH {key} new", "RPOP {key}", "LINDEX {key} {n}", "LSET {key} {n} element:set",
-        "LRANGE {key} {n} {n}", "LLEN {key}",
+        "LRANGE {key} {n} {n}", "LLEN {key}", "LPUSH {key} job", "LREM {key} 1 job",
     ]),
     "set": ("SADD {key} {values}", lambda n: f"element:{n:010}", [
         "SADD {key} {new}", "SISMEMBER {key} {element}", "SREM {key} {element}", "SPOP {key}", "SRANDMEMBER {key}",

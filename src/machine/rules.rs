@@ -91,6 +91,9 @@ impl Rules {
     pub const YIELDS: Rules = Rules::WHOLE_REPLIES;
     /// [`Condition::At`] and [`Condition::Digest`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const TIMED_COMMITS: Rules = Rules::WHOLE_REPLIES;
+    /// `LREM` and `LINSERT` renumber the elements towards the nearer end of a large list, instead of the right one, which gives another
+    /// digest. Of the same release as [`Rules::WHOLE_REPLIES`].
+    pub(crate) const LISTS_SHIFT_NEARER_END: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

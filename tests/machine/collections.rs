@@ -1,8 +1,8 @@
 //! Small and large collections in snapshots, in prepared transactions, and when they are deleted.
 
 use quorate::base::limits::SNAPSHOT_SECTION_BYTES;
-use quorate::machine::Frozen;
 use quorate::machine::keyspace::{Keyspace, Stored};
+use quorate::machine::{Frozen, Rules};
 
 use crate::snapshot::{bytes_of, thaw};
 use crate::talk::*;
@@ -158,4 +158,30 @@ fn the_version_of_a_key_changes_with_every_change_and_only_then() {
             }
         }
     }
+}
+
+/// The digest covers the number of each element, so it shows which ones a command had to renumber.
+#[test]
+fn changes_near_the_head_of_a_large_list_leave_the_rest_alone_unless_the_rules_are_older() {
+    let hash_after = |rules, from: usize, texts: &[&str]| {
+        let mut talk = Talk::under(SHARD, rules);
+        let elements: Vec<String> = (from..2000).map(|n| n.to_string()).collect();
+        talk.run(&format!("RPUSH l {}", elements.join(" ")));
+        for text in texts {
+            talk.run(text);
+        }
+        keyspace(&talk)
+            .get(b"l")
+            .expect("a list")
+            .value()
+            .to_value()
+            .hash()
+    };
+    let new = |texts| hash_after(Rules::NEWEST, 0, texts);
+    assert_eq!(new(&["LREM l 1 2"]), new(&["LPOP l 3", "LPUSH l 1 0"]));
+    assert_eq!(new(&["LINSERT l AFTER 1 x"]), new(&["LPOP l 2", "LPUSH l x 1 0"]));
+    assert_eq!(new(&["LREM l -1 1997"]), new(&["RPOP l 3", "RPUSH l 1998 1999"]));
+    let old = |from, texts| hash_after(Rules::STAMPS, from, texts);
+    assert_eq!(old(0, &["LREM l 1 0"]), old(1, &[]));
+    assert_eq!(old(1, &["LINSERT l BEFORE 1 0"]), old(0, &[]));
 }

@@ -1,7 +1,7 @@
 //! Changes of lists: pops and pushes at the left end, edits in the middle, and pops and pushes at the right end, in that order.
 //!
 //! Large lists are first compared by the numbers of their elements, which pushes, pops and `LSET` preserve. Otherwise a few alignments
-//! are tried and the one with the shortest commands wins. That takes O(n), as do `LREM` and `LINSERT` themselves.
+//! are tried and the one with the shortest commands wins. That takes O(n).
 
 use std::ops::Range;
 

@@ -140,13 +140,13 @@ pub(crate) fn linsert(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         Some("BEFORE") => 0,
         _ => return Err(Reply::syntax()),
     };
-    let (pivot, element) = (a.key()?, a.key()?);
+    let (pivot, element, rules) = (a.key()?, a.key()?, view.rules());
     let len = view.edit(&key, Kind::List, |value| {
         let place = list::iter(value.view(), End::Left).position(|item| *item == *pivot);
         match place {
             None => (Reply::Int(-1), false),
             Some(at) => {
-                list::insert(value, at + after, &element);
+                list::insert(value, at + after, &element, rules);
                 (Reply::count(value.len()), true)
             }
         }
@@ -161,8 +161,9 @@ pub(crate) fn lrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         0 => usize::MAX,
         some => usize::try_from(some.unsigned_abs()).unwrap_or(usize::MAX),
     };
+    let rules = view.rules();
     let removed = view.edit(&key, Kind::List, |value| {
-        let removed = list::remove(value, end, most, &element);
+        let removed = list::remove(value, end, most, &element, rules);
         (removed, removed > 0)
     })?;
     Ok(Reply::count(removed.unwrap_or(0)))

@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Blob, Item, Large, Packed, Value, ValueRef, diff};
+use crate::Rules;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum End {
@@ -131,9 +132,23 @@ impl Sequence {
         self.uncount(self.at(index), &old);
     }
 
-    /// Replaces all elements and numbers them anew, as a change in the middle requires.
-    fn renumber(&mut self, elements: Vector<Blob>) {
-        *self = Sequence::new(self.first, elements);
+    /// Lets `edit` change the elements from `changed` to the nearer end, which are numbered anew. It also gets the index of the first.
+    fn rewrite(&mut self, changed: Range<usize>, rules: Rules, edit: impl FnOnce(&mut Vec<Blob>, usize)) {
+        let behind = self.len() - changed.start;
+        if changed.end < behind && rules >= Rules::LISTS_SHIFT_NEARER_END {
+            let mut part = (0..changed.end).filter_map(|_| self.pop(End::Left)).collect();
+            edit(&mut part, 0);
+            part.into_iter()
+                .rev()
+                .for_each(|element| self.push(End::Left, element));
+        } else {
+            let mut part: Vec<Blob> = (0..behind).filter_map(|_| self.pop(End::Right)).collect();
+            part.reverse();
+            edit(&mut part, changed.start);
+            for element in part {
+                self.push(End::Right, element);
+            }
+        }
     }
 
     pub(super) fn pieces(&self, bytes: usize) -> impl Iterator<Item = Sequence> {
@@ -347,15 +362,15 @@ pub fn set(list: &mut Value, index: usize, element: &[u8]) {
 }
 
 /// Inserts an element before the one at `index`, which may be the length of the list.
-pub fn insert(list: &mut Value, index: usize, element: &[u8]) {
+pub fn insert(list: &mut Value, index: usize, element: &[u8], rules: Rules) {
     change(
         list,
         element,
         |items, new| items.insert(index, new),
         |sequence| {
-            let mut elements = sequence.elements.clone();
-            elements.insert(index, Blob::from(element));
-            sequence.renumber(elements);
+            sequence.rewrite(index..index, rules, |part, first| {
+                part.insert(index - first, Blob::from(element))
+            });
         },
     );
 }
@@ -368,7 +383,7 @@ pub fn trim(list: &mut Value, kept: Range<usize>) {
 }
 
 /// Removes up to `most` elements equal to `element`, beginning at an end; returns how many.
-pub fn remove(list: &mut Value, end: End, most: usize, element: &[u8]) -> usize {
+pub fn remove(list: &mut Value, end: End, most: usize, element: &[u8], rules: Rules) -> usize {
     let len = list.len();
     let found: Vec<usize> = iter(list.view(), end)
         .enumerate()
@@ -376,9 +391,9 @@ pub fn remove(list: &mut Value, end: End, most: usize, element: &[u8]) -> usize 
         .take(most)
         .map(|(at, _)| if end == End::Left { at } else { len - 1 - at })
         .collect();
-    if found.is_empty() {
+    let (Some(&one), Some(&other)) = (found.first(), found.last()) else {
         return 0;
-    }
+    };
     let gone = |at: usize| match end {
         End::Left => found.binary_search(&at).is_ok(),
         End::Right => found.binary_search_by(|it| at.cmp(it)).is_ok(),
@@ -391,9 +406,10 @@ pub fn remove(list: &mut Value, end: End, most: usize, element: &[u8]) -> usize 
             items.retain(|_| !at.next().is_some_and(gone));
         },
         |sequence| {
-            let kept = sequence.elements.iter().enumerate().filter(|&(at, _)| !gone(at));
-            let kept = kept.map(|(_, element)| element.clone()).collect();
-            sequence.renumber(kept);
+            sequence.rewrite(one.min(other)..one.max(other) + 1, rules, |part, first| {
+                let mut at = first..;
+                part.retain(|_| !at.next().is_some_and(gone));
+            });
         },
     );
     found.len()
