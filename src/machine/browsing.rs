@@ -1,7 +1,8 @@
 //! Reads the keys of an [`Overlay`]'s chosen database for `SCAN`, page by page, and for `RANDOMKEY`. Both see the keyspace together with the
 //! overlay's buffered writes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -27,6 +28,14 @@ pub(crate) struct KeyPage<'a> {
     pub next: Option<u64>,
 }
 
+/// A key behind its database, slot and place.
+pub(super) type Placed = (u16, u16, u64, Bytes);
+
+pub(super) fn placed(key: &Bytes) -> Placed {
+    let (database, name) = split(key);
+    (database, slot_of_name(name), place_of(name), key.clone())
+}
+
 impl Overlay<'_> {
     /// As [`Overlay::kept`], for all keys of the chosen database.
     pub(super) fn kept_database(&self) -> Option<&Database> {
@@ -38,6 +47,16 @@ impl Overlay<'_> {
         let here = |key: &Bytes| split(key).0 == self.database;
         let keys = self.writes.keys.iter().filter(move |(key, _)| here(key));
         keys.map(|(key, write)| (name_of(key), write))
+    }
+
+    /// Those of [`Overlay::written`] that are at these places of a slot.
+    fn written_at(&self, slot: u16, places: Range<u64>) -> impl Iterator<Item = (Bytes, &Written)> {
+        let all = self
+            .in_scan_order
+            .get_or_init(|| self.writes.keys.keys().map(placed).collect());
+        let from = all.range((self.database, slot, places.start, Bytes::new())..);
+        from.take_while(move |it| (it.0, it.1, it.2) < (self.database, slot, places.end))
+            .filter_map(|(.., key)| Some((name_of(key), self.writes.keys.get(key)?)))
     }
 
     /// Whether there is a buffered write of a key in the chosen database.
@@ -75,7 +94,7 @@ impl Overlay<'_> {
             let live = database.slot(slot).filter(|object| !object.is_gone(self.now()));
             keys.extend(live.map(|key| (Bytes::copy_from_slice(key.name()), key.value())));
         }
-        for (name, write) in self.written().filter(|(name, _)| slot_of_name(name) == slot) {
+        for (name, write) in self.written_at(slot, 0..PLACES) {
             match write {
                 Some((value, _)) => drop(keys.insert(name, value.view())),
                 None => drop(keys.remove(&name)),
@@ -91,12 +110,13 @@ impl Overlay<'_> {
 
     /// The slots from `first` on that may have keys.
     pub(crate) fn slots_from(&self, first: u16) -> impl Iterator<Item = u16> {
-        let written: BTreeSet<u16> = self.written().map(|(name, _)| slot_of_name(&name)).collect();
         let kept = |slot| {
             self.kept_database()
                 .is_some_and(|database| database.slot_len(slot) > 0)
         };
-        (first..SLOTS).filter(move |slot| kept(*slot) || written.contains(slot))
+        (first..SLOTS).filter(move |slot| {
+            kept(*slot) || !self.writes.keys.is_empty() && self.written_at(*slot, 0..PLACES).next().is_some()
+        })
     }
 
     /// Keys of a slot from a place on: at least `count`, unless the slot has fewer or they exceed the bytes of a page.
@@ -108,11 +128,7 @@ impl Overlay<'_> {
         let next = kept.as_ref().and_then(|page| page.next);
         let kept = kept.map_or_else(Vec::new, |page| page.keys);
         let places = from..next.unwrap_or(PLACES);
-        let written = self.written().filter(|(name, _)| {
-            // The slot is compared first, because it is cheaper to compute and seldom equal.
-            slot_of_name(name) == slot && places.contains(&place_of(name))
-        });
-        let written: BTreeMap<Bytes, &Written> = written.collect();
+        let written: BTreeMap<Bytes, &Written> = self.written_at(slot, places).collect();
         let added = written
             .iter()
             .filter_map(|(name, write)| Some((name.clone(), write.as_ref()?.0.view())));

@@ -5,12 +5,14 @@
 mod collections;
 mod recording;
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use super::Command;
 use super::arrangement::Arrangement;
+use super::browsing::{Placed, placed};
 use super::commands::Copies;
 use super::feed::Feed;
 use super::keyspace::grants::Grants;
@@ -59,6 +61,8 @@ pub struct Done {
 pub struct Overlay<'a> {
     base: Base<'a>,
     pub writes: Writes,
+    /// The keys of `writes`, from the first `SCAN` or `KEYS` on. After that, only commands may add to `writes`.
+    pub(super) in_scan_order: OnceCell<BTreeSet<Placed>>,
     /// For the keys of `writes`.
     copies: Copies,
     now: Millis,
@@ -116,6 +120,7 @@ impl<'a> Overlay<'a> {
         Overlay {
             base,
             writes: Writes::default(),
+            in_scan_order: OnceCell::new(),
             copies: Copies::default(),
             now,
             seed,
@@ -201,6 +206,9 @@ impl<'a> Overlay<'a> {
         }
         if self.records() {
             self.touch(key, self.before(key), write.is_some());
+        }
+        if let Some(ordered) = self.in_scan_order.get_mut() {
+            ordered.insert(placed(key));
         }
         match &mut self.base {
             // Copied, because a slice would keep the request's whole buffer in memory for as long as the intent exists.
@@ -368,6 +376,7 @@ impl<'a> Overlay<'a> {
 
     /// Removes or exchanges whole databases.
     pub(crate) fn arrange(&mut self, arrangement: &Arrangement) {
+        self.in_scan_order.take();
         match &mut self.base {
             Base::Kept(keyspace) => self.writes.arrange(arrangement, keyspace),
             Base::Scratch(keyspace) => self.writes.arrange(arrangement, keyspace),

@@ -353,3 +353,21 @@ fn randomkey_returns_every_key_with_the_same_probability() {
     let mut answers = vec![view_of(&mut Overlay::new(&nothing, 0, 0)); 2];
     assert_eq!(random_key(&mut answers), Reply::Nil);
 }
+
+#[test]
+fn a_transaction_finds_what_it_has_written_between_two_scans() {
+    let keyspace = Keyspace::default();
+    let mut view = Overlay::new(&keyspace, 0, 1);
+    for (text, count) in [
+        ("SET a 1", 1),
+        ("MSET b 1 {a}c 1", 3),
+        ("DEL a", 2),
+        ("SWAPDB 0 1", 0),
+        ("SET d 1", 1),
+        ("SWAPDB 0 1", 2),
+    ] {
+        write(&mut view, text);
+        let (_, keys) = page(scan("SCAN 0", 1).1.run(&mut view));
+        assert_eq!(keys.len(), count, "after {text}");
+    }
+}
