@@ -365,6 +365,8 @@ mutants! {
     PipelinesHidePushes "pipelines-hide-pushes" "P19" Blocked;
     /// Scripts that push and pop share a commit, although a client waits for the key.
     BatchesHidePushes "batches-hide-pushes" "P19" Blocked;
+    /// A batch doesn't tell that one of its jobs has taken the stream entry that another has added.
+    BatchesHideEntries "batches-hide-entries" "P19" Blocked;
     /// The leader doesn't expect the elements that a prepared `SWAPDB` brings.
     SwapsHideElements "swaps-hide-elements" "P19" Blocked;
     /// A push doesn't wait although it only replaces the element of a woken client.

@@ -33,7 +33,7 @@ const WRITES: [&str; 13] = [
     "RPUSH LIST job; FLUSHDB",
 ];
 /// Clients that block one after another, and writes that must not get ahead of the last one.
-const CASES: [(&[&str], &str); 10] = [
+const CASES: [(&[&str], &str); 13] = [
     (&["BLPOP LIST 1"], "RPUSH LIST job; PEXPIRE LIST 1"),
     (
         &["BLPOP LIST 1"],
@@ -54,6 +54,19 @@ const CASES: [(&[&str], &str); 10] = [
     (
         &["XGROUP CREATE s g $ MKSTREAM; XREADGROUP GROUP g me BLOCK 1000 STREAMS s >"],
         "XADD s * job 1; XGROUP DESTROY s g",
+    ),
+    (
+        &["XREAD BLOCK 1000 STREAMS t $"],
+        "EVAL redis.call('xadd',KEYS[1],'*','job',1) 1 t; EVAL redis.call('xtrim',KEYS[1],'maxlen',0) 1 t",
+    ),
+    (
+        &["XREAD BLOCK 1000 STREAMS u $"],
+        "EVAL redis.call('xadd',KEYS[1],'*','job',1) 1 u; EVAL redis.call('del',KEYS[1]) 1 u",
+    ),
+    (
+        &["XGROUP CREATE v g $ MKSTREAM; XREADGROUP GROUP g me BLOCK 1000 STREAMS v >"],
+        "EVAL redis.call('xadd',KEYS[1],'*','job',1) 1 v; \
+         EVAL redis.call('xreadgroup','group','g','other','streams',KEYS[1],'>') 1 v",
     ),
     (
         &["BRPOPLPUSH LIST LIST 1", "BLPOP LIST 1"],

@@ -358,7 +358,7 @@ fn run_one(
         values.end_script();
         count += 1;
         if task.is_pipeline || count == task.commands.len() {
-            peaks.note(&view.writes);
+            peaks.note(view);
         }
         match ran {
             // The reply of a stopped script is only the error that has stopped it.

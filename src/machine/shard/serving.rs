@@ -7,7 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::Shard;
-use super::yielding::{Yield, elements};
+use super::yielding::{ENTRY_DELETED, Yield, elements};
 use crate::commands::{CALLED_MAX, Call, Command, Need, Touches};
 use crate::keyspace::Stored;
 use crate::overlay::Overlay;
@@ -254,9 +254,11 @@ impl Preview<'_> {
         let Condition::Yield(Yield::Peak { key, len }) = condition else {
             return false;
         };
-        let left = elements(self.view.get(key).map(|(value, _)| value));
-        let misses = |(need, clients): &(Need, usize)| {
-            matches!(need, Need::List | Need::SortedSet) && left < *clients.min(len)
+        let value = self.view.get(key).map(|(value, _)| value);
+        let misses = |(need, clients): &(Need, usize)| match need {
+            Need::Turn | Need::Lock(_) => false,
+            Need::List | Need::SortedSet => elements(value) < *clients.min(len),
+            _ => *len == ENTRY_DELETED || need.served_by(value, self.view.now()) < *clients.min(len),
         };
         let wanted = self.view.base().interest.wanted.get(key);
         wanted.is_some_and(|wanted| wanted.clients.iter().any(misses))

@@ -15,15 +15,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::commands::Need;
 use crate::keyspace::{Keyspace, Stored};
+use crate::overlay::Overlay;
 use crate::values::ValueRef;
-use crate::{Condition, Failed, Writes};
-use quorate_base::Reply;
+use crate::values::stream::{self, Id, Stream};
+use crate::{Condition, Failed};
+use quorate_base::{Mutant, Reply, mutant};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Yield {
     /// The leader may refuse the request. Gateways offer that only for the first tries, so that none starves.
     Offered,
-    /// Between two independent jobs or scripts, this list or sorted set had more elements than their effects leave.
+    /// Between two independent jobs or scripts, this list or sorted set had more elements than their effects leave. For a stream, `len`
+    /// of them added entries of which a group has since read some; it is `usize::MAX` if one was deleted.
     Peak { key: Bytes, len: usize },
     /// The request is refused as if its keys were moving.
     Later,
@@ -51,26 +54,64 @@ pub(super) fn elements(value: Option<ValueRef<'_>>) -> usize {
     Need::List.served_by(value, 0) + Need::SortedSet.served_by(value, 0)
 }
 
+/// The `len` of a [`Yield::Peak`] for a stream that has lost a new entry.
+pub(super) const ENTRY_DELETED: usize = usize::MAX;
+
 /// Finds the [`Yield::Peak`]s of a batch that runs at a gateway.
 #[derive(Debug, Default)]
-pub struct Peaks(BTreeMap<Bytes, usize>);
+pub struct Peaks {
+    lengths: BTreeMap<Bytes, usize>,
+    /// For each step that has added to a stream, its number and the newest entry.
+    added: BTreeMap<Bytes, Vec<(usize, Id)>>,
+    steps: usize,
+}
 
 impl Peaks {
-    /// To be called wherever Redis would serve blocked clients.
-    pub fn note(&mut self, writes: &Writes) {
-        for (key, write) in &writes.keys {
-            let len = elements(write.as_ref().map(|(value, _)| value.view()));
-            if len > 0 && len > self.0.get(key).copied().unwrap_or(0) {
-                self.0.insert(key.clone(), len);
+    /// Ends a step. To be called wherever Redis would serve blocked clients.
+    pub fn note(&mut self, view: &Overlay<'_>) {
+        self.steps += 1;
+        for (key, write) in &view.writes.keys {
+            let value = write.as_ref().map(|(value, _)| value.view());
+            let len = elements(value);
+            if len > 0 && len > self.lengths.get(key).copied().unwrap_or(0) {
+                self.lengths.insert(key.clone(), len);
+            }
+            if let Some(id) = value.and_then(newest) {
+                let added = self.added.entry(key.clone()).or_default();
+                let before = added.last().map(|(_, id)| *id);
+                if Some(id) > before.or_else(|| newest(view.kept(key)?.value())) {
+                    added.push((self.steps, id));
+                }
             }
         }
     }
 
-    /// The keys that are shorter in the end, with their greatest lengths.
+    /// The keys that have less for blocked clients in the end, with the `len` of their peaks.
     #[must_use]
     pub fn above(mut self, end: &Keyspace) -> BTreeMap<Bytes, usize> {
-        self.0
-            .retain(|key, len| *len > elements(end.get(key).map(Stored::value)));
-        self.0
+        let value = |key: &Bytes| end.get(key).map(Stored::value);
+        self.lengths.retain(|key, len| *len > elements(value(key)));
+        for (key, added) in self.added {
+            // The last step may take its own entries.
+            let Some(&(_, first)) = added.first().filter(|(step, _)| *step < self.steps) else {
+                continue;
+            };
+            let has_all = |stream: &&Stream| {
+                let mut entries = stream.range(first..);
+                added.iter().all(|(_, id)| entries.any(|(found, _)| found == *id))
+            };
+            let len = match value(&key).and_then(stream::of).filter(has_all) {
+                None => ENTRY_DELETED,
+                Some(stream) if stream.groups().any(|(_, group)| group.delivered >= first) => added.len(),
+                Some(_) => continue,
+            };
+            self.lengths.insert(key, len);
+        }
+        self.lengths
     }
+}
+
+fn newest(value: ValueRef<'_>) -> Option<Id> {
+    let (id, _) = stream::of(value)?.newest()?;
+    (!mutant::is(Mutant::BatchesHideEntries)).then_some(id)
 }
