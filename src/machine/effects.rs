@@ -2,11 +2,13 @@
 //! same changes. Adding an element to a large collection costs as much as the element that way, not as the collection.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::arrangement::Arrangement;
 use super::commands::{Redo, Touches};
+use super::key_table::KeyTable;
 use super::keyspace::Keyspace;
 use super::overlay::Overlay;
 use super::writes::{Writes, moved};
@@ -117,28 +119,33 @@ impl Effects {
     }
 
     /// Divides the keys and the steps into groups.
-    fn groups(&mut self) -> impl Iterator<Item = Group> + use<> {
+    fn groups(&mut self) -> Vec<Group> {
         let joint = self.steps.iter().filter(|step| !has_one_key(step));
         let joint: BTreeSet<Bytes> = joint.flat_map(keys_of).cloned().collect();
-        let name_of = |key: &Bytes| {
-            if joint.contains(key) {
-                Err(slot_of(key))
-            } else {
-                Ok(key.clone())
-            }
-        };
-        let mut groups: BTreeMap<Result<Bytes, u16>, Group> = BTreeMap::new();
+        let mut groups: Vec<Group> = Vec::with_capacity(self.written.len());
+        let (mut by_key, mut by_slot) = (KeyTable::default(), BTreeMap::new());
+        by_key.reserve(self.written.len());
         for key in self.written.union(&joint) {
-            groups.entry(name_of(key)).or_default().keys.push(key.clone());
+            let mut at = groups.len();
+            if joint.contains(key) {
+                at = *by_slot.entry(slot_of(key)).or_insert(at);
+            }
+            if at == groups.len() {
+                groups.push(Group::default());
+            }
+            groups[at].keys.push(key.clone());
+            by_key.insert(&key[..], at);
         }
         for step in std::mem::take(&mut self.steps) {
-            let name = keys_of(&step).first().map(|key| name_of(key));
+            let at = keys_of(&step)
+                .first()
+                .and_then(|key| by_key.get(&key[..]).copied());
             // Without a group, it has changed nothing.
-            if let Some(group) = name.and_then(|name| groups.get_mut(&name)) {
-                group.steps.push(step);
+            if let Some(at) = at {
+                groups[at].steps.push(step);
             }
         }
-        groups.into_values()
+        groups
     }
 
     /// The commands to commit. `now` has the new values, and the commands ran at `time`. Also returns the keys whose events their shards
@@ -158,7 +165,7 @@ impl Effects {
                 }
             } else if now.rules >= Rules::REDO {
                 let (keys, commands) = (group.keys, group.steps);
-                all.push(Command::Redo(Box::new(Redo { keys, time, commands })));
+                all.push(Command::Redo(Arc::new(Redo { keys, time, commands })));
             } else {
                 all.extend(group.steps);
                 repeated.extend(group.keys);
@@ -179,8 +186,8 @@ impl Group {
         let Some(weight) = weights.max().filter(|_| !self.steps.is_empty()) else {
             return false;
         };
-        let bytes = self.steps.iter().map(Command::weight).sum();
-        !self.steps.iter().any(Command::grows) || weight > SMALL_BYTES.max(bytes)
+        !self.steps.iter().any(Command::grows)
+            || weight > SMALL_BYTES && weight > self.steps.iter().map(Command::weight).sum()
     }
 }
 

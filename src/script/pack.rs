@@ -1,10 +1,8 @@
 //! The library `cmsgpack` for scripts: MessagePack, encoded by `rmp` and decoded by `rmpv`, with the rules of lua-cmsgpack for tables and numbers.
 
-use std::io::Cursor;
-
 use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
 use rmp::encode::{self, ByteBuf};
-use rmpv::Value as Packed;
+use rmpv::ValueRef as Packed;
 
 use super::convert::{located, string_item, value_item};
 use super::memory::{Room, converting};
@@ -58,19 +56,18 @@ fn unpack(lua: &Lua, bytes: &LuaString, limit: Option<i64>, offset: i64) -> mlua
         let why = format!("Start offset {offset} greater than input length {}.", bytes.len());
         return Err(located(lua, &why));
     };
-    let mut rest = Cursor::new(from);
-    let left = |rest: &Cursor<&[u8]>| from.len() - usize::try_from(rest.position()).unwrap_or(usize::MAX);
+    let mut rest = from;
     let mut values = MultiValue::new();
     let most = limit
         .and_then(|limit| usize::try_from(limit).ok())
         .unwrap_or(usize::MAX);
-    while left(&rest) > 0 && values.len() < most {
-        let packed = rmpv::decode::read_value(&mut rest);
+    while !rest.is_empty() && values.len() < most {
+        let packed = rmpv::decode::read_value_ref(&mut rest);
         let packed = packed.map_err(|_| located(lua, "Missing bytes in input."))?;
         values.push_back(converting(lua, from.len(), || from_packed(lua, &packed))?);
     }
     if limit.is_some() {
-        let next = match left(&rest) {
+        let next = match rest.len() {
             0 => -1,
             left => i64::try_from(bytes.len() - left).unwrap_or(i64::MAX),
         };
@@ -134,7 +131,7 @@ fn pack_table(table: &Table, depth: usize, room: &Room, out: &mut ByteBuf) -> ml
     })
 }
 
-fn from_packed(lua: &Lua, packed: &Packed) -> mlua::Result<Value> {
+fn from_packed(lua: &Lua, packed: &Packed<'_>) -> mlua::Result<Value> {
     Ok(match packed {
         Packed::Nil => Value::Nil,
         Packed::Ext(..) => return Err(located(lua, "Bad data format in input.")),

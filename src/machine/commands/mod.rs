@@ -212,7 +212,7 @@ pub enum Command {
         messages: Vec<ChannelMessage>,
     },
     /// Internal: repeats what a transaction has done at a gateway.
-    Redo(Box<Redo>),
+    Redo(Arc<Redo>),
     /// Internal: creates, describes, extends or removes a change feed.
     Feed {
         key: Bytes,

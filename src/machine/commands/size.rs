@@ -1,5 +1,7 @@
 //! The memory that commands take.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{Command, Touches};
@@ -48,7 +50,7 @@ impl Command {
                 .iter_mut()
                 .flat_map(|(key, value)| [key, value])
                 .for_each(copy),
-            Command::Redo(redo) => redo.commands.iter_mut().for_each(Command::detach),
+            Command::Redo(redo) => Arc::make_mut(redo).commands.iter_mut().for_each(Command::detach),
             _ => {}
         }
     }

@@ -150,7 +150,7 @@ fn a_value_that_has_expired_on_the_shard_is_not_back_at_the_time_of_the_gateway(
     run(&mut shard, &["RPUSH l old; PEXPIRE l 10"]);
     let (keys, commands) = (vec!["l".into()], vec![parsed("RPUSH l new")]);
     let mut view = Overlay::direct(&mut shard, 2, NOW + 20, 1);
-    Command::Redo(Box::new(Redo {
+    Command::Redo(Arc::new(Redo {
         keys,
         time: NOW,
         commands,
