@@ -2,14 +2,10 @@
 
 use mlua::{Lua, Table, Variadic};
 
-/// Rounds a Lua number to an integer and keeps its lowest 32 bits.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "wraps by definition"
-)]
+/// Rounds a Lua number to an integer and keeps its lowest 32 bits, by adding 2^52 + 2^51. Beyond 2^51 that gives other bits, but the same as
+/// in Redis: hashes that scripts have computed there depend on them.
 fn bits(number: f64) -> u32 {
-    (number.round_ties_even() % 4_294_967_296.0) as i64 as u32
+    (number + 6_755_399_441_055_744.0).to_bits() as u32
 }
 
 fn number(bits: u32) -> f64 {

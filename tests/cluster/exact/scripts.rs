@@ -141,3 +141,12 @@ fn loaded_scripts_survive_a_rolling_restart() {
         );
     }
 }
+
+#[test]
+fn bit_operations_give_the_hashes_that_redis_gives() {
+    let nodes = Nodes::start(|config| config);
+    let fnv = "local h = 2166136261
+        for c in ('user:42'):gmatch('.') do h = bit.band(bit.bxor(h, c:byte()) * 16777619, 0xffffffff) end
+        return h";
+    assert_eq!(eval(&mut nodes.client(1), fnv), Reply::Int(1_632_004_179));
+}
