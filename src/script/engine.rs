@@ -239,7 +239,7 @@ impl Engine {
             if is_over(every) {
                 end(lua)
             } else {
-                Ok(VmState::Continue)
+                memory::collect_if_scarce(lua).map(|()| VmState::Continue)
             }
         })
     }

@@ -55,6 +55,25 @@ pub(crate) fn limit_briefly(lua: &Lua) -> mlua::Result<()> {
     lua.set_memory_limit(limit).map(drop)
 }
 
+/// The memory in use after the last collection by [`collect_if_scarce`].
+struct Live(usize);
+
+/// Collects all garbage whenever a quarter of the free memory has been used. Lua 5.1 waits until its memory has doubled, and doesn't collect
+/// when an allocation fails.
+pub(crate) fn collect_if_scarce(lua: &Lua) -> mlua::Result<()> {
+    let used = lua.used_memory();
+    if used < SCRIPT_MEMORY_BYTES_MAX / 4 {
+        return Ok(());
+    }
+    let live = lua.app_data_ref::<Live>().map(|live| live.0);
+    // If Lua has collected since, what is live isn't known.
+    if !live.is_some_and(|live| (live..(3 * live + SCRIPT_MEMORY_BYTES_MAX) / 4).contains(&used)) {
+        lua.gc_collect()?;
+        lua.set_app_data(Live(lua.used_memory()));
+    }
+    Ok(())
+}
+
 /// Runs `convert`, which creates the Lua values for an input of so many bytes. It must not run a script's code.
 pub(crate) fn converting<T>(
     lua: &Lua,
@@ -62,6 +81,7 @@ pub(crate) fn converting<T>(
     convert: impl FnOnce() -> mlua::Result<T>,
 ) -> mlua::Result<T> {
     if bytes > SMALL_BYTES || lua.used_memory() > SCRIPT_MEMORY_BYTES_MAX / 2 {
+        collect_if_scarce(lua)?;
         return convert();
     }
     let before = lua.set_memory_limit(0)?;

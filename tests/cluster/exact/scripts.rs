@@ -150,3 +150,15 @@ fn bit_operations_give_the_hashes_that_redis_gives() {
         return h";
     assert_eq!(eval(&mut nodes.client(1), fnv), Reply::Int(1_632_004_179));
 }
+
+#[test]
+fn garbage_does_not_use_up_the_memory_of_a_script() {
+    let nodes = Nodes::start(|config| config);
+    let mut client = nodes.client_for_slow_scripts(1);
+    let tables =
+        "local t = {} for i = 1, 700000 do t[i] = {i} end for i = 1, 1e6 do local x = {i} end return #t";
+    assert_eq!(eval(&mut client, tables), Reply::Int(700_000));
+    say(&mut client, "SETRANGE big 19999999 x");
+    let strings = "local n = 0 for i = 1, 15 do n = n + #(redis.call('get', 'big') .. i) end return n";
+    assert_eq!(eval(&mut client, strings), Reply::Int(300_000_021));
+}
