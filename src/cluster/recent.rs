@@ -26,11 +26,6 @@ pub(crate) struct Recent {
 
 impl Recent {
     #[must_use]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.keys.lock().is_empty()
-    }
-
-    #[must_use]
     pub(crate) fn get(&self, key: &[u8]) -> Option<Stamped> {
         self.keys.lock().get(key).map(|(stamped, _)| stamped.clone())
     }
@@ -56,7 +51,7 @@ impl Recent {
     }
 
     pub(crate) fn forget<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
-        if !self.is_empty() {
+        if !self.keys.lock().is_empty() {
             self.note(keys.map(|key| (key.clone(), None)));
         }
     }

@@ -29,7 +29,7 @@ use quorate_base::limits::{GROUP_QUEUE_MAX, SMALL_VALUES_BYTES};
 use quorate_base::spent::micros;
 use quorate_base::{Millis, Mutant, NodeId, Spent, mutant};
 use quorate_host::elsewhere;
-use quorate_machine::{Read, ReadOutcome, Seen};
+use quorate_machine::{Machine, Read, ReadOutcome, Seen};
 use quorate_storage::Journal;
 
 /// How long a read of large values waits for this replica to catch up. Followers learn within a few milliseconds what is committed.
@@ -109,7 +109,7 @@ impl FollowerReader {
                 let there = tokio::time::timeout(CATCH_UP, there).await.is_ok();
                 shared.occupation.over().await;
                 let outcome = if there {
-                    shared.with(|state| state.machine.read(&read, time_for(&read, told), told.index))
+                    shared.with(|state| read_from(&state.machine, &read, told.now, told.index))
                 } else {
                     ReadOutcome::Locked
                 };
@@ -139,10 +139,13 @@ fn is_large(read: &Read) -> bool {
     matches!(read, Read::Values { most, .. } if *most > SMALL_VALUES_BYTES)
 }
 
-/// The time by which all expiries must be logged for a read. A read of large values follows one at the leader, which has logged those before
-/// it. If it waited for later ones, a hash whose fields keep expiring would have to be sent whole each time.
-fn time_for(read: &Read, told: ReadIndex) -> Millis {
-    if is_large(read) { 0 } else { told.now }
+/// Reads a state that has applied the entry `applied`. A read of large values follows one at the leader, which has waited for the locks and
+/// logged the expiries before it. If later ones counted, a key that keeps being locked or whose fields keep expiring would be sent whole.
+fn read_from(machine: &Machine, read: &Read, now: Millis, applied: u64) -> ReadOutcome {
+    if is_large(read) {
+        return machine.read(read, 0, 0);
+    }
+    machine.read(read, now, applied)
 }
 
 /// Answers reads from the current state, if the read index is applied.
@@ -157,7 +160,7 @@ fn look(
         let applied = state.applied.map_or(0, |id| id.index);
         let told = told.filter(|told| told.index <= applied);
         let look = |read: &Read| match told {
-            Some(told) => state.machine.read(read, time_for(read, told), applied),
+            Some(told) => read_from(&state.machine, read, told.now, applied),
             None => ReadOutcome::Locked,
         };
         let looked = queries.into_iter().map(|query| (query.answer, look(&query.read)));

@@ -16,7 +16,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// For a script in a batch. It is also spent as soon as `is_late`.
+    /// For a script. It is also spent as soon as `is_late`.
     #[must_use]
     pub fn new(instructions: u64, is_late: impl Fn() -> bool + Send + Sync + 'static) -> Budget {
         Budget {
@@ -42,7 +42,7 @@ impl Budget {
         self.is_brief
     }
 
-    /// For a script that runs alone.
+    /// For code that only its time limit stops.
     #[must_use]
     pub fn unlimited() -> Budget {
         Budget {

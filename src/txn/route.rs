@@ -34,7 +34,7 @@ pub trait Situation {
     /// Whether the shards of these keys have leaders. A request that waits for one would hold up those that run with it.
     fn are_led(&self, keys: &[&Bytes]) -> bool;
 
-    /// Whether transactions take turns on one of the request's keys.
+    /// Whether transactions take turns on one of the request's keys, and its other values are cheap to read.
     fn is_contended(&self, request: &Execution) -> bool;
 
     /// Whether the client uses `CLIENT TRACKING`. Its writes have to be told apart from those of others.

@@ -6,11 +6,12 @@ use std::thread::scope;
 use std::time::Duration;
 
 use quorate::base::GroupId;
+use quorate::base::limits::REPLIES_BYTES_MAX;
 
 use crate::eventually;
 use crate::failpoints::start_with_failing_leader;
 use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Reply, encode};
+use crate::wire::{Client, Reply, encode, words};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Counts up in all its keys. It is so long that a gateway sends only its name at first.
@@ -302,4 +303,56 @@ fn numbered_scripts_on_a_busy_key_never_abort_and_their_copies_get_the_same_repl
     });
     let total = call(&mut nodes.client(1), &["GET", "n"]).number();
     assert_eq!(total, i64::try_from(12 * CALLS).ok());
+}
+
+/// Fills a list that is too large to be sent to another node, and returns its length.
+fn fill_large(client: &mut Client, list: &str) -> i64 {
+    let element = "x".repeat(1 << 20);
+    let lengths = (0..=REPLIES_BYTES_MAX >> 20).map(|_| call(client, &["RPUSH", list, &element]).number());
+    lengths.max().flatten().expect("a length")
+}
+
+#[test]
+fn a_transaction_on_a_contended_key_may_use_a_large_key_of_another_node() {
+    let nodes = Nodes::start(|text| text.replace("replication = 3", "replication = 1"));
+    let keys = nodes.key_per_shard("k");
+    let (counter, list) = (&keys[0], &keys[1]);
+    let length = fill_large(&mut nodes.client(1), list);
+    counting(clients_of(&nodes, &NODES), &[counter], || {
+        wait_for_home(&nodes, &NODES);
+        for (node, length) in NODES.into_iter().zip(length + 1..) {
+            let reply = nodes
+                .client(node)
+                .multi(&[words(&["TYPE", counter]), words(&["RPUSH", list, "y"])]);
+            assert!(
+                matches!(&reply, Ok(Reply::Array(all)) if all[1] == Reply::Int(length)),
+                "node {node}: {reply:?}"
+            );
+        }
+    });
+}
+
+#[test]
+fn scripts_use_a_large_key_that_transactions_keep_locking() {
+    let nodes = Nodes::start(|text| text);
+    let (keys, stop) = (nodes.key_per_shard("k"), AtomicBool::new(false));
+    let length = fill_large(&mut nodes.client(1), &keys[0]);
+    let locking = [words(&["LLEN", &keys[0]]), words(&["INCR", &keys[1]])];
+    scope(|scope| {
+        let _stopping = Stop(&stop);
+        let (mut client, stop) = (nodes.client(1), &stop);
+        scope.spawn(move || {
+            while !stop.load(Ordering::Relaxed) {
+                assert!(matches!(client.multi(&locking), Ok(Reply::Array(_))));
+            }
+        });
+        for node in NODES.repeat(10) {
+            let script = ["EVAL", "return redis.call('llen', KEYS[1])", "1", &keys[0]];
+            assert_eq!(
+                call(&mut nodes.client(node), &script),
+                Reply::Int(length),
+                "node {node}"
+            );
+        }
+    });
 }

@@ -29,7 +29,7 @@ use crate::rpc::work_time::time_for_commands;
 use crate::scripts::Running;
 use crate::tracking;
 use quorate_base::limits::TIMED_EARLY_MS;
-use quorate_base::{Error, GroupId, Millis, Reply, Result};
+use quorate_base::{Error, Millis, Reply, Result};
 use quorate_machine::{Condition, Mode};
 use quorate_script::Left;
 use quorate_txn::{Commit, Job, Next, Optimistic, Protocol, Route, Tried, Used, Work};
@@ -234,11 +234,8 @@ impl Node {
 
     /// Whether to read only the elements that the job's command moves. If all values are here, that gains nothing.
     pub(super) fn is_split(&self, job: &Job) -> bool {
-        let is_here = |key: &Bytes| {
-            self.router()
-                .has_replica(GroupId::Shard(self.ring().shard_of(key)))
-        };
-        Optimistic::split(&job.request.commands).is_some() && !job.keys.iter().all(is_here)
+        Optimistic::split(&job.request.commands).is_some()
+            && !job.keys.iter().all(|key| self.has_replica_of(key))
     }
 
     /// Reads only the elements that the command moves. `None` if the job has to run on the whole values.
@@ -279,11 +276,11 @@ impl Node {
                 _ => None,
             });
         let ran: Vec<_> = ran.collect();
+        if results.is_outdated && !matches!(results.done[..], [(Done::Killed, _)]) {
+            return Err(Tried::Changed);
+        }
         if ran.is_empty() {
             return Ok(None);
-        }
-        if results.is_late {
-            return Err(Tried::Changed);
         }
         let commands = std::mem::take(&mut results.commands);
         let used: Used = std::mem::take(&mut results.used);

@@ -3,11 +3,13 @@
 //! Values from a replica on this node are shared, not copied. So if another node leads the shard, only small
 //! values may come from there; for large ones, the gateway waits until its own replica has caught up.
 
-use std::collections::BTreeMap;
+use std::iter::Zip;
+use std::vec::IntoIter;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::time::Instant;
+use smallvec::SmallVec;
+use tokio::time::{Instant, timeout_at};
 
 use crate::node::Node;
 use crate::rpc::errors::unexpected;
@@ -21,6 +23,9 @@ use quorate_txn::Stamped;
 
 /// A key's value, and the condition that it has not changed since.
 pub(super) type Fetched = (Held, Condition);
+pub(super) type ByKey = KeyTable<Bytes, Fetched>;
+/// A [`Fetched`] for each key that was asked for.
+type InOrder = Zip<IntoIter<Held>, IntoIter<Condition>>;
 
 /// Where the values for a run may come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +36,8 @@ pub(super) enum Fresh {
     Likely,
     /// As `Likely`, and from this gateway's last batches for those keys, too: no other gateway has had a turn since.
     Turn,
+    /// From this node, for keys that a script finds. Others rarely write those, and then the next run begins with the newest values.
+    Found,
 }
 
 impl Node {
@@ -40,43 +47,69 @@ impl Node {
     /// They are those that this gateway has just written, or those of a follower here, unless `fresh` speaks against that.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the values of one shard exceed [`REPLIES_BYTES_MAX`]; [`Error::is_moved`] if a shard doesn't have all of its keys
-    /// any more; otherwise as for a read.
-    pub(super) async fn fetch(
+    /// [`Error::Invalid`] if the values of a shard without a replica here exceed [`REPLIES_BYTES_MAX`]; [`Error::is_moved`] if a shard
+    /// doesn't have all of its keys any more; otherwise as for a read.
+    pub(super) async fn fetch(&self, keys: &[Bytes], fresh: Fresh, deadline: Instant) -> Result<ByKey> {
+        let mut fetched = ByKey::with_capacity_and_hasher(keys.len(), <_>::default());
+        let rest = self.fetch_here(keys, fresh, &mut fetched);
+        self.fetch_rest(rest, deadline, &mut fetched).await?;
+        Ok(fetched)
+    }
+
+    /// Adds the values that this node has at once to `fetched`. Returns the other keys, by shard.
+    pub(super) fn fetch_here(
         &self,
         keys: &[Bytes],
         fresh: Fresh,
-        deadline: Instant,
-    ) -> Result<KeyTable<Bytes, Fetched>> {
+        fetched: &mut ByKey,
+    ) -> Vec<(u16, Vec<Bytes>)> {
         let ring = self.ring();
-        let mut by_shard: BTreeMap<u16, Vec<Bytes>> = BTreeMap::new();
-        for key in keys {
-            by_shard.entry(ring.shard_of(key)).or_default().push(key.clone());
-        }
-        let mut fetched = KeyTable::default();
-        by_shard.retain(|&shard, keys| {
-            self.take_recent(shard, keys, fresh, &mut fetched);
-            !keys.is_empty()
-        });
-        let reads = by_shard.into_iter().map(|(shard, keys)| async move {
-            let group = GroupId::Shard(shard);
-            let suits = |group: &Group| {
-                group.is_leader() || fresh != Fresh::Newest && !self.is_refilling() && !self.lags(&keys)
-            };
-            let here = self.group(group).filter(suits);
-            if let Some(group) = &here {
-                group.wait_until_free().await;
+        let mut placed: SmallVec<[_; 4]> = keys.iter().map(|key| (ring.shard_of(key), key)).collect();
+        placed.sort_by_key(|(shard, _)| *shard);
+        let of_shard = |placed: &[(u16, &Bytes)]| {
+            let (shard, mut keys) = (placed[0].0, Vec::new());
+            // Looking at an occupied state blocks the thread.
+            let group = self
+                .group(GroupId::Shard(shard))
+                .filter(|group| !group.is_occupied());
+            for &(_, key) in placed {
+                match self.recent(group.as_ref(), key, fresh) {
+                    Some(recent) => drop(fetched.insert(key.clone(), recent)),
+                    None => keys.push(key.clone()),
+                }
             }
-            let (held, touched) = match here.and_then(|group| self.peek(&group, &keys)) {
-                Some(seen) => seen,
-                None => Box::pin(self.fetch_of(group, keys.clone(), deadline)).await?,
+            keys.first()?;
+            let suits = |group: &Group| match fresh {
+                _ if group.is_leader() => true,
+                Fresh::Newest => false,
+                _ => !self.is_refilling() && (fresh == Fresh::Found || !self.lags(&keys)),
             };
-            Ok(keys.into_iter().zip(held.into_iter().zip(touched)))
-        });
-        for read in join_all(reads).await {
-            fetched.extend(read?);
+            let Some(seen) = group.filter(suits).and_then(|group| self.peek(&group, &keys)) else {
+                return Some((shard, keys));
+            };
+            fetched.extend(keys.into_iter().zip(seen));
+            None
+        };
+        placed
+            .chunk_by(|one, next| one.0 == next.0)
+            .filter_map(of_shard)
+            .collect()
+    }
+
+    /// Asks the leaders for what [`Node::fetch_here`] has left.
+    pub(super) async fn fetch_rest(
+        &self,
+        rest: Vec<(u16, Vec<Bytes>)>,
+        deadline: Instant,
+        fetched: &mut ByKey,
+    ) -> Result<()> {
+        let reads = rest
+            .iter()
+            .map(|(shard, keys)| self.fetch_of(GroupId::Shard(*shard), keys, deadline));
+        for (seen, (_, keys)) in join_all(reads).await.into_iter().zip(rest) {
+            fetched.extend(keys.into_iter().zip(seen?));
         }
-        Ok(fetched)
+        Ok(())
     }
 
     /// Whether others write any of these keys so often that a follower's values are too old.
@@ -84,79 +117,62 @@ impl Node {
         self.execution().lagging.has_any(keys) || self.execution().contention.has_any(keys)
     }
 
-    /// Moves those of a shard's `keys` to `fetched` that this gateway's last batches have left behind, unless they seem to have changed.
-    pub(super) fn take_recent(
-        &self,
-        shard: u16,
-        keys: &mut Vec<Bytes>,
-        fresh: Fresh,
-        fetched: &mut KeyTable<Bytes, Fetched>,
-    ) {
-        let recent = &self.execution().recent;
-        if fresh == Fresh::Newest || recent.is_empty() {
-            return;
-        }
-        let group = self
-            .group(GroupId::Shard(shard))
-            .filter(|group| !group.is_occupied());
-        let sees_changes = fresh == Fresh::Turn || group.as_ref().is_some_and(Group::is_leader);
-        let now = self.now();
-        keys.retain(|key| {
-            let is_usable = |stamped: &Stamped| {
-                (sees_changes || !self.lags(std::slice::from_ref(key)))
-                    && soonest(&stamped.held).is_none_or(|at| at > now)
-                    && !group
-                        .as_ref()
-                        .is_some_and(|group| has_changed(group, key, stamped))
-            };
-            let Some(Stamped { held, version, .. }) = recent.get(key).filter(is_usable) else {
-                return true;
-            };
-            let key = key.clone();
-            fetched.insert(key.clone(), (held, Condition::Key { key, version }));
-            false
-        });
+    /// What this gateway's last batches have left at a key, unless it seems to have changed. `group` is the replica here.
+    fn recent(&self, group: Option<&Group>, key: &Bytes, fresh: Fresh) -> Option<Fetched> {
+        let stamped = self
+            .execution()
+            .recent
+            .get(key)
+            .filter(|_| fresh != Fresh::Newest)?;
+        let sees_changes = fresh != Fresh::Likely || group.is_some_and(Group::is_leader);
+        let is_usable = (sees_changes || !self.lags(std::slice::from_ref(key)))
+            && soonest(&stamped.held).is_none_or(|at| at > self.now())
+            && !group.is_some_and(|group| has_changed(group, key, &stamped));
+        let (key, version) = (key.clone(), stamped.version);
+        is_usable.then_some((stamped.held, Condition::Key { key, version }))
     }
 
     pub(super) async fn fetch_of(
         &self,
         group: GroupId,
-        keys: Vec<Bytes>,
+        keys: &[Bytes],
         deadline: Instant,
-    ) -> Result<(Vec<Held>, Vec<Condition>)> {
-        let read = |most: u64| Read::Values {
-            keys: keys.clone(),
-            most,
+    ) -> Result<InOrder> {
+        let read = |most| self.read_values(group, values_of(keys, most), deadline);
+        let mut seen = match self.router().follower(group) {
+            Some(_) => read(SMALL_VALUES_BYTES).await?,
+            None => read(REPLIES_BYTES_MAX as u64).await?,
         };
-        let follower = self.router().follower(group);
-        let most = match follower {
-            Some(_) => SMALL_VALUES_BYTES,
-            None => REPLIES_BYTES_MAX as u64,
-        };
-        let mut seen = self.read_values(group, read(most), deadline).await?;
-        if let (Seen::TooMuch(_), Some(follower)) = (&seen, follower) {
-            // The follower learns with the next log entry what the leader has committed, so there has to be one.
-            let entry = PeerRequest::Propose(Request::anonymous(Body::Sweep));
-            let (here, _) = tokio::join!(
-                follower.read_as_follower(read(u64::MAX)),
-                self.router().ask(group, &entry, deadline)
-            );
-            seen = match here {
-                Ok(seen) => seen,
-                Err(_) => {
-                    self.read_values(group, read(REPLIES_BYTES_MAX as u64), deadline)
-                        .await?
-                }
+        let here = self.group(group).filter(|_| !self.is_refilling());
+        if let (Seen::TooMuch(_), Some(here)) = (&seen, &here) {
+            seen = match self.read_large(here, keys, deadline).await {
+                Some(seen) => seen,
+                None => read(REPLIES_BYTES_MAX as u64).await?,
             };
         }
         match seen {
             Seen::Values { held, touched } => Ok(self.observed(held, touched)),
+            Seen::TooMuch(_) if here.is_some() => Err(Error::Unavailable(format!(
+                "the local replica of {group} has not caught up"
+            ))),
             Seen::TooMuch(bytes) => Err(Error::Invalid(format!(
-                "its keys hold {bytes} bytes, which cannot be read at once: {REPLIES_BYTES_MAX} can"
+                "its keys hold {bytes} bytes, and only {REPLIES_BYTES_MAX} can be read from another node: send it to one with a replica of {group}"
             ))),
             Seen::Moved => Err(Error::moved()),
             other => Err(unexpected(&PeerReply::Seen(other))),
         }
+    }
+
+    /// Reads values of any size from the replica here. `None` if it lags, or its role changes.
+    async fn read_large(&self, here: &Group, keys: &[Bytes], deadline: Instant) -> Option<Seen> {
+        let read = values_of(keys, u64::MAX);
+        if here.is_leader() {
+            return timeout_at(deadline, here.read(read)).await.ok()?.ok();
+        }
+        // A follower learns with the next log entry what the leader has committed, so there has to be one.
+        let entry = PeerRequest::Propose(Request::anonymous(Body::Sweep));
+        let logged = self.router().ask(here.id(), &entry, deadline);
+        tokio::join!(here.read_as_follower(read), logged).0.ok()
     }
 
     async fn read_values(&self, group: GroupId, read: Read, deadline: Instant) -> Result<Seen> {
@@ -164,12 +180,8 @@ impl Node {
     }
 
     /// The values that this replica has now. `None` if one of the keys is locked, has moved, or has expired and this isn't logged yet.
-    pub(super) fn peek(&self, group: &Group, keys: &[Bytes]) -> Option<(Vec<Held>, Vec<Condition>)> {
-        let read = Read::Values {
-            keys: keys.to_vec(),
-            most: u64::MAX,
-        };
-        let now = group.now();
+    fn peek(&self, group: &Group, keys: &[Bytes]) -> Option<InOrder> {
+        let (read, now) = (values_of(keys, u64::MAX), group.now());
         match group.peek(|machine| machine.read(&read, now, u64::MAX)) {
             ReadOutcome::Ready(Seen::Values { held, touched }) => Some(self.observed(held, touched)),
             _ => None,
@@ -177,13 +189,18 @@ impl Node {
     }
 
     /// Takes the time of the shard's last script from its answer.
-    fn observed(&self, held: Vec<Held>, mut touched: Vec<Condition>) -> (Vec<Held>, Vec<Condition>) {
+    fn observed(&self, held: Vec<Held>, mut touched: Vec<Condition>) -> InOrder {
         if let Some(&Condition::Time(time)) = touched.last() {
             self.execution().time.observe(time);
             touched.pop();
         }
-        (held, touched)
+        held.into_iter().zip(touched)
     }
+}
+
+fn values_of(keys: &[Bytes], most: u64) -> Read {
+    let keys = keys.to_vec();
+    Read::Values { keys, most }
 }
 
 fn has_changed(group: &Group, key: &[u8], stamped: &Stamped) -> bool {

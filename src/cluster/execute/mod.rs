@@ -24,6 +24,7 @@ mod timing;
 mod transact;
 mod turns;
 mod unanswered;
+mod validating;
 mod values;
 mod whole;
 mod writes;
@@ -177,6 +178,11 @@ impl Node {
         done
     }
 
+    fn has_replica_of(&self, key: &[u8]) -> bool {
+        self.router()
+            .has_replica(GroupId::Shard(self.ring().shard_of(key)))
+    }
+
     /// The rules that all groups follow, or are about to.
     pub(crate) fn agreed_rules(&self) -> Rules {
         self.node_state().leader_watch.agreed().get()
@@ -317,8 +323,10 @@ impl Situation for Node {
 
     fn is_contended(&self, request: &Execution) -> bool {
         let contention = &self.execution().contention;
-        !contention.is_over()
-            && Optimistic::keys(&request.commands).is_some_and(|keys| contention.group_of(&keys).is_some())
+        // Any other key would be copied from another node, and may be too large for that.
+        let is_near = |key: &Bytes| self.has_replica_of(key) || contention.has_any(std::slice::from_ref(key));
+        let joins = |keys: Vec<Bytes>| contention.group_of(&keys).is_some() && keys.iter().all(is_near);
+        !contention.is_over() && Optimistic::keys(&request.commands).is_some_and(joins)
     }
 
     fn is_tracked(&self) -> bool {

@@ -102,10 +102,8 @@ pub(super) struct Results {
     pub peaks: BTreeMap<Bytes, usize>,
     /// When the first of the keys or fields that were read expires.
     pub next_expiry: Option<Millis>,
-    /// See [`Values::is_late`].
-    pub is_late: bool,
-    /// How long the run took.
-    pub took: Duration,
+    /// See [`Values::is_outdated`].
+    pub is_outdated: bool,
 }
 
 pub(super) struct Run {
@@ -163,14 +161,10 @@ impl Run {
         // A script that runs alone may take longer than a request waits for a shard.
         values.deadline = values.deadline.filter(|_| self.shared);
         let began = Instant::now();
-        let results = match whole.is_none().then(|| self.in_place(&values)).flatten() {
-            Some(results) => Results {
-                took: began.elapsed(),
-                ..results
-            },
-            None => self.in_thread(node, values, whole).await?,
+        let Some(results) = whole.is_none().then(|| self.in_place(&values)).flatten() else {
+            return self.in_thread(node, values, whole).await;
         };
-        sent::note(Sent::Ran(results.took));
+        sent::note(Sent::Ran(began.elapsed()));
         Ok(results)
     }
 
@@ -202,40 +196,39 @@ impl Run {
         let stop = || stops.iter().for_each(|stop| stop.store(true, Ordering::Relaxed));
         let _slot = node.scripts().slot().await;
         let (began, limit) = (Instant::now(), self.time_limit);
-        let ran = run_within(limit, stop, move || self.run(values, whole, Place::Thread)).await;
+        // The conditions of a timed run hold only at its time.
+        let (read, validates) = (Arc::clone(&values.read), !self.shared && !values.is_timed);
+        let ran = tokio::select! {
+            biased;
+            ran = run_within(limit, stop, move || self.run(values, whole, Place::Thread)) => ran,
+            never = node.keep_validating(&read), if validates => never,
+        };
         let failed = |why: &dyn Display| Error::Stopped(format!("the thread that runs a script: {why}"));
-        let results = ran
-            .map_err(|e| failed(&e))?
-            .ok_or_else(|| failed(&"it has no result"))?;
-        Ok(Results {
-            took: began.elapsed(),
-            ..results
-        })
+        sent::note(Sent::Ran(began.elapsed()));
+        ran.map_err(|e| failed(&e))?
+            .ok_or_else(|| failed(&"it has no result"))
     }
 
     /// `None` only for [`Place::Here`], if a transaction needs a thread.
     fn run(&self, values: Values, whole: Option<Whole>, place: Place) -> Option<Results> {
         let expiry_of_all = whole.as_ref().and_then(|whole| whole.next_expiry);
-        let (keyspace, mut touched, known) = match whole {
-            Some(whole) => (whole.keyspace, whole.touched, None),
-            None => (
-                SPARE.take().unwrap_or_default(),
-                Vec::new(),
-                Some(KeySet::default()),
-            ),
+        let known = RefCell::new(whole.is_none().then(KeySet::default));
+        let keyspace = match whole {
+            Some(whole) => {
+                *values.read.conditions.lock() = whole.touched;
+                whole.keyspace
+            }
+            None => SPARE.take().unwrap_or_default(),
         };
-        let (mut scratch, known) = (
-            Scratch::of(keyspace, values.now, self.events.is_some()),
-            RefCell::new(known),
-        );
+        let mut scratch = Scratch::of(keyspace, values.now, self.events.is_some());
         scratch.follow(self.rules);
         let mut peaks = Peaks::default();
         let (done, needs_memory) = self.run_each(&values, &known, &mut scratch, &mut peaks, place)?;
         let peaks = peaks.above(scratch.values());
         let (mut commands, published) = scratch.commit();
         let (ring, time) = (values.ring(), values.latest_time());
-        let (next_expiry, is_late) = (expiry_of_all.or(values.next_expiry()), values.is_late());
-        touched.extend(values.into_touched());
+        let (next_expiry, is_outdated) = (expiry_of_all.or(values.next_expiry()), values.is_outdated());
+        let mut touched = values.into_touched();
         let mut used = Used::default();
         if self.shared && touched.len() <= RECENT_KEYS_MAX && self.rules >= Rules::STAMPS {
             used = Used::new(&touched, &commands, scratch.values(), |key| ring.shard_of(key));
@@ -271,8 +264,7 @@ impl Run {
             used,
             peaks,
             next_expiry,
-            is_late,
-            took: Duration::ZERO,
+            is_outdated,
         })
     }
 
@@ -295,7 +287,7 @@ impl Run {
                 done.push((Done::Waits, Vec::new()));
                 continue;
             }
-            let budget = self.budget(task, place, began);
+            let budget = self.budget(task, values, place, began);
             let most = budget.left();
             let around = RunContext {
                 databases: self.databases,
@@ -329,7 +321,7 @@ impl Run {
         Some((done, needs_memory))
     }
 
-    fn budget(&self, task: &Task, place: Place, began: Instant) -> Budget {
+    fn budget(&self, task: &Task, values: &Values, place: Place, began: Instant) -> Budget {
         let after = |end| move || Instant::now() > end;
         match place {
             Place::Here(end) => Budget::brief(IN_PLACE_INSTRUCTIONS_MAX, after(end)),
@@ -337,7 +329,10 @@ impl Run {
                 let end = began + SHARED_TIME_MAX.min(self.time_limit);
                 Budget::new(INSTRUCTIONS_MAX * task.commands.len() as u64, after(end))
             }
-            Place::Thread => Budget::unlimited(),
+            Place::Thread => {
+                let read = Arc::clone(&values.read);
+                Budget::new(u64::MAX, move || read.is_outdated.load(Ordering::Relaxed))
+            }
         }
     }
 }

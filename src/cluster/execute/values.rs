@@ -2,19 +2,19 @@
 //! find are read on the way ([`Outside`]).
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::fetching::{Fetched, Fresh, as_of, soonest};
+use super::fetching::{ByKey, Fetched, Fresh, as_of, soonest};
+use super::validating::ReadSet;
 use crate::node::Node;
 use quorate_base::slot::SLOTS;
-use quorate_base::{GroupId, Micros, Millis, Reply, Result};
+use quorate_base::{Micros, Millis, Reply, Result};
 use quorate_host::is_simulated;
-use quorate_machine::key_table::KeyTable;
 use quorate_machine::{ChannelMessage, Condition, Held};
 use quorate_ring::Ring;
 use quorate_script::Outside;
@@ -22,6 +22,7 @@ use quorate_script::Outside;
 /// Only runs with a thread of their own get larger values.
 pub(super) const SMALL_BYTES: usize = 32 << 10;
 
+#[derive(Clone)]
 pub(super) struct Values {
     node: Node,
     runtime: Handle,
@@ -30,16 +31,16 @@ pub(super) struct Values {
     /// The time at which the commands run.
     pub now: Millis,
     /// Whether that time is still to come, and the commit has to be at it.
-    is_timed: bool,
+    pub is_timed: bool,
     /// When the first of the keys or fields that were needed expires.
     next_expiry: Cell<Option<Millis>>,
     /// Values that no command has needed yet.
-    ready: RefCell<KeyTable<Bytes, Fetched>>,
+    ready: RefCell<ByKey>,
     /// The conditions of all values that were needed.
-    touched: RefCell<Vec<Condition>>,
+    pub read: Arc<ReadSet>,
     /// Keys that were not read before the run.
     found: RefCell<Vec<Bytes>>,
-    /// Whether the values of a key could not be read in time. Further ones aren't tried.
+    /// Whether the values of a key could not be read in time. No further leader is asked then.
     failed: Cell<bool>,
     /// False if the run is in a thread that serves clients. It can't wait there, and must not get large values.
     has_thread: bool,
@@ -67,7 +68,7 @@ impl Values {
             runtime: Handle::current(),
             deadline: Some(deadline),
             ready: RefCell::new(ready),
-            touched: RefCell::default(),
+            read: Arc::default(),
             found: RefCell::default(),
             failed: Cell::default(),
             has_thread: true,
@@ -89,22 +90,11 @@ impl Values {
 
     /// A copy for a run without a thread of its own. `None` if a value is large.
     pub(crate) fn without_thread(&self) -> Option<Values> {
-        let ready = self.ready.borrow();
-        let are_small = ready.values().all(|(held, _)| is_small(held));
+        let are_small = self.ready.borrow().values().all(|(held, _)| is_small(held));
         are_small.then(|| Values {
-            next_expiry: Cell::default(),
-            node: self.node.clone(),
-            runtime: self.runtime.clone(),
-            ready: RefCell::new(ready.clone()),
-            touched: RefCell::default(),
-            found: RefCell::default(),
-            failed: Cell::default(),
             has_thread: false,
-            is_heavy: Cell::default(),
-            script_time: Cell::default(),
-            latest_time: Cell::default(),
-            first_shards: OnceCell::new(),
-            ..*self
+            read: Arc::default(),
+            ..self.clone()
         })
     }
 
@@ -146,9 +136,11 @@ impl Values {
         self.script_time.get().is_some_and(is_past) && keys.iter().any(exists)
     }
 
-    /// Whether a script of a timed run may have seen a later time than that of its keys. The run must not be committed then.
-    pub(crate) fn is_late(&self) -> bool {
-        self.is_timed && self.latest_time().is_some() && self.node.now() > self.now
+    /// Whether the run must not be committed: its values have changed, or it is timed and a script may have seen a later time than that of
+    /// its keys.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.read.is_outdated.load(Ordering::Relaxed)
+            || self.is_timed && self.latest_time().is_some() && self.node.now() > self.now
     }
 
     pub(crate) fn next_expiry(&self) -> Option<Millis> {
@@ -157,7 +149,7 @@ impl Values {
 
     /// The conditions under which the run is valid.
     pub(crate) fn into_touched(self) -> Vec<Condition> {
-        let mut touched = self.touched.into_inner();
+        let mut touched = std::mem::take(&mut *self.read.conditions.lock());
         touched.extend(self.is_timed.then_some(Condition::At(self.now)));
         touched
     }
@@ -181,69 +173,36 @@ impl Values {
     }
 
     /// Reads keys during the run, in the thread of the script. `None`: the run has to be repeated with the values of the keys.
-    fn read_now(&self, keys: Vec<Bytes>) -> Option<()> {
-        if self.failed.get() {
-            return None;
-        }
-        let ring = self.node.ring();
-        let mut by_shard: BTreeMap<u16, Vec<Bytes>> = BTreeMap::new();
-        for key in keys {
-            by_shard.entry(ring.shard_of(&key)).or_default().push(key);
-        }
-        for (shard, mut keys) in by_shard {
-            self.node
-                .take_recent(shard, &mut keys, Fresh::Turn, &mut self.ready.borrow_mut());
-            if keys.is_empty() {
-                continue;
-            }
-            let Some((held, touched)) = self.read_shard(GroupId::Shard(shard), &keys) else {
-                self.failed.set(true);
-                return None;
-            };
-            let read = keys.into_iter().zip(held.into_iter().zip(touched));
-            self.ready.borrow_mut().extend(read);
-        }
-        Some(())
-    }
-
-    /// A follower's values may be a little older than those of the leader. That is rare for keys that nobody has named before the run, and
-    /// then the commit fails, and the next run begins with the newest ones.
-    fn read_shard(&self, id: GroupId, keys: &[Bytes]) -> Option<(Vec<Held>, Vec<Condition>)> {
-        // Looking at an occupied state blocks the thread.
-        let group = self
-            .node
-            .group(id)
-            .filter(|group| !group.is_occupied() || self.may_wait());
-        if let Some(seen) = group.and_then(|group| self.node.peek(&group, keys)) {
-            return Some(seen);
-        }
-        if !self.may_wait() {
-            return None;
+    fn read_now(&self, keys: &[Bytes]) -> Option<()> {
+        let mut ready = self.ready.borrow_mut();
+        let rest = self.node.fetch_here(keys, Fresh::Found, &mut ready);
+        if rest.is_empty() {
+            return Some(());
         }
         let deadline = self
             .deadline
             .unwrap_or_else(|| Instant::now() + self.node.request_timeout());
-        let read = self.node.fetch_of(id, keys.to_vec(), deadline);
-        self.runtime.block_on(read).ok()
+        let read = self.node.fetch_rest(rest, deadline, &mut ready);
+        self.failed
+            .update(|failed| failed || !self.may_wait() || self.runtime.block_on(read).is_err());
+        (!self.failed.get()).then_some(())
     }
 }
 
 impl Outside for Values {
     fn values(&self, keys: &[Bytes]) -> Option<Vec<Held>> {
-        let missing = {
-            let ready = self.ready.borrow();
-            let missing = keys.iter().filter(|key| !ready.contains_key(*key));
-            missing.cloned().collect::<Vec<Bytes>>()
-        };
-        if !missing.is_empty() {
-            self.found.borrow_mut().extend(missing.iter().cloned());
-            self.read_now(missing.clone())?;
-            if self.may_be_later(&missing) {
+        let is_missing = |key: &&Bytes| !self.ready.borrow().contains_key(*key);
+        let mut found = self.found.borrow_mut();
+        let before = found.len();
+        found.extend(keys.iter().filter(is_missing).cloned());
+        if let missing @ [_, ..] = &found[before..] {
+            self.read_now(missing)?;
+            if self.may_be_later(missing) {
                 // The next run reads them before it looks at the time.
                 return None;
             }
         }
-        let (mut ready, mut touched) = (self.ready.borrow_mut(), self.touched.borrow_mut());
+        let mut ready = self.ready.borrow_mut();
         let mut all = Vec::with_capacity(keys.len());
         for key in keys {
             // A key that is named twice has no condition of its own the second time.
@@ -260,7 +219,7 @@ impl Outside for Values {
                 self.is_heavy.set(true);
                 self.has_thread.then_some(())?;
             }
-            touched.push(condition);
+            self.read.conditions.lock().push(condition);
             all.push(held);
         }
         Some(all)

@@ -141,10 +141,8 @@ impl Node {
                 _ => None,
             }));
         }
-        let (held, _) = self
-            .fetch_of(GroupId::Shard(shard), keys.clone(), deadline)
-            .await?;
-        for (key, held) in keys.iter().zip(held) {
+        let seen = self.fetch_of(GroupId::Shard(shard), &keys, deadline).await?;
+        for (key, (held, _)) in keys.iter().zip(seen) {
             whole.set(key, held);
         }
         whole.touched.push(Condition::Whole { version });

@@ -162,3 +162,19 @@ fn garbage_does_not_use_up_the_memory_of_a_script() {
     let strings = "local n = 0 for i = 1, 15 do n = n + #(redis.call('get', 'big') .. i) end return n";
     assert_eq!(eval(&mut client, strings), Reply::Int(300_000_021));
 }
+
+#[test]
+fn a_script_does_not_loop_on_values_that_never_existed_together() {
+    let nodes = Nodes::start(|config| config);
+    let (mut client, mut writer) = (nodes.client_for_slow_scripts(1), nodes.client(1));
+    let script = "local a = redis.call('get', '{t}a')
+        for i = 1, 1e7 do end
+        local b = redis.call('get', '{t}b')
+        while a ~= b do end
+        return 1";
+    let running = std::thread::spawn(move || eval(&mut client, script));
+    for n in (0_u64..).take_while(|_| !running.is_finished()) {
+        assert!(say(&mut writer, &format!("MSET {{t}}a {n} {{t}}b {n}")).is_ok());
+    }
+    assert_eq!(running.join().expect("it is answered"), Reply::Int(1));
+}
