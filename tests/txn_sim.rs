@@ -175,6 +175,7 @@ const BATCH_EVENTS: &[&str] = &[
     "jobs forwarded",
     "forwarded jobs looked up",
     "slow batches released",
+    "batches that lingered",
     "messages lost",
     "claims met",
     "leaders deposed",

@@ -155,6 +155,8 @@ mutants! {
     WaitingJobsOvertaken "waiting-jobs-overtaken" "P7" Batches;
     /// A batch keeps its keys after it has ended.
     BatchKeepsKeys "batch-keeps-keys" "P7" Batches;
+    /// A batch keeps its keys if the clients for which it lingers don't come back.
+    BatchLingersForEver "batch-lingers-for-ever" "P7" Batches;
     /// The client of a numbered job is told that it had no effect before that is logged.
     FailureUnsettled "failure-unsettled" "P5" Batches;
     /// The jobs of a batch with an unknown outcome run again.

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::profiles::ScriptProfile;
 use super::rpc::sent::Sent;
@@ -21,6 +22,8 @@ use quorate_txn::{BatchId, Job, Needs, Next, Scheduler};
 const PLACE_MIN: Duration = Duration::from_millis(100);
 const PLACE_FACTOR: u32 = 4;
 const PLACE_MAX: Duration = Duration::from_secs(1);
+/// A batch [lingers](Scheduler::lingers) for at most as long as it took, and at most this.
+const LINGER_MAX: Duration = Duration::from_millis(10);
 
 /// A job, with what this node needs to run it.
 pub(crate) struct Scheduled {
@@ -98,7 +101,12 @@ impl Place {
         let usual = (*jobs.last.lock() * PLACE_FACTOR).clamp(PLACE_MIN, PLACE_MAX);
         let mut batch = std::pin::pin!(batch);
         let in_time = timeout(usual + more, &mut batch).await;
-        drop(self);
+        if in_time.is_ok() && jobs.scheduler.lock().lingers(self.batch) {
+            jobs.has_news.notify_one();
+            quorate_host::spawn(sleep(began.elapsed().min(LINGER_MAX)).map(|()| drop(self)));
+        } else {
+            drop(self);
+        }
         let ended = match in_time {
             Ok(ended) => ended,
             Err(_) => batch.await,

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::moved::Waits;
 use super::{Execution, Outcome, WriteOptions};
-use crate::jobs::{Scheduled, Told, Waiting};
+use crate::jobs::{Place, Scheduled, Told, Waiting};
 use crate::node::Node;
 use crate::rpc::{sent, traces};
 use quorate_base::{Error, Result};
@@ -31,8 +31,7 @@ impl Node {
                 // Clients that have gone need no answer.
                 batch.retain(|waiting| !waiting.task.is_closed());
                 if batch.len() > 1 {
-                    let run = place.keep_for(Duration::ZERO, Box::pin(self.clone().run_shared(batch)));
-                    quorate_host::spawn(sent::remembering(run));
+                    quorate_host::spawn(sent::remembering(self.clone().run_shared(batch, place)));
                 } else if let Some(Waiting { one, task }) = batch.pop() {
                     // Fails if the client has just gone.
                     let _ = task.send(Told::Run(one, place));
@@ -41,10 +40,12 @@ impl Node {
         }
     }
 
-    async fn run_shared(self, batch: Vec<Waiting>) {
+    async fn run_shared(self, batch: Vec<Waiting>, place: Place) {
         let began = Instant::now();
         let (mut jobs, tasks): (Vec<_>, Vec<_>) = batch.into_iter().map(|it| (it.one, it.task)).unzip();
-        let nexts = self.attempt(&mut jobs).await;
+        let nexts = place
+            .keep_for(Duration::ZERO, Box::pin(self.attempt(&mut jobs)))
+            .await;
         traces::command(b"batch", began.elapsed());
         let sent = sent::shared();
         for ((one, next), task) in jobs.into_iter().zip(nexts).zip(tasks) {

@@ -13,10 +13,11 @@
 
 mod commit;
 mod job;
+mod lingering;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::{GroupId, Mutant, mutant};
+use quorate_base::{Backoff, GroupId, Mutant, mutant};
 use quorate_machine::key_table::{self, KeyTable};
 
 pub use self::commit::{Commit, Protocol};
@@ -51,6 +52,11 @@ enum Shards {
 }
 
 impl Lane {
+    /// Whether the jobs of both are of the same kind.
+    fn is_like(&self, other: &Lane) -> bool {
+        self.is_computed == other.is_computed && self.is_blocking == other.is_blocking
+    }
+
     /// Most batches that run at the same time. With fewer, batches are larger, and a job waits longer for the next one. A batch
     /// is one task, so the number also limits how many threads a lane can use.
     fn width(&self, threads: usize) -> usize {
@@ -79,11 +85,16 @@ pub struct Needs {
 pub struct BatchId(u64);
 
 /// What a batch has taken.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Taken {
-    /// `None` for a job that runs alone, which takes no room in its lane.
+    /// `None` if it takes no room in a lane: its job runs alone, or it lingers.
     lane: Option<Lane>,
     keys: Vec<u64>,
+    jobs: usize,
+    /// Whether two of its jobs have a key in common.
+    shares_keys: bool,
+    /// For how many further jobs it [lingers](Scheduler::lingers).
+    awaited: usize,
 }
 
 /// A batch that still takes jobs.
@@ -97,15 +108,16 @@ struct Forming<T> {
 impl<T> Forming<T> {
     fn admits(&self, needs: &Needs) -> bool {
         let coordinators = self.coordinator.zip(needs.lane.coordinator);
-        let is_alike = |lane: &Lane| {
-            lane.is_computed == needs.lane.is_computed && lane.is_blocking == needs.lane.is_blocking
-        };
         let most = match needs.lane.shards {
             Shards::All => READS_OF_ALL_MAX,
             _ => JOBS_MAX,
         };
         !needs.is_alone
-            && self.taken.lane.as_ref().is_some_and(is_alike)
+            && self
+                .taken
+                .lane
+                .as_ref()
+                .is_some_and(|lane| lane.is_like(&needs.lane))
             && self.jobs.len() < most
             && (coordinators.is_none_or(|(ours, its)| ours == its) || mutant::is(Mutant::CoordinatorsMixed))
     }
@@ -125,6 +137,8 @@ pub struct Scheduler<T> {
     has_news: bool,
     /// See [`WATCHES_TO_TRUST`].
     doubt: u32,
+    /// For [`Scheduler::lingers`].
+    backoff: Backoff,
     threads: usize,
 }
 
@@ -146,6 +160,7 @@ impl<T> Scheduler<T> {
             batches: 0,
             has_news: false,
             doubt: 0,
+            backoff: Backoff::default(),
             threads,
         }
     }
@@ -153,11 +168,11 @@ impl<T> Scheduler<T> {
     /// Adds a job. Its `order` is unique, and stays the same if it comes again, so that it keeps its place in the queue. Returns whether to
     /// call [`Scheduler::start`].
     pub fn enter(&mut self, order: u64, needs: Needs, job: T) -> bool {
-        let is_free = !needs.keys.iter().any(|&key| self.owner(key).is_some());
-        let may_start = is_free && self.has_room(&needs);
+        let owner = needs.keys.iter().find_map(|&key| self.owner(key));
+        let may_start = owner.is_none() && self.has_room(&needs);
         self.has_news |= may_start;
         self.waiting.insert(order, (needs, job));
-        may_start
+        may_start || owner.is_some_and(|batch| self.completes(batch) && self.release(batch))
     }
 
     /// Frees the keys of a batch and its room in its lane, because it has ended or takes too long. Returns whether to call
@@ -166,11 +181,17 @@ impl<T> Scheduler<T> {
         let Some(taken) = self.running.remove(&batch) else {
             return false;
         };
-        for key in taken.keys.iter().filter(|_| !mutant::is(Mutant::BatchKeepsKeys)) {
+        let frees = (taken.awaited == 0 || self.stop_lingering()) && !mutant::is(Mutant::BatchKeepsKeys);
+        for key in taken.keys.iter().filter(|_| frees) {
             self.owners.remove(key);
         }
         key_table::trim(&mut self.owners);
-        if let Some(lane) = taken.lane
+        self.leave_lane(taken.lane)
+    }
+
+    /// Returns whether to call [`Scheduler::start`].
+    fn leave_lane(&mut self, lane: Option<Lane>) -> bool {
+        if let Some(lane) = lane
             && let Some(count) = self.lanes.get_mut(&lane)
         {
             *count -= 1;
@@ -199,6 +220,7 @@ impl<T> Scheduler<T> {
             batch.taken.keys.extend(needs.keys.into_iter().filter(is_new));
             batch.coordinator = batch.coordinator.or(needs.lane.coordinator);
             batch.jobs.push(job);
+            batch.taken.jobs += 1;
         }
         let begin = |batch: Forming<T>| {
             self.running.insert(batch.id, batch.taken);
@@ -226,7 +248,9 @@ impl<T> Scheduler<T> {
         if let Some(owner) = owner {
             let is_taken = |&key: &u64| self.owner(key).is_some() && !mutant::is(Mutant::WatchersJoinWriters);
             let at = forming.iter().position(|batch| batch.id == owner)?;
-            return (forming[at].admits(needs) && !needs.own.iter().any(is_taken)).then_some(at);
+            let joins = forming[at].admits(needs) && !needs.own.iter().any(is_taken);
+            forming[at].taken.shares_keys |= joins;
+            return joins.then_some(at);
         }
         let suits =
             |batch: &Forming<T>| batch.taken.lane.as_ref() == Some(&needs.lane) && batch.admits(needs);
@@ -247,7 +271,7 @@ impl<T> Scheduler<T> {
             id: BatchId(self.batches),
             taken: Taken {
                 lane,
-                keys: Vec::new(),
+                ..Taken::default()
             },
             coordinator: None,
             jobs: Vec::new(),
@@ -283,24 +307,27 @@ impl<T> Scheduler<T> {
 mod tests {
     use super::*;
 
+    pub(super) fn needs(key: u64) -> Needs {
+        let lane = Lane {
+            is_computed: true,
+            is_blocking: false,
+            coordinator: None,
+            shards: Shards::Several,
+        };
+        Needs {
+            lane,
+            keys: vec![key],
+            own: Vec::new(),
+            is_alone: false,
+        }
+    }
+
     #[test]
     fn more_threads_run_more_batches_over_shards_at_a_time() {
         let running = |threads| {
             let mut scheduler = Scheduler::new(threads);
             for key in 0..100 {
-                let lane = Lane {
-                    is_computed: true,
-                    is_blocking: false,
-                    coordinator: None,
-                    shards: Shards::Several,
-                };
-                let needs = Needs {
-                    lane,
-                    keys: vec![key],
-                    own: Vec::new(),
-                    is_alone: false,
-                };
-                scheduler.enter(key, needs, ());
+                scheduler.enter(key, needs(key), ());
                 scheduler.start();
             }
             scheduler.running.len()

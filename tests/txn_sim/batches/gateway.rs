@@ -345,10 +345,15 @@ impl World {
                 }
                 world.tasks.fill(&end, ());
             });
-            if world.tasks.wait(&ended, 2 * ANSWER_MS).await.is_none() {
-                world.count("slow batches released");
-            }
+            let is_slow = world.tasks.wait(&ended, 2 * ANSWER_MS).await.is_none();
             gateway.running.borrow_mut().remove(&batch);
+            if is_slow {
+                world.count("slow batches released");
+            } else if gateway.scheduler.borrow_mut().lingers(batch) {
+                world.count("batches that lingered");
+                world.start_soon(&gateway);
+                world.tasks.sleep(world.below(ANSWER_MS)).await;
+            }
             if gateway.scheduler.borrow_mut().release(batch) {
                 world.start_soon(&gateway);
             }
