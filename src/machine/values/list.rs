@@ -369,7 +369,7 @@ pub fn insert(list: &mut Value, index: usize, element: &[u8], rules: Rules) {
         |items, new| items.insert(index, new),
         |sequence| {
             sequence.rewrite(index..index, rules, |part, first| {
-                part.insert(index - first, Blob::from(element))
+                part.insert(index - first, Blob::from(element));
             });
         },
     );
