@@ -167,7 +167,7 @@ const OF_RELEASES: Runs = Runs {
 /// Runs in which scripts of all nodes use the same keys.
 const OF_SCRIPTS: Runs = Runs {
     test: "clusters_stay_consistent_while_scripts_run_at_their_homes",
-    seeds: 4,
+    seeds: 8,
     draw: Profile::draw_scripts,
 };
 /// Runs in which clients send only pipelines.
