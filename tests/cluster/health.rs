@@ -132,8 +132,10 @@ fn a_node_without_a_quorum_is_not_ready_and_names_no_leader() {
     });
     let took = lost.elapsed();
     assert!(took < Duration::from_secs(6), "it took {took:?} to notice");
+    // A slow start logs a line about missing leaders too.
+    let outage = "their keys are unavailable";
     eventually("the log says so", SOON, || {
-        nodes.said(2).contains("no leader with a quorum").then_some(())
+        nodes.said(2).contains(outage).then_some(())
     });
     nodes.start_node(3);
     eventually("the node is ready again", SOON, || {
@@ -144,7 +146,7 @@ fn a_node_without_a_quorum_is_not_ready_and_names_no_leader() {
     });
     let said = nodes.said(2);
     assert_eq!(
-        said.matches("no leader with a quorum").count(),
+        said.matches(outage).count(),
         1,
         "one line for all groups:\n{said}"
     );
