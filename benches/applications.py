@@ -18,7 +18,6 @@ import contextlib
 import csv
 import json
 import pathlib
-import random
 import statistics
 import subprocess
 import sys
@@ -33,7 +32,7 @@ from growth import Cluster, free_ports
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.append(str(HERE.parent / "tests/clients"))
 from support.npm import install
-from support.ports import is_free
+from support.ports import free_base_port
 
 NODES = 3
 TESTS = ["commands", "limiters", "locks", "shards", "mixed", "fairness", "shared", "waiters", "bullmq", "rq", "celery"]
@@ -54,9 +53,7 @@ Rates = dict[str, float]  # what was done, and how often a second
 @contextlib.contextmanager
 def dev(binary: str) -> Iterator[list[str]]:
     """Run `quorate dev` and return the addresses of its nodes."""
-    base = random.randrange(10_000, 32_000)
-    while not all(is_free(base + kind + node) for kind in (0, 100, 200, 300) for node in range(NODES)):
-        base = random.randrange(10_000, 32_000)
+    base = free_base_port(NODES)
     ports = range(base, base + NODES)
     with tempfile.TemporaryDirectory() as folder, open(f"{folder}/log", "wb") as log:
         command = [binary, "dev", "--base-port", str(base), "--data-dir", f"{folder}/data"]

@@ -10,7 +10,6 @@ node is killed, and the alerts for that must begin. Needs the package `redis`, a
 import http.client
 import json
 import pathlib
-import random
 import re
 import subprocess
 import sys
@@ -19,7 +18,7 @@ import traceback
 import urllib.parse
 
 from support.nodes import ROOT, Nodes
-from support.ports import is_free
+from support.ports import free_port
 from support.wait import wait_until
 
 DEPLOY = ROOT / "deploy"
@@ -69,9 +68,7 @@ class Monitored:
         text = text.replace("- alerts.yml", f"- {DEPLOY}/prometheus/alerts.yml")
         config = folder / "prometheus.yml"
         config.write_text(text)
-        self.port = random.randrange(10_000, 32_000)
-        while not is_free(self.port):
-            self.port = random.randrange(10_000, 32_000)
+        self.port = free_port()
         command = ["prometheus", f"--config.file={config}", f"--storage.tsdb.path={folder / 'prometheus'}"]
         command.append(f"--web.listen-address=127.0.0.1:{self.port}")
         self.log = folder / "prometheus.log"

@@ -30,7 +30,7 @@ import redis
 from support import queue_plan
 from support.nodes import ROOT, Nodes
 from support.npm import install
-from support.ports import is_free
+from support.ports import free_port
 from support.wait import TIMEOUT_SECONDS, wait_until
 
 SCRIPT = ROOT / "tests/clients/support/queue_life.mjs"
@@ -45,7 +45,7 @@ class Redis:
 
     def __init__(self, folder):
         self.folder = folder
-        self.ports = [next(filter(is_free, range(20_000, 32_000)))]
+        self.ports = [free_port()]
         self.start(1)
         self.wait_ready()
 

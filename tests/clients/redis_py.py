@@ -12,7 +12,6 @@ The assertions also hold for Redis 7.0, except for the newer commands: one Redis
 
 import os
 import queue
-import random
 import signal
 import subprocess
 import sys
@@ -28,7 +27,7 @@ from redis.exceptions import ExecAbortError, ResponseError, WatchError
 
 from support import databases
 from support.expect import equal, in_threads, raises
-from support.ports import is_free
+from support.ports import free_base_port
 
 NODES = 3
 SHARDS = 4
@@ -44,19 +43,9 @@ SPREAD = [f"spread:{i}" for i in range(24)]
 # ------------------------------------------------------------------------------------------------------- the cluster
 
 
-def free_base_port():
-    """A port P such that P, P + 100 and P + 200, with the next ports for the other nodes, are free: client, peer and admin ports."""
-    for _ in range(200):
-        # Below the kernel's range for outgoing connections (32768 and up).
-        base = random.randrange(10_000, 32_000)
-        if all(is_free(base + kind + node) for kind in (0, 100, 200) for node in range(NODES)):
-            return base
-    raise RuntimeError("found no free ports")
-
-
 class Cluster:
     def __init__(self, binary, folder):
-        self.base = free_base_port()
+        self.base = free_base_port(NODES)
         self.log_path = os.path.join(folder, "stderr.log")
         self.lines = queue.Queue()
         self.seen = []

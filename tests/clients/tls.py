@@ -18,7 +18,7 @@ import traceback
 import redis
 
 from support import npm
-from support.dev import free_base_port
+from support.ports import free_base_port
 from support.wait import wait_until
 
 NODES = (1, 2, 3)

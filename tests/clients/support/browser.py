@@ -3,13 +3,12 @@
 import base64
 import json
 import os
-import random
 import shutil
 import subprocess
 import urllib.error
 import urllib.request
 
-from support.ports import is_free
+from support.ports import free_port
 from support.wait import wait_until
 
 # Without these, Chromium talks to its maker's hosts. --disable-gpu: test machines have none.
@@ -26,7 +25,7 @@ class Browser:
         driver = shutil.which("chromedriver")
         assert driver, "chromedriver is missing: install Debian's packages chromium and chromium-driver"
         self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        port = next(port for port in iter(lambda: random.randrange(10_000, 32_000), None) if is_free(port))
+        port = free_port()
         self.base = f"http://127.0.0.1:{port}"
         self.session = ""
         with open(folder / "chromedriver.log", "ab") as log:

@@ -1,11 +1,10 @@
 """A cluster of `quorate dev`, for the scripts in tests/clients that test memcached clients."""
 
 import os
-import random
 import signal
 import subprocess
 
-from support.ports import is_free
+from support.ports import free_base_port
 from support.wait import wait_until
 
 NODES = 3
@@ -13,17 +12,9 @@ READY_SECONDS = 60
 STOP_SECONDS = 30
 
 
-def free_base_port():
-    for _ in range(200):
-        base = random.randrange(10_000, 32_000)
-        if all(is_free(base + kind + node) for kind in (0, 100, 200, 300) for node in range(NODES)):
-            return base
-    raise RuntimeError("found no free ports")
-
-
 class Cluster:
     def __init__(self, binary, folder):
-        self.base = free_base_port()
+        self.base = free_base_port(NODES)
         command = [binary, "dev", "--base-port", str(self.base), "--data-dir", os.path.join(folder, "data")]
         command += ["--nodes", str(NODES), "--shards", "4"]
         print("+", *command, flush=True)

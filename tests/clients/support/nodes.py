@@ -3,14 +3,13 @@
 import json
 import os
 import pathlib
-import random
 import re
 import subprocess
 from functools import partial
 
 import redis
 
-from support.ports import is_free
+from support.ports import free_port
 from support.wait import wait_until
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
@@ -28,10 +27,7 @@ class Nodes:
         for node, threads in ((1, 2), (2, 1), (3, 5)):
             text = text.replace(f"\nid = {node}\n", f"\nid = {node}\nthreads = {threads}\n")
         ports = sorted(set(re.findall(r"127\.0\.0\.1:(\d+)", text)))
-        while True:
-            fresh = {port: random.randrange(10_000, 32_000) for port in ports}
-            if len(set(fresh.values())) == len(ports) and all(map(is_free, fresh.values())):
-                break
+        fresh = {port: free_port() for port in ports}
         self.config = folder / "cluster.toml"
         self.config.write_text(re.sub(r"(127\.0\.0\.1:)(\d+)", lambda m: f"{m[1]}{fresh[m[2]]}", text))
         clients = re.findall(r'(?m)^client\s*=\s*"127\.0\.0\.1:(\d+)"', text)
@@ -52,8 +48,17 @@ class Nodes:
             self.processes[node] = subprocess.Popen(command, stdout=log, stderr=log)
 
     def wait_ready(self):
-        for port in self.ports:
-            wait_until(f"the node at {port} writes", partial(self.writes, port))
+        try:
+            for port in self.ports:
+                wait_until(f"the node at {port} writes", partial(self.writes, port))
+        except AssertionError:
+            self.print_logs()
+            raise
+
+    def print_logs(self):
+        for node, process in self.processes.items():
+            lines = (self.folder / f"node{node}.log").read_text(errors="replace").splitlines()
+            print(f"node {node} (exit code {process.poll()}):", *lines[-20:], sep="\n  ", flush=True)
 
     def writes(self, port):
         """Whether a node can write 12 keys, which probably lie on all shards."""
