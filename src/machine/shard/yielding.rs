@@ -112,6 +112,6 @@ impl Peaks {
 }
 
 fn newest(value: ValueRef<'_>) -> Option<Id> {
-    let (id, _) = stream::of(value)?.newest()?;
+    let id = stream::of(value)?.newest_id()?;
     (!mutant::is(Mutant::BatchesHideEntries)).then_some(id)
 }

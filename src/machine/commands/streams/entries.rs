@@ -267,7 +267,7 @@ pub(crate) fn xsetid(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         }
     }
     let stream = read(view, &key)?.ok_or_else(|| Reply::err("ERR no such key"))?;
-    if let Some((newest, _)) = stream.newest() {
+    if let Some(newest) = stream.newest_id() {
         if id < newest {
             return Err(Reply::err(
                 "ERR The ID specified in XSETID is smaller than the target stream top item",

@@ -373,7 +373,7 @@ pub(crate) fn xread(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let mut streams = Vec::new();
     for (key, from) in reading.streams {
         let Some(stream) = read(view, &key)? else { continue };
-        let newest = stream.newest().and_then(|(id, _)| id.prev());
+        let newest = stream.newest_id().and_then(Id::prev);
         let after = match from? {
             From::After(id) => Some(id),
             From::Last => newest,

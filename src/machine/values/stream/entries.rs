@@ -97,6 +97,10 @@ impl Entries {
         entries.filter(move |(id, _)| range.contains(id))
     }
 
+    pub(super) fn newest(&self) -> Option<Id> {
+        self.blocks.get_max().map(|(_, block)| block.last().0)
+    }
+
     /// Appends an entry. Returns `false`, and does nothing, unless its id is above all others.
     pub(super) fn push(&mut self, id: Id, fields: &Packed) -> bool {
         let mut buffer = Vec::new();
@@ -212,6 +216,7 @@ mod tests {
                     }
                 };
                 prop_assert_eq!(entries.remove(gone), model.remove(&gone));
+                prop_assert_eq!(entries.newest(), model.keys().next_back().copied());
                 prop_assert_eq!(entries.get(some).map(Fields::to_packed), model.get(&some).cloned());
             }
             let (from, to) = (ids[ids.len() / 3], ids[ids.len() * 2 / 3]);

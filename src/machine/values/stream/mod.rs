@@ -182,6 +182,12 @@ impl Stream {
         self.range_back(..).next()
     }
 
+    /// The id of that entry, which is found without decoding its block.
+    #[must_use]
+    pub fn newest_id(&self) -> Option<Id> {
+        self.entries.newest()
+    }
+
     /// The entries within a range of ids.
     pub fn range(&self, range: impl RangeBounds<Id>) -> impl Iterator<Item = (Id, Fields<'_>)> {
         self.entries.range(range)
