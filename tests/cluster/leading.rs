@@ -13,7 +13,7 @@ use quorate::gateway::{Server, ServerOptions};
 use crate::bank::StopAtEnd;
 use crate::nodes::{NODES, Nodes, one_coordinator};
 use crate::wait::{eventually, now, within};
-use crate::wire::Reply;
+use crate::wire::{Reply, words};
 
 const SHARD: &str = "shard-0";
 /// How many clients write at once. Even on a busy machine they make some hundred writes a second.
@@ -97,6 +97,21 @@ fn leadership_moves_to_the_node_that_most_writes_come_through() {
         let found = client.call(&["GET", &key]).expect("the node is there").text();
         assert_eq!(found, Some(counted.to_string()), "{key}");
     }
+}
+
+#[test]
+fn leadership_follows_short_bursts_and_stays_between_them() {
+    let nodes = start("near");
+    eventually("node 1 leads", FOLLOWS, || led_at(&nodes, 1).then_some(()));
+    let (mut client, burst) = (nodes.client(2), vec![words(&["INCR", "n"]); 1000]);
+    let handed_back = || nodes.said(2).matches("group=shard-0 to=1").count();
+    let before = handed_back();
+    eventually("node 2 leads", FOLLOWS, || {
+        client.pipeline(&burst).expect("the node is there");
+        within(STAYS / 2, || led_at(&nodes, 2).then_some(()))
+    });
+    let went = within(STAYS, || (handed_back() > before).then_some(()));
+    assert_eq!(went, None, "node 2 has handed the shard back");
 }
 
 #[test]

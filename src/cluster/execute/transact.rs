@@ -89,6 +89,10 @@ impl Node {
     async fn transact_at(&self, coordinator: GroupId, commit: &Commit, asked: WriteOptions) -> Result<Ran> {
         let (work, number) = (&commit.work, self.number(asked.id, coordinator));
         let (id, begun) = (number.id(), Instant::now());
+        let writers = self.router().writers();
+        for (&shard, work) in work {
+            writers.note_sent(GroupId::Shard(shard), work.commands.len());
+        }
         let answer = self.transact_once(commit, asked, coordinator, number).await;
         let took = begun.elapsed();
         let outcome = self.execution().outcomes.note(&answer, took);

@@ -33,6 +33,7 @@ impl Node {
     ) -> Result<ShardOutcome> {
         let group = GroupId::Shard(shard);
         let number = self.number(asked.id, group);
+        self.router().writers().note_sent(group, work.commands.len());
         let written = tracking::writes(std::iter::once((group, &work.commands[..])));
         let timeout = self.request_timeout() + asked.more;
         let ask = PeerRequest::Propose(Request {

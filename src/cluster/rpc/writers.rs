@@ -24,6 +24,8 @@ pub struct Writers {
 #[derive(Debug, Default)]
 struct Counts {
     by: BTreeMap<GroupId, Writes>,
+    /// The writes of this node's clients, also to groups that are led elsewhere.
+    sent: BTreeMap<GroupId, u64>,
     /// When the counts were last taken.
     taken: Option<Instant>,
     /// Writes a second between the last two times.
@@ -60,6 +62,20 @@ impl Writers {
             }
             samples.push_back(slot);
         }
+    }
+
+    /// Counts the commands of a write that this node sends to `group` for its clients.
+    pub(crate) fn note_sent(&self, group: GroupId, commands: usize) {
+        *self.counts.of(group.number()).sent.entry(group).or_default() += commands as u64;
+    }
+
+    /// Returns those counts since the last call, and resets them.
+    #[must_use]
+    pub(crate) fn take_sent(&self) -> BTreeMap<GroupId, u64> {
+        self.counts
+            .each()
+            .flat_map(|mut counts| std::mem::take(&mut counts.sent))
+            .collect()
     }
 
     /// Estimates the writes a minute to each slot of a group that is led here.

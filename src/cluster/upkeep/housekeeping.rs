@@ -228,7 +228,10 @@ impl Housekeeping {
             .keys()
             .filter(|group| matches!(group, GroupId::Shard(_)));
         leaders.begin_check(self.me, loads, has_surplus, shards.count());
-        let writes = self.router.writers().take();
+        let (writes, sent) = (self.router.writers().take(), self.router.writers().take_sent());
+        if matches!(self.leaders, Leading::Near) {
+            leaders.note_sent(self.me, &sent, BALANCE_EVERY, now);
+        }
         for group in led() {
             self.hand_over(group, there, leaders, &writes).await;
         }

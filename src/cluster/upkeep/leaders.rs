@@ -6,7 +6,8 @@
 //! If the writes come from all nodes, leaders are spread over the nodes. CockroachDB calls this "follow the
 //! workload".
 //!
-//! Only writes count, because followers answer reads.
+//! Only writes count, because followers answer reads. They often come in bursts, so a pause changes nothing for a minute, and a burst
+//! moves a leader only if its node has also sent most of the recent writes.
 //!
 //! Load limits this (`loads.rs`). No leader moves to a busy node from one that has more room, and a busy node that
 //! leads more groups than the placement gives it hands them back, one in each check. Each transfer is a short pause
@@ -23,13 +24,13 @@ use crate::rpc::writers::Writes;
 use quorate_base::{GroupId, NodeId};
 
 const WRITES_MIN: u64 = 16;
-/// Leadership moves towards the writes after so many checks in a row have found the same node, and away from a
-/// busy node after so many have found it busy.
+/// Leadership moves towards the writes after so many checks with enough of them have found the same node, and away from a
+/// busy node after so many in a row have found it busy.
 const LOOKS: u32 = 2;
-/// If a group that followed the writes is back within this time, they were a short burst. The next move takes twice as many checks.
-const BOUNCE: Duration = Duration::from_secs(10);
-/// A leader that was near the writes stays for so many checks after they have stopped.
-const QUIET_LOOKS: u32 = 30;
+/// If other nodes have written much recently, it takes so many checks without a pause.
+const LASTING_LOOKS: u32 = 4;
+/// After writes have paused for this long, it no longer matters where they came from. It is also the time constant of [`Recent`].
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A leader that is younger than this has not seen enough writes.
 const NEW: Duration = Duration::from_secs(1);
 /// A leader doesn't move to a busy node if its own has a load that is lower by so many percentage points.
@@ -59,8 +60,34 @@ pub(crate) struct Leaders {
     /// Whether this check may still hand a group back.
     may_hand_back: bool,
     handed_back: BTreeMap<GroupId, Instant>,
-    /// When each group was last sent towards its writes.
-    followed: BTreeMap<GroupId, Instant>,
+    /// When this node's clients last wrote much to each group, whoever led it. A leader may arrive only after their burst.
+    own_writes: BTreeMap<GroupId, Instant>,
+    recent: BTreeMap<GroupId, Recent>,
+}
+
+/// The writes to a group by gateway, with exponential decay. Those of other nodes are only seen while this one leads.
+#[derive(Debug, Default)]
+struct Recent(BTreeMap<NodeId, f64>);
+
+impl Recent {
+    fn add(&mut self, node: NodeId, writes: u64) {
+        *self.0.entry(node).or_default() += writes as f64;
+    }
+
+    /// Returns whether any writes are left.
+    fn decay(&mut self, period: Duration) -> bool {
+        self.0.retain(|_, writes| {
+            *writes *= (-period.div_duration_f64(PAUSE_MAX)).exp();
+            *writes >= 1.0
+        });
+        !self.0.is_empty()
+    }
+
+    fn has_share(&self, node: NodeId, share: f64) -> bool {
+        self.0
+            .get(&node)
+            .is_some_and(|&own| own >= share * self.0.values().sum::<f64>())
+    }
 }
 
 /// Where a group's leadership can go.
@@ -76,12 +103,12 @@ pub(crate) struct Candidates<'a> {
 struct Tenure {
     since: Instant,
     looked: Instant,
-    /// The other node that most writes came from, and the number of checks in a row that have found it.
+    /// The time of the last check with enough writes.
+    written: Instant,
+    /// The other node that most writes came from, and the number of such checks in a row that have found it.
     sought: Option<(NodeId, u32)>,
-    looks_needed: u32,
-    /// At the last check with enough writes, at least half of them came from this node's clients.
-    was_near: bool,
-    quiet: u32,
+    /// The number of checks since the last pause.
+    unbroken: u32,
 }
 
 impl Leaders {
@@ -92,14 +119,12 @@ impl Leaders {
             self.tenures.remove(&group);
             return;
         }
-        let has_bounced = self.followed.get(&group).is_some_and(|&at| now < at + BOUNCE);
         self.tenures.entry(group).or_insert(Tenure {
             since: now,
             looked: now,
+            written: now,
             sought: None,
-            looks_needed: if has_bounced { 2 * LOOKS } else { LOOKS },
-            was_near: false,
-            quiet: 0,
+            unbroken: 0,
         });
     }
 
@@ -122,6 +147,24 @@ impl Leaders {
         self.shards = shards;
     }
 
+    /// Records how many writes this node's clients have sent to each group in the `period` since the last check.
+    pub(crate) fn note_sent(
+        &mut self,
+        me: NodeId,
+        sent: &BTreeMap<GroupId, u64>,
+        period: Duration,
+        now: Instant,
+    ) {
+        let enough = writes_a_second_min(self.shards) * period.as_secs_f64();
+        let written = sent.iter().filter(|&(_, &writes)| 2.0 * writes as f64 >= enough);
+        self.own_writes.extend(written.map(|(&group, _)| (group, now)));
+        self.own_writes.retain(|_, at| now < *at + PAUSE_MAX);
+        self.recent.retain(|_, recent| recent.decay(period));
+        for (&group, &writes) in sent {
+            self.recent.entry(group).or_default().add(me, writes);
+        }
+    }
+
     /// Returns the node that should lead the group, which `me` leads now. `writes` are those since the last check.
     pub(crate) fn look(
         &mut self,
@@ -139,14 +182,22 @@ impl Leaders {
         if now.duration_since(tenure.since) < NEW {
             return me;
         }
-        let wanted = tenure.look(me, candidates, writes, writes_a_second_min(self.shards) * seconds);
-        let (preferred, since, follows_writes) =
-            (candidates.preferred, tenure.since, tenure.sought.is_some());
-        if wanted != me && !(self.is_busy(wanted) && self.has_more_room(me, wanted, STAY_GAP)) {
-            if follows_writes {
-                self.followed.insert(group, now);
+        let (preferred, since) = (candidates.preferred, tenure.since);
+        let recent = self.recent.entry(group).or_default();
+        for (&node, &writes) in writes.iter().filter(|&(&node, _)| node != me) {
+            recent.add(node, writes);
+        }
+        let writes_min = writes_a_second_min(self.shards) * seconds;
+        let wanted = match tenure.look(me, candidates, writes, recent, writes_min) {
+            Some(wanted) => wanted,
+            None if self.own_writes.contains_key(&group) && recent.has_share(me, 0.25) => me,
+            None => preferred,
+        };
+        if wanted != me {
+            self.own_writes.remove(&group);
+            if !(self.is_busy(wanted) && self.has_more_room(me, wanted, STAY_GAP)) {
+                return wanted;
             }
-            return wanted;
         }
         let handed_back = self.handed_back.get(&group);
         let has_returned = handed_back.is_some_and(|&at| at < since && now < at + HAND_BACK_AGAIN);
@@ -171,16 +222,23 @@ impl Leaders {
 }
 
 impl Tenure {
-    fn look(&mut self, me: NodeId, candidates: Candidates<'_>, writes: &Writes, writes_min: f64) -> NodeId {
+    /// `None` if there were too few writes to tell.
+    fn look(
+        &mut self,
+        me: NodeId,
+        candidates: Candidates<'_>,
+        writes: &Writes,
+        recent: &Recent,
+        writes_min: f64,
+    ) -> Option<NodeId> {
         let Candidates { preferred, eligible } = candidates;
         let all: u64 = writes.values().sum();
         if all < WRITES_MIN || (all as f64) < writes_min {
-            self.sought = None;
-            self.quiet += 1;
-            let stays = self.was_near && self.quiet < QUIET_LOOKS;
-            return if stays { me } else { preferred };
+            self.sought.take_if(|_| self.looked >= self.written + PAUSE_MAX);
+            self.unbroken = 0;
+            return None;
         }
-        self.quiet = 0;
+        (self.written, self.unbroken) = (self.looked, self.unbroken + 1);
         let of = |node: &NodeId| writes.get(node).copied().unwrap_or(0);
         if let Some(&node) = eligible
             .iter()
@@ -189,11 +247,12 @@ impl Tenure {
             let before = self.sought.filter(|(sought, _)| *sought == node);
             let looks = before.map_or(0, |(_, looks)| looks) + 1;
             self.sought = Some((node, looks));
-            return if looks >= self.looks_needed { node } else { me };
+            let moves =
+                looks >= LOOKS && recent.has_share(node, 0.75) || looks.min(self.unbroken) >= LASTING_LOOKS;
+            return Some(if moves { node } else { me });
         }
         self.sought = None;
-        self.was_near = of(&me) * 2 >= all;
-        if self.was_near { me } else { preferred }
+        Some(if of(&me) * 2 >= all { me } else { preferred })
     }
 }
 
@@ -208,6 +267,7 @@ mod tests {
         eligible: &[2, 3],
     };
     const LOOK: Duration = Duration::from_secs(2);
+    const QUIET_LOOKS: u64 = PAUSE_MAX.as_secs() / LOOK.as_secs();
 
     /// A group that node 1 leads and for which the placement prefers node 2.
     struct Group {
@@ -227,7 +287,10 @@ mod tests {
 
         fn look(&mut self, writes: &[(NodeId, u64)]) -> NodeId {
             self.now += LOOK;
-            let writes = writes.iter().copied().collect();
+            let writes: Writes = writes.iter().copied().collect();
+            let sent = writes.get(&1).map(|&own| (GROUP, own));
+            self.leaders
+                .note_sent(1, &sent.into_iter().collect(), LOOK, self.now);
             self.leaders.look(GROUP, 1, CANDIDATES, &writes, self.now)
         }
 
@@ -308,7 +371,7 @@ mod tests {
         assert_eq!(group.look(&[(3, 5000)]), 1, "one check is not enough");
         assert_eq!(group.look(&[(3, 4000), (1, 1000)]), 3);
         let mut group = Group::new();
-        group.look(&[(3, 5000)]);
+        group.look(&[(3, 500)]);
         assert_eq!(
             group.look(&[(2, 5000)]),
             1,
@@ -320,8 +383,11 @@ mod tests {
     #[test]
     fn the_preferred_node_leads_without_writes_or_if_they_come_from_all_nodes() {
         assert_eq!(Group::new().look(&[]), 2);
-        assert_eq!(Group::new().look(&[(1, 399)]), 2, "fewer than 200 a second");
-        assert_eq!(Group::new().look(&[(1, 1000), (2, 1000), (3, 1000)]), 2);
+        assert_eq!(Group::new().look(&[(3, 399)]), 2, "fewer than 200 a second");
+        assert_eq!(Group::new().look(&[(1, 199)]), 2, "fewer than half of that here");
+        let mut group = Group::new();
+        assert_eq!(group.look(&[(1, 1000), (2, 1000), (3, 1000)]), 2);
+        assert_eq!(group.look(&[]), 2, "also if it can only take over later");
     }
 
     #[test]
@@ -345,15 +411,47 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_came_straight_back_does_not_follow_the_next_short_burst() {
-        for (away, expected) in [(LOOK, [1, 1, 1, 3]), (BOUNCE, [1, 3, 3, 3])] {
+    fn leadership_follows_bursts_that_are_less_than_a_minute_apart() {
+        for (pause, expected) in [(QUIET_LOOKS - 1, 3), (QUIET_LOOKS, 1)] {
             let mut group = Group::new();
-            assert_eq!([(); 2].map(|()| group.look(&[(3, 5000)])), [1, 3]);
-            group.leaders.see(GROUP, false, group.now);
-            group.now += away;
-            group.leaders.see(GROUP, true, group.now);
-            assert_eq!([(); 4].map(|()| group.look(&[(3, 5000)])), expected);
+            assert_eq!(group.look(&[(3, 5000)]), 1);
+            for _ in 0..pause {
+                group.look(&[]);
+            }
+            assert_eq!(group.look(&[(3, 5000)]), expected);
         }
+    }
+
+    #[test]
+    fn a_leader_that_arrives_after_a_burst_stays_for_the_next_one() {
+        let mut group = Group::new();
+        group.leaders.see(GROUP, false, group.now);
+        group.look(&[(1, 5000)]);
+        group.leaders.see(GROUP, true, group.now);
+        assert_eq!([(); 3].map(|()| group.look(&[])), [1; 3]);
+    }
+
+    #[test]
+    fn rare_bursts_do_not_outweigh_steady_writes_at_a_low_rate() {
+        let mut group = Group::new();
+        for _ in 0..5 {
+            assert_eq!([(); 19].map(|()| group.look(&[(1, 300)])), [1; 19]);
+            assert_eq!(group.look(&[(1, 300), (3, 1200)]), 1);
+        }
+        let mut group = Group::new();
+        group.look(&[(1, 1200)]);
+        assert!((0..19).any(|_| group.look(&[(2, 300)]) == 2));
+    }
+
+    #[test]
+    fn leadership_does_not_chase_bursts_that_alternate_between_nodes() {
+        let mut group = Group::new();
+        for node in [1, 3, 1, 3, 1] {
+            assert_eq!([(); 2].map(|()| group.look(&[(node, 5000)])), [1; 2]);
+            assert_eq!([(); 5].map(|()| group.look(&[])), [1; 5]);
+        }
+        let lasting = [(); 4].map(|()| group.look(&[(3, 5000)]));
+        assert_eq!(lasting, [1, 1, 1, 3]);
     }
 
     #[test]
