@@ -62,7 +62,7 @@ impl Rules {
     pub const FEEDS: Rules = Rules::WHOLE_REPLIES;
     /// [`Command::Publish`], and coordinators publish the messages of their transactions. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const ORDERED_MESSAGES: Rules = Rules::WHOLE_REPLIES;
-    /// [`Command::Redo`] and [`Condition::AllowsOom`], and [`Command::Put`] records the removal of an absent key.
+    /// [`Command::Redo`] and [`Condition::AllowsOom`], and [`Command::Put`] records the removal of an absent key and stores an expired one.
     /// Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const REDO: Rules = Rules::WHOLE_REPLIES;
     /// [`Body::StageBatch`]. Of the same release as [`Rules::WHOLE_REPLIES`].

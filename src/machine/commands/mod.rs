@@ -433,9 +433,10 @@ impl Command {
 
 fn put(view: &mut Overlay<'_>, key: &Bytes, value: Option<&(Value, Option<Millis>)>) -> Reply {
     match value {
+        // Also an absent key, which was created and deleted again, since `WATCH` has to notice that. And one that has expired since the
+        // gateway wrote it, so that it gets its event.
+        _ if view.rules() >= crate::Rules::REDO => view.write(key, value.cloned()),
         Some((value, expires)) => view.put(key, value.clone(), *expires),
-        // An absent key was created and deleted again, which `WATCH` has to notice.
-        None if view.rules() >= crate::Rules::REDO => view.write(key, None),
         None => drop(view.remove(key)),
     }
     Reply::ok()
