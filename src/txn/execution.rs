@@ -23,7 +23,7 @@ pub struct Execution {
     /// The shards that commands on all keys read. `None`: all.
     pub shards: Option<Vec<u16>>,
     /// The commands are independent, and only run together because that is faster. It isn't if their replies are large, since a
-    /// transaction over shards logs them: then the request is refused.
+    /// transaction over shards logs them: then the request is refused. If they are slow, only the first ones run and have replies.
     pub is_pipeline: bool,
 }
 

@@ -64,9 +64,9 @@ impl Scratch {
 
     /// Runs the commands of one transaction. `execute` runs a single command and notes what it does in `effects`; the caller provides it,
     /// because another module runs scripts. If it returns `None`, the transaction can't go on here, and has no effect.
-    pub fn run(
+    pub fn run<'a>(
         &mut self,
-        commands: &[Command],
+        commands: impl IntoIterator<Item = &'a Command>,
         strict: bool,
         seed: u64,
         effects: &RefCell<Effects>,
@@ -75,7 +75,7 @@ impl Scratch {
         let mut view = Overlay::scratch(&mut self.keyspace, self.now, seed);
         view.record(self.records);
         let run = |command| execute(command, &mut view);
-        let replies: Vec<Reply> = commands.iter().map(run).collect::<Option<_>>()?;
+        let replies: Vec<Reply> = commands.into_iter().map(run).collect::<Option<_>>()?;
         let failed = Optimistic::rolls_back(strict, &replies);
         if failed.is_none() {
             self.published.extend(view.take_published());

@@ -225,11 +225,11 @@ impl Node {
             }
             Ok(std::sync::Arc::default())
         };
-        let (values, libraries) = tokio::join!(Values::read(self, keys, fresh, limit), libraries);
+        let (values, libraries) = tokio::join!(Values::read(self, keys, fresh, at, limit), libraries);
         let tasks = batch.iter().map(|one| Task::of(one)).collect();
         let is_shared = !batch.iter().any(|one| one.job.is_alone);
         let run = self.new_run(tasks, libraries?, is_shared);
-        run.perform(self, values?.timed(at), whole).await
+        run.perform(self, values?, whole).await
     }
 
     /// Whether to read only the elements that the job's command moves. If all values are here, that gains nothing.

@@ -33,8 +33,10 @@ use quorate_txn::{Scratch, Used};
 const INSTRUCTIONS_MAX: u64 = 1_000_000;
 /// Lua instructions of a whole batch. Transactions that come later wait for the next one.
 const BATCH_INSTRUCTIONS_MAX: u64 = 2_000_000;
-/// Time for one transaction in a batch, whose commands may be slow, and time after which the batch begins no further one.
+/// Time for one transaction in a batch, whose commands may be slow.
 const SHARED_TIME_MAX: Duration = Duration::from_millis(250);
+/// After this time, a batch begins no further transaction or command of a pipeline. All its TTLs count from its beginning.
+const START_MAX: Duration = Duration::from_millis(25);
 /// A batch runs in place, in the thread that serves its clients, if it is expected to take at most this time.
 const IN_PLACE: Duration = Duration::from_millis(1);
 /// A run in place is given up after this time, or after so many Lua instructions of one transaction.
@@ -210,7 +212,8 @@ impl Run {
     }
 
     /// `None` only for [`Place::Here`], if a transaction needs a thread.
-    fn run(&self, values: Values, whole: Option<Whole>, place: Place) -> Option<Results> {
+    fn run(&self, mut values: Values, whole: Option<Whole>, place: Place) -> Option<Results> {
+        values.begin();
         let expiry_of_all = whole.as_ref().and_then(|whole| whole.next_expiry);
         let known = RefCell::new(whole.is_none().then(KeySet::default));
         let keyspace = match whole {
@@ -282,8 +285,8 @@ impl Run {
         let mut last_start = None;
         for task in &self.tasks {
             let began = Instant::now();
-            let is_late = began > *last_start.get_or_insert(began + SHARED_TIME_MAX);
-            if spent > BATCH_INSTRUCTIONS_MAX || is_late || !scratch.may_run(&task.conditions) {
+            let last_start = *last_start.get_or_insert(began + START_MAX);
+            if spent > BATCH_INSTRUCTIONS_MAX || began > last_start || !scratch.may_run(&task.conditions) {
                 done.push((Done::Waits, Vec::new()));
                 continue;
             }
@@ -300,7 +303,7 @@ impl Run {
                 effects: RefCell::default(),
                 needs_memory: Cell::default(),
             };
-            let ran = run_one(task, &around, values, scratch, peaks);
+            let ran = run_one(task, &around, values, scratch, peaks, last_start);
             // One that had to leave has nothing left of its budget.
             if matches!(ran, Done::Ran(..) | Done::Left(Left::Slow)) {
                 spent += most - around.budget.left();
@@ -343,6 +346,7 @@ fn run_one(
     values: &Values,
     scratch: &mut Scratch,
     peaks: &mut Peaks,
+    last_start: Instant,
 ) -> Done {
     let (mut left, mut count) = (None, 0);
     let execute = |command: &Command, view: &mut Overlay<'_>| {
@@ -369,7 +373,13 @@ fn run_one(
             }
         }
     };
-    let ran = scratch.run(&task.commands, task.strict, task.seed, &around.effects, execute);
+    let may_begin = |at| at == 0 || !task.is_pipeline || Instant::now() <= last_start;
+    let commands = task
+        .commands
+        .iter()
+        .enumerate()
+        .map_while(|(at, command)| may_begin(at).then_some(command));
+    let ran = scratch.run(commands, task.strict, task.seed, &around.effects, execute);
     match (ran, left) {
         _ if around.stop.load(Ordering::Relaxed) => Done::Killed,
         (Some(ran), _) => Done::Ran(ran),

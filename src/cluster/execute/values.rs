@@ -54,15 +54,22 @@ pub(super) struct Values {
 }
 
 impl Values {
-    /// Reads the values of `keys`, with `fresh` as for [`Node::fetch`]. Further ones can be read until `deadline`.
+    /// Reads the values of `keys`, with `fresh` as for [`Node::fetch`]. Further ones can be read until `deadline`. With `at`, the
+    /// commands see the keys as they will be at that time, and their commit is valid only then.
     ///
     /// # Errors
     /// As for [`Node::fetch`].
-    pub(crate) async fn read(node: &Node, keys: &[Bytes], fresh: Fresh, deadline: Instant) -> Result<Values> {
+    pub(crate) async fn read(
+        node: &Node,
+        keys: &[Bytes],
+        fresh: Fresh,
+        at: Option<Millis>,
+        deadline: Instant,
+    ) -> Result<Values> {
         let ready = node.fetch(keys, fresh, deadline).await?;
         Ok(Values {
-            now: moment(node.precise_now() / 1000, ready.values().map(|(held, _)| held)),
-            is_timed: false,
+            now: at.unwrap_or_default(),
+            is_timed: at.is_some(),
             next_expiry: Cell::default(),
             node: node.clone(),
             runtime: Handle::current(),
@@ -79,12 +86,18 @@ impl Values {
         })
     }
 
-    /// Lets the commands see the keys as they will be at `time`, if there is one. Their commit is then valid only at that time.
-    pub(crate) fn timed(self, time: Option<Millis>) -> Values {
-        Values {
-            now: time.unwrap_or(self.now),
-            is_timed: time.is_some(),
-            ..self
+    /// Sets the time of a run that isn't timed. To be called when it begins, since it may have waited long for a thread. The time is before
+    /// the earliest expiry among the values, however far this node's clock is ahead: the shards have reported them as not expired.
+    pub(crate) fn begin(&mut self) {
+        if !self.is_timed {
+            let expiries = self
+                .ready
+                .get_mut()
+                .values()
+                .filter_map(|(held, _)| soonest(held));
+            self.now = expiries.fold(self.node.precise_now() / 1000, |now, at| {
+                now.min(at.saturating_sub(1))
+            });
         }
     }
 
@@ -263,11 +276,4 @@ impl Outside for Values {
 fn is_small(held: &Held) -> bool {
     held.as_ref()
         .is_none_or(|(value, _)| value.weight() <= SMALL_BYTES)
-}
-
-/// The time at which commands run here. It is before the earliest expiry among the values, however far this
-/// node's clock is ahead: the shards have reported them as not expired.
-fn moment<'a>(now: Millis, held: impl Iterator<Item = &'a Held>) -> Millis {
-    let soonest = held.filter_map(soonest).min();
-    soonest.map_or(now, |at| now.min(at.saturating_sub(1)))
 }

@@ -189,7 +189,7 @@ impl Running<'_> {
         }
     }
 
-    /// Runs the items at these places atomically.
+    /// Runs the items at these places atomically, or the first of them if they are slow.
     async fn run_as_transaction(&mut self, places: &[usize]) {
         let mut request = Execution {
             commands: Vec::with_capacity(places.len()),
@@ -208,7 +208,7 @@ impl Running<'_> {
         }
         note_writes(self.node, &request.commands, self.wrote);
         let replies = match self.node.execute(request).await {
-            Ok(Outcome::Replies(replies)) if replies.len() == places.len() => replies,
+            Ok(Outcome::Replies(replies)) if (1..=places.len()).contains(&replies.len()) => replies,
             Err(error) if places.len() == 1 || !error.is_definite() => {
                 vec![self.order.reply_to(&error, None); places.len()]
             }

@@ -1,9 +1,13 @@
 //! Scripts can do what they can in Redis.
 
+use std::time::Duration;
+
+use quorate::base::limits::SCRIPTS_RUNNING_MAX;
+
 use super::{assert_error, pipe, say};
 use crate::eventually;
 use crate::nodes::{NODES, Nodes, READY};
-use crate::wire::{Client, Reply, words};
+use crate::wire::{Client, Reply, encode, words};
 
 fn eval(client: &mut Client, script: &str) -> Reply {
     client.call(&["EVAL", script, "0"]).expect("the node answers")
@@ -177,4 +181,93 @@ fn a_script_does_not_loop_on_values_that_never_existed_together() {
         assert!(say(&mut writer, &format!("MSET {{t}}a {n} {{t}}b {n}")).is_ok());
     }
     assert_eq!(running.join().expect("it is answered"), Reply::Int(1));
+}
+
+/// Takes hundreds of milliseconds.
+const SLOW: &str = "for _ = 1, 1e8 do end";
+
+#[test]
+fn a_ttl_does_not_count_from_before_an_earlier_script_of_the_pipeline() {
+    let nodes = Nodes::start(|config| config);
+    let mut client = nodes.client(1);
+    say(&mut client, "CONFIG SET lua-time-limit 60000");
+    let lock = "redis.call('set', KEYS[1], 1, 'px', 1e6) return redis.call('pexpiretime', KEYS[1])";
+    let count = "return redis.call('incr', KEYS[1])";
+    let calls = [(count, "n"), (lock, "a"), (SLOW, "n"), (lock, "b"), (count, "n")];
+    let requests = calls.map(|(script, key)| words(&["EVAL", script, "1", key]));
+    let replies = client.pipeline(&requests).expect("the node answers");
+    let [
+        Reply::Int(1),
+        Reply::Int(first),
+        _,
+        Reply::Int(second),
+        Reply::Int(2),
+    ] = replies[..]
+    else {
+        panic!("{replies:?}");
+    };
+    assert!(second > first, "both locks expire at {first}");
+}
+
+#[test]
+#[ignore = "takes all cores: `bash tests/long` runs it"]
+fn a_ttl_does_not_count_the_wait_for_a_thread() {
+    let nodes = Nodes::start(|config| config);
+    let mut client = nodes.client(1);
+    say(&mut client, "CONFIG SET lua-time-limit 60000");
+    // After its first run it is known to use only its own keys, so that copies on other keys run at the same time.
+    let endless = "while KEYS[1] do end";
+    eval(&mut client, endless);
+    let _busy: [_; SCRIPTS_RUNNING_MAX] = std::array::from_fn(|n| {
+        let mut busy = nodes.client(1);
+        busy.send(&encode(&["EVAL", endless, "1", &n.to_string()]))
+            .expect("it is sent");
+        busy
+    });
+    let mut waiting = nodes.client(1);
+    waiting.wait_for(Duration::from_secs(1)).expect("a timeout");
+    // A script that has not run before needs a thread.
+    let lock =
+        |n| format!("redis.call('set', KEYS[1], {n}, 'px', 1e6) return redis.call('pexpiretime', KEYS[1])");
+    let mut locks = (0..).map(lock);
+    let before = eventually("a script waits while its shard commits", READY, || {
+        waiting.call(&["EVAL", &locks.next()?, "1", "lock"]).err()?;
+        let plain = pipe(&mut client, "SET {lock} v PX 1000000; PEXPIRETIME {lock}");
+        waiting.receive().err().and(plain[1].number())
+    });
+    let expires = eventually("the script has run", READY, || {
+        say(&mut client, "SCRIPT KILL");
+        waiting.receive().ok()?.number()
+    });
+    assert!(expires >= before, "{} ms too early", before - expires);
+}
+
+#[test]
+fn a_key_that_expires_before_its_script_is_committed_has_one_event() {
+    let nodes = Nodes::start(|config| config);
+    let (mut client, mut subscriber) = (nodes.client(1), nodes.client(2));
+    say(
+        &mut client,
+        "CONFIG SET notify-keyspace-events Ex lua-time-limit 60000",
+    );
+    say(&mut subscriber, "SUBSCRIBE __keyevent@0__:expired");
+    let keys = nodes.key_per_shard("timer");
+    say(&mut client, &format!("SET {} old", keys[1]));
+    // On one shard, and with two-phase commit. The last key shows that there are no further events.
+    for keys in [&keys[..1], &keys[1..3], &keys[3..]] {
+        let sets: Vec<_> = keys
+            .iter()
+            .map(|key| format!("redis.call('set', '{key}', 1, 'px', 1)"))
+            .collect();
+        eval(&mut client, &format!("{} {SLOW}", sets.join(" ")));
+        let events: Vec<_> = keys
+            .iter()
+            .map(|_| subscriber.receive().expect("an event"))
+            .collect();
+        for key in keys {
+            let event = Reply::Array(["message", "__keyevent@0__:expired", key].map(bulk).into());
+            assert!(events.contains(&event), "{key}: {events:?}");
+            assert_eq!(say(&mut client, &format!("EXISTS {key}")), Reply::Int(0));
+        }
+    }
 }
