@@ -94,8 +94,10 @@ impl Rules {
     /// `LREM` and `LINSERT` renumber the elements towards the nearer end of a large list, instead of the right one, which gives another
     /// digest. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub(crate) const LISTS_SHIFT_NEARER_END: Rules = Rules::WHOLE_REPLIES;
+    /// The rules of release 0.3.0.
+    pub const RELEASE_0_3: Rules = Rules(5);
     /// The newest rules that this program knows.
-    pub const NEWEST: Rules = Rules::WHOLE_REPLIES;
+    pub const NEWEST: Rules = Rules::RELEASE_0_3;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
     pub const KNOWN_TO_ALL: Rules = Rules::REDIS_8;
 
