@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::disk_space::DiskSpace;
+use super::format::Appended;
 use super::group::Group;
 use super::links::guards;
 use super::links::incoming::{Incoming, Taken};
@@ -281,11 +282,12 @@ impl Groups {
             Call::Append(_, rpc) if guards::has_later_commit(&rpc) => {
                 refused("the commit index is that of a later leader".into())
             }
-            Call::Append(_, rpc) => raft
-                .append_entries(rpc)
-                .await
-                .map_or_else(|e| refused(e.to_string()), Return::Append),
-            Call::Vote(_, rpc) => guards::vote(raft, group.inner.shared.node, rpc)
+            Call::Append(_, rpc) => raft.append_entries(rpc).await.map_or_else(
+                |e| refused(e.to_string()),
+                |result| Return::Append(Appended::of(&result)),
+            ),
+            Call::Vote(_, rpc) => raft
+                .vote(rpc)
                 .await
                 .map_or_else(|e| refused(e.to_string()), Return::Vote),
             Call::PreVote(_, rpc) => raft

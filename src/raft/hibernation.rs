@@ -1,13 +1,13 @@
-//! Stops the timers of idle replicas, so that many idle groups cost little. (CockroachDB calls this quiescence, TiKV hibernation.)
+//! Slows down the heartbeats of idle groups, so that many of them cost little. (CockroachDB calls this quiescence, TiKV hibernation.)
 //!
 //! ```text
-//!  follower: nothing new for `after`             ─▶ asleep: no election timer; `look` watches for the leader's heartbeats
+//!  follower: nothing new for `after`             ─▶ asleep: `look` watches for the leader's heartbeats
 //!  leader:   unused for `after` + 1 s            ─▶ asleep: a heartbeat every 3/8 to 5/8 election_max
 //!  either:   a request; a Raft call with news;   ─▶ awake
 //!            no leader, or no heartbeat for election_max
 //! ```
 //!
-//! An awake replica costs five ticks of openraft's core per heartbeat interval. Each replica falls asleep on its own, without an
+//! Election timers keep running. Each replica falls asleep on its own, without an
 //! agreement: even the slow heartbeats arrive before a lease or an election timeout ends. So a dead leader of a sleeping group is
 //! replaced as fast as any other, and a sleeping leader accepts writes at once. Only timers change, so no promise depends on this.
 
@@ -80,7 +80,7 @@ impl Hibernation {
         self.heard.store(true, Ordering::Relaxed);
     }
 
-    /// To be called for each request and each Raft call with news: starts the timers, if they are stopped.
+    /// To be called for each request and each Raft call with news: starts the heartbeat timer, if it is stopped.
     pub(crate) fn wake(&self) {
         self.heard();
         self.used.store(true, Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! The formats of openraft's messages.
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
@@ -40,33 +40,40 @@ impl Formatted for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+/// The answer to an append. It leaves out the log ids that the leader knows from its request.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Appended {
     All,
-    UpTo(Of<Option<LogId>>),
+    UpTo(#[serde(with = "crate::format")] Option<LogId>),
     Conflict,
-    HigherVote(Of<Vote>),
+    HigherVote(#[serde(with = "crate::format")] Vote),
 }
 
-impl Formatted for AppendEntriesResponse<TypeConfig> {
-    type Format = Appended;
-
-    fn to_format(&self) -> Appended {
-        match self {
-            Self::Success => Appended::All,
-            Self::PartialSuccess(last) => Appended::UpTo(last.to_format()),
-            Self::Conflict => Appended::Conflict,
-            Self::HigherVote(vote) => Appended::HigherVote(vote.to_format()),
+impl Appended {
+    /// A replica accepts all entries of an append, or none.
+    pub(crate) fn of(result: &AppendResult<TypeConfig>) -> Appended {
+        match result {
+            Ok(_) => Appended::All,
+            Err(AppendError::Conflict { .. }) => Appended::Conflict,
+            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(*vote),
         }
     }
 
-    fn from_format(format: Appended) -> Self {
-        match format {
-            Appended::All => Self::Success,
-            Appended::UpTo(last) => Self::PartialSuccess(Formatted::from_format(last)),
-            Appended::Conflict => Self::Conflict,
-            Appended::HigherVote(vote) => Self::HigherVote(Vote::from_format(vote)),
-        }
+    /// The result of an append of the entries after `prev`, up to `last`. `None` for a conflict at the start of the log, which can't be.
+    pub(crate) fn result(
+        &self,
+        prev: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Option<AppendResult<TypeConfig>> {
+        Some(match *self {
+            Appended::All => Ok(last),
+            Appended::UpTo(last) => Ok(last),
+            Appended::Conflict => Err(AppendError::Conflict {
+                log_id: prev?,
+                hint: None,
+            }),
+            Appended::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
     }
 }
 
@@ -85,15 +92,19 @@ impl Formatted for VoteRequest<TypeConfig> {
         Candidacy {
             vote: self.vote.to_format(),
             last: self.last_log_id.to_format(),
-            is_transfer: self.leadership_transfer,
+            is_transfer: self.leadership_transfer_from.is_some(),
         }
     }
 
     fn from_format(format: Candidacy) -> Self {
+        let last_log_id: Option<LogId> = Formatted::from_format(format.last);
+        // A transfer ends only the lease of the leader that has begun it. The candidate has that leader's whole log, so its last entry
+        // names the leader.
+        let leader = last_log_id.filter(|_| format.is_transfer).map(|id| id.leader_id);
         VoteRequest {
             vote: Vote::from_format(format.vote),
-            last_log_id: Formatted::from_format(format.last),
-            leadership_transfer: format.is_transfer,
+            last_log_id,
+            leadership_transfer_from: leader.map(|leader| Vote::new_committed(leader.term, leader.node_id)),
         }
     }
 }
@@ -203,6 +214,7 @@ mod tests {
 
     use super::*;
     use crate::format::tests::{check, id};
+    use quorate_base::codec;
 
     #[test]
     fn appends_and_snapshots_keep_their_bytes() {
@@ -218,15 +230,13 @@ mod tests {
         };
         check(&append, &[7, 2, 1, 1, 7, 2, 8, 1, 7, 2, 9, 0, 1, 7, 2, 6]);
         for (response, bytes) in [
-            (AppendEntriesResponse::<TypeConfig>::Success, &[0][..]),
-            (
-                AppendEntriesResponse::PartialSuccess(Some(id(9))),
-                &[1, 1, 7, 2, 9],
-            ),
-            (AppendEntriesResponse::Conflict, &[2]),
-            (AppendEntriesResponse::HigherVote(vote), &[3, 7, 2, 1]),
+            (Appended::All, &[0][..]),
+            (Appended::UpTo(Some(id(9))), &[1, 1, 7, 2, 9]),
+            (Appended::Conflict, &[2]),
+            (Appended::HigherVote(vote), &[3, 7, 2, 1]),
         ] {
-            check(&response, bytes);
+            assert_eq!(codec::encode(&response).expect("it can be encoded"), bytes);
+            assert_eq!(codec::decode::<Appended>(bytes).expect("it is valid"), response);
         }
         check(&SnapshotResponse::<TypeConfig>::new(vote), &[7, 2, 1]);
     }
@@ -236,7 +246,7 @@ mod tests {
         let vote = Vote::new(8, 3);
         let mut request = VoteRequest::<TypeConfig>::new(vote, Some(id(9)));
         check(&request, &[8, 3, 0, 1, 7, 2, 9, 0]);
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = Some(Vote::new_committed(7, 2));
         check(&request, &[8, 3, 0, 1, 7, 2, 9, 1]);
         let granted = VoteResponse::<TypeConfig>::new(vote, Some(id(9)), true);
         check(&granted, &[8, 3, 0, 1, 1, 7, 2, 9]);

@@ -3,6 +3,8 @@
 
 mod messages;
 
+pub(crate) use messages::Appended;
+
 use std::collections::BTreeSet;
 use std::io;
 

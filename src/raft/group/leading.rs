@@ -42,7 +42,9 @@ impl Group {
         self.inner.abstains.store(!may, Ordering::Relaxed);
         let config = self.inner.raft.runtime_config();
         let lacks = self.inner.past.is_lacking();
-        config.elect(may && !lacks);
+        if config.is_elect_enabled() != (may && !lacks) {
+            config.elect(may && !lacks);
+        }
         // It may have caught up just now, and another task may have allowed the election before the line above.
         if lacks && !self.inner.past.is_lacking() {
             config.elect(may);
@@ -69,7 +71,10 @@ impl Group {
             .check_quorum
             .lock()
             .allows_heartbeats(contact, Instant::now());
-        raft.runtime_config().heartbeat(allowed);
+        // Setting it wakes openraft's core, which an idle group must not do at each check.
+        if raft.runtime_config().is_heartbeat_enabled() != allowed {
+            raft.runtime_config().heartbeat(allowed);
+        }
         allowed
     }
 

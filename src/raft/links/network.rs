@@ -9,10 +9,10 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::RPCOption;
+use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, OptionalSend, RaftNetworkFactory, RaftNetworkV2, Snapshot};
 
@@ -58,6 +58,7 @@ pub(crate) struct Network {
     links: Links,
     purged_reads: PurgedReads,
     shared: Arc<Shared>,
+    sends_heartbeats: bool,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Factory {
@@ -70,6 +71,14 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
             links: self.links.clone(),
             purged_reads: self.purged_reads.clone(),
             shared: Arc::clone(&self.shared),
+            sends_heartbeats: false,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &openraft::impls::EmptyNode) -> Network {
+        Network {
+            sends_heartbeats: true,
+            ..self.new_client(target, node).await
         }
     }
 }
@@ -108,7 +117,7 @@ impl Network {
     fn send_append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> impl Future<Output = Rpc<StreamAppendResult<TypeConfig>>> + Send + use<> {
+    ) -> impl Future<Output = Rpc<AppendResult<TypeConfig>>> + Send + use<> {
         let target = self.target;
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
@@ -151,10 +160,12 @@ impl Network {
             )
             .await;
             let answer = answer.map_err(|_| unreachable(&LinkError::Broken(target)))?;
-            let result = match answer.map_err(|e| unreachable(&e))? {
-                Return::Append(response) => response.into_stream_result(prev, last),
-                other => return Err(unexpected(target, &other)),
+            let answer = answer.map_err(|e| unreachable(&e))?;
+            let result = match &answer {
+                Return::Append(appended) => appended.result(prev, last),
+                _ => None,
             };
+            let result = result.ok_or_else(|| unexpected(target, &answer))?;
             if result.is_ok() {
                 holders.wait(&links, group, target, vote, index).await;
             }
@@ -166,7 +177,7 @@ impl Network {
     ///
     /// openraft takes an answer as one to all requests that end at the same log id, also to those that the peer has yet to receive. So its
     /// read index and its leases must not be used (`tests/sim/late.rs`).
-    fn send_appends<S>(&self, input: S) -> BoxStream<'_, Rpc<StreamAppendResult<TypeConfig>>>
+    fn send_appends<S>(&self, input: S) -> BoxStream<'_, Rpc<AppendResult<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -251,22 +262,24 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        self.shared.leases.holders.tell(rpc.leader_commit);
-        match self.ask(Call::Append(self.group, rpc), option.soft_ttl()).await? {
-            Return::Append(response) => Ok(response),
-            other => Err(unexpected(self.target, &other)),
-        }
+    ) -> Rpc<AppendResult<TypeConfig>> {
+        let answer = tokio::time::timeout(option.hard_ttl(), self.send_append(rpc)).await;
+        answer.map_err(|_| unreachable(&LinkError::Broken(self.target)))?
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+        option: RPCOption,
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        if self.sends_heartbeats {
+            // openraft sends no further heartbeat while one is unanswered. With the long timeout of appends, one late answer would cause an
+            // election.
+            return stream_append_sequential(self, input, option);
+        }
         let results = self.send_appends(input);
         // The stream ends with the first failure or conflict, and openraft starts a new one from where the peer is. The old one must take
         // no further request, because the entries for it may already be purged.
@@ -345,9 +358,12 @@ impl RaftNetworkV2<TypeConfig> for Network {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
-        // openraft limits this wait. After that the followers hold an election, whose winner knows that messages may be missing.
+        // After this wait has timed out, the followers hold an election, whose winner knows that messages may be missing.
         let last = req.last_log_id().map_or(0, |id| id.index);
-        self.shared.wait_until_delivered(last).await;
+        let delivered = tokio::time::timeout(option.hard_ttl(), self.shared.wait_until_delivered(last));
+        delivered
+            .await
+            .map_err(|_| unreachable(&LinkError::Broken(self.target)))?;
         match self
             .ask(Call::TransferLeader(self.group, req), option.hard_ttl())
             .await?

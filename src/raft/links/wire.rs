@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
@@ -152,7 +152,7 @@ pub(crate) struct SnapshotPart {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Return {
-    Append(#[serde(with = "format")] AppendEntriesResponse<TypeConfig>),
+    Append(format::Appended),
     Vote(#[serde(with = "format")] VoteResponse<TypeConfig>),
     TransferLeader(#[serde(with = "format")] TransferLeaderResponse<TypeConfig>),
     SnapshotPart,

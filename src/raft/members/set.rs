@@ -84,7 +84,7 @@ impl From<&Membership> for Members {
     fn from(membership: &Membership) -> Members {
         Members {
             voters: membership.get_joint_config().clone(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
         }
     }
 }

@@ -8,6 +8,7 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
+use crate::format::{self, Appended};
 use crate::links::wire::{Call, Return};
 use crate::{
     Admission, Clocks, Confirmer, Entry, Group, GroupOptions, Groups, HibernationOptions, LinkOptions, Links,
@@ -125,7 +126,7 @@ impl Replica {
 
     async fn accepts(&self, append: AppendEntriesRequest<TypeConfig>) -> bool {
         let answer = self.call(append.vote, Call::Append(GROUP, append)).await;
-        matches!(answer, Return::Append(response) if response.is_success())
+        matches!(answer, Return::Append(Appended::All))
     }
 
     async fn grants(&self, request: VoteRequest<TypeConfig>) -> bool {
@@ -155,8 +156,9 @@ fn election((term, node): Leader, last: LogId) -> VoteRequest<TypeConfig> {
 
 fn transfer(candidate: Leader, last: LogId) -> VoteRequest<TypeConfig> {
     let mut request = election(candidate, last);
-    request.leadership_transfer = true;
-    request
+    // The receiver learns only that it is a transfer, not from whom.
+    request.leadership_transfer_from = Some(Vote::new_committed(0, 0));
+    format::decode(&format::encode(&request).expect("it can be encoded")).expect("it is valid")
 }
 
 /// The later leader has sent the old one's last entry but none of its own yet, so the candidate's log is no reason to refuse it. One term
