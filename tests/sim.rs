@@ -64,6 +64,8 @@ mod hunt;
 mod late;
 #[path = "sim/leases.rs"]
 mod leases;
+#[path = "sim/lists.rs"]
+mod lists;
 #[path = "sim/locks.rs"]
 mod locks;
 #[path = "sim/members.rs"]
@@ -84,10 +86,14 @@ mod pipelines;
 mod process;
 #[path = "sim/profile.rs"]
 mod profile;
+#[path = "sim/shape.rs"]
+mod shape;
 #[path = "sim/spreading.rs"]
 mod spreading;
 #[path = "sim/strays.rs"]
 mod strays;
+#[path = "sim/swarm.rs"]
+mod swarm;
 #[path = "sim/tokens.rs"]
 mod tokens;
 #[path = "sim/trusting.rs"]
@@ -133,6 +139,12 @@ const USUAL: Runs = Runs {
     test: "clusters_stay_consistent_under_random_faults",
     seeds: 32,
     draw: |_, rng| Profile::draw(rng),
+};
+/// Runs whose seeds draw their whole shape.
+const SWARM: Runs = Runs {
+    test: "clusters_stay_consistent_in_swarm_runs",
+    seeds: 12,
+    draw: Profile::draw_swarm,
 };
 /// Runs in which the cluster's members change. These seeds have each scenario.
 const OF_MEMBERS: Runs = Runs {
@@ -343,6 +355,19 @@ fn check_rare(runs: &Runs, (seen, seeds): (&Stats, u64), rare: &[&str]) {
     for &what in rare {
         let count = seen.get(what).copied().unwrap_or(0);
         assert!(count > 0 || !is_whole, "{seeds} runs contain no {what}");
+    }
+}
+
+#[test]
+fn clusters_stay_consistent_in_swarm_runs() {
+    if let Some((all, seeds)) = run_all(&SWARM) {
+        let rare = [
+            "runs without faults",
+            "runs with faults",
+            "reads of several lists",
+            "watched transactions",
+        ];
+        check_rare(&SWARM, (&all, seeds), &rare);
     }
 }
 

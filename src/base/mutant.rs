@@ -95,6 +95,10 @@ mutants! {
     // ── Reads and runs on one shard
     /// A read does not wait for the decision of the transaction that holds its key.
     ReadsIgnoreLocks "reads-ignore-locks" "P1" Logs;
+    /// A read ignores transactions that were prepared after it began, although it sees later writes.
+    ReadsPassLaterLocks "reads-pass-later-locks" "P1" Swarm;
+    /// Transactions keep locking the keys for which a read waits.
+    ReadsClaimNothing "reads-claim-nothing" "P7" Busy;
     /// A write on one shard does not wait for the decision of the transaction that holds its key.
     RunsIgnoreLocks "runs-ignore-locks" "P1" Logs;
     /// A read treats a key as expired by the leader's clock, before the log has expired it.
@@ -352,6 +356,12 @@ mutants! {
     PipelineReadsUnchecked "pipeline-reads-unchecked" "P12" Pipelines;
     /// The writes of a pipeline run although an earlier command has failed.
     WritesFollowFailure "writes-follow-failure" "P12" Pipelines;
+    /// A gateway keeps sending the write of a client that has given up.
+    AbandonedWritesResent "abandoned-writes-resent" "P12" Abandoned;
+    /// A coordinator keeps preparing the transaction of a client that has given up.
+    AbandonedTransactionsGoOn "abandoned-transactions-go-on" "P12" Abandoned;
+    /// A node runs the writes that have arrived while it stood still.
+    StallsUnnoticed "stalls-unnoticed" "P12" Abandoned;
 
     /// A blocking command replies nil at its timeout without asking its shards.
     NilUnasked "nil-unasked" "P1" Pipelines;
@@ -383,6 +393,10 @@ mutants! {
     // ── Time in scripts
     /// A script's time ignores that of the script whose writes it reads.
     ScriptTimeUnseen "script-time-unseen" "P1" Homes;
+    /// The TTLs of a script count from its gateway's clock.
+    TtlsByGatewayClock "ttls-by-gateway-clock" "P6" Skewed;
+    /// The time that a script has seen makes keys expire.
+    ScriptTimeExpiresKeys "script-time-expires-keys" "P6" Skewed;
 
     // ── Commits at a given time
     /// A commit that has run as of some time is accepted at any.

@@ -28,6 +28,8 @@ pub struct Client {
     pub node: SocketAddr,
     /// How long to wait for replies.
     pub timeout: Duration,
+    /// Whether each connection begins with `CLIENT TRACKING ON`.
+    pub tracks: bool,
     stream: Option<TcpStream>,
     buffer: BytesMut,
 }
@@ -45,6 +47,7 @@ impl Client {
         Client {
             node,
             timeout: TIMEOUT,
+            tracks: false,
             stream: None,
             buffer: BytesMut::new(),
         }
@@ -69,6 +72,10 @@ impl Client {
                 Ok(Ok(stream)) => self.stream = Some(stream),
                 _ => return Sent::Never,
             }
+            if self.tracks && !self.track().await {
+                self.hang_up();
+                return Sent::Never;
+            }
         }
         match tokio::time::timeout(self.timeout, self.exchange(commands)).await {
             Ok(Ok(replies)) => Sent::Replied(replies),
@@ -77,6 +84,12 @@ impl Client {
                 Sent::Lost
             }
         }
+    }
+
+    async fn track(&mut self) -> bool {
+        let on = [command(&["CLIENT", "TRACKING", "ON"])];
+        let replied = tokio::time::timeout(TIMEOUT, self.exchange(&on)).await;
+        matches!(replied, Ok(Ok(replies)) if verdict(&replies[0]) != Verdict::Refused)
     }
 
     /// Sends one command. Returns its reply if it was executed.

@@ -9,10 +9,12 @@ use crate::checker::list_append::{self, Txn};
 use crate::checker::register::{Register, RegisterOperation};
 
 use crate::once::Known;
+use crate::shape::Lists;
 
 #[derive(Default)]
 pub struct History {
     clock: Cell<u64>,
+    pub lists: Lists,
     pub txns: RefCell<Vec<Txn>>,
     /// Operations on each register, by key.
     pub registers: RefCell<BTreeMap<String, Vec<RegisterOperation>>>,
@@ -44,6 +46,13 @@ pub struct History {
 pub type Shared = Rc<History>;
 
 impl History {
+    pub fn of(lists: Lists) -> History {
+        History {
+            lists,
+            ..History::default()
+        }
+    }
+
     /// The next timestamp.
     pub fn now(&self) -> u64 {
         self.clock.set(self.clock.get() + 1);

@@ -14,9 +14,10 @@ use rand::rngs::SmallRng;
 use crate::Stats;
 use crate::checker::list_append::{Op, Outcome, Txn};
 use crate::client::{Sent, Verdict, verdict};
+use crate::lists::parse_list;
 use crate::profile::{Profile, Scenario, config};
 use crate::spreading::SPREAD;
-use crate::workload::{LISTS, Worker, list_command, parse_list};
+use crate::workload::Worker;
 use crate::world::{World, gateways};
 
 /// What a pipeline consists of.
@@ -144,7 +145,7 @@ impl World<'_> {
         self.tell("no slot moves");
     }
 
-    fn some_link(&mut self) -> (usize, usize) {
+    pub fn some_link(&mut self) -> (usize, usize) {
         let nodes = self.hosts.len();
         let node = self.rng.random_range(0..nodes);
         (node, (node + self.rng.random_range(1..nodes)) % nodes)
@@ -169,22 +170,10 @@ impl Worker {
                 Mix::Both if place == 1 => !is_write(&ops[0]),
                 Mix::Both => self.rng.random_bool(0.5),
             };
-            let key = self.rng.random_range(0..LISTS);
-            ops.push(if writes {
-                Op::Append {
-                    key,
-                    element: self.fresh(),
-                }
-            } else {
-                Op::Read { key, list: None }
-            });
+            ops.push(self.some_op(writes));
         }
-        let commands: Vec<_> = ops.iter().map(list_command).collect();
-        let invoked = self.history.now();
-        let verdicts: Vec<Option<Verdict>> = match self.send(&commands).await {
-            Sent::Never => return,
-            Sent::Lost => vec![None; count],
-            Sent::Replied(replies) => replies.iter().map(|reply| Some(verdict(reply))).collect(),
+        let Some(verdicts) = self.send_as_pipeline(ops.clone()).await else {
+            return;
         };
         let is_done = |verdict: &Option<Verdict>| matches!(verdict, Some(Verdict::Done(_)));
         self.history
@@ -196,7 +185,18 @@ impl Worker {
                 }
                 Some(_) => "pipelines without a write after their failure",
             });
-        self.note_pipeline(invoked, ops, verdicts);
+    }
+
+    /// Returns the verdicts as for [`Worker::note_pipeline`], unless nothing was sent.
+    pub async fn send_as_pipeline(&mut self, ops: Vec<Op>) -> Option<Vec<Option<Verdict>>> {
+        let invoked = self.history.now();
+        let verdicts: Vec<Option<Verdict>> = match self.send(&self.commands(&ops)).await {
+            Sent::Never => return None,
+            Sent::Lost => vec![None; ops.len()],
+            Sent::Replied(replies) => replies.iter().map(|reply| Some(verdict(reply))).collect(),
+        };
+        self.note_pipeline(invoked, ops, verdicts.clone());
+        Some(verdicts)
     }
 
     /// Adds the commands to the history. A verdict is `None` if the connection broke.

@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 
 use crate::availability::Incident;
 use crate::leases::Trial;
+use crate::shape::{Behaviour, Lists};
 use crate::unpublished::Publisher;
 use crate::world::{ADMIN_PORT, CLIENT_PORT, NODES, PEER_PORT, address};
 
@@ -18,6 +19,9 @@ pub struct Profile {
     pub shards: u16,
     pub coordinators: u16,
     pub clients: u64,
+    pub lists: Lists,
+    /// Of the first clients. The others have the default.
+    pub behaviours: Vec<Behaviour>,
     /// How long random faults go on.
     pub fault_ms: u64,
     /// Average time between two faults.
@@ -30,7 +34,8 @@ pub struct Profile {
     pub clocks: bool,
     pub disks: bool,
     pub reads: Reads,
-    /// The nodes in the cluster's config file. Each has a replica of every group, except in [`Scenario::UsersCutOff`].
+    /// The nodes in the cluster's config file. Each has a replica of every group, except in [`Scenario::UsersCutOff`] and
+    /// [`Scenario::Swarm`].
     pub founders: u16,
     /// Hosts that run no node at first.
     pub newcomers: u64,
@@ -48,6 +53,8 @@ pub struct Profile {
 pub enum Scenario {
     /// Random crashes, partitions, clock jumps and disk faults.
     RandomFaults,
+    /// The seed draws the workload, the features and the kinds of faults (`swarm.rs`).
+    Swarm,
     /// Scripts of all nodes use the same keys, beside short faults (`crowding.rs`).
     Crowding,
     /// Clients send only pipelines, while nodes reach some shards late or not at all (`pipelines.rs`).
@@ -114,6 +121,8 @@ impl Profile {
             shards: rng.random_range(1..=4),
             coordinators: rng.random_range(1..=3),
             clients: rng.random_range(2..=5),
+            lists: Lists::default(),
+            behaviours: Vec::new(),
             fault_ms: rng.random_range(3000..12_000),
             pace_ms: rng.random_range(300..3000),
             latency_ms: [1, 5, 40][rng.random_range(0..3)],
@@ -146,29 +155,6 @@ impl Profile {
             ..drawn.clone()
         };
         match drawn.scenario {
-            // Those after it are drawn by `draw_scripts`, `draw_members`, `draw_emptied` and `draw_shards`.
-            Scenario::RandomFaults
-            | Scenario::Crowding
-            | Scenario::Leasing(_)
-            | Scenario::Pipelining
-            | Scenario::Publishing
-            | Scenario::Unpublished(_)
-            | Scenario::Blocked
-            | Scenario::Expiring
-            | Scenario::Unanswered
-            | Scenario::Pausing
-            | Scenario::Available(_)
-            | Scenario::Connections
-            | Scenario::Moving
-            | Scenario::Strayed
-            | Scenario::Learning
-            | Scenario::Returned
-            | Scenario::Revived
-            | Scenario::Candidate
-            | Scenario::ReturnedEmptied
-            | Scenario::Growing
-            | Scenario::UsersCutOff
-            | Scenario::Spreading => drawn,
             Scenario::Usurped => quick,
             Scenario::Amnesia => Profile {
                 reads: drawn.reads,
@@ -185,6 +171,7 @@ impl Profile {
                 latency_ms: drawn.latency_ms.clamp(3, 20),
                 ..quick
             },
+            _ => drawn,
         }
     }
 
@@ -388,7 +375,7 @@ impl Profile {
 pub fn config(profile: &Profile) -> Config {
     let nodes = profile.founders;
     let mut config = Config::dev(nodes, profile.shards, 1, PathBuf::from("unused")).expect("a valid config");
-    if profile.scenario != Scenario::UsersCutOff {
+    if !matches!(profile.scenario, Scenario::UsersCutOff | Scenario::Swarm) {
         config.cluster.replication = nodes.into();
     }
     config.cluster.coordinators = profile.coordinators;

@@ -10,9 +10,10 @@ use serde_json::Value;
 
 use crate::client::{Client, Sent, Verdict, command, number, text, verdict};
 use crate::history::Shared;
+use crate::lists::parse_list;
 use crate::once;
 use crate::tokens::{PLACES, TOKENS, tokens};
-use crate::workload::{ACCOUNTS, OPENING, parse_list};
+use crate::workload::{ACCOUNTS, OPENING};
 use crate::world::gateways;
 
 /// How long a transaction may stay undecided while all nodes are up.
@@ -148,8 +149,9 @@ async fn check_unknown_ids(nodes: &[SocketAddr]) {
 
 /// Reads all lists in one transaction and adds it to the history, for the checker.
 async fn check_lists(client: &mut Client, history: &Shared) {
-    let keys: Vec<u64> = (0..6).collect();
-    let names: Vec<String> = keys.iter().map(|key| format!("l:{key}")).collect();
+    let lists = history.lists;
+    let keys: Vec<u64> = (0..lists.first(history.txns.borrow().len()) + lists.count).collect();
+    let names: Vec<String> = keys.iter().map(|&key| lists.name(key)).collect();
     let mut words = vec!["MGET"];
     words.extend(names.iter().map(String::as_str));
     let invoked = history.now();

@@ -6,35 +6,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::checker::linear::{Operation, Outcome as Seen};
-use crate::checker::list_append::{Op, Outcome, Txn};
 use crate::checker::register::{Call, Reply};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use redis_protocol::resp2::types::BytesFrame as Frame;
 
-use crate::client::{Client, Sent, Verdict, command, number, text, verdict};
+use crate::client::{Client, Sent, Verdict, command, number, verdict};
 use crate::history::Shared;
+use crate::shape::{Action, Behaviour};
 
 pub const ACCOUNTS: u64 = 5;
 pub const OPENING: i64 = 100;
-pub const LISTS: u64 = 6;
 const REGISTERS: u64 = 4;
 const COUNTERS: u64 = 2;
-/// A transaction of appends and reads as one script; an empty argument stands for a read. If the first argument is
-/// `names`, the keys follow as arguments instead of in `KEYS`, so the server learns of them only while the script runs.
-const SCRIPT: &str = "
-    local keys, first = KEYS, 1
-    if ARGV[1] == 'names' then
-        keys, first = {}, 2 + ARGV[2]
-        for i = 1, ARGV[2] do keys[i] = ARGV[2 + i] end
-        first = first + 1
-    end
-    local out = {}
-    for i, key in ipairs(keys) do
-        local element = ARGV[first + i - 1]
-        out[i] = element == '' and redis.call('get', key) or element ~= '' and redis.call('append', key, element)
-    end
-    return out";
 
 pub struct Worker {
     pub id: u64,
@@ -42,6 +26,7 @@ pub struct Worker {
     pub history: Shared,
     pub stop: Rc<Cell<bool>>,
     pub rng: SmallRng,
+    pub behaviour: Behaviour,
     client: Client,
     next: u64,
 }
@@ -63,31 +48,37 @@ impl Worker {
             history,
             stop,
             rng,
+            behaviour: Behaviour::default(),
             client,
             next: 0,
         }
     }
 
     pub async fn run(mut self) {
+        self.client.tracks = self.behaviour.tracks;
         while !self.stop.get() {
-            match self.rng.random_range(0..100) {
-                0..22 => self.append_and_read(0.25).await,
-                22..30 => self.send_any_pipeline().await,
-                30..34 => self.send_numbered().await,
-                34..40 => self.move_token().await,
-                40..65 => self.register().await,
-                65..75 => self.transfer().await,
-                75..80 => self.audit().await,
-                80..88 => self.unique().await,
-                88..92 => self.count().await,
-                92..94 => self.write_under_lock().await,
-                94..98 => self.expire().await,
-                _ => self.fail_strictly().await,
+            match self.behaviour.next(&mut self.rng) {
+                Action::Mixed => self.append_and_read(self.behaviour.scripts).await,
+                Action::Appends => self.append_to_several().await,
+                Action::Append => self.append_to_one().await,
+                Action::Reads => self.read_several().await,
+                Action::Watched => self.watch_and_transact().await,
+                Action::Pipeline => self.send_any_pipeline().await,
+                Action::Numbered => self.send_numbered().await,
+                Action::Token => self.move_token().await,
+                Action::Register => self.register().await,
+                Action::Transfer => self.transfer().await,
+                Action::Audit => self.audit().await,
+                Action::Pair => self.unique().await,
+                Action::Count => self.count().await,
+                Action::Lock => self.write_under_lock().await,
+                Action::Expire => self.expire().await,
+                Action::Strict => self.fail_strictly().await,
             }
-            if self.rng.random_bool(0.3) {
+            if self.rng.random_bool(self.behaviour.pauses) {
                 tokio::time::sleep(Duration::from_millis(self.rng.random_range(0..40))).await;
             }
-            if self.rng.random_bool(0.05) {
+            if self.rng.random_bool(self.behaviour.switches) {
                 self.switch_node();
             }
         }
@@ -132,95 +123,6 @@ impl Worker {
             Ended::Committed(_) => "txns committed",
             Ended::Aborted => "txns aborted",
             Ended::Unknown(_) => "txns unknown",
-        });
-        ended
-    }
-
-    /// Appends to lists and reads them, in one transaction that may span shards. `scripts`: the share of those that are scripts.
-    pub async fn append_and_read(&mut self, scripts: f64) {
-        let mut ops = Vec::new();
-        for _ in 0..self.rng.random_range(1..5) {
-            let key = self.rng.random_range(0..LISTS);
-            if self.rng.random_bool(0.5) {
-                let element = self.fresh();
-                ops.push(Op::Append { key, element });
-            } else {
-                ops.push(Op::Read { key, list: None });
-            }
-        }
-        let as_script = self.rng.random_bool(scripts);
-        let named = self.rng.random_bool(0.5);
-        let invoked = self.history.now();
-        let ended = if as_script {
-            self.exec_script(&ops, named).await
-        } else {
-            self.exec(ops.iter().map(list_command).collect()).await
-        };
-        let at = self.history.now();
-        let outcome = match &ended {
-            Ended::Committed(replies) => {
-                for (op, reply) in ops.iter_mut().zip(replies) {
-                    if let Op::Read { list, .. } = op {
-                        *list = Some(parse_list(reply));
-                    }
-                }
-                Outcome::Committed { at }
-            }
-            Ended::Aborted => Outcome::Aborted { at },
-            Ended::Unknown(_) => Outcome::Unknown,
-        };
-        let client = self.id;
-        self.history
-            .tell(|| format!("client {client} {ops:?} {outcome:?}"));
-        let mut txns = self.history.txns.borrow_mut();
-        if let Ended::Unknown(Some(id)) = ended {
-            self.history.unknown.borrow_mut().push((id, txns.len()));
-        }
-        txns.push(Txn {
-            client,
-            invoked,
-            outcome,
-            ops,
-            follows: None,
-        });
-    }
-
-    /// Runs the same operations as one script. `named`: pass the keys in `KEYS`.
-    async fn exec_script(&mut self, ops: &[Op], named: bool) -> Ended {
-        let keys: Vec<String> = ops
-            .iter()
-            .map(|op| match op {
-                Op::Append { key, .. } | Op::Read { key, .. } => format!("l:{key}"),
-            })
-            .collect();
-        let elements = ops.iter().map(|op| match op {
-            Op::Append { element, .. } => format!("{element},"),
-            Op::Read { .. } => String::new(),
-        });
-        let count = keys.len().to_string();
-        let mut words = vec!["EVAL".to_owned(), SCRIPT.to_owned()];
-        if named {
-            words.push(count);
-        } else {
-            words.extend(["0".to_owned(), "names".to_owned(), count]);
-        }
-        words.extend(keys);
-        words.extend(elements);
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let ended = match self.send(&[command(&words)]).await {
-            Sent::Never => Ended::Aborted,
-            Sent::Lost => Ended::Unknown(None),
-            Sent::Replied(replies) => match verdict(&replies[0]) {
-                Verdict::Done(Frame::Array(replies)) => Ended::Committed(replies),
-                Verdict::Refused => Ended::Aborted,
-                Verdict::Unknown(id) => Ended::Unknown(Some(id)),
-                Verdict::Done(other) => panic!("EVAL answered {other:?}"),
-            },
-        };
-        self.history.count(match &ended {
-            Ended::Committed(_) => "scripts committed",
-            Ended::Aborted => "scripts aborted",
-            Ended::Unknown(_) => "scripts unknown",
         });
         ended
     }
@@ -446,13 +348,6 @@ impl Worker {
     }
 }
 
-pub fn list_command(op: &Op) -> Frame {
-    match op {
-        Op::Append { key, element } => command(&["APPEND", &format!("l:{key}"), &format!("{element},")]),
-        Op::Read { key, .. } => command(&["GET", &format!("l:{key}")]),
-    }
-}
-
 fn register_reply(call: Call, reply: &Frame) -> Reply {
     let value = |reply: &Frame| number(reply).and_then(|n| u64::try_from(n).ok());
     match call {
@@ -461,13 +356,4 @@ fn register_reply(call: Call, reply: &Frame) -> Reply {
         Call::Delete => Reply::Deleted(value(reply) == Some(1)),
         _ => Reply::Value(value(reply)),
     }
-}
-
-/// Parses a list that is stored as `1,2,3,`.
-pub fn parse_list(reply: &Frame) -> Vec<u64> {
-    let text = text(reply).unwrap_or_default();
-    let elements = text.split(',').filter(|part| !part.is_empty());
-    elements
-        .map(|part| part.parse().expect("a list of numbers"))
-        .collect()
 }

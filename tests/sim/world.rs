@@ -79,7 +79,7 @@ impl World<'_> {
             hosts: (1..=u64::from(profile.founders) + profile.newcomers)
                 .map(|node| Host::new(node, rng.random(), &profile))
                 .collect(),
-            history: Rc::new(History::default()),
+            history: Rc::new(History::of(profile.lists)),
             profile,
             rng,
             rollout: Rollout::FIRST,
@@ -144,10 +144,12 @@ impl World<'_> {
         while !opened.get() {
             self.step();
         }
+        let mut behaviours = self.profile.behaviours.clone().into_iter();
         for id in 1..=self.profile.clients {
             let (history, stop) = (Rc::clone(&self.history), Rc::clone(&self.stop));
             let nodes = (0..self.hosts.len()).map(client_address).collect();
-            let worker = Worker::new(id, self.rng.random(), nodes, history, stop);
+            let mut worker = Worker::new(id, self.rng.random(), nodes, history, stop);
+            worker.behaviour = behaviours.next().unwrap_or_default();
             let scenario = self.profile.scenario;
             self.sim.client(format!("client-{id}"), async move {
                 match scenario {
@@ -182,6 +184,7 @@ impl World<'_> {
         }
         match self.profile.scenario {
             Scenario::RandomFaults => self.strike_for(Duration::from_millis(self.profile.fault_ms)),
+            Scenario::Swarm => self.swarm(),
             Scenario::Crowding => self.have_clients_crowd(),
             Scenario::Pipelining => self.have_clients_pipeline(),
             Scenario::Publishing => self.have_clients_publish(),
@@ -218,6 +221,10 @@ impl World<'_> {
         if self.profile.upgrades {
             self.end_upgrade();
         }
+        self.stop_and_check();
+    }
+
+    fn stop_and_check(&mut self) {
         self.stop.set(true);
         let limit = self.sim.elapsed() + Duration::from_secs(60);
         while !self.step() {

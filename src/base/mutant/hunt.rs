@@ -23,6 +23,14 @@ pub enum Hunt {
     Messages,
     /// `tests/sim`, in the runs in which all nodes read under leases.
     Leases,
+    /// `tests/sim/swarm.rs`.
+    Swarm,
+    /// `tests/sim/busy.rs`.
+    Busy,
+    /// `tests/sim/abandoned.rs`.
+    Abandoned,
+    /// `tests/sim/skewed.rs`.
+    Skewed,
     /// `tests/machine/large_replies.rs`.
     Replies,
     /// `tests/machine/queues.rs`.

@@ -1,0 +1,163 @@
+//! The shape of a workload: which lists there are ([`Lists`]), and what each client does ([`Behaviour`]). Swarm runs draw both, and all
+//! other runs have the defaults.
+
+use rand::RngExt;
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+
+pub fn one_of<T: Copy>(rng: &mut SmallRng, choices: &[T]) -> T {
+    *choices.choose(rng).expect("there are choices")
+}
+
+/// The keys whose history is checked for strict serializability.
+#[derive(Debug, Clone, Copy)]
+pub struct Lists {
+    /// How many are in use at a time.
+    pub count: u64,
+    /// So many of them have the same hash tag, and so the same shard.
+    pub together: u64,
+    tag: u8,
+    /// After so many transactions, new lists take the place of all. Long lists would make the run slow.
+    lifetime: u64,
+}
+
+impl Default for Lists {
+    fn default() -> Lists {
+        Lists {
+            count: 6,
+            together: 0,
+            tag: 0,
+            lifetime: u64::MAX,
+        }
+    }
+}
+
+impl Lists {
+    pub fn draw(rng: &mut SmallRng) -> Lists {
+        let count = one_of(rng, &[2, 6, 12, 24, 48]);
+        Lists {
+            count,
+            together: count * rng.random_range(0..=4) / 4,
+            tag: rng.random(),
+            lifetime: 30 * count,
+        }
+    }
+
+    /// The first of the lists that are in use after so many transactions.
+    pub fn first(&self, txns: usize) -> u64 {
+        txns as u64 / self.lifetime * self.count
+    }
+
+    pub fn name(&self, list: u64) -> String {
+        if list % self.count < self.together {
+            return format!("l:{{{}}}{list}", self.tag);
+        }
+        format!("l:{list}")
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// Appends and reads in one transaction.
+    Mixed,
+    /// Only appends, in one transaction.
+    Appends,
+    /// One `APPEND`.
+    Append,
+    /// Reads only: by `MGET`, a transaction or a pipeline.
+    Reads,
+    /// Reads under `WATCH`, and then a transaction.
+    Watched,
+    Pipeline,
+    Numbered,
+    Token,
+    Register,
+    Transfer,
+    Audit,
+    Pair,
+    Count,
+    Lock,
+    Expire,
+    Strict,
+}
+
+/// The actions on [`Lists`] and the others, each with its usual weight.
+const ON_LISTS: [(Action, u32); 6] = [
+    (Action::Mixed, 22),
+    (Action::Pipeline, 8),
+    (Action::Appends, 0),
+    (Action::Append, 0),
+    (Action::Reads, 0),
+    (Action::Watched, 0),
+];
+const OTHERS: [(Action, u32); 10] = [
+    (Action::Numbered, 4),
+    (Action::Token, 6),
+    (Action::Register, 25),
+    (Action::Transfer, 10),
+    (Action::Audit, 5),
+    (Action::Pair, 8),
+    (Action::Count, 4),
+    (Action::Lock, 2),
+    (Action::Expire, 4),
+    (Action::Strict, 2),
+];
+
+/// What one client does.
+#[derive(Debug, Clone)]
+pub struct Behaviour {
+    /// With their weights.
+    actions: Vec<(Action, u32)>,
+    /// The share of transactions that are scripts.
+    pub scripts: f64,
+    /// The most lists in a transaction that writes.
+    pub width: u64,
+    /// How likely it is to pause after an action, and to go to another gateway.
+    pub pauses: f64,
+    pub switches: f64,
+    /// Whether its connections begin with `CLIENT TRACKING ON`.
+    pub tracks: bool,
+}
+
+impl Default for Behaviour {
+    fn default() -> Behaviour {
+        Behaviour {
+            actions: [&ON_LISTS[..], &OTHERS].concat(),
+            scripts: 0.25,
+            width: 4,
+            pauses: 0.3,
+            switches: 0.05,
+            tracks: false,
+        }
+    }
+}
+
+impl Behaviour {
+    /// Draws what a run has at all, and from that what each of its clients does.
+    pub fn draw(clients: u64, rng: &mut SmallRng) -> Vec<Behaviour> {
+        let (mut in_use, others) = (Vec::new(), one_of(rng, &[0.0, 0.0, 0.2, 0.6]));
+        while in_use.is_empty() {
+            in_use.extend(ON_LISTS.into_iter().filter(|_| rng.random_bool(0.7)));
+            in_use.extend(OTHERS.into_iter().filter(|_| rng.random_bool(others)));
+        }
+        let (scripts, tracks) = (one_of(rng, &[0.0, 0.0, 0.3, 1.0]), one_of(rng, &[0.0, 0.0, 0.5]));
+        let (width, pauses) = (one_of(rng, &[2, 3, 6]), one_of(rng, &[0.1, 0.3, 1.0]));
+        let draw_one = |_| {
+            let count = one_of(rng, &[1, 2, 4, 12]);
+            Behaviour {
+                actions: (0..count).map(|_| (one_of(rng, &in_use).0, 1)).collect(),
+                scripts,
+                width,
+                pauses,
+                switches: one_of(rng, &[0.0, 0.1, 1.0]),
+                tracks: rng.random_bool(tracks),
+            }
+        };
+        (0..clients).map(draw_one).collect()
+    }
+
+    pub fn next(&self, rng: &mut SmallRng) -> Action {
+        let chosen = self.actions.choose_weighted(rng, |(_, weight)| *weight);
+        chosen.expect("a client has actions").0
+    }
+}

@@ -1,0 +1,137 @@
+//! Swarm testing (Groce and others, 2012): each seed draws the shape of its run, and leaves out most operations, features and faults.
+//!
+//! A run that has a little of everything has too little of anything. Its clients wait for elections instead of racing each other, and its
+//! few keys are locked by every transaction. So a seed here draws the keys and their shards, what each client does (`shape.rs`), the delay
+//! of each link and disk, the features, and the kinds of faults, which may be none.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::rngs::SmallRng;
+
+use crate::profile::{Profile, Scenario, draw_reads};
+use crate::shape::{Behaviour, Lists, one_of};
+use crate::world::World;
+
+/// A run ends early after so many events of clients, since quick clusters would take long to simulate.
+const EVENTS_MAX: usize = 6000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    /// Those of [`World::strike`] that the profile allows.
+    Usual,
+    HeldLink,
+    DeafNode,
+    PausedNode,
+    Resharding,
+}
+
+impl Profile {
+    pub fn draw_swarm(_: u64, rng: &mut SmallRng) -> Profile {
+        let clients = one_of(rng, &[3, 8, 12, 16]);
+        Profile {
+            shards: one_of(rng, &[1, 2, 3, 4, 4, 6]),
+            founders: one_of(rng, &[3, 3, 3, 5]),
+            clients,
+            lists: Lists::draw(rng),
+            behaviours: Behaviour::draw(clients, rng),
+            fault_ms: rng.random_range(3000..8000),
+            pace_ms: rng.random_range(100..1000),
+            // That of clients. The links between nodes get their own.
+            latency_ms: one_of(rng, &[1, 1, 10]),
+            flush_ms: 1,
+            snapshot_log_bytes: one_of(rng, &[8 << 10, 64 << 10, 1 << 20]),
+            crashes: rng.random_bool(0.5),
+            partitions: rng.random_bool(0.5),
+            reads: draw_reads(rng),
+            feed: rng.random_bool(0.15),
+            scenario: Scenario::Swarm,
+            ..Profile::draw(rng)
+        }
+    }
+}
+
+impl World<'_> {
+    /// The scenario, up to the point where all faults are repaired.
+    pub fn swarm(&mut self) {
+        self.draw_delays();
+        if self.rng.random_bool(0.2) {
+            self.order(
+                &["CONFIG", "SET", "notify-keyspace-events", "KEA"],
+                &self.running(),
+            );
+        }
+        let share = one_of(&mut self.rng, &[0.0, 0.3, 0.7]);
+        let mut faults = vec![
+            Fault::Usual,
+            Fault::Usual,
+            Fault::HeldLink,
+            Fault::DeafNode,
+            Fault::PausedNode,
+            Fault::Resharding,
+        ];
+        faults.retain(|_| self.rng.random_bool(share));
+        self.tell(&format!("faults: {faults:?}"));
+        self.history.count(if faults.is_empty() {
+            "runs without faults"
+        } else {
+            "runs with faults"
+        });
+        let end = self.sim.elapsed() + Duration::from_millis(self.profile.fault_ms);
+        while self.sim.elapsed() < end && self.history.story.borrow().len() < EVENTS_MAX {
+            let pause = self.rng.random_range(1..self.profile.pace_ms * 2);
+            self.run_for(Duration::from_millis(pause));
+            if !faults.is_empty() {
+                let fault = one_of(&mut self.rng, &faults);
+                self.inject(fault);
+            }
+        }
+    }
+
+    /// With uneven delays, a client's next request can arrive before a message that was sent together with its last reply.
+    pub fn draw_delays(&mut self) {
+        let (link_max, disk_max) = (
+            one_of(&mut self.rng, &[3, 15, 30]),
+            one_of(&mut self.rng, &[1, 1, 20]),
+        );
+        for node in 0..self.hosts.len() {
+            let ms = self.rng.random_range(1..=disk_max);
+            self.slow_disk(node, ms);
+            for other in 0..node {
+                let ms = one_of(&mut self.rng, &[1, link_max / 3, link_max]);
+                self.sim.set_link_latency(
+                    self.hosts[node].ip,
+                    self.hosts[other].ip,
+                    Duration::from_millis(ms),
+                );
+                self.tell(&format!("node {} to node {} takes {ms} ms", node + 1, other + 1));
+            }
+        }
+    }
+
+    fn inject(&mut self, fault: Fault) {
+        let (node, other) = self.some_link();
+        let longest = one_of(&mut self.rng, &[100, 400, 2500]);
+        let lasts = Duration::from_millis(self.rng.random_range(1..longest));
+        match fault {
+            Fault::Usual => self.strike(),
+            Fault::HeldLink => {
+                self.pause_reading(node, other);
+                self.pause_reading(other, node);
+                self.run_for(lasts);
+                self.resume_reading(node, other);
+                self.resume_reading(other, node);
+            }
+            Fault::DeafNode => {
+                self.pause_reading(node, other);
+                self.run_for(lasts);
+                self.resume_reading(node, other);
+            }
+            Fault::PausedNode => self.with_paused(node, |world| world.run_for(lasts)),
+            Fault::Resharding => {
+                let shards = self.rng.random_range(1..=5).to_string();
+                self.order(&["QUORATE", "SHARDS", "SET", &shards], &self.running());
+            }
+        }
+    }
+}
