@@ -30,6 +30,8 @@ mod away;
 mod backups;
 #[path = "sim/blocked.rs"]
 mod blocked;
+#[path = "sim/busy.rs"]
+mod busy;
 #[path = "sim/calls.rs"]
 mod calls;
 #[allow(dead_code, unused_imports, reason = "each test uses a part of it")]
@@ -244,6 +246,11 @@ const OF_FEEDS: Runs = Runs {
     test: "a_backup_and_a_feed_give_the_state_of_the_cluster",
     seeds: 2,
     draw: Profile::draw_feeds,
+};
+const OF_BUSY_KEYS: Runs = Runs {
+    test: "busy_keys_stay_readable",
+    seeds: 2,
+    draw: Profile::draw_busy,
 };
 /// How many of its last events a failing run prints.
 const STORY_LINES: usize = 300;
@@ -510,6 +517,13 @@ fn a_backup_and_a_feed_give_the_state_of_the_cluster() {
 #[test]
 fn writes_without_an_answer_count_once() {
     run_all(&OF_UNANSWERED);
+}
+
+#[test]
+fn busy_keys_stay_readable() {
+    if let Some((all, seeds)) = run_all(&OF_BUSY_KEYS) {
+        check_rare(&OF_BUSY_KEYS, (&all, seeds), &["busy keys read"]);
+    }
 }
 
 #[test]

@@ -151,7 +151,8 @@ impl Machine {
     }
 
     /// Answers a read, with `now` as the leader's clock. The caller must have made sure that the state is current. `asked` is a log index
-    /// that was applied after the read had begun: the read waits for transactions that were prepared up to there, and not for later ones.
+    /// that was applied after the read had begun: the read waits for transactions that were prepared up to there, and for later ones unless
+    /// it can be ordered before them (`read/waiting.rs`).
     #[must_use]
     pub fn read(&self, read: &Read, now: Millis, asked: u64) -> ReadOutcome {
         match self {

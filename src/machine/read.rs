@@ -3,6 +3,7 @@
 
 mod copy;
 mod pipeline;
+mod waiting;
 
 use std::sync::Arc;
 
@@ -42,7 +43,8 @@ pub enum Read {
     Status(RequestId),
     /// For a coordinator: which of these attempts are staged and undecided?
     Staged(Vec<AttemptId>),
-    /// For a shard: the values of these keys, unless they have more than `most` bytes in total.
+    /// For a shard: the values of these keys, unless they have more than `most` bytes in total. Each is current, but together they
+    /// need not be of one moment, so they count only if their conditions hold at a commit.
     Values { keys: Vec<Bytes>, most: u64 },
     /// For the first shard: the function libraries, unless they still have this version.
     Functions(u64),
@@ -197,7 +199,7 @@ impl Shard {
             return Ok(None);
         }
         let scope = scope_of(commands, conditions);
-        if !self.is_decided(&scope, asked) {
+        if !self.is_readable(&scope, now, asked) {
             return Err(Box::new(ReadOutcome::Locked));
         }
         if self.sees_unlogged_expiry(&scope, now) {
@@ -373,23 +375,6 @@ impl Shard {
             .map_or(0, |(_, version)| version)
     }
 
-    /// Whether all transactions that were prepared in this scope up to the log entry `asked` are decided. Later ones were not
-    /// acknowledged to anybody when the read began, so the read may be ordered before them. If it waited for them as well, a key that is
-    /// written all the time could never be read.
-    fn is_decided(&self, scope: &Scope, asked: u64) -> bool {
-        if mutant::is(Mutant::ReadsIgnoreLocks) {
-            return true;
-        }
-        let owners = self.locks().in_the_way(scope);
-        let later = |owner| {
-            self.head
-                .prepared
-                .get(owner)
-                .is_some_and(|intent| intent.at > asked)
-        };
-        owners.iter().all(later)
-    }
-
     pub(super) fn touched(&self, key: Bytes) -> Condition {
         let version = self.version(&key, self.time());
         if version == 0 {
@@ -430,7 +415,12 @@ impl Shard {
     }
 
     fn sees_unlogged_expiry(&self, scope: &Scope, now: Millis) -> bool {
-        if mutant::is(Mutant::ExpiryByLocalClock) || !self.keyspace().has_expired(now) {
+        !mutant::is(Mutant::ExpiryByLocalClock) && self.expires_between(scope, self.time(), now)
+    }
+
+    /// Whether a key or field of the scope expires after the time `since`, and by `now`.
+    fn expires_between(&self, scope: &Scope, since: Millis, now: Millis) -> bool {
+        if !self.keyspace().has_expired(now) {
             return false;
         }
         match scope {
@@ -440,9 +430,9 @@ impl Shard {
                 let Some(object) = self.keyspace().get(key) else {
                     return false;
                 };
-                let unlogged = |at: Option<Millis>| at.is_some_and(|at| at <= now && at > self.time());
-                // The hash may still have fields whose expiry is logged.
-                unlogged(object.expires()) || unlogged(object.value().next_expiry_after(self.time()))
+                let is_between = |at: Option<Millis>| at.is_some_and(|at| at <= now && at > since);
+                // The hash may still have fields that have expired before.
+                is_between(object.expires()) || is_between(object.value().next_expiry_after(since))
             }),
         }
     }

@@ -66,7 +66,7 @@ pub(super) struct Intent {
     pub(super) age: Age,
     pub(super) coordinator: GroupId,
     pub(super) deadline: Millis,
-    since: Millis,
+    pub(super) since: Millis,
     /// Index of the log entry that has prepared it.
     pub(super) at: u64,
     pub(super) scope: Scope,

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::check_quorum::CheckQuorum;
+use super::claims::LockedReads;
 use super::clocks::Clocks;
 use super::config::config;
 use super::confirm::{Confirmer, Leadership};
@@ -141,11 +142,11 @@ impl Group {
         let (raft, past) = start_raft(&options, &shared, &journal, &machine, links.clone()).await?;
         let hibernation = Arc::new(Hibernation::new(raft.clone(), options.hibernation));
         let (proposals, queue) = mpsc::channel(GROUP_QUEUE_MAX);
-        let (hurry, hurried) = watch::channel(false);
+        let (locked, locked_reads) = watch::channel(LockedReads::default());
         let proposer = Proposer::new(
             raft.clone(),
             Arc::clone(&shared),
-            hurried,
+            locked_reads,
             Arc::clone(&hibernation),
             &options,
         );
@@ -157,7 +158,7 @@ impl Group {
             shared: Arc::clone(&shared),
             clocks: options.clocks.clone(),
             proposer: proposals.clone(),
-            hurry,
+            locked,
             timeout,
             leases: options.leases.clone(),
             confirmer,

@@ -17,6 +17,7 @@
 
 mod admission;
 mod check_quorum;
+mod claims;
 mod clocks;
 mod config;
 mod confirm;

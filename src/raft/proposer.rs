@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::Raft;
 use super::admission::{Admission, Backpressure};
+use super::claims::{HeldPrepares, LockedReads};
 use super::clocks::Clocks;
 use super::depth::Depth;
 use super::entry::Payload;
@@ -76,8 +77,8 @@ pub(crate) struct Proposer {
     shared: Arc<Shared>,
     clocks: Clocks,
     next_nonce: u64,
-    /// True while reads wait for locks.
-    hurry: watch::Receiver<bool>,
+    locked_reads: watch::Receiver<LockedReads>,
+    prepares: HeldPrepares,
     hibernation: Arc<Hibernation>,
     admission: Arc<dyn Admission>,
     gathering: Arc<Gathering>,
@@ -125,7 +126,7 @@ impl Proposer {
     pub(crate) fn new(
         raft: Raft,
         shared: Arc<Shared>,
-        hurry: watch::Receiver<bool>,
+        locked_reads: watch::Receiver<LockedReads>,
         hibernation: Arc<Hibernation>,
         options: &GroupOptions,
     ) -> Proposer {
@@ -134,7 +135,8 @@ impl Proposer {
             shared,
             clocks: options.clocks.clone(),
             next_nonce: u64::from(options.boot) << 32,
-            hurry,
+            locked_reads,
+            prepares: HeldPrepares::default(),
             hibernation,
             admission: Arc::clone(&options.admission),
             gathering: Arc::clone(&options.gathering),
@@ -191,14 +193,14 @@ impl Proposer {
                         waiting.push(more);
                     }
                 }
-                () = until(self.reserved.into_iter().chain(self.timed.wake_at()).min()), if free => {}
+                () = until(self.wake_at()), if free => {}
                 () = until(self.holds_any().then(|| Instant::now() + precedence::LOOK)), if free => {}
-                Ok(()) = self.hurry.changed(), if lingers => {}
+                Ok(()) = self.locked_reads.changed(), if lingers || free && self.prepares.wake_at().is_some() => {}
                 () = tokio::time::sleep_until(self.until), if lingers => {}
             }
             self.shared.occupation.over().await;
             let is_full = self.arrange(&mut waiting);
-            let due = *self.hurry.borrow_and_update() || self.holds_any() || Instant::now() >= self.until;
+            let due = self.locked_reads.borrow().any || self.holds_any() || Instant::now() >= self.until;
             if waiting.is_empty() && !due && self.lingering.len() < BATCH_REQUESTS_MAX {
                 continue;
             }
@@ -212,18 +214,26 @@ impl Proposer {
         }
     }
 
+    fn wake_at(&self) -> Option<Instant> {
+        let times = [self.reserved, self.timed.wake_at(), self.prepares.wake_at()];
+        times.into_iter().flatten().min()
+    }
+
     fn holds_any(&self) -> bool {
         self.precedence.holds_any() || self.backpressure.holds_any()
     }
 
-    /// Leaves in `waiting` the proposals that wait neither for their time, a reservation, company, a blocked client nor memory. Returns
-    /// whether memory is full.
+    /// Leaves in `waiting` the proposals that wait neither for their time, a reservation, company, a read, a blocked client nor memory.
+    /// Returns whether memory is full.
     fn arrange(&mut self, waiting: &mut Vec<Proposal>) -> bool {
         self.timed.arrange(waiting, || self.shared.now(self.clocks.now()));
         self.reserved = self.shared.reservations.hold_back(waiting, &mut self.held);
         self.put_off(waiting);
-        self.shared
-            .with(|state| self.precedence.arrange(&state.machine, waiting));
+        self.shared.with(|state| {
+            let reads = self.locked_reads.borrow_and_update();
+            self.prepares.arrange(&reads.claims, &state.machine, waiting);
+            self.precedence.arrange(&state.machine, waiting);
+        });
         self.backpressure
             .arrange(&*self.admission, self.shared.group, waiting)
     }

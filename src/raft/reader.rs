@@ -7,8 +7,8 @@
 //!                                                                               └─▶ Expired: log the expiry, read again
 //! ```
 //!
-//! A read waits only for transactions that were prepared when it was first tried. It needs no second confirmation, because the state that
-//! it sees later is newer.
+//! A read that waits needs no second confirmation, because the state that it sees later is newer. If transactions overtake it, it claims its
+//! keys (`claims.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +19,7 @@ use openraft::{RaftState, ServerState};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use super::claims::{Claimant, LockedReads};
 use super::clocks::Clocks;
 use super::confirm::{Confirmer, Leadership};
 use super::follower::ReadIndex;
@@ -50,11 +51,12 @@ pub(crate) enum Question {
     Index(Waiter<ReadIndex>),
 }
 
-/// A read whose leader is confirmed. `asked` has the applied log index and the time when it was first tried. It waits for no later locks
-/// and expiries, of which there may always be some.
+/// A read whose leader is confirmed. `asked` has the applied log index and the time when it was first tried. It waits for no later
+/// expiries, of which there may always be some.
 struct Waiting {
     query: Query,
     asked: Option<(u64, Millis)>,
+    claimant: Option<Claimant>,
 }
 
 pub(crate) struct Reader {
@@ -63,8 +65,8 @@ pub(crate) struct Reader {
     pub shared: Arc<Shared>,
     pub clocks: Clocks,
     pub proposer: mpsc::Sender<Proposal>,
-    /// Tells the proposer whether reads wait for locks.
-    pub hurry: watch::Sender<bool>,
+    /// Tells the proposer of the reads that wait for locks.
+    pub locked: watch::Sender<LockedReads>,
     pub leases: LeaseOptions,
     pub confirmer: Confirmer,
     pub leadership: Leadership,
@@ -139,7 +141,11 @@ impl Reader {
         let now = self.now();
         for question in fresh.drain(..) {
             match (question, &confirmed) {
-                (Question::Read(query), Ok(_)) => waiting.push(Waiting { query, asked: None }),
+                (Question::Read(query), Ok(_)) => waiting.push(Waiting {
+                    query,
+                    asked: None,
+                    claimant: None,
+                }),
                 (Question::Read(query), Err(error)) => refuse(query, error),
                 (Question::Index(answer), &Ok(index)) => answer.send(Ok(ReadIndex { index, now })),
                 (Question::Index(answer), Err(error)) => answer.send(Err(error.clone())),
@@ -240,8 +246,11 @@ impl Reader {
         } else {
             look(&self.shared, now, looked_at, None)
         };
-        self.hurry
-            .send_if_modified(|hurry| std::mem::replace(hurry, locked) != locked);
+        self.locked.send_if_modified(|told| {
+            let is_news = told.any != locked.any || !told.claims.is_empty();
+            *told = locked;
+            is_news
+        });
         if expired {
             let (answer, _) = oneshot::channel();
             let sweep = Proposal {
@@ -263,19 +272,24 @@ impl Reader {
 struct Looked {
     waiting: Vec<Waiting>,
     expired: bool,
-    locked: bool,
+    locked: LockedReads,
 }
 
 /// Answers the reads that the current state can answer.
 fn look(shared: &Shared, now: Millis, looked_at: Vec<Waiting>, occupied: Option<Occupied>) -> Looked {
     let (mut waiting, mut answers) = (Vec::new(), Vec::with_capacity(looked_at.len()));
-    let (mut expired, mut locked) = (false, false);
+    let (mut expired, mut locked) = (false, LockedReads::default());
     shared.with(|state| {
         let applied = state.applied.map_or(0, |id| id.index);
         state
             .machine
             .warm_for(looked_at.iter().map(|waiting| &waiting.query.read));
-        for Waiting { query, asked } in looked_at {
+        for Waiting {
+            query,
+            asked,
+            mut claimant,
+        } in looked_at
+        {
             if query.answer.is_closed() {
                 continue;
             }
@@ -286,10 +300,16 @@ fn look(shared: &Shared, now: Millis, looked_at: Vec<Waiting>, occupied: Option<
                 continue;
             }
             expired |= outcome == ReadOutcome::Expired;
-            locked |= outcome == ReadOutcome::Locked;
+            if outcome == ReadOutcome::Locked {
+                locked.any = true;
+                claimant = claimant.or_else(|| Claimant::of(&query.read, applied));
+            }
+            let claim = claimant.as_mut().and_then(|it| it.claim(&state.machine, applied));
+            locked.claims.extend(claim);
             waiting.push(Waiting {
                 query,
                 asked: Some((asked, now)),
+                claimant,
             });
         }
     });

@@ -1,4 +1,4 @@
-//! Which locks a read waits for, and when a key counts as unchanged. A read that also waited for later transactions
+//! Which locks a read waits for, and when a key counts as unchanged. A read that always waited for later transactions
 //! would starve under constant writes (`tests/cluster/reads.rs`). A read over shards that overlooked a key that came
 //! and went would mix two moments (mutant `absent-is-unchanged`).
 
@@ -11,8 +11,12 @@ use quorate::machine::{Body, Command, Condition, Mode, Read, ReadOutcome, Reques
 use crate::talk::{Talk, attempt, commands_of, finish, first_phase, prepare, run, sweep, yes};
 
 fn read_at(talk: &Talk, asked: u64) -> ReadOutcome {
+    run_at(talk, "GET a", asked)
+}
+
+fn run_at(talk: &Talk, text: &str, asked: u64) -> ReadOutcome {
     let read = Read::Run {
-        commands: commands_of("GET a"),
+        commands: commands_of(text),
         conditions: Vec::new(),
         seed: 0,
         versions: true,
@@ -29,7 +33,7 @@ fn saw(outcome: ReadOutcome) -> Vec<Reply> {
 }
 
 #[test]
-fn a_read_waits_only_for_transactions_that_were_prepared_before_it() {
+fn a_read_of_one_key_waits_only_for_transactions_that_were_prepared_before_it() {
     let mut talk = Talk::shard();
     talk.run("SET a 1");
     let [first, second] = [attempt(1, 1), attempt(2, 1)];
@@ -71,6 +75,41 @@ fn a_waiting_transaction_counts_as_prepared_once_it_has_its_locks() {
     talk.entry(vec![finish(younger, false)]);
     assert_eq!(saw(read_at(&talk, asked)), [Reply::bulk("1")]);
     assert_eq!(read_at(&talk, talk.index), ReadOutcome::Locked);
+}
+
+/// The client of the transaction on `a` may have got its reply before `b` was written, by a plain write or by a transaction that was
+/// prepared here earlier.
+#[test]
+fn a_read_passes_no_lock_if_it_would_see_a_later_write() {
+    for by_transaction in [false, true] {
+        let mut talk = Talk::shard();
+        let [on_b, on_a] = [attempt(1, 1), attempt(2, 1)];
+        talk.ask(first_phase(prepare(on_b, "SET b 1")));
+        let asked = talk.index;
+        talk.ask(first_phase(prepare(on_a, "SET a 1")));
+        talk.entry(vec![finish(on_b, by_transaction)]);
+        if !by_transaction {
+            assert_eq!(saw(run_at(&talk, "EXISTS a b", asked)), [Reply::Int(0)]);
+            talk.run("SET b 1");
+        }
+        for read in ["EXISTS a b", "DBSIZE"] {
+            assert_eq!(run_at(&talk, read, asked), ReadOutcome::Locked, "{read}");
+        }
+        assert_eq!(saw(read_at(&talk, asked)), [Reply::Nil]);
+        talk.entry(vec![finish(on_a, true)]);
+        assert_eq!(saw(run_at(&talk, "EXISTS a b", asked)), [Reply::Int(2)]);
+    }
+}
+
+#[test]
+fn a_read_does_not_see_a_key_expire_that_a_later_transaction_has_prolonged() {
+    let mut talk = Talk::shard();
+    talk.run("SET a 1 PX 100");
+    let asked = talk.index;
+    talk.ask(first_phase(prepare(attempt(1, 1), "PERSIST a")));
+    talk.now += 200;
+    talk.entry(vec![sweep()]);
+    assert_eq!(read_at(&talk, asked), ReadOutcome::Locked);
 }
 
 /// The conditions that hold as long as nothing that a read of `a` saw has changed.

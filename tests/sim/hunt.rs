@@ -68,6 +68,8 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         _ if matches!(mutant, Mutant::HeartbeatsWithoutQuorum | Mutant::GraceOnlyOnce) => {
             &crate::OF_INCIDENTS
         }
+        Hunt::Busy => &crate::OF_BUSY_KEYS,
+        Hunt::Swarm => &crate::SWARM,
         Hunt::Members => &OF_MEMBERS,
         Hunt::Emptied => &OF_EMPTIED,
         Hunt::Growing => &crate::OF_GROWTH,
@@ -126,6 +128,10 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
                 | Hunt::Homes
                 | Hunt::Leases
                 | Hunt::Growing
+                | Hunt::Swarm
+                | Hunt::Busy
+                | Hunt::Abandoned
+                | Hunt::Skewed
         )
     });
     let mut missed = Vec::new();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::FutureExt;
 use quorate::base::GroupId;
 use quorate::host;
 use rand::rngs::SmallRng;
@@ -185,6 +186,7 @@ impl World<'_> {
         match self.profile.scenario {
             Scenario::RandomFaults => self.strike_for(Duration::from_millis(self.profile.fault_ms)),
             Scenario::Swarm => self.swarm(),
+            Scenario::Busy => self.read_busy_keys(),
             Scenario::Crowding => self.have_clients_crowd(),
             Scenario::Pipelining => self.have_clients_pipeline(),
             Scenario::Publishing => self.have_clients_publish(),
@@ -262,6 +264,25 @@ impl World<'_> {
     pub fn preferred(&self, group: GroupId) -> usize {
         let node = config(&self.profile).placement()[&group][0];
         usize::try_from(node - 1).expect("few nodes")
+    }
+
+    /// A hash tag for each shard.
+    pub fn tags(&self) -> Vec<String> {
+        let ring = config(&self.profile).ring();
+        let tag_of = |shard| {
+            (0..1000)
+                .map(|n| format!("{{{n}}}"))
+                .find(|tag| ring.shard_of(tag.as_bytes()) == shard)
+        };
+        (0..ring.shards())
+            .map(|shard| tag_of(shard).expect("each shard has keys"))
+            .collect()
+    }
+
+    /// Starts a client, and runs until all clients have ended.
+    pub fn run_client(&mut self, name: &str, client: impl Future<Output = ()> + 'static) {
+        self.sim.client(name, client.map(Ok));
+        while !self.step() {}
     }
 
     pub fn tell(&self, what: &str) {

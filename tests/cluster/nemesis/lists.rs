@@ -20,6 +20,8 @@ const LISTS: u64 = 24;
 const LENGTH: u64 = 100;
 /// A part of all requests goes to these places, so that transactions, scripts and plain writes meet on a few keys.
 const HOT: u64 = 3;
+/// The places from this one on are on one shard.
+const TOGETHER: u64 = 14;
 /// Appends to lists and reads them, one after another. Finds the keys among its arguments if there are none in `KEYS`.
 const SCRIPT: &str = "
     local keys, out = KEYS, {}
@@ -49,7 +51,8 @@ pub struct Lists {
 }
 
 fn name(world: &World, key: u64) -> String {
-    world.key(&format!("list:{key}"))
+    let tag = if key % LISTS >= TOGETHER { "{together}" } else { "" };
+    world.key(&format!("list:{tag}{key}"))
 }
 
 fn parse(world: &World, reply: &Reply) -> Vec<u64> {
@@ -87,7 +90,10 @@ impl Lists {
     }
 
     fn some_key(&self, session: &mut Session) -> u64 {
-        let place = Lists::some_place(session);
+        self.current_key(Lists::some_place(session))
+    }
+
+    fn current_key(&self, place: u64) -> u64 {
         let at = usize::try_from(place).expect("it is small");
         Lists::key_at(place, self.places[at].load(Ordering::Relaxed))
     }
@@ -110,8 +116,9 @@ impl Lists {
     }
 
     pub fn step(&self, session: &mut Session) {
-        match session.rng.random_range(0..20) {
-            0 => self.one_command(session),
+        match session.rng.random_range(0..28) {
+            0 | 20..=23 => self.one_command(session),
+            24.. => self.read_one_shard(session),
             1..=4 => self.watched(session),
             5..=7 => {
                 let count = session.rng.random_range(2..=4);
@@ -145,6 +152,18 @@ impl Lists {
         let request: Vec<&str> = request.iter().map(String::as_str).collect();
         let fate = as_transaction(session.call(&request));
         self.note(session, invoked, vec![op], fate, 0);
+    }
+
+    /// An `MGET` of many lists of one shard. Unlike a read over shards, it isn't checked by a second round.
+    fn read_one_shard(&self, session: &mut Session) {
+        let keys: Vec<u64> = (TOGETHER..LISTS).map(|place| self.current_key(place)).collect();
+        let names: Vec<String> = keys.iter().map(|&key| name(session.world, key)).collect();
+        let mut request = vec!["MGET"];
+        request.extend(names.iter().map(String::as_str));
+        let invoked = session.world.time();
+        let fate = session.call(&request);
+        let reads = keys.into_iter().map(|key| Op::Read { key, list: None });
+        self.note(session, invoked, reads.collect(), fate, 0);
     }
 
     /// 2 commands, or 6 to 12, in one write and without MULTI: only reads, only appends, or both.
