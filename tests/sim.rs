@@ -90,6 +90,8 @@ mod process;
 mod profile;
 #[path = "sim/shape.rs"]
 mod shape;
+#[path = "sim/skewed.rs"]
+mod skewed;
 #[path = "sim/spreading.rs"]
 mod spreading;
 #[path = "sim/strays.rs"]
@@ -251,6 +253,11 @@ const OF_BUSY_KEYS: Runs = Runs {
     test: "busy_keys_stay_readable",
     seeds: 2,
     draw: Profile::draw_busy,
+};
+const OF_SKEW: Runs = Runs {
+    test: "no_gateway_shortens_a_ttl",
+    seeds: 4,
+    draw: Profile::draw_skewed,
 };
 /// How many of its last events a failing run prints.
 const STORY_LINES: usize = 300;
@@ -523,6 +530,13 @@ fn writes_without_an_answer_count_once() {
 fn busy_keys_stay_readable() {
     if let Some((all, seeds)) = run_all(&OF_BUSY_KEYS) {
         check_rare(&OF_BUSY_KEYS, (&all, seeds), &["busy keys read"]);
+    }
+}
+
+#[test]
+fn no_gateway_shortens_a_ttl() {
+    if let Some((all, seeds)) = run_all(&OF_SKEW) {
+        check_rare(&OF_SKEW, (&all, seeds), &["TTLs checked"]);
     }
 }
 

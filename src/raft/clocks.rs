@@ -17,7 +17,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -34,6 +34,8 @@ const KNOWN_FOR: Duration = Duration::from_secs(10);
 const JUMP_MS: i64 = 1000;
 /// How long the own clock is used without another check. Each request asks for the time several times.
 const BELIEVED_MS: u64 = 50;
+/// Differences between clocks are computed from several times that are rounded to milliseconds.
+const ROUNDING_MS: i64 = 2;
 /// Longest wait for the peers' answers.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -51,6 +53,8 @@ struct Inner {
     started: Instant,
     /// The own clock's time when it was last found right. [`NEVER`] if it has to be checked again.
     believed: AtomicU64,
+    /// The clock that is furthest ahead of the own one, among the peers that may lead. As in [`State`], or `i64::MIN` if none is ahead.
+    foremost: AtomicI64,
     state: Mutex<State>,
     /// Wakes the task that asks the peers.
     wanted: Notify,
@@ -61,15 +65,55 @@ struct Inner {
 /// Clocks are stored as their difference to the monotonic clock, in milliseconds. It stays constant unless a clock jumps or drifts.
 #[derive(Default)]
 struct State {
-    /// Each peer's clock, and when the peer answered.
-    peers: BTreeMap<NodeId, (i64, Instant)>,
+    peers: BTreeMap<NodeId, Reading>,
     /// The own clock at the last comparison. `None`: there was none.
     compared: Option<i64>,
     /// True if the own clock was too far from the median at the last comparison.
     is_off: bool,
 }
 
+/// A peer's clock. The peer has read it at some moment during a call, so only a range is known.
+#[derive(Clone, Copy)]
+struct Reading {
+    earliest: i64,
+    latest: i64,
+    at: Instant,
+}
+
+impl Reading {
+    fn middle(&self) -> i64 {
+        self.earliest.midpoint(self.latest)
+    }
+
+    /// Keeps the precision of the reading before, unless the clock has left its range.
+    fn narrowed_by(self, before: &Reading) -> Reading {
+        // A millisecond allows for drift.
+        let (earliest, latest) = (
+            self.earliest.max(before.earliest - 1),
+            self.latest.min(before.latest + 1),
+        );
+        if earliest > latest {
+            return self;
+        }
+        Reading {
+            earliest,
+            latest,
+            ..self
+        }
+    }
+}
+
 impl State {
+    /// The time that a peer would give a log entry, or slightly more. `None` if that can't be told from `own`, this node's time.
+    fn time_of(&self, peer: &Reading, own: i64) -> Option<i64> {
+        if (peer.earliest..=peer.latest).contains(&own) {
+            return None;
+        }
+        let median = median(&self.peers, own)?;
+        let is_off = (peer.middle() - median).abs() > CLOCK_OFF_MS;
+        Some(if is_off { median } else { peer.latest }).filter(|&time| time != own)
+    }
+
     /// Whether the own clock has jumped since the last comparison, or was never compared.
     fn has_jumped(&self, own: i64) -> bool {
         self.compared
@@ -84,6 +128,7 @@ impl Clocks {
             own,
             started: Instant::now(),
             believed: AtomicU64::new(NEVER),
+            foremost: AtomicI64::new(i64::MIN),
             state: Mutex::default(),
             wanted: Notify::new(),
             asked: watch::Sender::new(()),
@@ -140,6 +185,26 @@ impl Clocks {
         u64::try_from(bounded + steady).unwrap_or(0)
     }
 
+    /// The latest time that any node would give a log entry.
+    #[must_use]
+    pub fn latest(&self) -> Millis {
+        match self.inner.foremost.load(Ordering::Relaxed) {
+            i64::MIN => self.now(),
+            ahead => self.now().max(u64::try_from(ahead + self.steady()).unwrap_or(0)),
+        }
+    }
+
+    /// The time that a peer would give a log entry, to within a round trip. `None` if its clock isn't known.
+    #[must_use]
+    pub fn of(&self, peer: NodeId) -> Option<Millis> {
+        let (now, steady) = (self.now(), self.steady());
+        let state = self.inner.state.lock();
+        match state.time_of(state.peers.get(&peer)?, signed(now) - steady) {
+            Some(ahead) => u64::try_from(ahead + steady).ok(),
+            None => Some(now),
+        }
+    }
+
     /// If the own clock has jumped or was never compared, waits until the peers have been asked, but no longer than [`TIMEOUT`].
     pub async fn sure(&self) {
         if !self.has_jumped() {
@@ -166,10 +231,16 @@ impl Clocks {
 
     /// Records the time that a peer has answered. `took` is the duration of the whole call.
     pub fn hear(&self, peer: NodeId, clock: Millis, took: Duration) {
-        let one_way = signed(u64::try_from(took.as_millis()).unwrap_or(u64::MAX)) / 2;
-        let ahead = signed(clock) + one_way - self.steady();
+        let took = signed(u64::try_from(took.as_millis()).unwrap_or(u64::MAX));
+        let ahead = signed(clock) - self.steady();
+        let reading = Reading {
+            earliest: ahead - ROUNDING_MS,
+            latest: ahead + took + ROUNDING_MS,
+            at: Instant::now(),
+        };
         let mut state = self.inner.state.lock();
-        state.peers.insert(peer, (ahead, Instant::now()));
+        let before = state.peers.entry(peer).or_insert(reading);
+        *before = reading.narrowed_by(before);
         self.inner.believed.store(NEVER, Ordering::Relaxed);
     }
 
@@ -178,9 +249,15 @@ impl Clocks {
     pub fn compare(&self) -> Option<ClockVerdict> {
         let own = signed(self.own()) - self.steady();
         let mut state = self.inner.state.lock();
-        state.peers.retain(|_, (_, at)| at.elapsed() < KNOWN_FOR);
+        state.peers.retain(|_, peer| peer.at.elapsed() < KNOWN_FOR);
         state.compared = Some(own);
         let off = median(&state.peers, own).map_or(0, |median| own - median);
+        let used = if off.abs() > CLOCK_OFF_MS { own - off } else { own };
+        let times = state.peers.values().filter_map(|peer| state.time_of(peer, used));
+        let foremost = times.filter(|&time| time > used).max();
+        self.inner
+            .foremost
+            .store(foremost.unwrap_or(i64::MIN), Ordering::Relaxed);
         // A smaller limit for the way back: a clock near the limit would make the node gain and lose leadership in turns.
         let is_off = off.abs()
             > if state.is_off {
@@ -222,7 +299,7 @@ impl Clocks {
         let own = signed(self.own()) - self.steady();
         let state = self.inner.state.lock();
         match (state.peers.get(&peer), median(&state.peers, own)) {
-            (Some((ahead, _)), Some(median)) => (ahead - median).abs() <= CLOCK_OFF_MS,
+            (Some(peer), Some(median)) => (peer.middle() - median).abs() <= CLOCK_OFF_MS,
             _ => true,
         }
     }
@@ -241,9 +318,9 @@ fn signed(ms: Millis) -> i64 {
 }
 
 /// The median of all nodes' clocks; of two in the middle, the earlier one. `None` if no peer's clock is known.
-fn median(peers: &BTreeMap<NodeId, (i64, Instant)>, own: i64) -> Option<i64> {
-    let known = peers.values().filter(|(_, at)| at.elapsed() < KNOWN_FOR);
-    let mut all: smallvec::SmallVec<[i64; 8]> = known.map(|(ahead, _)| *ahead).collect();
+fn median(peers: &BTreeMap<NodeId, Reading>, own: i64) -> Option<i64> {
+    let known = peers.values().filter(|peer| peer.at.elapsed() < KNOWN_FOR);
+    let mut all: smallvec::SmallVec<[i64; 8]> = known.map(Reading::middle).collect();
     if all.is_empty() {
         return None;
     }
@@ -325,6 +402,29 @@ mod tests {
         assert!(!clocks.is_right(2));
         tokio::time::advance(KNOWN_FOR).await;
         assert!(clocks.is_right(2), "the peer's answer has expired");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_answer_is_not_taken_for_skew_and_does_not_hide_it() {
+        let (clocks, _) = clocks();
+        clocks.hear(2, NOW - 20, Duration::from_millis(300));
+        clocks.compare();
+        assert_eq!(
+            (clocks.of(2), clocks.of(3), clocks.latest()),
+            (Some(NOW), None, NOW)
+        );
+        clocks.hear(3, NOW + 100, Duration::ZERO);
+        clocks.hear(3, NOW - 100, Duration::from_millis(300));
+        clocks.compare();
+        assert_eq!((clocks.of(3), clocks.latest()), (Some(NOW + 103), NOW + 103));
+        clocks.hear(3, NOW + DAY, Duration::ZERO);
+        clocks.hear(2, NOW, Duration::ZERO);
+        clocks.compare();
+        assert_eq!(
+            (clocks.of(3), clocks.latest()),
+            (Some(NOW), NOW),
+            "node 3 uses the median"
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -320,7 +320,13 @@ impl Group {
     /// The time that a new log entry would get.
     #[must_use]
     pub fn now(&self) -> Millis {
-        self.inner.shared.now(self.inner.clocks.now())
+        self.now_by(self.inner.clocks.now())
+    }
+
+    /// As [`Group::now`], at a leader whose clock shows this time.
+    #[must_use]
+    pub fn now_by(&self, clock: Millis) -> Millis {
+        self.inner.shared.now(clock)
     }
 
     /// Index of the last applied entry.

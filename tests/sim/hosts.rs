@@ -21,7 +21,7 @@ use crate::upgrading::FIRST_RELEASE;
 use crate::world::address;
 
 /// Where wall clocks start: a day in 2026, in milliseconds since 1970.
-const EPOCH_MS: i64 = 1_780_000_000_000;
+pub const EPOCH_MS: i64 = 1_780_000_000_000;
 
 /// The machine of one node, and the handles by which the test disturbs it.
 pub struct Host {

@@ -55,6 +55,8 @@ pub enum Scenario {
     RandomFaults,
     /// The seed draws the workload, the features and the kinds of faults (`swarm.rs`).
     Swarm,
+    /// A node's clock is ahead by so many milliseconds (`skewed.rs`).
+    Skewed(i64),
     /// Some of the keys of a read are always locked (`busy.rs`).
     Busy,
     /// Scripts of all nodes use the same keys, beside short faults (`crowding.rs`).

@@ -187,6 +187,7 @@ impl World<'_> {
             Scenario::RandomFaults => self.strike_for(Duration::from_millis(self.profile.fault_ms)),
             Scenario::Swarm => self.swarm(),
             Scenario::Busy => self.read_busy_keys(),
+            Scenario::Skewed(ms) => self.set_ttls_beside_a_wrong_clock(ms),
             Scenario::Crowding => self.have_clients_crowd(),
             Scenario::Pipelining => self.have_clients_pipeline(),
             Scenario::Publishing => self.have_clients_publish(),

@@ -181,7 +181,7 @@ impl Node {
 
     /// The values that this replica has now. `None` if one of the keys is locked, has moved, or has expired and this isn't logged yet.
     fn peek(&self, group: &Group, keys: &[Bytes]) -> Option<InOrder> {
-        let (read, now) = (values_of(keys, u64::MAX), group.now());
+        let (read, now) = (values_of(keys, u64::MAX), self.now());
         match group.peek(|machine| machine.read(&read, now, u64::MAX)) {
             ReadOutcome::Ready(Seen::Values { held, touched }) => Some(self.observed(held, touched)),
             _ => None,

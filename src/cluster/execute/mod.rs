@@ -19,6 +19,7 @@ mod recall;
 mod reserving;
 mod run;
 mod schedule;
+mod shard_time;
 mod snapshot;
 mod timing;
 mod transact;

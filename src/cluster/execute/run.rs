@@ -213,8 +213,8 @@ impl Run {
 
     /// `None` only for [`Place::Here`], if a transaction needs a thread.
     fn run(&self, mut values: Values, whole: Option<Whole>, place: Place) -> Option<Results> {
-        values.begin();
         let expiry_of_all = whole.as_ref().and_then(|whole| whole.next_expiry);
+        values.begin(expiry_of_all);
         let known = RefCell::new(whole.is_none().then(KeySet::default));
         let keyspace = match whole {
             Some(whole) => {

@@ -10,6 +10,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::fetching::{ByKey, Fetched, Fresh, as_of, soonest};
+use super::shard_time::TOLERANCE_MS;
 use super::validating::ReadSet;
 use crate::node::Node;
 use quorate_base::slot::SLOTS;
@@ -30,7 +31,9 @@ pub(super) struct Values {
     pub deadline: Option<Instant>,
     /// The time at which the commands run.
     pub now: Millis,
-    /// Whether that time is still to come, and the commit has to be at it.
+    /// See [`Node::lag_of`], for the keys so far.
+    lag: Cell<Option<Millis>>,
+    /// Whether `now` is still to come, and the commit has to be at it.
     pub is_timed: bool,
     /// When the first of the keys or fields that were needed expires.
     next_expiry: Cell<Option<Millis>>,
@@ -67,7 +70,9 @@ impl Values {
         deadline: Instant,
     ) -> Result<Values> {
         let ready = node.fetch(keys, fresh, deadline).await?;
+        node.node_state().leader_watch.clocks().sure().await;
         Ok(Values {
+            lag: Cell::new(if at.is_some() { Some(0) } else { node.lag_of(keys) }),
             now: at.unwrap_or_default(),
             is_timed: at.is_some(),
             next_expiry: Cell::default(),
@@ -87,17 +92,37 @@ impl Values {
     }
 
     /// Sets the time of a run that isn't timed. To be called when it begins, since it may have waited long for a thread. The time is before
-    /// the earliest expiry among the values, however far this node's clock is ahead: the shards have reported them as not expired.
-    pub(crate) fn begin(&mut self) {
-        if !self.is_timed {
-            let expiries = self
-                .ready
-                .get_mut()
-                .values()
-                .filter_map(|(held, _)| soonest(held));
-            self.now = expiries.fold(self.node.precise_now() / 1000, |now, at| {
-                now.min(at.saturating_sub(1))
-            });
+    /// the earliest expiry among the values, since the shards have reported them as not expired. `expiry_of_all` is that of a run on all
+    /// keys.
+    pub(crate) fn begin(&mut self, expiry_of_all: Option<Millis>) {
+        if self.is_timed {
+            return;
+        }
+        // What `TIME` replies may be further ahead, after a script on a node with a wrong clock.
+        let now = (self.node.precise_now() / 1000).min(self.node.now());
+        let now = now.saturating_sub(self.lag.get().unwrap_or(0));
+        let expiries = self
+            .ready
+            .get_mut()
+            .values()
+            .filter_map(|(held, _)| soonest(held));
+        self.now = expiries
+            .chain(expiry_of_all)
+            .fold(now, |now, at| now.min(at.saturating_sub(1)));
+    }
+
+    /// Whether the run would have another time if it had begun with these keys, which a script has found.
+    fn needs_other_time(&self, keys: &[Bytes]) -> bool {
+        match self.lag.get() {
+            Some(0) => false,
+            Some(used) => self
+                .node
+                .lag_of(keys)
+                .is_some_and(|lag| lag + TOLERANCE_MS < used),
+            None => {
+                self.lag.set(self.node.lag_of(keys).filter(|&lag| lag == 0));
+                self.lag.get().is_none()
+            }
         }
     }
 
@@ -210,7 +235,7 @@ impl Outside for Values {
         found.extend(keys.iter().filter(is_missing).cloned());
         if let missing @ [_, ..] = &found[before..] {
             self.read_now(missing)?;
-            if self.may_be_later(missing) {
+            if self.may_be_later(missing) || self.needs_other_time(missing) {
                 // The next run reads them before it looks at the time.
                 return None;
             }

@@ -101,11 +101,15 @@ impl Node {
         self.inner.identity.cluster_id
     }
 
-    /// The time of the node's clock, or replicated time if that is later. After a clock was ahead for a moment,
-    /// replicated time stays ahead, and a deadline from the node's clock alone might be over before it is set.
+    /// The latest time that any group may have: that of the foremost clock, or replicated time if that is later. A deadline or an expiry
+    /// that counted from this node's clock alone might be over before it is set.
     #[must_use]
     pub fn now(&self) -> Millis {
-        self.inner.groups.now((self.inner.clock)())
+        let clocks = self.node_state().leader_watch.clocks();
+        if mutant::is(Mutant::TtlsByGatewayClock) {
+            return self.inner.groups.now(clocks.now());
+        }
+        self.inner.groups.now(clocks.latest())
     }
 
     /// As [`Node::now`], but later than any time that a client or script has got here.

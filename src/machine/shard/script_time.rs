@@ -1,13 +1,14 @@
 //! The latest time that a script has seen whose writes were committed here. Gateways get it with the values that they read, and give the
 //! next script a later one (`cluster/time.rs`).
 //!
-//! Snapshots don't contain it. But it is never past the millisecond of replicated time, so a replica that has loaded one takes the end of
-//! that millisecond. Replicas may therefore differ in it, and nothing that they store depends on it.
+//! Snapshots and moving slots don't carry it: the replica then takes the end of the millisecond of replicated time. A script's time is past
+//! that only if some node's clock is ahead of the leader's, and then all gateways follow that clock. Replicas may therefore differ in it,
+//! and nothing that they store depends on it.
 
 use super::Shard;
 use crate::{Condition, Rules};
 use quorate_base::limits::SCRIPT_TIME_AHEAD_MS;
-use quorate_base::{Micros, Millis};
+use quorate_base::{Micros, Millis, Mutant, mutant};
 
 /// The last microsecond of a millisecond.
 pub(super) fn end_of(time: Millis) -> Micros {
@@ -21,10 +22,13 @@ impl Shard {
             let &Condition::Time(time) = condition else {
                 continue;
             };
-            // A gateway whose clock is far ahead must not let keys expire.
+            // A gateway whose clock is far ahead must not keep the time of scripts ahead for long.
             let time = time.min(end_of(entry_time.saturating_add(SCRIPT_TIME_AHEAD_MS)));
             self.script_time = self.script_time.max(time);
-            self.head.time = self.head.time.max(time / 1000);
+            if self.keyspace.rules < Rules::ONLY_LEADERS_SET_TIME || mutant::is(Mutant::ScriptTimeExpiresKeys)
+            {
+                self.head.time = self.head.time.max(time / 1000);
+            }
         }
     }
 
