@@ -10,6 +10,8 @@
     reason = "a test fails by panicking; the message says more than an assertion would"
 )]
 
+#[path = "cluster/abandoned.rs"]
+mod abandoned;
 #[path = "cluster/admin_port.rs"]
 mod admin_port;
 #[path = "cluster/applications.rs"]

@@ -20,6 +20,8 @@
 //! `tests/txn_sim.rs` simulates transactions without Raft, disks and sockets, a thousand times faster.
 #![expect(clippy::panic, reason = "a test fails by panicking")]
 
+#[path = "sim/abandoned.rs"]
+mod abandoned;
 #[path = "sim/amnesia.rs"]
 mod amnesia;
 #[path = "sim/availability.rs"]
@@ -258,6 +260,11 @@ const OF_SKEW: Runs = Runs {
     test: "no_gateway_shortens_a_ttl",
     seeds: 4,
     draw: Profile::draw_skewed,
+};
+const OF_ABANDONED: Runs = Runs {
+    test: "abandoned_writes_overtake_no_later_ones",
+    seeds: 10,
+    draw: Profile::draw_abandoned,
 };
 /// How many of its last events a failing run prints.
 const STORY_LINES: usize = 300;
@@ -537,6 +544,13 @@ fn busy_keys_stay_readable() {
 fn no_gateway_shortens_a_ttl() {
     if let Some((all, seeds)) = run_all(&OF_SKEW) {
         check_rare(&OF_SKEW, (&all, seeds), &["TTLs checked"]);
+    }
+}
+
+#[test]
+fn abandoned_writes_overtake_no_later_ones() {
+    if let Some((all, seeds)) = run_all(&OF_ABANDONED) {
+        check_rare(&OF_ABANDONED, (&all, seeds), &["writes given up"]);
     }
 }
 

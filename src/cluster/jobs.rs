@@ -10,6 +10,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::profiles::ScriptProfile;
+use super::rpc::caller::{self, Caller};
 use super::rpc::sent::Sent;
 use super::scripts::Running;
 use quorate_base::NodeId;
@@ -57,6 +58,7 @@ pub(crate) enum Told {
 pub(crate) struct Waiting {
     pub one: Box<Scheduled>,
     pub task: oneshot::Sender<Told>,
+    pub caller: Option<Caller>,
 }
 
 #[derive(Default)]
@@ -133,10 +135,11 @@ impl Jobs {
 
     pub(crate) fn enter(&self, needs: Needs, one: Box<Scheduled>) -> oneshot::Receiver<Told> {
         let (task, told) = oneshot::channel();
+        let caller = caller::current();
         if self
             .scheduler
             .lock()
-            .enter(one.order, needs, Waiting { one, task })
+            .enter(one.order, needs, Waiting { one, task, caller })
         {
             self.has_news.notify_one();
         }

@@ -81,7 +81,7 @@ pub use pubsub::{Listener, Message, PubSub};
 pub use quorate_txn::can_join;
 pub use rpc::known_users::KnownUsers;
 pub use rpc::payloads::{About, ClientPause, Kind, Release, ShardLoad, Size, TrafficPoint};
-pub use rpc::{sent, traces};
+pub use rpc::{caller, sent, traces};
 pub use settings::{Setting, SettingStatus, Settings};
 pub use start::env::{Env, OpenDisk};
 pub use start::salvage::{SalvageError, Salvaged, salvage};

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::doors::Doors;
 use crate::connections::clients::Clients;
+use crate::connections::hang_up::NODE_PARTS_MAX;
 use crate::connections::large::Large;
 use crate::connections::output::Outputs;
 use crate::connections::pause::Pause;
@@ -42,6 +43,8 @@ pub(crate) struct Shared {
     pub alive: Alive,
     pub pause: Pause,
     pub large: Large,
+    /// Limits what connections read ahead while their requests wait.
+    pub read_ahead: Arc<tokio::sync::Semaphore>,
     pub outputs: Arc<Outputs>,
     pub clients: Clients,
     /// Who may do what.
@@ -130,6 +133,7 @@ impl Shared {
             alive: Alive::default(),
             pause: Pause::default(),
             large: Large::default(),
+            read_ahead: Arc::new(tokio::sync::Semaphore::new(NODE_PARTS_MAX)),
             outputs: Arc::default(),
             clients: Clients::default(),
             doors: Doors::default(),

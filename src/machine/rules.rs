@@ -98,6 +98,8 @@ impl Rules {
     pub const RELEASE_0_3: Rules = Rules(5);
     /// [`Condition::Time`] doesn't advance replicated time. Of the same release as [`Rules::RELEASE_0_3`].
     pub(crate) const ONLY_LEADERS_SET_TIME: Rules = Rules::RELEASE_0_3;
+    /// [`Body::Withdraw`] refuses a request that waits for a lock. Of the same release as [`Rules::RELEASE_0_3`].
+    pub(crate) const PARKED_WITHDRAWN: Rules = Rules::RELEASE_0_3;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_3;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

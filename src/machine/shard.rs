@@ -343,6 +343,9 @@ impl Shard {
             Known::Seen(Answered::Done(response)) => response.clone(),
             Known::Seen(&Answered::Parked(first)) => {
                 self.head.parked.join(first, ticket);
+                if matches!(request.body, Body::Withdraw) && self.keyspace.rules >= Rules::PARKED_WITHDRAWN {
+                    self.end_wait(first, applying);
+                }
                 return true;
             }
             Known::Finished => Response::Refused(Refusal::Finished),
@@ -418,15 +421,20 @@ impl Shard {
 
     fn refuse_overdue(&mut self, applying: &mut Applying) {
         while let Some(ticket) = self.head.parked.overdue(self.head.time) {
-            let Some(parked) = self.unpark(ticket) else { break };
-            let response = match parked.attempt {
-                Some(_) => Response::Vote(Vote::No(No::Late)),
-                None => Response::Refused(Refusal::Deadline),
-            };
-            // Remembered, so that no copy of the request is executed later.
-            self.remember(parked.request.id, &response);
-            parked.answer(ticket, &response, &mut applying.out);
+            self.end_wait(ticket, applying);
         }
+    }
+
+    /// Refuses a parked request and its copies.
+    fn end_wait(&mut self, ticket: Ticket, applying: &mut Applying) {
+        let Some(parked) = self.unpark(ticket) else { return };
+        let response = match parked.attempt {
+            Some(_) => Response::Vote(Vote::No(No::Late)),
+            None => Response::Refused(Refusal::Deadline),
+        };
+        // Remembered, so that no copy of the request is executed later.
+        self.remember(parked.request.id, &response);
+        parked.answer(ticket, &response, &mut applying.out);
     }
 
     pub(super) fn write(&mut self, writes: Writes, version: u64) {

@@ -311,6 +311,13 @@ impl Coordinator {
         self.resolving.begin(staged, votes)
     }
 
+    /// Lets the next [`Coordinator::tick`] treat the transaction as past its deadline, because nobody waits for it any more.
+    pub fn expire(&mut self, txn: TxnId) {
+        if let Some(active) = self.active.get_mut(&txn) {
+            active.ends = 0;
+        }
+    }
+
     /// Advances time: starts attempts that are due, ends or inquires about transactions past their deadline,
     /// and writes commit records.
     pub fn tick(&mut self, now: impl Into<Now>) -> Vec<Effect> {

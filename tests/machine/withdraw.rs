@@ -4,7 +4,7 @@
 use quorate::base::limits::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
 use quorate::base::{GroupId, Reply, RequestId};
 use quorate::machine::users::UsersChange;
-use quorate::machine::{Body, Decision, Fate, Refusal, Request, Response, Stage, Staged, State, Wait};
+use quorate::machine::{Body, Decision, Fate, Refusal, Request, Response, Rules, Stage, Staged, State, Wait};
 
 use crate::talk::*;
 
@@ -98,9 +98,22 @@ fn the_outcome_of_a_finished_number_is_unknown() {
 }
 
 #[test]
-fn withdrawing_a_waiting_request_waits_for_its_reply() {
+fn a_withdrawn_request_stops_waiting_and_overwrites_no_later_write() {
+    let mut talk = Talk::under(SHARD, Rules::NEWEST);
+    let holder = attempt(1, 1);
+    talk.ask(first_phase(prepare(holder, "SET a 1")));
+    let parked = talk.parks(run("MSET a 2 n 2").numbered(1, 0));
+    let (answers, late) = (talk.entry(vec![withdraw(1)]), refused(Refusal::Deadline));
+    assert_eq!(answers, [(parked, late.clone()), (talk.ticket(), late)]);
+    talk.run("SET n 10");
+    talk.entry(vec![finish(holder, true)]);
+    assert_eq!(talk.ask(run("INCR n")), int(11));
+}
+
+#[test]
+fn under_older_rules_withdrawing_a_waiting_request_waits_for_its_reply() {
     for (committed, seen) in [(true, 11), (false, 1)] {
-        let mut talk = Talk::shard();
+        let mut talk = Talk::under(SHARD, Rules::WHOLE_REPLIES);
         let holder = attempt(1, 1);
         talk.ask(first_phase(prepare(holder, "SET n 10")));
         let parked = talk.parks(run("INCR n").numbered(1, 0));
@@ -125,7 +138,7 @@ fn a_waiting_request_past_its_deadline_is_refused_to_everybody_who_asked() {
     let deadline = talk.now + 10;
     talk.ask(first_phase(prepare(attempt(1, 1), "SET n 10")));
     let parked = talk.parks(run("INCR n").numbered(1, 0).until(deadline));
-    let asked = talk.parks(withdraw(1));
+    let asked = talk.parks(run("INCR n").numbered(1, 0));
     talk.now = deadline + 1;
     let late = refused(Refusal::Deadline);
     assert_eq!(

@@ -71,6 +71,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Busy => &crate::OF_BUSY_KEYS,
         Hunt::Swarm => &crate::SWARM,
         Hunt::Skewed => &crate::OF_SKEW,
+        Hunt::Abandoned => &crate::OF_ABANDONED,
         Hunt::Members => &OF_MEMBERS,
         Hunt::Emptied => &OF_EMPTIED,
         Hunt::Growing => &crate::OF_GROWTH,

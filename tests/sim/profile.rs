@@ -6,6 +6,7 @@ use quorate::config::{Config, Reads};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
+use crate::abandoned::Outage;
 use crate::availability::Incident;
 use crate::leases::Trial;
 use crate::shape::{Behaviour, Lists};
@@ -55,6 +56,8 @@ pub enum Scenario {
     RandomFaults,
     /// The seed draws the workload, the features and the kinds of faults (`swarm.rs`).
     Swarm,
+    /// Clients give up on writes, and send newer ones (`abandoned.rs`).
+    Abandoned(Outage),
     /// A node's clock is ahead by so many milliseconds (`skewed.rs`).
     Skewed(i64),
     /// Some of the keys of a read are always locked (`busy.rs`).

@@ -188,6 +188,7 @@ impl World<'_> {
             Scenario::Swarm => self.swarm(),
             Scenario::Busy => self.read_busy_keys(),
             Scenario::Skewed(ms) => self.set_ttls_beside_a_wrong_clock(ms),
+            Scenario::Abandoned(outage) => self.have_clients_give_up(outage),
             Scenario::Crowding => self.have_clients_crowd(),
             Scenario::Pipelining => self.have_clients_pipeline(),
             Scenario::Publishing => self.have_clients_publish(),

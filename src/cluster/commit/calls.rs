@@ -60,7 +60,7 @@ impl Driver {
                 None => {}
             }
         }
-        leading.waiters.entry(txn.id).or_default().push(answer);
+        leading.waiters.entry(txn.id).or_default().answers.push(answer);
         let effects = leading.coordinator.begin(txn, now);
         let prepares = effects
             .iter()

@@ -10,6 +10,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
 
 use super::driver::{Driver, Report, TICK};
+use crate::rpc::caller::Caller;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::Source;
 use crate::rpc::router::Router;
@@ -55,10 +56,10 @@ impl Delivery {
         router.propose_here(group, request, |answer| heard(self, answer));
     }
 
-    async fn prepare(self, shard: GroupId, prepare: Box<Prepare>, deadline: Instant) {
+    async fn prepare(self, shard: GroupId, prepare: Box<Prepare>, deadline: Instant, caller: Caller) {
         let attempt = prepare.attempt;
         let ask = PeerRequest::Propose(Request::anonymous(Body::Prepare(prepare)));
-        let reply = self.router.ask(shard, &ask, deadline).await;
+        let reply = caller.scope(self.router.ask(shard, &ask, deadline)).await;
         let report = match reply.ok().and_then(PeerReply::into_vote) {
             Some((vote, messages)) => Report::Vote(attempt, shard, vote, messages),
             // It may have prepared the attempt, or may still do so.
@@ -117,13 +118,18 @@ impl Driver {
     pub(super) fn deliver_prepare(&self, shard: GroupId, prepare: Box<Prepare>) {
         let (attempt, deadline) = (prepare.attempt, self.deadline(prepare.deadline));
         let request = Request::anonymous(Body::Prepare(prepare.clone()));
+        let waiters = self
+            .leading
+            .as_ref()
+            .and_then(|leading| leading.waiters.get(&attempt.txn));
+        let caller = waiters.map(|waiters| waiters.caller.clone()).unwrap_or_default();
         self.delivery().begin(shard, request, move |delivery, answer| {
             match answer.and_then(PeerReply::into_vote) {
                 Some((vote, messages)) => delivery.report_now(Report::Vote(attempt, shard, vote, messages)),
                 _ if prepare.is_long() => {
-                    spawn_unless_ending(elsewhere(delivery.prepare(shard, prepare, deadline)));
+                    spawn_unless_ending(elsewhere(delivery.prepare(shard, prepare, deadline, caller)));
                 }
-                _ => spawn_unless_ending(delivery.prepare(shard, prepare, deadline)),
+                _ => spawn_unless_ending(delivery.prepare(shard, prepare, deadline, caller)),
             }
         });
     }

@@ -19,11 +19,12 @@ use tokio::time::Instant;
 use super::drivers::Drivers;
 use super::unpublished::Unpublished;
 use crate::pubsub::PubSub;
+use crate::rpc::caller::Caller;
 use crate::rpc::messages::PeerReply;
 use crate::rpc::router::Router;
 use quorate_base::limits::TXNS_ACTIVE_MAX;
 use quorate_base::spent::micros;
-use quorate_base::{AttemptId, GroupId, Millis, Mutant, Spent, TxnId, mutant};
+use quorate_base::{AttemptId, GroupId, Millis, Mutant, Spent, TxnId, gateway_of, mutant};
 use quorate_host::{Clock, elsewhere};
 use quorate_machine::{ChannelMessage, Decision, Finish, Staged, Vote};
 use quorate_raft::Group;
@@ -70,7 +71,7 @@ pub(super) struct Leading {
     pub(super) coordinator: Coordinator,
     /// When the log was last searched for commits of earlier leaders.
     recovered: Instant,
-    pub(super) waiters: BTreeMap<TxnId, Vec<oneshot::Sender<PeerReply>>>,
+    pub(super) waiters: BTreeMap<TxnId, Waiters>,
     /// Transactions that wait for others on the same keys, and since when.
     pub(super) queued: BTreeMap<TxnId, Instant>,
     /// Commits that all participants have acknowledged. They are retired together, every [`RETIRE_EVERY`].
@@ -79,6 +80,44 @@ pub(super) struct Leading {
     pub(super) unpublished: Unpublished,
     /// Waits until the reservation has begun.
     pub(super) reserving: Option<oneshot::Sender<PeerReply>>,
+}
+
+/// Those who wait for a transaction. Its prepares are sent on behalf of `caller`.
+#[derive(Default)]
+pub(super) struct Waiters {
+    pub(super) answers: Vec<oneshot::Sender<PeerReply>>,
+    pub(super) caller: Caller,
+}
+
+impl Leading {
+    /// Sends no further prepare of the transaction, which could overtake its client's next write. As after its deadline, it is committed
+    /// only if all participants have prepared it already.
+    pub(super) fn abandon(&mut self, txn: TxnId) {
+        if let Some(waiters) = self
+            .waiters
+            .get(&txn)
+            .filter(|_| !mutant::is(Mutant::AbandonedTransactionsGoOn))
+        {
+            waiters.caller.abandon();
+            self.coordinator.expire(txn);
+        }
+    }
+
+    fn abandon_if(&mut self, is_meant: impl Fn(&TxnId) -> bool) {
+        let meant: Vec<TxnId> = self.waiters.keys().copied().filter(is_meant).collect();
+        for txn in meant {
+            self.abandon(txn);
+        }
+    }
+
+    /// Abandons the transactions of gateways that can't tell any more whether their clients wait.
+    fn abandon_orphans(&mut self, router: &Router) {
+        if !self.waiters.is_empty() {
+            let missing = router.missing();
+            let is_missing = |(gateway, _)| missing.iter().any(|peer| peer.node == gateway);
+            self.abandon_if(|txn| gateway_of(txn.session).is_some_and(is_missing));
+        }
+    }
 }
 
 impl Driver {
@@ -137,13 +176,13 @@ impl Driver {
     /// Updates `leading`, which is set only while the replica leads, and for its current term.
     async fn follow_leadership(&mut self) {
         let leads = self.group.leads_in();
-        if self
+        if let Some(mut ended) = self
             .leading
-            .as_ref()
-            .is_some_and(|leading| leads != Some(leading.coordinator.term()))
+            .take_if(|leading| leads != Some(leading.coordinator.term()))
         {
             tracing::info!(group = %self.group.id(), "no longer coordinating");
-            self.leading = None;
+            // Gateways turn to the next leader, also in order to withdraw a transaction.
+            ended.abandon_if(|_| true);
         }
         if let Some(term) = leads
             && self.leading.is_none()
@@ -213,6 +252,7 @@ impl Driver {
         if leading.retired.elapsed() >= RETIRE_EVERY {
             leading.retired = Instant::now();
             retiring = std::mem::take(&mut leading.retiring);
+            leading.abandon_orphans(&self.router);
         }
         // An earlier leader's commit may be recorded after this leader has started. It has to be delivered, too.
         if leading.recovered.elapsed() >= RECOVER_EVERY {
@@ -329,7 +369,7 @@ impl Driver {
                     let Some(leading) = &mut self.leading else {
                         continue;
                     };
-                    for waiter in leading.waiters.remove(&txn).unwrap_or_default() {
+                    for waiter in leading.waiters.remove(&txn).into_iter().flat_map(|it| it.answers) {
                         send(waiter, PeerReply::Answer(answer.clone()));
                     }
                 }

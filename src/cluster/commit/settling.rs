@@ -47,7 +47,10 @@ impl Driver {
     }
 
     /// Handles [`PeerRequest::Settle`].
-    pub(crate) fn settle(&self, txn: TxnId, now: bool, answer: oneshot::Sender<PeerReply>) {
+    pub(crate) fn settle(&mut self, txn: TxnId, now: bool, answer: oneshot::Sender<PeerReply>) {
+        if now && let Some(leading) = &mut self.leading {
+            leading.abandon(txn);
+        }
         let Some(leading) = &self.leading else { return };
         if let Some(decision) = self.recorded(txn) {
             return send(answer, PeerReply::Decision(Some(decision)));

@@ -24,6 +24,7 @@ use super::values::Values;
 use super::{Execution, Outcome, Ran, WriteOptions};
 use crate::jobs::Scheduled;
 use crate::node::Node;
+use crate::rpc::caller::Working;
 use crate::rpc::payloads::Source;
 use crate::rpc::work_time::time_for_commands;
 use crate::scripts::Running;
@@ -229,6 +230,8 @@ impl Node {
         let tasks = batch.iter().map(|one| Task::of(one)).collect();
         let is_shared = !batch.iter().any(|one| one.job.is_alone);
         let run = self.new_run(tasks, libraries?, is_shared);
+        // After a conflict, a further run does count as waiting: it would overwrite what was written meanwhile.
+        let _working = matches!(batch, [one] if one.job.conflicts == 0).then(Working::begin);
         run.perform(self, values?, whole).await
     }
 

@@ -21,8 +21,8 @@ use super::{Execution, Outcome};
 use crate::jobs::Scheduled;
 use crate::node::Node;
 use crate::rpc::messages::{PeerReply, PeerRequest};
-use crate::rpc::sent;
 use crate::rpc::visits::{Visit, Visited};
+use crate::rpc::{caller, sent};
 use quorate_base::{GroupId, NodeId, Result};
 use quorate_machine::commands::Guard;
 use quorate_machine::{Command, Rules};
@@ -32,6 +32,8 @@ use quorate_txn::{Forwarded, Job, Next, Number};
 const SHORT_BYTES: usize = 128;
 /// Larger jobs run at their gateways. The texts of their scripts don't count.
 const JOB_BYTES_MAX: usize = 128 << 10;
+/// A home runs a job again only for so long, since only its gateway knows whether the client still waits.
+const RETRIES: Duration = Duration::from_millis(500);
 
 /// The node that seems to be the home, and the shard that it leads.
 #[derive(Clone, Copy)]
@@ -91,7 +93,7 @@ impl Node {
 
     /// Where to forward a job. `None`: it runs here.
     pub(super) fn home_of(&self, job: &Job) -> Option<Home> {
-        if job.plan.is_some() || job.is_alone || job.stays {
+        if job.plan.is_some() || job.is_alone || job.stays || caller::is_abandoned() {
             return None;
         }
         let group = self.execution().contention.group_of(&job.keys)?;
@@ -157,15 +159,15 @@ impl Node {
         self.request_timeout() / 2
     }
 
-    /// `None` if there is no answer in time, or the home's shard has got another leader. A home that is only busy is waited for, since
-    /// giving up aborts a job with its client's number.
+    /// `None` if there is no answer in time, the home's shard has got another leader, or the client has given up. A home that is only
+    /// busy is waited for, since giving up aborts a job with its client's number.
     async fn ask_home(&self, home: Home, request: PeerRequest) -> Option<Visited> {
         let (shard, limit) = (GroupId::Shard(home.shard), Instant::now() + self.home_timeout());
         let election = Duration::from_millis(self.config().timeouts.election_max_ms);
         let mut asked = pin!(self.router().ask_member(home.node, shard, &request, limit));
         loop {
-            match timeout(election, &mut asked).await {
-                Ok(Some(PeerReply::Visited(visited))) => return Some(visited),
+            match timeout(election, caller::until_abandoned(&mut asked)).await {
+                Ok(Some(Some(PeerReply::Visited(visited)))) => return Some(visited),
                 Err(_) if self.router().leader(shard) == home.node => {}
                 _ => return None,
             }
@@ -193,13 +195,16 @@ impl Node {
 
     async fn host_job(&self, mut one: Box<Scheduled>) -> Result<Forwarded> {
         fail_point!("home-visited", |_| std::process::abort());
-        let mut waits = Waits::until(one.deadline);
+        let (mut waits, last_try) = (Waits::until(one.deadline), Instant::now() + RETRIES);
         loop {
             let next;
             (one, next) = self.try_job(one).await?;
             let next = self.prepare_again(&one, next, &mut waits).await;
             if let Some(forwarded) = one.job.at_home(&next) {
                 return Ok(forwarded);
+            }
+            if Instant::now() > last_try {
+                return Ok(Forwarded::Returned);
             }
         }
     }

@@ -4,6 +4,7 @@ use tokio::time::Instant;
 
 use super::{ShardOutcome, WriteOptions, work_of};
 use crate::node::Node;
+use crate::rpc::caller::Waiting;
 use crate::rpc::errors::unexpected;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::work_time::time_for_commands;
@@ -60,6 +61,7 @@ impl Node {
     async fn run_on(&self, shard: u16, commands: Vec<Command>, since: Option<u64>) -> Result<Answered> {
         let more = time_for_commands(&commands);
         let deadline = Instant::now() + self.request_timeout() + more;
+        let _waiting = Waiting::after(more);
         if commands.iter().all(|command| !command.is_write()) {
             return self.read_on(shard, commands, since, deadline).await;
         }

@@ -43,6 +43,7 @@ pub use self::outcome::Known;
 use self::reads::ReadOptions;
 use crate::commit::numbering::Numbered;
 use crate::node::Node;
+use crate::rpc::caller::{self, Waiting};
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::sent::{self, Sent};
 use crate::rpc::work_time::time_for_commands;
@@ -102,6 +103,17 @@ impl Number {
         Some(self.id())
     }
 
+    /// Whether to withdraw the request at once, because its client has given up. A client with a number of its own hangs up in order to
+    /// send the request through another node, so that number must stay usable.
+    fn is_withdrawn(&self) -> bool {
+        matches!(self, Number::Ours(_)) && caller::is_abandoned()
+    }
+
+    /// Whether the client has given up here, and the outcome is left to its next copy of the request.
+    fn is_left_open(&self) -> bool {
+        matches!(self, Number::Clients(..)) && caller::is_abandoned()
+    }
+
     pub(crate) fn below(&self) -> u64 {
         match self {
             Number::Ours(numbered) => numbered.below,
@@ -136,7 +148,7 @@ impl Node {
 
     /// Executes a request on the route that [`classify`] chooses. `may_merge` is false after its batch has failed.
     async fn route(&self, request: Execution, may_merge: bool, asked: WriteOptions) -> Result<Outcome> {
-        let deadline = asked.deadline;
+        let (deadline, _waiting) = (asked.deadline, Waiting::after(asked.more));
         let (mut waits, watches) = (Waits::until(deadline), !request.conditions.is_empty());
         let done = loop {
             let mut plan = self.plan_for(&request.commands, &request.conditions);

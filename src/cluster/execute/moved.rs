@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::node::Node;
+use crate::rpc::caller::Waiting;
 use quorate_base::Result;
 use quorate_machine::{Command, Touches};
 use quorate_ring::Ring;
@@ -36,6 +37,8 @@ pub struct Waits {
     pause: Duration,
     /// How many there have been.
     pub(super) count: u32,
+    /// Makes one wait of all tries.
+    waiting: Option<Waiting>,
 }
 
 impl Waits {
@@ -50,6 +53,7 @@ impl Waits {
             deadline,
             pause: PAUSE_MIN,
             count: 0,
+            waiting: None,
         }
     }
 
@@ -59,6 +63,7 @@ impl Waits {
         if now + self.pause >= self.deadline {
             return false;
         }
+        self.waiting.get_or_insert_with(|| Waiting::after(Duration::ZERO));
         let mut maps = node.router().map().watch();
         if timeout(self.pause, maps.changed()).await.is_err() {
             let limit = self.deadline.min(Instant::now() + LOOK);

@@ -9,6 +9,7 @@ use super::moved::Waits;
 use super::{Execution, Outcome, WriteOptions};
 use crate::jobs::{Place, Scheduled, Told, Waiting};
 use crate::node::Node;
+use crate::rpc::caller::{self, ABANDONED, Caller};
 use crate::rpc::{sent, traces};
 use quorate_base::{Error, Result};
 use quorate_host::random_u64;
@@ -30,9 +31,21 @@ impl Node {
             for (place, mut batch) in self.execution().jobs.start().await {
                 // Clients that have gone need no answer.
                 batch.retain(|waiting| !waiting.task.is_closed());
+                let is_abandoned =
+                    |waiting: &mut Waiting| waiting.caller.as_ref().is_some_and(Caller::is_abandoned);
+                for Waiting { one, task, .. } in batch.extract_if(.., is_abandoned) {
+                    let refused = Next::Answer(Err(Error::Unavailable(ABANDONED.into())));
+                    // Fails if its session has just ended.
+                    let _ = task.send(Told::Ended(one, refused, Arc::default()));
+                }
                 if batch.len() > 1 {
-                    quorate_host::spawn(sent::remembering(self.clone().run_shared(batch, place)));
-                } else if let Some(Waiting { one, task }) = batch.pop() {
+                    let callers = batch
+                        .iter_mut()
+                        .filter_map(|waiting| waiting.caller.take())
+                        .collect();
+                    let shared = self.clone().run_shared(batch, place);
+                    quorate_host::spawn(sent::remembering(caller::scope(callers, shared)));
+                } else if let Some(Waiting { one, task, .. }) = batch.pop() {
                     // Fails if the client has just gone.
                     let _ = task.send(Told::Run(one, place));
                 }

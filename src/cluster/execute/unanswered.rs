@@ -8,6 +8,7 @@ use super::Number;
 use crate::commit::numbering::UNKNOWN_KEPT;
 use crate::node::Node;
 use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::RouteError;
 use quorate_base::{Error, GroupId, Millis, Result};
 use quorate_machine::{Body, Decide, Decision, Refusal, Request, Response};
 use quorate_txn::Answer;
@@ -17,6 +18,29 @@ const STAGED_PAUSE: Duration = Duration::from_millis(2);
 const SETTLE_PAUSE: Duration = Duration::from_millis(50);
 
 impl Node {
+    /// Asks a shard for the outcome of a request. `None`: there is none, and the shard refuses all copies from now on.
+    pub(super) async fn withdraw(
+        &self,
+        group: GroupId,
+        number: &Number,
+        deadline: Instant,
+    ) -> Option<std::result::Result<PeerReply, RouteError>> {
+        let request = PeerRequest::Propose(Request {
+            id: Some(number.id()),
+            below: number.below(),
+            deadline: Millis::MAX,
+            body: Body::Withdraw,
+        });
+        match self.router().ask(group, &request, deadline).await {
+            // That the withdrawal was not recorded says nothing about the request.
+            Ok(PeerReply::Response(Response::Refused(Refusal::Full))) => {
+                Some(Err(RouteError::Unknown(RouteError::Busy.to_string())))
+            }
+            Ok(PeerReply::Response(Response::Refused(Refusal::Deadline))) => None,
+            reply => Some(reply.map_err(|e| RouteError::Unknown(e.to_string()))),
+        }
+    }
+
     /// Finds the outcome of a transaction that got no answer: the recorded one, or an abort that is logged now.
     pub(crate) async fn resolve(
         &self,
@@ -26,6 +50,17 @@ impl Node {
         deadline: Instant,
         why: String,
     ) -> Result<Answer> {
+        if number.is_left_open() {
+            return Err(Error::Unknown { id: number.id(), why });
+        }
+        if number.is_withdrawn() {
+            // The coordinator would go on sending prepares until the deadline. Whatever it answers, its log has the outcome.
+            let stop = PeerRequest::Settle {
+                txn: number.id(),
+                now: true,
+            };
+            let _ = Box::pin(self.router().ask(coordinator, &stop, deadline)).await;
+        }
         let decide = Decide {
             txn: number.id(),
             deadline: txn_deadline,

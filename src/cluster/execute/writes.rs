@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Number, Ran, ShardOutcome, WriteOptions, work_of};
 use crate::node::Node;
+use crate::rpc::caller::ABANDONED;
 use crate::rpc::errors::{busy, refused, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::RouteError;
@@ -47,7 +48,15 @@ impl Node {
             },
         });
         let replied = match self.router().ask(group, &ask, asked.deadline).await {
-            Err(RouteError::NoRoom(why)) => self.withdraw(why, group, &number, asked.deadline).await?,
+            // If the client has numbered the request, an earlier copy may have been executed or may still arrive.
+            Err(RouteError::NoRoom(why)) if asked.id.is_some() => {
+                let withdrawn = Box::pin(self.withdraw(group, &number, asked.deadline)).await;
+                withdrawn.ok_or_else(|| Error::disk_full(&why))?
+            }
+            Err(RouteError::Unknown(_)) if number.is_withdrawn() => {
+                let withdrawn = Box::pin(self.withdraw(group, &number, asked.deadline)).await;
+                withdrawn.ok_or_else(|| Error::Aborted(ABANDONED.into()))?
+            }
             replied => replied,
         };
         match replied {
@@ -64,7 +73,8 @@ impl Node {
             }
             Ok(PeerReply::Response(Response::Refused(refusal))) => Err(refused(refusal, number.id())),
             Ok(other) => Err(self.unknown(group, number, unexpected(&other).to_string())),
-            Err(RouteError::NotDone(why) | RouteError::NoRoom(why)) => Err(Error::Unavailable(why)),
+            Err(RouteError::NoRoom(why)) => Err(Error::disk_full(&why)),
+            Err(RouteError::NotDone(why)) => Err(Error::Unavailable(why)),
             Err(RouteError::Busy) => Err(busy()),
             Err(RouteError::Unknown(why)) => Err(self.unknown(group, number, why)),
         }
@@ -76,7 +86,9 @@ impl Node {
             return Error::Unavailable(why);
         }
         let id = number.id();
-        self.settle(group, number, Body::Withdraw);
+        if !number.is_left_open() {
+            self.settle(group, number, Body::Withdraw);
+        }
         Error::Unknown { id, why }
     }
 }

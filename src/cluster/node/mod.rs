@@ -112,6 +112,12 @@ impl Node {
         self.inner.groups.now(clocks.latest())
     }
 
+    /// For how long this node has stood still, if that has just ended.
+    #[must_use]
+    pub fn recent_stall(&self) -> Option<Duration> {
+        self.router().stalls().recent()
+    }
+
     /// As [`Node::now`], but later than any time that a client or script has got here.
     #[must_use]
     pub fn precise_now(&self) -> quorate_base::Micros {

@@ -12,12 +12,14 @@ use super::failpoints::Step;
 use super::messages::{Envelope, Failure, PeerReply, PeerRequest};
 use super::router::Router;
 use super::steps::Followed;
+use super::visits::Visited;
 use quorate_base::limits::LARGE_BYTES;
 use quorate_base::slot::slot_of;
 use quorate_base::{AttemptId, GroupId, NodeId, codec, gateway_of};
 use quorate_host::elsewhere;
 use quorate_machine::{Body, Request, Response, Touches};
 use quorate_raft::{Applied, Group, GroupError, Responder, SlowSteps, WeakGroup};
+use quorate_txn::Forwarded;
 
 /// Answers the requests that are neither proposals nor reads.
 pub trait Service: Send + Sync {
@@ -111,6 +113,15 @@ impl Router {
                 return respond(responder, PeerReply::Failed(failure));
             }
         };
+        // A large message may have caused the stall, and would do so each time that it is sent.
+        if ask.is_for_callers() && message.len() < LARGE_BYTES && self.stalls().recent().is_some() {
+            // It may have waited in the socket for long. The sender repeats it if its client is still there.
+            let again = match ask {
+                PeerRequest::Visit(_) => PeerReply::Visited(Visited::Ended(Forwarded::Returned, Vec::new())),
+                _ => PeerReply::Failed(Failure::Busy),
+            };
+            return respond(responder, again);
+        }
         match (ask, self.inner.groups.get(group)) {
             (PeerRequest::Propose(request), Some(group)) => {
                 self.note_write(&group, &request, from);

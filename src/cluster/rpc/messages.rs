@@ -29,7 +29,7 @@ use quorate_machine::commands::Need;
 use quorate_machine::settings::StoredSettings;
 use quorate_machine::users::Users;
 use quorate_machine::{
-    ChannelMessage, ClusterState, Command, Decision, Digest, Holdings, Listing, Member, Read, Request,
+    Body, ChannelMessage, ClusterState, Command, Decision, Digest, Holdings, Listing, Member, Read, Request,
     Response, Seen, SlotState, Vote,
 };
 use quorate_raft::{DiskLevel, GroupError, SlowStep};
@@ -208,6 +208,18 @@ impl PeerRequest {
     pub(crate) fn may_be_reordered(&self) -> bool {
         use PeerRequest::{Begin, BeginBatch, Propose, Read, Visit};
         matches!(self, Propose(_) | Read(_) | Begin(_) | BeginBatch(..) | Visit(_))
+    }
+
+    /// Whether it carries commands of clients into a log, so that it must not be sent after they have given up.
+    pub(crate) fn is_for_callers(&self) -> bool {
+        match self {
+            PeerRequest::Propose(request) => matches!(
+                request.body,
+                Body::Run { .. } | Body::Prepare(_) | Body::Functions(_)
+            ),
+            PeerRequest::Begin(_) | PeerRequest::BeginBatch(..) | PeerRequest::Visit(_) => true,
+            _ => false,
+        }
     }
 
     /// The wire version that the request came with. The links don't send it to older peers, whose programs can't decode it. An arm may look

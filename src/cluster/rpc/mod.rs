@@ -1,6 +1,7 @@
 //! Requests between nodes: their types, the router that finds a group's leader, and the answers of this node.
 //! Imports nothing else of `cluster` but the settings.
 
+pub mod caller;
 pub(crate) mod disks;
 pub(crate) mod errors;
 pub(crate) mod failpoints;
@@ -14,6 +15,7 @@ pub(crate) mod payloads;
 pub(crate) mod router;
 pub(crate) mod search;
 pub mod sent;
+mod stalls;
 pub(crate) mod steps;
 pub mod traces;
 pub(crate) mod visits;

@@ -2,8 +2,10 @@
 //!
 //! Retries are safe because requests are idempotent: each has an id that the group remembers, or belongs to an
 //! attempt that counts only once. When the deadline is over, the error says whether any try may have been executed.
+//! The retries of a write also end when its client has given up (`caller.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +14,13 @@ use smallvec::SmallVec;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::caller::{self, ABANDONED};
 use super::incoming::Service;
 use super::known_map::KnownMap;
 use super::messages::{Envelope, Failure, PeerReply, PeerRequest};
 use super::nearest::nearest;
 use super::search::Search;
+use super::stalls::Stalls;
 use super::writers::Writers;
 use quorate_base::codec::CodecError;
 use quorate_base::limits::LARGE_BYTES;
@@ -44,6 +48,13 @@ pub enum RouteError {
     Unknown(String),
 }
 
+impl RouteError {
+    /// The error after the last try. `open` is the failure of a try that may have been executed.
+    fn after(open: Option<String>, why: String) -> RouteError {
+        open.map_or(RouteError::NotDone(why), RouteError::Unknown)
+    }
+}
+
 impl std::fmt::Display for RouteError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -67,6 +78,7 @@ pub(super) struct Inner {
     /// The node that has answered last, by the group's number.
     hints: Stripes<BTreeMap<GroupId, NodeId>>,
     pub(super) writers: Writers,
+    stalls: Stalls,
     pub(super) service: Arc<dyn Service>,
 }
 
@@ -93,6 +105,7 @@ impl Router {
                 map,
                 hints,
                 writers: Writers::default(),
+                stalls: Stalls::new(),
                 service,
             }),
         }
@@ -114,6 +127,10 @@ impl Router {
     #[must_use]
     pub fn writers(&self) -> &Writers {
         &self.inner.writers
+    }
+
+    pub(crate) fn stalls(&self) -> &Stalls {
+        &self.inner.stalls
     }
 
     /// The steps of requests that took long on this node.
@@ -160,10 +177,10 @@ impl Router {
             target = self.inner.me;
         }
         let mut timeout = TRY + ask.time();
-        loop {
+        while !(ask.is_for_callers() && caller::is_abandoned()) {
             let limit = deadline.min(Instant::now() + timeout);
             let (failure, sent) =
-                match tokio::time::timeout_at(limit, self.try_node(target, group, ask)).await {
+                match tokio::time::timeout_at(limit, self.try_for_callers(target, group, ask)).await {
                     Ok(Ok(reply)) => {
                         if target != self.inner.me {
                             self.remember(group, target);
@@ -200,10 +217,7 @@ impl Router {
                 }
             };
             if Instant::now() >= deadline {
-                return Err(match open {
-                    Some(why) => RouteError::Unknown(why),
-                    None => RouteError::NotDone(format!("{group}: {last}")),
-                });
+                return Err(RouteError::after(open, format!("{group}: {last}")));
             }
             match hint {
                 Some(node) if node != target => target = node,
@@ -215,6 +229,22 @@ impl Router {
                 }
             }
         }
+        Err(RouteError::after(open, ABANDONED.into()))
+    }
+
+    /// As [`Router::try_node`], but stops waiting for a write when it is abandoned, so that it can be withdrawn.
+    async fn try_for_callers(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        ask: &PeerRequest,
+    ) -> Result<PeerReply, (Failure, bool)> {
+        let asked = pin!(self.try_node(node, group, ask));
+        if !ask.is_for_callers() {
+            return asked.await;
+        }
+        let answer = caller::until_abandoned(asked).await;
+        answer.unwrap_or_else(|| Err((Failure::Unknown(ABANDONED.into()), true)))
     }
 
     /// Why a try got no answer in time.
@@ -229,6 +259,16 @@ impl Router {
 
     /// Waits until `limit`, or until the replica here learns of a new leader. Returns that leader.
     async fn pause(&self, group: GroupId, limit: Instant) -> Option<NodeId> {
+        // With all replicas there, the cause is probably a transfer of leadership, which healthy clusters have too.
+        if !self
+            .inner
+            .map
+            .replicas(group)
+            .iter()
+            .all(|&node| self.is_reachable(node))
+        {
+            caller::note_outage();
+        }
         let Some(replica) = self.inner.groups.get(group) else {
             tokio::time::sleep_until(limit).await;
             return None;

@@ -188,6 +188,8 @@ pub(super) fn start_tasks(
 }
 
 fn start_executing(node: &Node) {
+    let router = node.router().clone();
+    quorate_host::spawn(async move { router.stalls().watch().await });
     quorate_host::spawn(node.clone().start_batches());
     quorate_host::spawn(node.clone().do_chores());
     quorate_host::spawn(node.clone().keep_feeds());

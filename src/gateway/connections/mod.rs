@@ -5,6 +5,7 @@ pub(crate) mod buffers;
 pub(crate) mod clients;
 mod filters;
 pub(crate) mod following;
+pub(crate) mod hang_up;
 pub(crate) mod large;
 pub(crate) mod limits;
 pub(crate) mod output;

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
@@ -15,11 +17,13 @@ use super::{binary, text};
 use crate::access::accounts::Login;
 use crate::burst::{self, Item, Order, Rest};
 use crate::connections::clients::Client;
+use crate::connections::hang_up::HangUp;
 use crate::connections::large::Ticket;
 use crate::connections::output::{Exchanged, Output};
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
+use quorate_cluster::caller::{Caller, Waiting};
 use quorate_cluster::{Node, sent, traces};
 use quorate_host::{Stream, elsewhere};
 use quorate_machine::commands::memcached::{Look, Word};
@@ -128,14 +132,15 @@ impl Session {
     }
 
     /// As [`Session::run`], in other threads. Boxed here, so that connections need no memory for it while they don't use it.
-    fn run_elsewhere(mut self) -> BoxFuture<'static, Self> {
-        Box::pin(elsewhere(async move {
+    fn run_elsewhere(mut self, caller: &Caller) -> BoxFuture<'static, Self> {
+        Box::pin(elsewhere(caller.scope(async move {
             self.run().await;
             self
-        }))
+        })))
     }
 
     async fn serve_on(mut self, stream: &mut Stream) -> io::Result<()> {
+        let mut hang_up = HangUp::new(self.node.clone(), Arc::clone(&self.shared.read_ahead));
         loop {
             // Checked in each round: a client that never stops sending would never get to the wait for signals in `read`.
             if self.client.has_to_end() {
@@ -143,19 +148,23 @@ impl Session {
             }
             self.take();
             let mut has_none = self.waiting.is_empty();
+            let mut buffer = std::mem::take(&mut self.buffer);
             if self
                 .waiting
                 .iter()
                 .any(|request| are_long(&request.commands, &[]))
             {
-                self = self.run_elsewhere().await;
+                let work = self.run_elsewhere(&hang_up.caller);
+                self = hang_up.watch(stream, &mut buffer, work).await;
             } else if !has_none {
-                self.run().await;
+                hang_up.watch(stream, &mut buffer, pin!(self.run())).await;
             }
             while !self.burst.requests.is_empty() {
                 self.write(stream).await?;
-                Box::pin(self.run()).await;
+                hang_up.watch(stream, &mut buffer, Box::pin(self.run())).await;
             }
+            self.buffer = buffer;
+            self.shared.stats.bytes_in.add(hang_up.take_read());
             let rest = Rest::of(&self.buffer, has_none, self.reader.unfinished());
             if self.order.has_failed()
                 && !self.closing
@@ -238,7 +247,7 @@ impl Session {
 
     /// Waits while clients are paused (`CLIENT PAUSE`). Returns `false` if this client is killed.
     async fn pass(&self, may_write: bool) -> bool {
-        let pause = &self.shared.pause;
+        let (pause, _waiting) = (&self.shared.pause, Waiting::after(Duration::ZERO));
         while pause.holds(may_write) {
             self.client.runs.end(pause);
             let passed = tokio::select! {

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,11 +19,13 @@ use super::replica::Link;
 use super::requests::Session;
 use super::subscriptions::WRITE_BYTES;
 use crate::burst::{self, Rest};
+use crate::connections::hang_up::HangUp;
 use crate::connections::large::{STALLED, Ticket};
 use crate::connections::output::Exchanged;
 use crate::connections::signal::Signal;
 use quorate_base::Reply;
 use quorate_base::limits::{LARGE_BYTES, LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES};
+use quorate_cluster::caller::Caller;
 use quorate_cluster::{Message, sent};
 use quorate_host::{Stream, elsewhere};
 use quorate_machine::Command;
@@ -55,8 +58,8 @@ impl Session {
     /// # Errors
     /// Errors of the socket.
     pub(crate) async fn serve(mut self, mut stream: Stream) -> io::Result<()> {
-        let mut input = Input::new();
-        let mut requests = VecDeque::new();
+        let (mut input, mut requests) = (Input::new(), VecDeque::new());
+        let mut hang_up = HangUp::new(self.node.clone(), Arc::clone(&self.shared.read_ahead));
         loop {
             let mut failed = input.take(&mut requests);
             if failed.is_none() && self.expects_more(&mut input, &requests) {
@@ -71,14 +74,17 @@ impl Session {
             while !requests.is_empty() && !self.replies.is_closing() {
                 let stop = if input.had_ticket || self.takes_long(&requests) {
                     let stop;
-                    (self, requests, stop) = self.run_elsewhere(requests).await;
+                    let work = self.run_elsewhere(requests, &hang_up.caller);
+                    (self, requests, stop) = hang_up.watch(&mut stream, &mut input.buffer, work).await;
                     stop
                 } else {
-                    self.run(&mut requests).await
+                    let work = pin!(self.run(&mut requests));
+                    hang_up.watch(&mut stream, &mut input.buffer, work).await
                 };
                 while self.unfinished.is_some() {
                     self.write(&mut stream).await?;
-                    Box::pin(self.resume()).await;
+                    let work = Box::pin(self.resume());
+                    hang_up.watch(&mut stream, &mut input.buffer, work).await;
                 }
                 let Some(stop) = stop else { continue };
                 if requests.is_empty()
@@ -88,22 +94,15 @@ impl Session {
                     self.holds_back(&mut stream, &mut input, false).await;
                 }
                 self.write(&mut stream).await?;
-                if !self.wait_out(stop, &mut stream, &mut input.buffer).await? {
+                if !self
+                    .wait_out(stop, &mut stream, &mut input.buffer, &mut hang_up)
+                    .await?
+                {
                     return self.replies.out.end(&mut stream).await;
                 }
             }
-            // A client that sends without a pause never waits for the signal to do this.
-            self.tell_stale();
-            let hears = self.hears();
-            if let Some(message) = self.subscriptions.ready_message(hears)
-                && !self.hear(message)
-            {
-                self.replies.close();
-            }
-            if let Some(error) = failed {
-                self.reply(&Reply::err(error));
-                self.replies.close();
-            }
+            let read_ahead = hang_up.take_read();
+            self.end_round(read_ahead, failed);
             if self.holds_back(&mut stream, &mut input, has_none).await {
                 has_none = false;
                 if self.replies.out.unwritten() < PIPELINE_REPLIES_BYTES {
@@ -111,7 +110,7 @@ impl Session {
                 }
             }
             if !has_none && !self.replies.is_closing() {
-                let is_followed = self.read_early(&mut stream, &mut input);
+                let is_followed = read_ahead > 0 || self.read_early(&mut stream, &mut input);
                 input.gathering.end(began.elapsed(), is_followed);
             }
             self.write(&mut stream).await?;
@@ -119,6 +118,25 @@ impl Session {
             if self.replies.is_closing() || (needs_more && !self.read(&mut stream, &mut input).await?) {
                 return self.leave(&mut stream).await;
             }
+        }
+    }
+
+    /// Adds what follows the replies. `failed` is the error of a malformed request, and `read_ahead` bytes have come meanwhile.
+    fn end_round(&mut self, read_ahead: usize, failed: Option<String>) {
+        if read_ahead > 0 {
+            self.shared.stats.bytes_in.add(read_ahead);
+        }
+        // A client that sends without a pause never waits for the signal to do this.
+        self.tell_stale();
+        let hears = self.hears();
+        if let Some(message) = self.subscriptions.ready_message(hears)
+            && !self.hear(message)
+        {
+            self.replies.close();
+        }
+        if let Some(error) = failed {
+            self.reply(&Reply::err(error));
+            self.replies.close();
         }
     }
 
@@ -144,9 +162,15 @@ impl Session {
     }
 
     /// Waits for what has stopped the requests. Returns false if the client is gone.
-    async fn wait_out(&mut self, stop: Stop, stream: &mut Stream, buffer: &mut BytesMut) -> io::Result<bool> {
+    async fn wait_out(
+        &mut self,
+        stop: Stop,
+        stream: &mut Stream,
+        buffer: &mut BytesMut,
+        hang_up: &mut HangUp,
+    ) -> io::Result<bool> {
         let waited = match stop {
-            Stop::Waits(blocking) => self.wait(*blocking, stream, buffer).await?,
+            Stop::Waits(blocking) => self.wait(*blocking, stream, buffer, hang_up).await?,
             Stop::Paused { may_write } => self.pass(may_write, stream, buffer).await?,
         };
         if let Waited::Answered(reply) = &waited {
@@ -170,11 +194,12 @@ impl Session {
     fn run_elsewhere(
         mut self,
         mut requests: Requests,
+        caller: &Caller,
     ) -> BoxFuture<'static, (Session, Requests, Option<Stop>)> {
-        Box::pin(elsewhere(sent::remembering(async move {
+        Box::pin(elsewhere(sent::remembering(caller.scope(async move {
             let stop = self.run(&mut requests).await;
             (self, requests, stop)
-        })))
+        }))))
     }
 
     /// Whether parsing, planning and answering these requests would block the thread for long.
@@ -267,10 +292,11 @@ impl Session {
         blocking: Blocking,
         stream: &mut Stream,
         buffer: &mut BytesMut,
+        hang_up: &mut HangUp,
     ) -> io::Result<Waited> {
         self.client.begin_wait();
         let place = blocking.place;
-        let waited = self.wait_in_queues(blocking, stream, buffer).await;
+        let waited = self.wait_in_queues(blocking, stream, buffer, hang_up).await;
         // It counts with a duration of 0, because waiting is no work.
         if let Ok(Waited::Answered(reply)) = &waited {
             self.shared
@@ -322,6 +348,7 @@ impl Session {
         blocking: Blocking,
         stream: &mut Stream,
         buffer: &mut BytesMut,
+        hang_up: &mut HangUp,
     ) -> io::Result<Waited> {
         if self.order.has_failed() && blocking.command.is_write() {
             return Ok(Waited::Answered(burst::after_failure()));
@@ -368,10 +395,11 @@ impl Session {
                 () = sleep_until(until) => None,
             };
             // No call is no proof that there is nothing: the leader may be gone. So the shards are asked at the timeout.
-            let reply = match group {
-                None => self.run_at_timeout(name, &command, &waits).await,
-                Some(_) => self.run_waiting(name, &command).await,
+            let work = match group {
+                None => self.run_at_timeout(name, &command, &waits).boxed(),
+                Some(_) => self.run_waiting(name, &command).boxed(),
             };
+            let reply = hang_up.watch(stream, buffer, work).await;
             if Command::found_nothing(&reply) {
                 let Some(group) = group else {
                     return Ok(Waited::Answered(Reply::NilArray));

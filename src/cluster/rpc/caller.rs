@@ -1,0 +1,183 @@
+//! Abandons the writes of a client that has given up. Such a client sends its write again, and then newer ones. If the first copy were still
+//! being retried, it could take effect after them.
+//!
+//! ```text
+//!  connected ─┬─ hangs up while a request waits ──────────────────────────────────────────┬─▶ abandoned: no write is sent any more,
+//!             └─ hangs up at once ─▶ its requests go on ─▶ one meets an outage, or stalls ┘   and those under way are withdrawn
+//! ```
+//!
+//! The session watches the socket (`gateway/connections/hang_up.rs`), and the router obeys. A write that is in a log already stays there,
+//! ahead of all later ones. The callers of a task are a task-local value, so that the code in between doesn't have to pass them on.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::select_all;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use quorate_base::{Mutant, mutant};
+
+/// The reason in the errors of abandoned writes. A client that has closed only its sending side can read it.
+pub(crate) const ABANDONED: &str = "a client closed its connection while its request had to wait";
+
+/// Somebody who waits for writes: a client's connection, or for a coordinator the gateway of a transaction. Clones share the state.
+#[derive(Clone, Default)]
+pub struct Caller(Arc<State>);
+
+#[derive(Default)]
+struct State {
+    has_hung_up: AtomicBool,
+    is_abandoned: AtomicBool,
+    abandoned: Notify,
+    /// From when on its request counts as waiting. `None` between requests, and while its own script runs.
+    waits_from: Mutex<Option<Instant>>,
+}
+
+/// A batch has several.
+pub(crate) type Callers = SmallVec<[Caller; 1]>;
+
+tokio::task_local! {
+    static CALLERS: Callers;
+}
+
+impl Caller {
+    /// Runs `work` on behalf of this caller.
+    pub fn scope<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        scope(SmallVec::from_buf([self.clone()]), work)
+    }
+
+    /// Notes that the client sends no more. Its requests go on.
+    pub fn hang_up(&self) {
+        self.0.has_hung_up.store(true, Ordering::SeqCst);
+    }
+
+    #[must_use]
+    pub fn has_hung_up(&self) -> bool {
+        self.0.has_hung_up.load(Ordering::SeqCst)
+    }
+
+    /// Stops its writes, for good.
+    pub fn abandon(&self) {
+        self.0.is_abandoned.store(true, Ordering::SeqCst);
+        self.0.abandoned.notify_waiters();
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.0.is_abandoned.load(Ordering::SeqCst) && !mutant::is(Mutant::AbandonedWritesResent)
+    }
+
+    /// For how long its current request has been waiting.
+    #[must_use]
+    pub fn waited(&self) -> Duration {
+        self.0
+            .waits_from
+            .lock()
+            .map_or(Duration::ZERO, |from| from.elapsed())
+    }
+
+    async fn abandoned(&self) {
+        loop {
+            let notified = self.0.abandoned.notified();
+            if self.is_abandoned() {
+                return;
+            }
+            notified.await;
+        }
+    }
+}
+
+pub(crate) fn scope<F: Future>(callers: Callers, work: F) -> impl Future<Output = F::Output> {
+    CALLERS.scope(callers, work)
+}
+
+/// The caller of the current task, if it has exactly one.
+pub(crate) fn current() -> Option<Caller> {
+    let only = |all: &Callers| all.first().filter(|_| all.len() == 1).cloned();
+    CALLERS.try_with(only).ok().flatten()
+}
+
+/// Whether any caller of the current task is abandoned. A batch is withdrawn as a whole, and its other jobs run again.
+pub(crate) fn is_abandoned() -> bool {
+    CALLERS
+        .try_with(|all| all.iter().any(Caller::is_abandoned))
+        .unwrap_or(false)
+}
+
+/// Runs `work`, unless [`is_abandoned`] becomes true before its end.
+pub(crate) async fn until_abandoned<T>(work: impl Future<Output = T> + Unpin) -> Option<T> {
+    let abandoned = pin!(async {
+        match &CALLERS.try_with(Callers::clone).unwrap_or_default()[..] {
+            [] => std::future::pending().await,
+            [one] => one.abandoned().await,
+            all => drop(select_all(all.iter().map(|one| Box::pin(one.abandoned()))).await),
+        }
+    });
+    tokio::select! {
+        biased;
+        done = work => Some(done),
+        () = abandoned => None,
+    }
+}
+
+/// Abandons those callers of the current task that have hung up, because its request has met an outage.
+pub(crate) fn note_outage() {
+    // An error means that the task has no callers.
+    let _ = CALLERS.try_with(|all| {
+        all.iter()
+            .filter(|one| one.has_hung_up())
+            .for_each(Caller::abandon)
+    });
+}
+
+/// Counts the current caller's request as waiting, until this is dropped. Within another such wait, it changes nothing.
+pub struct Waiting(Option<Caller>);
+
+impl Waiting {
+    /// `work` is the time that the request itself may need.
+    #[must_use]
+    pub fn after(work: Duration) -> Waiting {
+        let caller = current().filter(|caller| caller.0.waits_from.lock().is_none());
+        if let Some(caller) = &caller {
+            *caller.0.waits_from.lock() = Some(Instant::now() + work);
+        }
+        Waiting(caller)
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        if let Some(caller) = &self.0 {
+            *caller.0.waits_from.lock() = None;
+        }
+    }
+}
+
+/// Interrupts a [`Waiting`] until this is dropped: a client's own slow script is no sign of trouble.
+pub(crate) struct Working {
+    caller: Caller,
+    waits_from: Instant,
+    began: Instant,
+}
+
+impl Working {
+    pub(crate) fn begin() -> Option<Working> {
+        let caller = current()?;
+        let waits_from = caller.0.waits_from.lock().take()?;
+        Some(Working {
+            caller,
+            waits_from,
+            began: Instant::now(),
+        })
+    }
+}
+
+impl Drop for Working {
+    fn drop(&mut self) {
+        *self.caller.0.waits_from.lock() = Some(self.waits_from + self.began.elapsed());
+    }
+}

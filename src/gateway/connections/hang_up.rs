@@ -1,0 +1,130 @@
+//! Watches a connection while its requests run, and abandons their writes if the client gives up (`cluster/rpc/caller.rs`).
+//!
+//! The end of the stream alone doesn't tell that. A client may send its writes and close at once, or close only its sending side, and
+//! expect them to be executed. One that gives up has waited for a reply first.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, BytesMut};
+use futures::FutureExt;
+use tokio::io::AsyncReadExt;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep};
+
+use quorate_cluster::Node;
+use quorate_cluster::caller::Caller;
+use quorate_host::Stream;
+
+/// The socket is left alone while requests take less than this. Also the pause between two looks at a request that waits.
+const LOOK: Duration = Duration::from_millis(25);
+/// A client has given up if it hangs up after it was seen to wait for this long.
+const GAVE_UP: Duration = Duration::from_millis(50);
+/// The writes of a client that has hung up at once are abandoned if a request waits for this long.
+const STALLED: Duration = Duration::from_secs(1);
+
+/// The end of the stream comes after all that the client has sent, so that has to be read. It is read in parts of this size.
+const PART_BYTES: usize = 64 << 10;
+/// Most parts after the first for one connection. They are more than the kernels of both sides hold by default.
+const PARTS_MAX: usize = 256;
+/// The same for all connections of a node together.
+pub(crate) const NODE_PARTS_MAX: usize = 2048;
+
+pub(crate) struct HangUp {
+    pub caller: Caller,
+    node: Node,
+    node_parts: Arc<Semaphore>,
+    parts: Vec<OwnedSemaphorePermit>,
+    /// Bytes that were read since [`HangUp::take_read`].
+    read: usize,
+}
+
+impl HangUp {
+    pub(crate) fn new(node: Node, node_parts: Arc<Semaphore>) -> HangUp {
+        HangUp {
+            caller: Caller::default(),
+            node,
+            node_parts,
+            parts: Vec::new(),
+            read: 0,
+        }
+    }
+
+    /// How many bytes were added to the buffer since the last call.
+    pub(crate) fn take_read(&mut self) -> usize {
+        std::mem::take(&mut self.read)
+    }
+
+    /// Runs requests of the connection. Further ones may be read into `buffer` meanwhile.
+    pub(crate) async fn watch<T>(
+        &mut self,
+        stream: &mut Stream,
+        buffer: &mut BytesMut,
+        mut work: impl Future<Output = T> + Unpin,
+    ) -> T {
+        if !self.parts.is_empty() && buffer.len() < PART_BYTES {
+            (*buffer, self.parts) = (BytesMut::from(&buffer[..]), Vec::new());
+        }
+        // The requests may have waited in the socket for as long as the node stood still.
+        if self.node.recent_stall().is_some_and(|stall| stall >= STALLED) && self.has_ended(stream, buffer) {
+            self.caller.abandon();
+        }
+        let work = self.caller.scope(&mut work);
+        tokio::select! {
+            biased;
+            done = work => done,
+            never = self.abandon_when_given_up(stream, buffer) => match never {},
+        }
+    }
+
+    /// Whether the end of the stream has arrived.
+    fn has_ended(&mut self, stream: &mut Stream, buffer: &mut BytesMut) -> bool {
+        while !self.caller.has_hung_up()
+            && self.make_room(buffer, true)
+            && self.read(stream, buffer).now_or_never().is_some()
+        {}
+        self.caller.has_hung_up()
+    }
+
+    async fn abandon_when_given_up(&mut self, stream: &mut Stream, buffer: &mut BytesMut) -> Infallible {
+        sleep(LOOK).await;
+        let mut silence = Duration::ZERO;
+        while !self.caller.has_hung_up() {
+            let began = Instant::now();
+            if self.make_room(buffer, self.caller.waited() >= GAVE_UP) {
+                self.read(stream, buffer).await;
+                silence = began.elapsed();
+            } else {
+                sleep(LOOK).await;
+            }
+        }
+        if silence.min(self.caller.waited()) < GAVE_UP {
+            while self.caller.waited() < STALLED {
+                sleep(LOOK).await;
+            }
+        }
+        self.caller.abandon();
+        std::future::pending().await
+    }
+
+    /// Whether more may be read into the buffer. Beyond the first part, it `may_grow` as far as the limits allow.
+    fn make_room(&mut self, buffer: &BytesMut, may_grow: bool) -> bool {
+        while buffer.len() >= (self.parts.len() + 1) * PART_BYTES {
+            let wanted = (may_grow && self.parts.len() < PARTS_MAX).then(|| Arc::clone(&self.node_parts));
+            let Some(Ok(part)) = wanted.map(Semaphore::try_acquire_owned) else {
+                return false;
+            };
+            self.parts.push(part);
+        }
+        true
+    }
+
+    async fn read(&mut self, stream: &mut Stream, buffer: &mut BytesMut) {
+        match stream.read_buf(&mut buffer.limit(PART_BYTES)).await {
+            Ok(read @ 1..) => self.read += read,
+            // The session's next read finds the end again.
+            Ok(0) | Err(_) => self.caller.hang_up(),
+        }
+    }
+}
