@@ -90,7 +90,7 @@ impl Protection {
         let is_open = !options.plain && !hosts.iter().all(|host| is_this_machine(host));
         Protection {
             by_tls: options.tls || is_open || redis.has_tls() && !options.plain,
-            by_password: is_open && !redis.has_default_user(),
+            by_password: is_open && !redis.asks_for_login(),
         }
     }
 }
@@ -163,7 +163,7 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
     if is_converted {
         let report;
         (text, report) = redis.convert(text, protection.by_tls)?;
-        let _ = write!(why, "\n{report}");
+        let _ = write!(why, "\n{report}{}", without_password(&redis, protection));
     }
     if protection.by_password {
         text = with_password(&text);
@@ -186,7 +186,7 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
             file.display()
         );
     }
-    write(&path, &text, protection.by_password || redis.has_default_user())?;
+    write(&path, &text, protection.by_password || redis.asks_for_login())?;
     certificate::write(&dir.join(certificate::DIR), &certificates)?;
     warn_of_unknown(hosts);
     let next = next_steps(&path, hosts, count, base, protection);
@@ -196,6 +196,21 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
         "With three replicas of each key, the cluster can survive the failure of one node."
     };
     Ok(format!("Wrote {}.\n{why}{survives}\n\n{next}", path.display()))
+}
+
+/// The line that names the converted users who need no password. `bind` or `protected-mode` may have been all that guarded them.
+fn without_password(redis: &RedisConf, protection: Protection) -> String {
+    let mut open = redis.open_users();
+    if !protection.by_password && !redis.asks_for_login() {
+        open.insert(0, "default".into());
+    }
+    if open.is_empty() {
+        return String::new();
+    }
+    format!(
+        "No password is set for: {}. Whoever reaches a node can log in as such a user (docs/security.md).\n",
+        open.join(", ")
+    )
 }
 
 /// How many processors the first node of a config file would use on this machine.

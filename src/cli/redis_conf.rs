@@ -208,22 +208,41 @@ impl RedisConf {
             .is_some_and(|enabled| enabled.is("yes"))
     }
 
-    /// Whether the file decides how the user `default` logs in.
-    pub fn has_default_user(&self) -> bool {
-        let is_set = |name| self.last(name).is_some_and(|directive| !directive.is(""));
-        is_set("requirepass") || is_set("aclfile") || self.has_rules_for_default()
+    /// Whether clients are known to need a login. They aren't if the ACL file can't be read.
+    pub fn asks_for_login(&self) -> bool {
+        self.last("requirepass").is_some_and(|password| !password.is("")) || self.rules_close_default()
     }
 
-    /// Whether a `user` line or the ACL file describes the user `default`. Redis then ignores `requirepass`.
-    fn has_rules_for_default(&self) -> bool {
-        let is_default = |line: &Directive| {
-            line.name == "user" && line.values.first().is_some_and(|name| name == "default")
-        };
+    /// Whether the rules of the user `default` ask for a login. They replace `requirepass` then. `CONFIG REWRITE` and `ACL SAVE` write
+    /// rules for it even if it has no password.
+    fn rules_close_default(&self) -> bool {
+        self.openness().get("default") == Some(&false)
+    }
+
+    /// The users besides `default` as whom anybody can log in.
+    pub fn open_users(&self) -> Vec<String> {
+        let users = self.openness().into_iter();
+        users
+            .filter_map(|(name, is_open)| (is_open && name != "default").then_some(name))
+            .collect()
+    }
+
+    /// For each user in a `user` line or the ACL file, whether anybody can log in as it.
+    fn openness(&self) -> BTreeMap<String, bool> {
         let file = self.acl_file().and_then(Result::ok).unwrap_or_default();
-        let in_file = file
-            .lines()
-            .any(|line| line.split_whitespace().take(2).eq(["user", "default"]));
-        in_file || self.0.iter().any(is_default)
+        let in_file = file.trim_start_matches('\u{feff}').lines().filter_map(|line| {
+            let mut words = line.split_whitespace().map(String::from);
+            (words.next()? == "user").then(|| words.collect::<Vec<_>>())
+        });
+        let lines = self.0.iter().filter(|line| line.name == "user");
+        let users = lines.map(|line| line.values.clone()).chain(in_file);
+        users
+            .filter_map(|words| {
+                words
+                    .split_first()
+                    .map(|(name, rules)| (name.clone(), is_open(rules)))
+            })
+            .collect()
     }
 
     /// The text of the ACL file, if there is one.
@@ -271,7 +290,7 @@ impl RedisConf {
         let by_its_tls = by_tls && self.has_tls();
         for directive in &self.0 {
             let name = directive.name.as_str();
-            let is_replaced = name == "requirepass" && self.has_rules_for_default();
+            let is_replaced = name == "requirepass" && self.rules_close_default();
             let names = if let Some((section, key, value)) = directive.as_key()?.filter(|_| !is_replaced) {
                 text = template::set(&text, section, &key, value);
                 Config::parse(&text, "").map_err(|e| directive.error(e.reason))?;
@@ -307,7 +326,7 @@ impl RedisConf {
         if let Some(Err(e)) = self.acl_file() {
             let _ = writeln!(
                 report,
-                "The ACL file can't be read here: {e}. Each node needs it at that path."
+                "The ACL file can't be read here: {e}. Each node needs it at that path. `requirepass`, if set, replaces its passwords for `default`."
             );
         }
         if self.is_cluster() {
@@ -332,6 +351,22 @@ impl RedisConf {
             _ => ("required", issue),
         }
     }
+}
+
+/// Whether a new user with these rules is on and needs no password.
+fn is_open(rules: &[String]) -> bool {
+    let (mut on, mut nopass) = (false, false);
+    for rule in rules {
+        match rule.to_ascii_lowercase().as_str() {
+            "on" => on = true,
+            "off" => on = false,
+            "nopass" => nopass = true,
+            "reset" => (on, nopass) = (false, false),
+            rule if rule == "resetpass" || rule.starts_with(['>', '#']) => nopass = false,
+            _ => {}
+        }
+    }
+    on && nopass
 }
 
 /// The words of a line, which are quoted like those of an inline command. None for comments.
