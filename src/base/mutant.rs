@@ -328,6 +328,8 @@ mutants! {
     VoteForgottenOnRemoval "vote-forgotten-on-removal" "P2" Members;
     /// A change of the users is acknowledged although nodes that are cut off with a shard's quorum go on with the older ones.
     UsersIgnoreShards "users-ignore-shards" "P18" Growing;
+    /// A node that knows of no users serves its clients without a confirmation that there are none.
+    OpenNodesNeverDoubt "open-nodes-never-doubt" "P18" Growing;
     /// A node sets its damaged files aside although too few of its peers are there to refill it.
     RepairWithoutPeers "repair-without-peers" "P2" Growing;
     /// A node that has lost its disk follows a leader of any term.

@@ -15,6 +15,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::manager::Manager;
 use super::started::{self, Origin};
+use super::variables::Variables;
 use super::{clock, fresh, member, out};
 
 /// How often to check whether a node has stopped by itself.
@@ -25,12 +26,16 @@ const LOOK: Duration = Duration::from_millis(10);
 pub fn dev(options: &super::DevOptions) -> ExitCode {
     let dir = &options.data_dir;
     make_parent(dir);
-    let config = match Config::dev(options.nodes, options.shards, options.base_port, dir.clone()) {
+    let mut config = match Config::dev(options.nodes, options.shards, options.base_port, dir.clone()) {
         Ok(config) => config,
         Err(error) => {
             out::error(format_args!("{}: {}", flag(&error.key), error.reason));
             return ExitCode::from(2);
         }
+    };
+    config.access = match Variables::new(std::env::vars_os()).access() {
+        Ok(access) => access,
+        Err(why) => return member::wrong(why),
     };
     if options.fresh
         && let Err(why) = fresh::clear(&config, dir)

@@ -333,19 +333,24 @@ fn role(loaded: ConfigFile, file: &str, node: Option<u64>, seeds: Vec<String>) -
 impl Role {
     /// Warnings about known variables that don't do here what their user expects.
     fn in_vain(&self, overrides: &[Override], variables: &Variables) -> Vec<String> {
-        let Role::Bootstrap(config, _) = self else {
-            let ignored = overrides.iter().filter(|one| !one.is_for_joined_nodes());
-            let warning = |one: &Override| {
-                format!(
-                    "{} has no effect on a node that joins: the cluster's value counts",
-                    one.origin
-                )
-            };
-            return ignored.map(warning).collect();
+        let (access, joins) = match self {
+            Role::Bootstrap(config, _) => (&config.access, false),
+            Role::Joins(own) => (&own.access, true),
         };
-        let is_open = config.access.requirepass.reveal().is_empty() && config.access.file().is_none();
-        let warning = "QUORATE_PASSWORD is what tools log in with, and doesn't protect the node. QUORATE_REQUIREPASS does";
-        Vec::from_iter((is_open && variables.has_password_of_tools()).then(|| warning.into()))
+        let warning = |one: &Override| {
+            let why = if joins && !one.is_for_joined_nodes() {
+                "has no effect on a node that joins: the cluster's value counts"
+            } else if one.name == "requirepass" && one.value.reveal().is_empty() {
+                "is empty, so it overrides any configured password and protects nothing"
+            } else {
+                return None;
+            };
+            Some(format!("{} {why}", one.origin))
+        };
+        let is_mistaken = !joins && !access.is_set() && variables.has_password_of_tools();
+        let mistake = "QUORATE_PASSWORD is what tools log in with, and doesn't protect the node. QUORATE_REQUIREPASS does";
+        let warnings = overrides.iter().filter_map(warning);
+        warnings.chain(is_mistaken.then(|| mistake.into())).collect()
     }
 }
 
@@ -479,6 +484,8 @@ mod tests {
         let warnings = |flags, given| find(flags, given).expect("valid").warnings.concat();
         assert!(warnings("", "PASSWORD=x").contains("QUORATE_REQUIREPASS does"));
         assert_eq!(warnings("", "PASSWORD=x REQUIREPASS=x"), "");
-        assert!(warnings("--join a:7101", "REQUIREPASS=x").starts_with("QUORATE_REQUIREPASS has no effect"));
+        assert!(
+            warnings("--join a:7101", "REQUIREPASS=x SHARDS=2").starts_with("QUORATE_SHARDS has no effect")
+        );
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use clap::CommandFactory;
-use quorate::config::Override;
+use quorate::config::{AccessSection, Override};
 
 use super::{Cli, import, user};
 
@@ -82,6 +82,18 @@ impl Variables {
             found.push(Override { name, value, origin });
         }
         Ok(found)
+    }
+
+    /// The section `[access]`, for `quorate dev`.
+    pub fn access(&self) -> Result<AccessSection, String> {
+        let value = |name| {
+            self.setting(name)
+                .map(|given| given.map(|given| given.value).unwrap_or_default())
+        };
+        Ok(AccessSection {
+            requirepass: value("requirepass")?,
+            acl_file: value("acl_file")?.reveal().into(),
+        })
     }
 
     fn setting(&self, name: &str) -> Result<Option<Override>, String> {

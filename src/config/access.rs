@@ -1,4 +1,4 @@
-//! The users with which a cluster begins: section `[access]`.
+//! A cluster's first users and passwords: section `[access]`.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The first users. Once the cluster has changed its users, it keeps them itself.
+/// The first users. They never replace a password that the cluster has.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AccessSection {
@@ -49,6 +49,12 @@ pub struct AccessSection {
 }
 
 impl AccessSection {
+    /// Whether there is a password or an ACL file.
+    #[must_use]
+    pub fn is_set(&self) -> bool {
+        *self != AccessSection::default()
+    }
+
     /// The ACL file, if there is one.
     #[must_use]
     pub fn file(&self) -> Option<&Path> {

@@ -11,7 +11,8 @@ use super::addresses::{Address, WrittenNode, default_archive_days};
 use super::changes::{Changes, Keys};
 use super::check::{Wrong, check_directory, check_node};
 use super::{
-    Config, ConfigError, NodeSection, PeersSection, Port, Secret, TlsSection, check_address, read, unparsable,
+    AccessSection, Config, ConfigError, NodeSection, PeersSection, Port, Secret, TlsSection, check_address,
+    read, unparsable,
 };
 use quorate_base::NodeId;
 
@@ -33,6 +34,7 @@ pub struct NodeFile {
     pub join: Vec<String>,
     /// The name that the cluster must have.
     pub name: Option<String>,
+    pub access: AccessSection,
     pub tls: TlsSection,
     pub peers: PeersSection,
     /// Settings that count in place of the cluster's.
@@ -54,13 +56,13 @@ pub struct Way {
 }
 
 impl Way {
-    fn new(addresses: Vec<String>, tls: &TlsSection) -> Way {
+    fn new(addresses: Vec<String>, tls: &TlsSection, access: &AccessSection) -> Way {
         Way {
             addresses,
             ids: Vec::new(),
             is_by_tls: tls.covers(Port::Client),
             authority: tls.authority.clone(),
-            password: None,
+            password: Some(access.requirepass.clone()).filter(|password| !password.reveal().is_empty()),
         }
     }
 }
@@ -69,6 +71,8 @@ impl Way {
 #[serde(deny_unknown_fields)]
 pub(super) struct Written {
     node: WrittenOwn,
+    #[serde(default)]
+    access: AccessSection,
     #[serde(default)]
     tls: TlsSection,
     #[serde(default)]
@@ -141,6 +145,7 @@ impl From<Written> for NodeFile {
             data_dir: node.data_dir,
             join: node.join.into_iter().map(Address::into_text).collect(),
             name: node.name,
+            access: written.access,
             tls,
             peers,
             changes: Changes::new([
@@ -190,14 +195,12 @@ impl ConfigFile {
         Ok(match ConfigFile::load_for_client(path)? {
             ConfigFile::Cluster(config) => {
                 let nodes = config.nodes.iter().map(NodeSection::client_address);
-                let password = Some(config.access.requirepass.clone());
                 Way {
                     ids: config.nodes.iter().map(|node| node.id).collect(),
-                    password: password.filter(|password| !password.reveal().is_empty()),
-                    ..Way::new(nodes.collect(), &config.tls)
+                    ..Way::new(nodes.collect(), &config.tls, &config.access)
                 }
             }
-            ConfigFile::Node(node) => Way::new(vec![node.section.client_address()], &node.tls),
+            ConfigFile::Node(node) => Way::new(vec![node.section.client_address()], &node.tls, &node.access),
         })
     }
 
@@ -362,7 +365,7 @@ mod tests {
             "line 6: node.data_dir: its parent",
         ),
         ("data_dir = \"data\"\n", "", "missing field `data_dir`"),
-        ("[node]", "[access]\n[node]", "unknown field `access`"),
+        ("[node]", "[users]\n[node]", "unknown field `users`"),
         (
             "[node]",
             "[limits]\nconections = 5\n[node]",

@@ -60,7 +60,6 @@ impl Override {
                 ..key
             }),
             ("cluster", name) => OF_CLUSTER.contains(&name).then_some(key),
-            ("access", _) => None,
             _ => Some(key),
         })
     }
@@ -267,7 +266,7 @@ mod tests {
             .iter()
             .map(Override::is_for_joined_nodes)
             .collect();
-        assert_eq!(taken, [true, true, true, true, false, false]);
+        assert_eq!(taken, [true, true, true, true, false, true]);
     }
 
     #[test]

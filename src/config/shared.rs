@@ -92,7 +92,7 @@ impl SharedSettings {
     }
 
     /// The configuration of a node that has joined the cluster, as the cluster's config file would give it. `nodes` are the cluster's nodes
-    /// now, this one among them. TLS and proofs are the node's own matter, and left out.
+    /// now, this one among them. Passwords, TLS and proofs are the node's own matter, and left out.
     #[must_use]
     pub fn config(&self, nodes: Vec<NodeSection>, placement: Placement, data_dir: PathBuf) -> Config {
         let Sections {
@@ -109,7 +109,6 @@ impl SharedSettings {
             limits,
             settings,
             archive,
-            // The cluster has its users already.
             access: AccessSection::default(),
             tls: TlsSection::default(),
             peers: PeersSection::default(),

@@ -13,6 +13,9 @@ use crate::nodes::{NODES, Nodes};
 use crate::wait::eventually;
 use crate::wire::{Client, Reply, TIMEOUT};
 
+#[path = "users/first_password.rs"]
+mod first_password;
+
 pub fn call(client: &mut Client, request: &str) -> Reply {
     let words: Vec<&str> = request.split(' ').collect();
     client.call(&words).expect("the node is up")

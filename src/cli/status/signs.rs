@@ -63,6 +63,11 @@ fn of_node(status: &Value) -> Vec<Fault> {
     if status["refilling"] == true {
         faults.push(Fault::Refilling);
     }
+    let ignored: Vec<String> =
+        serde_json::from_value(status["ignored_passwords"].clone()).unwrap_or_default();
+    if !ignored.is_empty() {
+        faults.push(Fault::PasswordsIgnored(ignored));
+    }
     let expires = status["certificate_expires_s"].as_i64();
     faults.extend(expires.and_then(Fault::of_certificate));
     faults.extend(status["unread_replies"].as_u64().and_then(Fault::of_replies));

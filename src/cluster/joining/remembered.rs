@@ -171,6 +171,7 @@ impl Joined {
         nodes.sort_by_key(|node| node.id);
         let settings = own.changes.apply(&self.settings);
         let mut config = settings.config(nodes, self.map.groups.clone(), own.data_dir.clone());
+        config.access.clone_from(&own.access);
         config.tls.clone_from(&own.tls);
         config.peers.clone_from(&own.peers);
         config

@@ -21,6 +21,8 @@ const MARGIN: Duration = Duration::from_millis(500);
 /// How long a start waits to hear that the users are the newest, and how often it looks.
 const SETTLES: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(10);
+/// The least time between two requests for a confirmation.
+const RETRY: Duration = Duration::from_millis(100);
 
 impl Node {
     /// The users as this node knows them.
@@ -42,6 +44,18 @@ impl Node {
         }
     }
 
+    /// Asks for the newest users whenever pulses have failed to confirm them for half of [`LASTS`]. A pulse has far less time than a
+    /// request, and a node behind slow links must go on serving. Never returns.
+    pub async fn keep_users_confirmed(self) {
+        loop {
+            tokio::time::sleep(self.users().left().saturating_sub(LASTS / 2).max(RETRY)).await;
+            if self.users().left() < LASTS / 2 {
+                // After a failure, the next turn asks again.
+                let _ = self.newest_users().await;
+            }
+        }
+    }
+
     /// The newest users.
     ///
     /// # Errors
@@ -49,20 +63,17 @@ impl Node {
     pub async fn newest_users(&self) -> Result<Arc<Users>> {
         let known = self.users().get();
         let request = PeerRequest::Read(Read::Users(known.version()));
-        let deadline = Instant::now() + self.request_timeout();
-        match self
-            .router()
-            .ask(HOME, &request, deadline)
-            .await
-            .map_err(not_read)?
-        {
-            PeerReply::Seen(Seen::Users(None)) => Ok(known),
-            PeerReply::Seen(Seen::Users(Some(newest))) => {
-                self.users().learn(Arc::clone(&newest));
-                Ok(newest)
-            }
-            other => Err(unexpected(&other)),
-        }
+        let begun = Instant::now();
+        let deadline = begun + self.request_timeout();
+        let reply = self.router().ask(HOME, &request, deadline).await;
+        let newest = match reply.map_err(not_read)? {
+            PeerReply::Seen(Seen::Users(newer)) => newer.unwrap_or(known),
+            other => return Err(unexpected(&other)),
+        };
+        self.users().learn(Arc::clone(&newest));
+        // The read is linearizable, so there were no newer users when it began.
+        self.users().rely_until(newest.version(), begun + LASTS);
+        Ok(newest)
     }
 
     /// Changes the users, and returns when the change holds on all nodes: each has taken it, or has been silent for so long that it refuses its
@@ -76,6 +87,14 @@ impl Node {
             Response::Conflict => return Ok(false),
             other => return Err(unexpected(&PeerReply::Response(other))),
         }
+        self.spread_users().await.map(|()| true)
+    }
+
+    /// Returns when the newest users hold on all nodes.
+    ///
+    /// # Errors
+    /// Some nodes may still rely on older ones.
+    pub async fn spread_users(&self) -> Result<()> {
         let unconfirmed = |why: String| {
             Error::Unavailable(format!(
                 "the change of the users is stored, but may not hold on all nodes yet: {why}"
@@ -84,8 +103,7 @@ impl Node {
         let users = self.newest_users().await;
         self.spread(users.map_err(|e| unconfirmed(e.to_string()))?)
             .await
-            .map_err(unconfirmed)?;
-        Ok(true)
+            .map_err(unconfirmed)
     }
 
     /// Tells all nodes of newer users, and waits until each has taken them or no longer relies on older ones. The error tells why some

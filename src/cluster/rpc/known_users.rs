@@ -5,8 +5,8 @@
 //! ```
 //!
 //! A node relies on its users for [`LASTS`] after that moment, and refuses its clients afterwards. So a change of the users holds everywhere as
-//! soon as each node has either taken it or been silent for so long. The first users, who may do everything, don't run out: a cluster
-//! that has never had others depends on none of this.
+//! soon as each node has either taken it or been silent for so long. That includes a node that knows of no users: the change that it has
+//! missed may be the first password.
 //!
 //! So that healthy shards stay usable without the first coordinator, a quorum of any shard can confirm the users too. In return, a change
 //! counts from when a quorum of every shard has it, and is not acknowledged without that. Only nodes that still rely on their users
@@ -16,9 +16,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use quorate_base::{Mutant, mutant};
 use quorate_machine::users::Users;
 
 /// How long a node relies on its users without hearing that they are still the newest. Longer than an election takes.
@@ -43,6 +45,7 @@ struct Inner {
     until: AtomicU64,
     /// The version by which the connections here have been closed that have to be. `None`: there are no connections yet.
     enforced: watch::Sender<Option<u64>>,
+    ignored: Mutex<Vec<String>>,
 }
 
 impl Default for KnownUsers {
@@ -56,6 +59,7 @@ impl Default for KnownUsers {
                 begun: Instant::now(),
                 until: AtomicU64::new(0),
                 enforced: watch::Sender::new(None),
+                ignored: Mutex::default(),
             }),
         }
     }
@@ -101,11 +105,12 @@ impl KnownUsers {
             let is_newer = users.version() > known.version();
             if is_newer {
                 *known = users;
-                self.inner.version.store(known.version(), Ordering::Release);
                 self.inner.are_set.store(known.are_set(), Ordering::Release);
                 self.inner
                     .has_feeds
                     .store(known.feeds().next().is_some(), Ordering::Release);
+                // Last, because the node may rely on the users as soon as their version shows.
+                self.inner.version.store(known.version(), Ordering::Release);
             }
             is_newer
         });
@@ -133,7 +138,7 @@ impl KnownUsers {
         until.saturating_sub(self.inner.begun.elapsed())
     }
 
-    /// Whether the node relies on its users now.
+    /// Whether the node relies on its users now. To be asked before they are read: the answer may be due to newer ones.
     #[must_use]
     pub fn are_reliable(&self) -> bool {
         self.left() > Duration::ZERO
@@ -142,7 +147,17 @@ impl KnownUsers {
     /// Whether there may be newer users that this node hasn't heard of, because it is cut off.
     #[must_use]
     pub fn may_be_outdated(&self) -> bool {
-        self.are_set() && !self.are_reliable()
+        !self.are_reliable() && (self.are_set() || !mutant::is(Mutant::OpenNodesNeverDoubt))
+    }
+
+    /// The users whose passwords in this node's config are not in effect.
+    pub(crate) fn ignored_passwords(&self) -> Vec<String> {
+        self.inner.ignored.lock().clone()
+    }
+
+    /// Sets them for the node's status.
+    pub fn show_ignored_passwords(&self, users: Vec<String>) {
+        *self.inner.ignored.lock() = users;
     }
 
     /// Notes that no connection here goes on by older users than these. To be called once before any connection is served.

@@ -66,6 +66,8 @@ pub enum Fault {
     ClockOff(i64),
     /// It has lost its data, and gets it from the others.
     Refilling,
+    /// The passwords of these users in its config are not in effect.
+    PasswordsIgnored(Vec<String>),
     /// Its disk needs at least so many milliseconds for a sync.
     SlowDisk(u64),
     /// Its round trips to this peer take at least so many milliseconds.
@@ -77,6 +79,22 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// The problem of a node with this fault.
+    #[must_use]
+    pub fn at(&self, node: &str) -> Problem {
+        let severity = if *self == Fault::MemoryFull {
+            Severity::Outage
+        } else {
+            Severity::Warning
+        };
+        let (what, look) = in_words(node, self);
+        Problem {
+            severity,
+            what,
+            look: look.into(),
+        }
+    }
+
     /// The faults of a node whose disk or links are slow.
     #[must_use]
     pub fn of_slowness(slow: &Slowness) -> Vec<Fault> {
@@ -130,7 +148,7 @@ pub struct Problem {
 pub fn problems(signs: &Signs) -> Vec<Problem> {
     let mut faults: Vec<_> = signs.faults.iter().collect();
     faults.sort_by(|(_, one), (_, other)| one.cmp(other));
-    let faults = faults.into_iter().map(|(node, fault)| of_node(node, fault));
+    let faults = faults.into_iter().map(|(node, fault)| fault.at(node));
     let is_intact = |node: &&NodeId| !signs.faults.contains(&(format!("node {node}"), Fault::Refilling));
     let (lost, emptied): (Vec<_>, Vec<_>) = signs.lost.iter().cloned().partition(|group| {
         group.replicas.is_empty()
@@ -249,8 +267,9 @@ fn refusal(unwritable: &[FullGroup]) -> Option<Problem> {
     })
 }
 
-fn of_node(node: &str, fault: &Fault) -> Problem {
-    let (what, look) = match fault {
+/// What is wrong, and what to do.
+fn in_words(node: &str, fault: &Fault) -> (String, &'static str) {
+    match fault {
         Fault::DiskFull => (
             format!("The disk of {node} is full, and the node refuses writes"),
             "Free space on that disk, or enlarge it. The node resumes automatically.",
@@ -304,16 +323,13 @@ fn of_node(node: &str, fault: &Fault) -> Problem {
             format!("The data of {node} was lost, and it is being refilled from its peers"),
             "This needs a quorum without this node: start any node that is down, and stop no others until it has finished.",
         ),
-    };
-    let severity = if *fault == Fault::MemoryFull {
-        Severity::Outage
-    } else {
-        Severity::Warning
-    };
-    Problem {
-        severity,
-        what,
-        look: look.into(),
+        Fault::PasswordsIgnored(users) => (
+            format!(
+                "The password for {} in the config of {node} is ignored, because the cluster has other users",
+                listed(users)
+            ),
+            "Apply it with `CONFIG SET requirepass` or `ACL LOAD`, or update [access] and restart the node. `ACL LIST` shows what is in effect.",
+        ),
     }
 }
 
@@ -503,7 +519,7 @@ mod tests {
         assert_eq!(days, expected);
         let refused = Fault::Silent(format!("its {EXPIRED}"));
         for fault in [Fault::CertificateExpires(1), Fault::CertificateExpired, refused] {
-            let problem = of_node("node 1", &fault);
+            let problem = fault.at("node 1");
             assert!(problem.look.contains("quorate certificate"), "{problem:?}");
         }
     }

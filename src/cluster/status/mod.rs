@@ -56,6 +56,8 @@ pub struct NodeStatus {
     pub clock_off_s: Option<i64>,
     /// In how many seconds the node's certificate expires (negative: it has expired). `None`: it has none.
     pub certificate_expires_s: Option<i64>,
+    /// Users whose passwords in this node's config are not in effect.
+    pub ignored_passwords: Vec<String>,
     /// Groups that this node can't use.
     pub lost: Vec<LostGroup>,
     /// Groups that refuse writes because of full disks.
@@ -148,6 +150,7 @@ pub fn of_node(node: &Node) -> NodeStatus {
         },
         clock_off_s: node.clock_off().map(|ms| ms / 1000),
         certificate_expires_s: node.node_state().certificate_expires_s(),
+        ignored_passwords: node.users().ignored_passwords(),
         lost: lost(node),
         unwritable: unwritable(node),
         slow: node

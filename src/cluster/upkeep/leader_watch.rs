@@ -295,8 +295,7 @@ impl LeaderWatch {
             agreed,
             ..
         } = &*self.inner;
-        if !users.are_set() || !users.are_reliable() || map.is_old() || agreed.get() < Rules::USERS_AT_SHARDS
-        {
+        if !users.are_reliable() || map.is_old() || agreed.get() < Rules::USERS_AT_SHARDS {
             return;
         }
         let newest = relying.values().copied().max().unwrap_or(0);

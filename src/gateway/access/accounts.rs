@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::limits::ConnectionPermit;
 use super::selector::Selector;
 use super::user::User;
+use quorate_cluster::KnownUsers;
 use quorate_machine::feed::replication_key;
 use quorate_machine::users::Users;
 
@@ -49,6 +50,8 @@ impl Account {
 #[derive(Debug)]
 pub(crate) struct Accounts {
     version: u64,
+    /// See [`Users::are_set`].
+    pub are_set: bool,
     /// `default` is always there.
     by_name: BTreeMap<Bytes, Arc<Account>>,
 }
@@ -75,6 +78,7 @@ impl Accounts {
         }
         Accounts {
             version: users.version(),
+            are_set: users.are_set(),
             by_name,
         }
     }
@@ -112,8 +116,20 @@ impl Accounts {
     #[must_use]
     pub(crate) fn ask_for_login(&self) -> bool {
         let default = self.get(DEFAULT.as_bytes());
-        default.is_none_or(|default| !default.user.on || !default.user.nopass)
+        default.is_none_or(|default| !default.user.is_open())
     }
+}
+
+/// Why a connection may act as its user. As in Redis, a login outlasts later changes of the password. But a node that is cut off may have
+/// missed an earlier change, so a login is provisional until the node has relied on the users that allow it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Proof {
+    Missing,
+    /// Provisional: `default` needed no password when the client connected.
+    NotAsked,
+    /// Provisional: the client has shown a password or a certificate.
+    Shown,
+    Confirmed,
 }
 
 /// The user of a connection.
@@ -122,9 +138,8 @@ pub(crate) struct Login {
     pub account: Arc<Account>,
     /// The version of the users that the account is from.
     version: u64,
-    /// Whether the client has authenticated, or didn't have to when it connected.
-    has_authenticated: bool,
-    /// Whether it has to authenticate before anything else.
+    proof: Proof,
+    /// Whether the client has to authenticate before anything else.
     pub is_stranger: bool,
     /// Set at the first request, if the user has limits.
     pub(super) place: Option<Arc<ConnectionPermit>>,
@@ -150,7 +165,7 @@ impl Login {
             account: default
                 .unwrap_or_else(|| Account::new(Bytes::from_static(DEFAULT.as_bytes()), User::created(), 0)),
             version: accounts.version,
-            has_authenticated: !asks,
+            proof: if asks { Proof::Missing } else { Proof::NotAsked },
             is_stranger: asks,
             place: None,
         }
@@ -171,7 +186,7 @@ impl Login {
         Login {
             account: Arc::clone(account),
             version: accounts.version,
-            has_authenticated: true,
+            proof: Proof::Shown,
             is_stranger: false,
             place: None,
         }
@@ -182,15 +197,36 @@ impl Login {
         self.version
     }
 
-    /// Takes the user's new rights. Returns false if the user was removed.
+    /// Lets the login outlast later changes of the password.
+    pub(crate) fn confirm(&mut self) {
+        if self.proof != Proof::Missing {
+            self.proof = Proof::Confirmed;
+        }
+    }
+
+    /// Confirms a new login if the node relies on the users that have allowed it.
+    #[must_use]
+    pub(crate) fn confirmed_by(mut self, known: &KnownUsers) -> Login {
+        if !known.may_be_outdated() && self.version >= known.version() {
+            self.confirm();
+        }
+        self
+    }
+
+    /// Takes the user's new rights. Returns false if the user was removed, or a provisional login may have used a revoked password.
     #[must_use]
     pub(crate) fn follow(&mut self, accounts: &Accounts) -> bool {
         let Some(account) = accounts.successor(&self.account) else {
             return false;
         };
+        match self.proof {
+            Proof::Shown if !account.user.accepts_all_of(&self.account.user) => return false,
+            Proof::NotAsked if accounts.ask_for_login() => self.proof = Proof::Missing,
+            _ => {}
+        }
         self.account = Arc::clone(account);
         self.version = accounts.version;
-        self.is_stranger = accounts.ask_for_login() && !self.has_authenticated;
+        self.is_stranger = accounts.ask_for_login() && self.proof == Proof::Missing;
         true
     }
 }

@@ -61,6 +61,11 @@ pub(crate) async fn change<T>(
         let (edit, result) = edit(&accounts)?;
         let edit = edit.only_news(&accounts);
         if edit.removed.is_empty() && edit.put.is_empty() {
+            // This may repeat a change that is stored, but has failed or still waits for some node. Its `OK` promises as much.
+            if users.are_set() {
+                let spread = node.spread_users().await;
+                spread.map_err(|error| Reply::err(error.to_string()))?;
+            }
             return Ok(result);
         }
         let change = UsersChange {

@@ -20,7 +20,7 @@ const UNSURE: &str = "CLUSTERDOWN this node is cut off from the cluster and cann
 /// Why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// The connection's user was removed. The connection has to end.
+    /// The connection's user was removed, or its login came too late. The connection has to end.
     Gone,
     /// The node is cut off, and its users may be outdated.
     Unsure,
@@ -48,7 +48,11 @@ impl Refused {
     #[must_use]
     pub(crate) fn reply(&self) -> Reply {
         let denied = match self {
-            Refused::Gone => return Reply::err("NOAUTH the user of this connection was removed"),
+            Refused::Gone => {
+                return Reply::err(
+                    "NOAUTH the user of this connection was removed or has another password. Connect again",
+                );
+            }
             Refused::Unsure => return Reply::err(UNSURE),
             Refused::Stranger => return Reply::err("NOAUTH Authentication required."),
             Refused::Limited(limited) => return Reply::err(limited.to_string()),
@@ -128,6 +132,16 @@ fn tells_state(request: &[Bytes]) -> bool {
     })
 }
 
+/// Whether a request neither shows data of clients nor changes more than its own connection. A node that knows of no users answers these
+/// while it is cut off, so that clients can connect, check its health and find other nodes.
+fn is_harmless(request: &[Bytes]) -> bool {
+    const NAMES: &str = "asking client|getname client|id client|info client|reply client|setinfo client|setname cluster|info \
+                         cluster|keyslot cluster|myid cluster|nodes cluster|shards cluster|slots command command|count command|docs \
+                         command|info config|get discard echo ping punsubscribe quorate|pipeline quorate|routes readonly readwrite role \
+                         select sunsubscribe time unsubscribe unwatch";
+    index::called(request).is_some_and(|entry| NAMES.split(' ').any(|name| name == entry.name))
+}
+
 pub(crate) struct Doors {
     accounts: Mutex<Arc<Accounts>>,
     pub refusals: Refusals,
@@ -157,8 +171,7 @@ impl Doors {
         Arc::clone(&accounts)
     }
 
-    /// Whether a client may run a request, which begins with the command's name. As long as a cluster has never changed its users, this
-    /// costs one atomic load.
+    /// Whether a client may run a request, which begins with the command's name.
     ///
     /// # Errors
     /// Why not.
@@ -168,9 +181,8 @@ impl Doors {
         login: &mut Login,
         request: &[Bytes],
     ) -> Result<(), Refused> {
-        if !known.are_set() {
-            return Ok(());
-        }
+        // Before the users are read: otherwise the confirmation of newer ones could count for older ones.
+        let is_sure = !known.may_be_outdated();
         if login.version() < known.version() && !login.follow(&self.accounts(known)) {
             return Err(Refused::Gone);
         }
@@ -182,7 +194,9 @@ impl Doors {
                     .first()
                     .is_some_and(|name| name.eq_ignore_ascii_case(b"sentinel"))
         };
-        if !known.are_reliable() && !leads_away() && !tells_state(request) {
+        if is_sure {
+            login.confirm();
+        } else if !(leads_away() || tells_state(request) || !known.are_set() && is_harmless(request)) {
             return Err(Refused::Unsure);
         }
         if login.is_stranger && !is_login() {
@@ -197,7 +211,9 @@ impl Doors {
     /// The login of the user with this name, for a script whose client has logged in at another node.
     pub(crate) fn login_of(&self, known: &KnownUsers, name: &[u8]) -> Option<Login> {
         let accounts = self.accounts(known);
-        Some(Login::of(&accounts, accounts.get(name)?))
+        let mut login = Login::of(&accounts, accounts.get(name)?);
+        login.confirm();
+        Some(login)
     }
 
     /// Counts a request that has passed [`Doors::check`] towards the limits of its user.

@@ -1,4 +1,4 @@
-//! ACL files, as Redis has them: a line for each user, as `ACL LIST` shows it. And the users with which a cluster begins.
+//! ACL files, as Redis has them: a line for each user, as `ACL LIST` shows it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -7,24 +7,14 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::accounts::{Accounts, DEFAULT};
-use super::changes::{Edit, change};
+use super::accounts::Accounts;
 use super::selector::{RuleError, has_space};
 use super::user::{User, merged};
-use quorate_base::Reply;
-use quorate_cluster::Node;
-use quorate_config::AccessSection;
-
-/// The users in a config. `None`: it has none.
-pub(crate) type FirstUsers = Option<BTreeMap<Bytes, User>>;
-
-/// Pause before the first users are tried again.
-const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// Some editors begin a file with this.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// The users of an ACL file. `file` is its name for errors. Without a line for `default`, that user may do everything.
+/// The users of an ACL file. `file` is its name for errors.
 ///
 /// # Errors
 /// Redis's text about all wrong lines.
@@ -68,9 +58,6 @@ pub(crate) fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, User>, St
         errors += "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
         return Err(errors);
     }
-    users
-        .entry(Bytes::from_static(DEFAULT.as_bytes()))
-        .or_insert_with(User::unrestricted);
     Ok(users)
 }
 
@@ -128,23 +115,6 @@ pub(crate) fn save(path: &Path, text: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// The users in a config.
-///
-/// # Errors
-/// The ACL file can't be used.
-pub(crate) fn configured(access: &AccessSection) -> Result<FirstUsers, String> {
-    let password = access.requirepass.reveal();
-    let mut users = match access.file() {
-        Some(path) => load(path)?,
-        None if password.is_empty() => return Ok(None),
-        None => parse(b"", "")?,
-    };
-    if let Some(default) = users.get_mut(DEFAULT.as_bytes()).filter(|_| !password.is_empty()) {
-        require(default, password.as_bytes());
-    }
-    Ok(Some(users))
-}
-
 /// `CONFIG SET requirepass`: this is the only password of `default` from now on. Empty: none is needed.
 pub(crate) fn require(default: &mut User, password: &[u8]) {
     let rule = [&b">"[..], password].concat();
@@ -156,34 +126,5 @@ pub(crate) fn require(default: &mut User, password: &[u8]) {
     for rule in rules {
         // None of these rules can fail.
         let _ = default.set(rule);
-    }
-}
-
-/// Gives a cluster that has no users yet those of the config, before this node serves any client. Later on the config has no effect, except that
-/// the log tells of it.
-pub(crate) async fn found(node: &Node, first: FirstUsers) {
-    node.users_settled().await;
-    let Some(first) = first else { return };
-    loop {
-        let founded = change(node, |accounts| {
-            if accounts.version() > 0 {
-                return Ok((Edit::default(), Edit::all(accounts, &first).removed.is_empty()));
-            }
-            Ok((Edit::all(accounts, &first), true))
-        });
-        match founded.await {
-            Ok(true) => return,
-            Ok(false) => {
-                tracing::info!(
-                    "the cluster has its own users, so [access] in the config file has no effect on them. ACL SETUSER changes them"
-                );
-                return;
-            }
-            Err(Reply::Error(why)) => {
-                tracing::warn!("the users of the config file are not in effect yet: {why}");
-            }
-            Err(_) => {}
-        }
-        tokio::time::sleep(PAUSE).await;
     }
 }

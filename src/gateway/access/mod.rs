@@ -17,12 +17,14 @@
 //! | `limits` | how many connections and requests a user may have |
 //! | `file` | ACL files |
 //! | `changes` | changes users on all nodes |
+//! | `configured` | what the users in a node's config do to those of the cluster |
 
 pub(crate) mod accounts;
 mod allowed;
 pub(crate) mod attempts;
 pub(crate) mod changes;
 pub(crate) mod check;
+pub(crate) mod configured;
 pub(crate) mod doors;
 pub(crate) mod file;
 pub(crate) mod index;

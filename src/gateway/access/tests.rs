@@ -311,8 +311,7 @@ fn acl_files_are_read_as_a_whole_or_not_at_all() {
     let text = b"user alice on allcommands allkeys &* >alice\n\r\nuser bob on -@all +@set ~set* (~a +get)\n";
     let users = file::parse(text, "f.acl").expect("it is right");
     let names: Vec<&Bytes> = users.keys().collect();
-    assert_eq!(names, ["alice", "bob", "default"]);
-    assert_eq!(users[&b"default"[..]], User::unrestricted());
+    assert_eq!(names, ["alice", "bob"]);
     let twice = [
         &text[..],
         b"user alice on nopass\nnonsense\nuser eve +nosuch >secret\nuser x >secret nonsense",

@@ -144,6 +144,30 @@ impl User {
         &self.passwords
     }
 
+    /// Whether anybody can log in as this user.
+    #[must_use]
+    pub(crate) fn is_open(&self) -> bool {
+        self.on && self.nopass
+    }
+
+    /// Whether every password that logs in as `other` does so as this user.
+    #[must_use]
+    pub(crate) fn accepts_all_of(&self, other: &User) -> bool {
+        let has_all = !other.nopass && other.passwords.iter().all(|hash| self.passwords.contains(hash));
+        !other.on || self.on && (self.nopass || has_all)
+    }
+
+    /// A user with the same rights, who logs in like `other`.
+    #[must_use]
+    pub(crate) fn with_login_of(&self, other: &User) -> User {
+        User {
+            on: other.on,
+            nopass: other.nopass,
+            passwords: other.passwords.clone(),
+            ..self.clone()
+        }
+    }
+
     /// Whether the user can log in with this password. Takes as long for a wrong one as for a right one.
     #[must_use]
     pub(crate) fn accepts(&self, password: &[u8]) -> bool {

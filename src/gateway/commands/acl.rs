@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::access::accounts::{Accounts, DEFAULT, Login};
 use crate::access::changes::{Edit, change};
 use crate::access::check::Denied;
+use crate::access::configured::reload;
 use crate::access::file;
 use crate::access::index::CATEGORIES;
 use crate::access::selector::Selector;
@@ -157,7 +158,8 @@ async fn load(node: &Node) -> Reply {
         Ok(Err(why)) => return Reply::err(format!("ERR {why}")),
         Err(e) => return Reply::err(format!("ERR {e}")),
     };
-    let loaded = change(node, |accounts| Ok((Edit::all(accounts, &users), ())));
+    let access = &node.config().access;
+    let loaded = change(node, |accounts| Ok((reload(access, accounts, users.clone()), ())));
     loaded.await.map_or_else(|reply| reply, |()| Reply::ok())
 }
 

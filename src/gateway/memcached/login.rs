@@ -102,7 +102,9 @@ impl Session {
         let sasl = frame
             .map(|frame| frame.opcode)
             .filter(|opcode| matches!(*opcode, SASL_LIST | SASL_AUTH | SASL_STEP));
-        if !self.node.users().are_set() {
+        let known = self.node.users();
+        if !known.may_be_outdated() && !known.are_set() {
+            self.login.confirm();
             // As in a memcached without passwords.
             return sasl.map_or(request, |_| Request::text(UNKNOWN_COMMAND).framed(frame));
         }
@@ -160,7 +162,7 @@ impl Session {
         let form = match Login::with(&accounts, &user, &password) {
             Some(login) => {
                 self.client.note(|seen| seen.account = Arc::clone(&login.account));
-                self.login = login;
+                self.login = login.confirmed_by(self.node.users());
                 done
             }
             None => {

@@ -100,7 +100,9 @@ impl Session {
         let item_max = node.config().limits.memcached_item_bytes;
         let item_max = usize::try_from(item_max).unwrap_or(usize::MAX);
         let out = Output::new(Arc::clone(&shared.outputs), Arc::clone(&client));
-        let login = client.first_login(&shared.doors.accounts(node.users()));
+        let login = client
+            .first_login(&shared.doors.accounts(node.users()))
+            .confirmed_by(node.users());
         Session {
             node,
             shared,

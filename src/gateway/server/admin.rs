@@ -112,6 +112,10 @@ async fn guard(
     };
     let (doors, users) = (&admin.shared.doors, node.users());
     let accounts = doors.accounts(users);
+    // The config's password takes effect only when the node has found a quorum.
+    if node.config().access.is_set() && !admin.starting.is_open() && !accounts.ask_for_login() {
+        return unavailable(&admin.starting.waits_for()).into_response();
+    }
     let given = credentials(request.headers());
     let (is_console, is_named) = (console::has(request.uri().path()), given.is_some());
     let login = match given {

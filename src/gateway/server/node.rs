@@ -20,7 +20,7 @@ use super::admin;
 use super::security::Security;
 use super::starting::{ClientProtocol, Starting};
 use super::{exposed, listening, pulse, rights, stopping, threads};
-use crate::access::file::{self, FirstUsers};
+use crate::access::configured::Configured;
 use crate::commands::sentinel::masters::Switches;
 use crate::commands::slow;
 use crate::connections::limits;
@@ -318,7 +318,7 @@ async fn run(
         .node(id)
         .map_err(|e| ServerError::Fatal(e.to_string()))?
         .clone();
-    let first = file::configured(&config.access).map_err(ServerError::Access)?;
+    let users = Configured::read(&config.access).map_err(ServerError::Access)?;
     let shared = Arc::new(Shared::new((env.clock)()));
     let (env, ports, peers) = listen(env, &config, &section, &shared).await?;
     let _share = files::Share::take();
@@ -363,7 +363,7 @@ async fn run(
             Ok(())
         }
         why = failure(&node) => Err(give_up(why, &starting, &shared, &node).await),
-        () = announce(&starting, &node, ready, first) => Ok(()),
+        () = announce(&starting, &node, ready, users) => Ok(()),
     };
     // Otherwise the end of the runtime would wait for running scripts.
     node.scripts().stop();
@@ -473,12 +473,14 @@ async fn start(
 }
 
 /// Lets clients in as soon as the node can serve them, and sets `ready` when it has caught up with all groups. Never returns.
-async fn announce(starting: &Starting, node: &Node, ready: &watch::Sender<bool>, first: FirstUsers) {
+async fn announce(starting: &Starting, node: &Node, ready: &watch::Sender<bool>, users: Configured) {
     let serving = async {
         starting.ready().await;
         node.repaired().await;
         quorate_cluster::newest_rules(node).await;
-        futures::join!(node.settings_settled(), file::found(node, first));
+        quorate_host::spawn(node.clone().keep_users_confirmed());
+        futures::join!(node.settings_settled(), users.apply(node));
+        quorate_host::spawn(users.warn(node.clone()));
         starting.open();
     };
     futures::join!(serving, quorate_cluster::caught_up(node));

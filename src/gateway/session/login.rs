@@ -51,7 +51,9 @@ impl Session {
     /// The user of a connection that has not named one.
     #[must_use]
     pub(super) fn first_login(node: &Node, shared: &Shared, client: &Client) -> Login {
-        client.first_login(&shared.doors.accounts(node.users()))
+        client
+            .first_login(&shared.doors.accounts(node.users()))
+            .confirmed_by(node.users())
     }
 
     fn context(&self) -> Context {
@@ -103,7 +105,7 @@ impl Session {
             );
             return Reply::err(WRONG_PASSWORD);
         };
-        self.state.login = login;
+        self.state.login = login.confirmed_by(self.node.users());
         self.show_state();
         Reply::ok()
     }
@@ -112,8 +114,9 @@ impl Session {
     fn hello(&mut self, args: &[Bytes]) -> Reply {
         let accounts = self.shared.doors.accounts(self.node.users());
         let (shared, client, context) = (&self.shared, &self.client, self.context());
+        let known = self.node.users();
         let log_in = |user: &Bytes, password: &Bytes| {
-            let login = Login::with(&accounts, user, password);
+            let login = Login::with(&accounts, user, password).map(|login| login.confirmed_by(known));
             if login.is_none() {
                 note_failure(shared, &accounts, client, context, "HELLO", user);
             }
