@@ -55,6 +55,8 @@ mod emptied;
 mod expiring;
 #[path = "sim/feeds.rs"]
 mod feeds;
+#[path = "sim/first_password.rs"]
+mod first_password;
 #[path = "sim/growing.rs"]
 mod growing;
 #[path = "sim/history.rs"]
@@ -239,6 +241,11 @@ const OF_INCIDENTS: Runs = Runs {
     test: "single_faults_cost_little_time_and_few_elections",
     seeds: 6,
     draw: Profile::draw_incidents,
+};
+const OF_FIRST_PASSWORD: Runs = Runs {
+    test: "a_first_password_holds_on_nodes_that_miss_it",
+    seeds: 2,
+    draw: Profile::draw_first_password,
 };
 const OF_PAUSES: Runs = Runs {
     test: "clusters_stay_consistent_while_nodes_are_paused",
@@ -432,6 +439,11 @@ fn single_faults_cost_little_time_and_few_elections() {
     if let Some((all, seeds)) = run_all(&OF_INCIDENTS) {
         check_rare(&OF_INCIDENTS, (&all, seeds), &["crashes", "cuts"]);
     }
+}
+
+#[test]
+fn a_first_password_holds_on_nodes_that_miss_it() {
+    run_all(&OF_FIRST_PASSWORD);
 }
 
 #[test]

@@ -122,7 +122,7 @@ impl World<'_> {
     }
 
     /// Sends commands to a host's node, and returns whether the last one succeeds.
-    fn succeeds(&mut self, host: usize, commands: &[&[&str]]) -> bool {
+    pub fn succeeds(&mut self, host: usize, commands: &[&[&str]]) -> bool {
         let commands: Vec<Frame> = commands.iter().map(|words| command(words)).collect();
         let sent = Rc::new(RefCell::new(None));
         let sending = Rc::clone(&sent);
@@ -153,6 +153,7 @@ impl World<'_> {
         let key = key.expect("some shard has a quorum without those two");
         let home: Vec<usize> = home.iter().copied().map(host_of).collect();
         let rest: Vec<usize> = all.into_iter().filter(|host| !home.contains(host)).collect();
+        self.serve_without_users(&home, &rest, &key);
         assert!(self.succeeds(
             home[0],
             &[&["ACL", "SETUSER", "ann", "on", "nopass", "~*", "+@all"]]

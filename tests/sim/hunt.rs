@@ -72,6 +72,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Swarm => &crate::SWARM,
         Hunt::Skewed => &crate::OF_SKEW,
         Hunt::Abandoned => &crate::OF_ABANDONED,
+        _ if mutant == Mutant::OpenNodesNeverDoubt => &crate::OF_FIRST_PASSWORD,
         Hunt::Members => &OF_MEMBERS,
         Hunt::Emptied => &OF_EMPTIED,
         Hunt::Growing => &crate::OF_GROWTH,

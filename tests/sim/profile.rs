@@ -110,6 +110,8 @@ pub enum Scenario {
     Growing,
     /// Nodes with a quorum of a shard are cut off from the first coordinator (`growing.rs`).
     UsersCutOff,
+    /// A node is paused or cut off while the first password is set (`first_password.rs`).
+    FirstPassword { pauses: bool },
     /// The number of shards changes, beside random faults (`spreading.rs`).
     Spreading,
 }

@@ -213,6 +213,7 @@ impl World<'_> {
             Scenario::Candidate => self.have_a_candidate_wait(),
             Scenario::Growing => self.have_the_cluster_grow(),
             Scenario::UsersCutOff => self.have_the_users_cut_off(),
+            Scenario::FirstPassword { pauses } => self.have_a_first_password(pauses),
             Scenario::Spreading => self.have_shards_change(),
         }
         self.heal();
