@@ -137,14 +137,37 @@ fn request(line: &str) -> Option<Vec<&str>> {
     Some(begin.into_iter().chain(words).collect())
 }
 
-/// Sets the users of a backup. With `replaces`, all others are deleted.
-pub async fn restore_users(client: &Client, lines: &[String], replaces: bool) -> Result<(), String> {
+/// Whether a line of `ACL LIST` lets clients in without a login.
+fn opens(line: &str) -> bool {
+    line.starts_with("user default on nopass")
+}
+
+/// Sets the users of a backup, but opens no cluster that asks for a login. With `replaces`, all others are deleted.
+pub async fn restore_users(client: &Client, lines: &[String], mut replaces: bool) -> Result<(), String> {
     let failed = |why: String| {
         format!(
             "all keys are restored, but not the users: {why}. {} has their rules, for ACL SETUSER",
             manifest::NAME
         )
     };
+    let mut lines = lines.to_vec();
+    if lines.iter().any(|line| opens(line)) {
+        let now = ask(client, &["ACL", "LIST"]).await.map_err(failed)?;
+        if !now
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .any(opens)
+        {
+            out::error(
+                "warning: `default` needs no password in the backup, so it stays as it is, and no user is deleted",
+            );
+            lines.retain(|line| !opens(line));
+            // If `default` is off, the cluster's other users are the only way in.
+            replaces = false;
+        }
+    }
     let me = ask(client, &["ACL", "WHOAMI"]).await.map_err(failed)?;
     let present = if replaces {
         ask(client, &["ACL", "USERS"]).await.map_err(failed)?
@@ -157,7 +180,7 @@ pub async fn restore_users(client: &Client, lines: &[String], replaces: bool) ->
         .flatten()
         .filter_map(Value::as_str)
         .collect();
-    let requests = requests(lines, &present, me.as_str().unwrap_or(DEFAULT_USER));
+    let requests = requests(&lines, &present, me.as_str().unwrap_or(DEFAULT_USER));
     let mut missing = Vec::new();
     for request in &requests {
         if let Err(e) = ask(client, request).await {

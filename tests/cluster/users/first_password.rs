@@ -244,3 +244,16 @@ fn dev_takes_the_password_from_its_variable() {
     dev.kill().and_then(|()| dev.wait()).expect("it ends");
     refused(&reply.expect("it starts").expect("it answers"), "NOAUTH");
 }
+
+#[test]
+fn a_backup_of_an_open_cluster_opens_no_closed_one() {
+    let nodes = Nodes::start(|text| text);
+    let path = |name: &str| nodes.dir.path().join(name).display().to_string();
+    let (folder, password) = (path("backups"), path("password"));
+    fs::write(&password, "sesame").expect("it can be written");
+    assert_eq!(nodes.command(&["backup", &folder]).code, Some(0));
+    ok(&mut nodes.client(1), "CONFIG SET requirepass sesame");
+    let ran = nodes.command(&["restore", &folder, "--password-file", &password]);
+    assert_eq!(ran.code, Some(0), "{ran:?}");
+    assert_closed(&nodes, "AUTH sesame");
+}
