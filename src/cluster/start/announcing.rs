@@ -1,21 +1,29 @@
 //! Tells the cluster where this node is reached. From the answer the node learns whether it was removed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, pending};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::StartError;
 use crate::joining::newcomer::{CALL_EVERY, announce};
 use crate::joining::remembered::{known_nonce, member_of};
 use crate::rpc::known_map::KnownMap;
-use quorate_base::NodeId;
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::{Admission, Applicant};
+use crate::rpc::router::Router;
+use quorate_base::{GroupId, NodeId};
 use quorate_config::{Config, NodeSection};
 use quorate_host::Network;
 use quorate_machine::map::{ClusterMap, Member};
 use quorate_raft::Links;
 use quorate_storage::{Identity, Store};
+
+/// How long one try looks for the first coordinator's leader.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The newest cluster map, or the text for a node that was removed or has the id of another one.
 pub(crate) type Answer = Shared<BoxFuture<'static, Result<ClusterMap, String>>>;
@@ -75,6 +83,25 @@ impl Announcing {
         asking.boxed().shared()
     }
 
+    /// Tells the first coordinator's leader without the help of another node: there may be none, or none that runs. Never ends, since the
+    /// others have to be called all the same, in case they have lost their data.
+    async fn tell_leader<T>(&self, router: &Router) -> T {
+        let ask = PeerRequest::Admit(Box::new(Applicant {
+            known: Some(self.home.1),
+            member: self.member.clone(),
+        }));
+        loop {
+            let reply = router
+                .ask(GroupId::Coordinator(0), &ask, Instant::now() + TIMEOUT)
+                .await;
+            if let Ok(PeerReply::Admission(Admission::Admitted(_, newest))) = reply {
+                router.map().learn(*newest);
+                return pending().await;
+            }
+            tokio::time::sleep(CALL_EVERY).await;
+        }
+    }
+
     /// Waits for an answer, and asks again whenever this node has lost most of the others. Ends the node if it was removed.
     ///
     /// A removed node usually learns of it from the map, since the others keep their links with it for a while. One that was cut off then
@@ -83,17 +110,22 @@ impl Announcing {
         self,
         first: Answer,
         links: Links,
-        map: KnownMap,
+        router: Router,
         fatal: watch::Sender<Option<String>>,
     ) {
-        let mut answer = first;
+        let map = router.map();
+        let mut answer = tokio::select! {
+            biased;
+            answer = first => answer,
+            never = self.tell_leader(&router) => never,
+        };
         loop {
-            match answer.await {
+            match answer {
                 Ok(newest) => drop(map.learn(newest)),
                 Err(removed) => return drop(fatal.send_replace(Some(removed))),
             }
-            until_alone(&links, &map).await;
-            answer = self.begin(&map.get());
+            until_alone(&links, map).await;
+            answer = self.begin(&map.get()).await;
         }
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn follow_map(
         stopping: Arc::clone(&inner.stopping),
     };
     let (links, nodes) = (inner.links.clone(), inner.config.nodes.len());
-    let (map, fatal) = (inner.router.map().clone(), fatal.clone());
+    let (router, fatal) = (inner.router.clone(), fatal.clone());
     quorate_host::spawn(async move {
         // The map in another cluster's data directory leads to that cluster. So first try the addresses in the config file.
         if nodes > 1 {
@@ -58,7 +58,7 @@ pub(super) fn follow_map(
             let _ = timeout(MAP, foreign).await;
         }
         if fatal.borrow().is_none() {
-            tokio::join!(following.run(), announcing.run(answer, links, map, fatal));
+            tokio::join!(following.run(), announcing.run(answer, links, router, fatal));
         }
     });
 }
