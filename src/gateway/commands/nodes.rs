@@ -1,11 +1,13 @@
 //! `QUORATE NODES`, `PLAN`, `REPLICAS`, `REMOVE`, `KEEP` and `CANCEL`: the cluster's nodes, and the groups that change their replicas. The
-//! admin port has the two lists as JSON, with the same names. `QUORATE ROUTES` is for clients that look for the leaders.
+//! admin port has the two lists as JSON, with the same names. `QUORATE ROUTES` and `HELLO CLUSTER-ID` are for clients that look for the
+//! leaders.
 
 use serde_json::Value;
 
 use crate::catalogue::errors::text;
 use quorate_base::{NodeId, Reply, Result};
 use quorate_cluster::{About, Node, NodeRow, PlanRow, Presence, Reason, map, status};
+use quorate_machine::Rules;
 use quorate_machine::map::{MapChange, Why};
 
 /// The fields of a map.
@@ -37,6 +39,14 @@ pub(crate) fn routes(node: &Node) -> Reply {
         Reply::Array(routes.nodes.into_iter().map(place).collect()),
         Reply::Array(routes.ranges.into_iter().map(range).collect()),
     ])
+}
+
+/// `HELLO CLUSTER-ID`: the cluster's id, and whether `all` its nodes answer this or perhaps only `some`. It is a form of `HELLO` because that
+/// needs no login and no right: a client asks before it sends its password.
+pub(crate) fn cluster_id(node: &Node) -> Reply {
+    let is_upgraded = Rules::from(node.known_map().version) >= Rules::RELEASE_0_3;
+    let who = if is_upgraded { "all" } else { "some" };
+    Reply::bulk(format!("{:032x} {who}", node.cluster_id()))
 }
 
 /// `QUORATE REMOVE id`, and with `leaves` false `QUORATE KEEP id`.

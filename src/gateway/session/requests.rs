@@ -20,7 +20,7 @@ use super::transaction::Transaction;
 use crate::burst::{self, Burst, Order};
 use crate::catalogue::table::{self, GatewayCommand};
 use crate::catalogue::{command, errors};
-use crate::commands::{acl, cluster, feeds, functions, pubsub, scripts, txn};
+use crate::commands::{acl, cluster, feeds, functions, nodes, pubsub, scripts, txn};
 use crate::connections::clients::{self, Client};
 use crate::connections::output::Output;
 use crate::connections::tracking_options::ToRemember;
@@ -453,6 +453,9 @@ impl Session {
                 _ => Reply::err("ERR wrong number of arguments for 'ping' command"),
             },
             "echo" => Reply::Bulk(args[0].clone()),
+            "hello" if matches!(args, [word] if word.eq_ignore_ascii_case(b"cluster-id")) => {
+                nodes::cluster_id(&self.node)
+            }
             "hello" | "auth" => Box::pin(self.log_in(name, args)).await,
             "acl" => Box::pin(acl::acl(&self.node, &self.shared, &self.state.login, args)).await,
             SELECT => self.select(&args[0]),
