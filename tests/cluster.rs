@@ -68,6 +68,8 @@ mod health;
 mod hibernation;
 #[path = "cluster/homes.rs"]
 mod homes;
+#[path = "cluster/identity/mod.rs"]
+mod identity;
 #[path = "cluster/idle.rs"]
 mod idle;
 #[path = "cluster/kill_all.rs"]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use clap::Args;
 use futures::future::join_all;
-use quorate::client::{Client, Credentials, Frame, Options};
+use quorate::client::{Client, Credentials, Frame, Identity, Options};
 use quorate::config::{ConfigFile, Way};
 use quorate::host::tls::{Connector, TlsFiles};
 use quorate::host::{Network, Stream, Tcp, look_up};
@@ -75,6 +75,8 @@ pub struct Nodes {
     pub ids: Vec<u64>,
     tls: Option<Connector>,
     credentials: Option<Credentials>,
+    /// Keeps all connections of the command to one cluster.
+    identity: Arc<Identity>,
 }
 
 /// What an address of --addr says: whether to connect by TLS, as which user, and to which `host:port`.
@@ -149,6 +151,7 @@ impl NodeOptions {
         let in_config = way.password.as_ref().filter(|_| cert.is_none());
         let in_config = in_config.map(|password| Credentials::new("default", password.reveal()));
         Ok(Nodes {
+            identity: Arc::new(Identity::new(&way.addresses)),
             addresses: way.addresses,
             ids: way.ids,
             tls: connector.map_err(|e| format!("{e}. Pass the CA certificate with --cacert"))?,
@@ -207,13 +210,18 @@ impl NodeOptions {
     /// The addresses of the nodes that take requests.
     ///
     /// # Errors
-    /// Text for the user, if there are none: what was tried, and what to do.
+    /// Text for the user, if there are none or they belong to several clusters: what was tried, and what to do.
     pub async fn reach(&self, nodes: &Nodes) -> Result<Vec<String>, String> {
         let asked = nodes.addresses.iter().map(|address| nodes.ask(address, "PING"));
         let (mut there, mut tried) = (Vec::new(), Vec::new());
         for (address, answer) in nodes.addresses.iter().zip(join_all(asked).await) {
             match answer {
                 Ok(_) => there.push(address.clone()),
+                Err(why) if why.starts_with(Identity::FOREIGN) => {
+                    return Err(format!(
+                        "{address}: {why}. Name the nodes of only one cluster with --addr HOST:PORT"
+                    ));
+                }
                 Err(why) => tried.push(format!("{address} ({why})")),
             }
         }
@@ -247,6 +255,15 @@ fn advice_on(why: &str) -> Option<&'static str> {
     })
 }
 
+/// Why a node refuses a connection, in terms of the command line.
+fn reworded(refusal: String) -> String {
+    match refusal.strip_prefix("LOADING ") {
+        Some(why) => format!("loading: {why}"),
+        None if refusal.contains("takes only TLS") => "the port requires TLS: add --tls and --cacert".into(),
+        None => refusal,
+    }
+}
+
 /// A request with words of any content.
 fn encoded(words: &[&str]) -> String {
     let each = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
@@ -271,6 +288,14 @@ async fn read<T>(
 }
 
 impl Nodes {
+    /// The same nodes, in the cluster of whichever answers next.
+    pub fn anew(&self) -> Nodes {
+        Nodes {
+            identity: Arc::new(Identity::new(&self.addresses)),
+            ..self.clone()
+        }
+    }
+
     /// A client of those nodes that have these addresses.
     ///
     /// # Errors
@@ -280,19 +305,20 @@ impl Nodes {
             Some(tls) => Arc::new(tls.clone()),
             None => Arc::new(Tcp),
         };
-        let client = match &self.credentials {
-            Some(user) => Client::connect_over_as(network, addresses, user.clone(), options).await,
-            None => Client::connect_over(network, addresses, options).await,
-        };
+        let (identity, user) = (Arc::clone(&self.identity), self.credentials.clone());
+        let client = Client::connect_within(Some(identity), network, addresses, user, options).await;
         client.map_err(|e| e.to_string())
     }
 
     /// A connection to a node, for a command that reads and writes by itself.
     ///
     /// # Errors
-    /// Those of the socket; or the node refuses the user.
+    /// Those of the socket; or the node belongs to another cluster, or refuses the user.
     pub async fn open(&self, address: &str) -> io::Result<Stream> {
-        let mut stream = self.connect(address).await?;
+        let mut stream = self
+            .identity
+            .connect(address, self.credentials.as_ref(), self.connect(address))
+            .await?;
         if let Some(login) = self.login() {
             stream.write_all(login.as_bytes()).await?;
             let decode = |input: &mut BytesMut| {
@@ -328,17 +354,7 @@ impl Nodes {
             Ok(None)
         };
         let text = format!("{}{request}\r\n", login.unwrap_or_default());
-        match self.converse(address, &text, TIMEOUT, decode).await? {
-            BytesFrame::Error(text) => match text.strip_prefix("LOADING ") {
-                Some(why) => Err(format!("loading: {why}")),
-                None if text.contains("max number of clients") => Err(text.to_string()),
-                None if text.contains("takes only TLS") => {
-                    Err("the port requires TLS: add --tls and --cacert".into())
-                }
-                None => Ok(BytesFrame::Error(text)),
-            },
-            reply => Ok(reply),
-        }
+        self.converse(address, &text, TIMEOUT, decode).await
     }
 
     /// As [`Nodes::ask`], for requests whose replies have maps, and with another time limit.
@@ -379,8 +395,11 @@ impl Nodes {
     ) -> Result<T, String> {
         let mut connected = false;
         let asking = async {
-            let mut stream = self.connect(address).await?;
-            connected = true;
+            let connecting = async { self.connect(address).await.inspect(|_| connected = true) };
+            let mut stream = self
+                .identity
+                .connect(address, self.credentials.as_ref(), connecting)
+                .await?;
             stream.write_all(text.as_bytes()).await?;
             read(&mut stream, decode).await
         };
@@ -388,7 +407,7 @@ impl Nodes {
         match answer {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(e)) if e.kind() == io::ErrorKind::ConnectionRefused => Err("connection refused".into()),
-            Ok(Err(e)) => Err(e.to_string()),
+            Ok(Err(e)) => Err(reworded(e.to_string())),
             Err(_) if connected => {
                 Err("connected, but timed out waiting for a reply: the node may be starting".into())
             }

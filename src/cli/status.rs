@@ -71,6 +71,8 @@ pub fn run(options: &StatusOptions) -> ExitCode {
         ""
     };
     loop {
+        // With `--watch`, the cluster may have been replaced or recovered.
+        let nodes = nodes.anew();
         let mut answers = runtime.block_on(ask(&nodes));
         if named.is_default() {
             leave_out_absent(&mut answers);
@@ -124,12 +126,12 @@ async fn ask(nodes: &Nodes) -> Vec<(String, Result<Value, String>)> {
     ask_once(nodes).await
 }
 
-/// Asks all nodes at the same time.
+/// Asks all nodes at the same time. They may belong to different clusters, which the table shows.
 async fn ask_once(nodes: &Nodes) -> Vec<(String, Result<Value, String>)> {
-    let asked = nodes.addresses.iter().map(|address| {
-        let answer = status(nodes, address);
-        async move { (address.clone(), answer.await) }
-    });
+    let asked = nodes
+        .addresses
+        .iter()
+        .map(|address| async move { (address.clone(), status(&nodes.anew(), address).await) });
     join_all(asked).await
 }
 

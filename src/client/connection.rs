@@ -19,13 +19,14 @@ use tokio::time::timeout;
 use self::silence::{Checks, hangs};
 use super::cache::Cache;
 use super::decode::Decoder;
-use super::{Credentials, Request, Value};
+use super::{Credentials, Identity, Request, Value};
 use crate::host::{Network, Stream};
 
 /// How to get to the cluster's nodes, and as whom.
 pub(super) struct Reach {
     pub network: Arc<dyn Network>,
     pub credentials: Option<Credentials>,
+    pub identity: Arc<Identity>,
     pub database: u16,
     /// The cache, if the client keeps copies of what it reads.
     pub cache: Option<Cache>,
@@ -33,10 +34,15 @@ pub(super) struct Reach {
 }
 
 impl Reach {
-    pub(crate) fn new(network: Arc<dyn Network>, credentials: Option<Credentials>) -> Reach {
+    pub(crate) fn new(
+        network: Arc<dyn Network>,
+        credentials: Option<Credentials>,
+        identity: Arc<Identity>,
+    ) -> Reach {
         Reach {
             network,
             credentials,
+            identity,
             database: 0,
             cache: None,
             checks: Checks::default(),
@@ -48,6 +54,7 @@ impl Reach {
         Reach {
             network: Arc::clone(&self.network),
             credentials: self.credentials.clone(),
+            identity: Arc::clone(&self.identity),
             database,
             cache: (cache_bytes > 0).then(|| Cache::new(cache_bytes)),
             checks: Checks::default(),
@@ -74,7 +81,7 @@ pub(super) struct Connection {
 /// Usual space to read into.
 const READ_BYTES: usize = 16 << 10;
 /// Time for connecting to one node and logging in. A process that has stopped still accepts connections.
-const CONNECTING: Duration = Duration::from_secs(3);
+pub(super) const CONNECTING: Duration = Duration::from_secs(3);
 
 impl Connection {
     /// A connection on which nothing was said yet. Must be called in a runtime.
@@ -94,7 +101,7 @@ impl Connection {
         self.node.as_ref().map(|(_, address)| address)
     }
 
-    /// Connects, logs in, switches the connection to RESP3 and selects the database.
+    /// Connects, verifies the cluster, logs in, switches the connection to RESP3 and selects the database.
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidInput`] if the user, the password or the database is wrong, so that no other node would accept it.
@@ -106,8 +113,11 @@ impl Connection {
     }
 
     async fn log_in(reach: &Reach, address: &str) -> io::Result<Connection> {
-        let mut connection = Connection::over(reach.network.connect(address).await?);
         let login = reach.credentials.as_ref();
+        let verified = reach
+            .identity
+            .connect(address, login, reach.network.connect(address));
+        let mut connection = Connection::over(verified.await?);
         let login = login.map(|login| ("AUTH", login.user(), login.password()));
         let hello = Request::read("HELLO").arg(3).arg(login);
         match connection.ask(&[&hello]).await? {
@@ -265,7 +275,11 @@ pub(super) mod tests {
     }
 
     pub(crate) fn reach(is_there: bool) -> Arc<Reach> {
-        Arc::new(Reach::new(Arc::new(Mock { is_there }), None))
+        Arc::new(Reach::new(
+            Arc::new(Mock { is_there }),
+            None,
+            Arc::new(Identity::new(&[])),
+        ))
     }
 
     /// Fails if a write that was refused its number counts as one that may have happened.

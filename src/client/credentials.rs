@@ -3,7 +3,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::connection::Reach;
 use super::{Client, Options};
 use crate::base::Result;
 use crate::host::Network;
@@ -69,7 +68,6 @@ impl Client {
         credentials: Credentials,
         options: Options,
     ) -> Result<Client> {
-        let addresses = addresses.iter().map(ToString::to_string).collect();
-        Client::begin(Reach::new(network, Some(credentials)), addresses, options).await
+        Client::connect_within(None, network, addresses, Some(credentials), options).await
     }
 }

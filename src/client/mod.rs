@@ -86,6 +86,7 @@ mod credentials;
 mod decode;
 mod each;
 mod feed;
+mod identity;
 #[cfg(feature = "json")]
 mod json;
 mod link;
@@ -124,6 +125,8 @@ pub use feed::{
     changes::{Cause, Change, FeedItem, FeedParser},
     reader::{Feed, FeedStart},
 };
+#[doc(hidden)]
+pub use identity::Identity;
 #[cfg(feature = "json")]
 pub use json::{Fields, Json};
 pub use lock::{Lock, LockGuard};
@@ -172,6 +175,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// `command` for what takes a node long, too, such as `KEYS` in a large database: on a shared connection, others would wait behind it. For
 /// another database, see [`Client::select`].
 ///
+/// It keeps to the cluster that answers first, and uses no address that leads elsewhere. So a cluster that was created anew, or recovered by
+/// `quorate recover`, needs a new client.
+///
 /// Must be used inside a tokio runtime with time and I/O enabled. Each runtime gets connections of its own.
 ///
 /// # Errors
@@ -218,8 +224,21 @@ impl Client {
         addresses: &[A],
         options: Options,
     ) -> Result<Client> {
-        let addresses = addresses.iter().map(ToString::to_string).collect();
-        Client::begin(Reach::new(network, None), addresses, options).await
+        Client::connect_within(None, network, addresses, None, options).await
+    }
+
+    /// Connects to the cluster that a tool's other connections lead to. Without an `identity`, the addresses decide.
+    #[doc(hidden)]
+    pub async fn connect_within<A: ToString>(
+        identity: Option<Arc<Identity>>,
+        network: Arc<dyn Network>,
+        addresses: &[A],
+        credentials: Option<Credentials>,
+        options: Options,
+    ) -> Result<Client> {
+        let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        let identity = identity.unwrap_or_else(|| Arc::new(Identity::new(&addresses)));
+        Client::begin(Reach::new(network, credentials, identity), addresses, options).await
     }
 
     /// A client of another database. The one that clients begin with is 0.

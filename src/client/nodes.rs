@@ -6,6 +6,7 @@
 //! to the nearest ones (`near`).
 
 mod near;
+mod search;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,17 +14,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::runtime;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use self::near::Near;
 use super::calls::is_cut_off;
-use super::connection::{Connection, Reach};
+use super::connection::{CONNECTING, Connection, Reach};
 use super::link::{Answer, Awaited, Link, Lost};
 use super::numbers::Stamp;
 use super::request::Kind;
-use super::{FromReply, PAUSE, Request};
+use super::{FromReply, Request};
 use crate::base::Error;
 use crate::base::slot::SLOTS;
 
@@ -109,6 +110,8 @@ pub(super) struct Nodes {
     table: RwLock<Table>,
     /// Held by the task that looks for a home.
     looking: tokio::sync::Mutex<()>,
+    /// Why addresses have failed since a search last succeeded, by their indexes.
+    failures: Mutex<BTreeMap<usize, String>>,
     /// When to ask again who leads, and until when to do so often. In milliseconds since [`Nodes::begun`].
     next_look: AtomicU64,
     look_often_until: AtomicU64,
@@ -142,6 +145,7 @@ impl Nodes {
                 near: Near::new(quorate_host::random_u64() as u16),
             }),
             looking: tokio::sync::Mutex::new(()),
+            failures: Mutex::default(),
             next_look: AtomicU64::new(0),
             look_often_until: AtomicU64::new(0),
             next_measuring: AtomicU64::new(0),
@@ -221,9 +225,9 @@ impl Nodes {
                 }
                 return answer;
             }
-            let found = timeout_at(deadline, Box::pin(self.find_home(lane, deadline))).await;
-            let late = |_| Err(Error::Unavailable("timed out on all nodes".into()));
-            found.unwrap_or_else(late).map_err(Lost::Nobody)?;
+            Box::pin(self.find_home(lane, deadline))
+                .await
+                .map_err(Lost::Nobody)?;
             now = Instant::now();
         }
     }
@@ -311,38 +315,21 @@ impl Nodes {
 
     /// Makes the first node that answers the home.
     async fn find_home(&self, lane: Lane, deadline: Instant) -> Result<(), Error> {
-        let _turn = self.looking.lock().await;
+        let turn = timeout_at(deadline, self.looking.lock()).await;
+        let _turn = turn.map_err(|_| self.nobody())?;
         if self.take_connected(lane) {
             return Ok(());
         }
-        let mut last = String::new();
-        loop {
-            let home = {
-                let table = self.table.read();
-                let home = table.home[lane as usize];
-                // A home whose link has ended comes last: if it hangs, connecting to it takes seconds.
-                home + usize::from(table.places[home].link(lane).is_some())
-            };
-            let places = self.addresses();
-            for step in 0..places.len() {
-                let at = (home + step) % places.len();
-                match self.connect(&places[at], lane).await {
-                    Ok(()) => {
-                        self.table.write().home[lane as usize] = at;
-                        return Ok(());
-                    }
-                    // No other node would accept the user or the database either.
-                    Err(e) if e.kind() == io::ErrorKind::InvalidInput => {
-                        return Err(Error::Invalid(e.to_string()));
-                    }
-                    Err(e) => last = format!("{}: {e}", places[at]),
-                }
-            }
-            if Instant::now() + PAUSE >= deadline {
-                return Err(Error::Unavailable(format!("no node answers; {last}")));
-            }
-            sleep(PAUSE).await;
-        }
+        let first = {
+            let table = self.table.read();
+            let home = table.home[lane as usize];
+            // A home whose link has ended comes last, since it may hang.
+            home + usize::from(table.places[home].link(lane).is_some())
+        };
+        let connect = |address: Arc<str>| async move { self.connect(&address, lane).await };
+        let (at, ()) = self.search(first, deadline, connect).await?;
+        self.table.write().home[lane as usize] = at;
+        Ok(())
     }
 
     /// Makes a node the home to which there is a link. Prefers the present one.
@@ -418,7 +405,9 @@ impl Nodes {
     /// Asks by a new link, which reads can use later.
     async fn look_by_itself(self: &Arc<Self>, request: &Request) {
         let now = Instant::now();
-        if Box::pin(self.find_home(Lane::Reads, now)).await.is_ok()
+        if Box::pin(self.find_home(Lane::Reads, now + CONNECTING))
+            .await
+            .is_ok()
             && let Some((Ok(answer), _)) = self.send(Lane::Reads, None, now, ROUTES_TIMEOUT, 0, |out| {
                 request.encode(out);
             })

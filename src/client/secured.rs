@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::connection::Reach;
 use super::{Client, Credentials, Options};
 use crate::base::{Error, Result};
 use crate::host::tls::Connector;
@@ -105,7 +104,7 @@ impl Client {
         } else {
             Arc::new(Tcp)
         };
-        Client::begin(Reach::new(network, credentials), hosts, options).await
+        Client::connect_within(None, network, &hosts, credentials, options).await
     }
 }
 

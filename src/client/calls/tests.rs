@@ -56,6 +56,7 @@ impl Played {
                 sleep(Duration::from_millis(5)).await;
             }
             let reply = match &*request {
+                "HELLO CLUSTER-ID" => Some("+00000000000000000000000000000007 all\r\n"),
                 "HELLO 3" => Some("%0\r\n"),
                 request => (self.play)(&address, request),
             };
@@ -196,7 +197,7 @@ async fn renewals_share_a_connection_and_wait_for_no_write() {
     }
     assert!(client.incr("k").await.is_err(), "it takes longer than a lease");
     assert!(!guards.iter().any(LockGuard::is_lost));
-    assert!(nodes.count("HELLO") < 10);
+    assert!(nodes.count("HELLO 3") < 10);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::runtime::Handle;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::Connection;
-use crate::base::{Error, Result};
+use crate::base::Result;
 use crate::client::calls::is_cut_off;
-use crate::client::{Client, PAUSE, Value};
+use crate::client::{Client, Value};
 
 /// Idle connections that are kept for later calls.
 const IDLE_MAX: usize = 64;
@@ -20,30 +20,13 @@ impl Client {
         if let Some(connection) = self.take_idle() {
             return Ok(connection);
         }
-        let mut last = String::new();
-        loop {
-            let addresses = self.nodes().addresses();
-            for _ in 0..addresses.len() {
-                let address = &addresses[self.inner.current.load(Ordering::Relaxed) % addresses.len()];
-                // The limit for one node leaves time for the others, if it hangs.
-                let time = deadline.saturating_duration_since(Instant::now()) / 2;
-                let opening = Connection::open(&self.inner.reach, address);
-                match timeout(time, opening).await {
-                    Ok(Ok(connection)) => return Ok(connection),
-                    // No other node would accept the user or the database either.
-                    Ok(Err(e)) if e.kind() == std::io::ErrorKind::InvalidInput => {
-                        return Err(Error::Invalid(e.to_string()));
-                    }
-                    Ok(Err(e)) => last = format!("{address}: {e}"),
-                    Err(_) => last = format!("{address}: timed out"),
-                }
-                self.leave(address);
-            }
-            if Instant::now() + PAUSE >= deadline {
-                return Err(Error::Unavailable(format!("no node answers; {last}")));
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
+        let (nodes, current) = (self.nodes(), &self.inner.current);
+        let first = current.load(Ordering::Relaxed);
+        let open = |address: Arc<str>| async move { Connection::open(&self.inner.reach, &address).await };
+        let (at, connection) = nodes.search(first, deadline, open).await?;
+        // Fails if another call has moved on.
+        let _ = current.compare_exchange(first, at, Ordering::Relaxed, Ordering::Relaxed);
+        Ok(connection)
     }
 
     /// As [`Client::open`], for work that may go on at any node. Finds out which others there are, if no call has done so.

@@ -18,7 +18,6 @@ const NO_CHANGES: &str = "the old server is a Quorate that sends no changes to f
                           Finish the upgrade, or stop the writes and import without following";
 
 pub(super) struct Cluster {
-    id: String,
     /// The addresses of the nodes that are known.
     addresses: BTreeSet<String>,
     /// The keys of its change feeds, which it lists and counts, but doesn't send.
@@ -39,11 +38,10 @@ fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
     pairs.find(is_it).map(|pair| &pair[1])
 }
 
-/// The id of a node's cluster, if the node is ready.
-async fn ready_in(old: &mut Old) -> Option<String> {
-    let info = timeout(ANSWERS, old.info("quorate")).await.ok()?.ok()?;
-    let id = info.get("cluster_id").filter(|_| info.get("ready") == Some("1"));
-    id.map(Into::into)
+/// Whether a node is ready. Connections to one of another cluster fail.
+async fn is_ready(old: &mut Old) -> bool {
+    let info = timeout(ANSWERS, old.info("quorate")).await;
+    matches!(info, Ok(Ok(info)) if info.get("ready") == Some("1"))
 }
 
 impl Cluster {
@@ -58,12 +56,6 @@ impl Cluster {
             return Err(Failed::told(NO_CHANGES));
         }
         let mut cluster = Cluster {
-            id: old
-                .info("quorate")
-                .await?
-                .get("cluster_id")
-                .unwrap_or_default()
-                .into(),
             addresses: [old.server().address()].into(),
             feeds: BTreeSet::new(),
         };
@@ -97,12 +89,12 @@ impl Cluster {
 
     /// Turns to another node unless the present one is ready.
     pub(super) async fn look_again(&mut self, master: &mut Master) -> Result<(), Failed> {
-        if ready_in(&mut master.old).await.as_ref() == Some(&self.id) {
+        if is_ready(&mut master.old).await {
             return self.learn_addresses(&mut master.old).await;
         }
         let present = master.server.address();
         for address in self.addresses.iter().filter(|address| **address != present) {
-            if ready_in(&mut Old::new(&master.server.at(address))).await.as_ref() == Some(&self.id) {
+            if is_ready(&mut Old::new(&master.server.at(address))).await {
                 master.server.move_to(address);
                 return Ok(());
             }

@@ -14,6 +14,7 @@ use redis_protocol::resp2::types::BytesFrame as Reply;
 
 use super::job::Failed;
 use super::target::command;
+use crate::client::Identity;
 use nodes::Node;
 pub(crate) use nodes::Slots;
 use old::Info;
@@ -34,8 +35,8 @@ enum Kind {
     Quorate(Option<cluster::Cluster>),
     /// A Sentinel, and its name for the master.
     Watched(Old, String),
-    /// The addresses of all nodes.
-    Cluster(Vec<String>),
+    /// All nodes, as the named one has listed them.
+    Cluster(Vec<Node>),
 }
 
 pub(crate) struct Master {
@@ -74,6 +75,7 @@ impl Source {
             "sentinel" => {
                 let name = watched(&mut old, master).await?;
                 let server = named.at(&master_of(&mut old, &name).await?);
+                check_watched(&mut old, &name, &server).await?;
                 (Kind::Watched(old, name), vec![Master::new(server, Slots::all())])
             }
             _ if master.is_some() => {
@@ -86,14 +88,14 @@ impl Source {
                 ));
             }
             "cluster" => of_cluster(named, nodes_at(&mut old).await?)?,
-            _ => {
-                let kind = if is_quorate {
-                    Kind::Quorate(None)
-                } else {
-                    Kind::Single
-                };
-                (kind, vec![Master::new(named.clone(), Slots::all())])
+            _ if is_quorate => {
+                named.identity.get_or_init(|| Identity::new(&[named.address()]));
+                (
+                    Kind::Quorate(None),
+                    vec![Master::new(named.clone(), Slots::all())],
+                )
             }
+            _ => (Kind::Single, vec![Master::new(named.clone(), Slots::all())]),
         };
         let mut source = Source { kind, masters };
         source.look_again().await.map_err(|failed| match failed {
@@ -196,7 +198,7 @@ impl Source {
                 self.masters[0].server.move_to(&master_of(sentinel, name).await?);
                 Ok(())
             }
-            Kind::Cluster(addresses) => look_at_cluster(&mut self.masters, addresses).await,
+            Kind::Cluster(known) => look_at_cluster(&mut self.masters, known).await,
         }
     }
 
@@ -298,6 +300,27 @@ async fn watched(sentinel: &mut Old, wanted: Option<&str>) -> Result<String, Fai
     }
 }
 
+/// Checks that the address of a Sentinel's master leads to the same process from here.
+async fn check_watched(sentinel: &mut Old, name: &str, master: &Server) -> Result<(), Failed> {
+    let Reply::Array(masters) = sentinel.reply(&["SENTINEL", "MASTERS"]).await? else {
+        return Ok(());
+    };
+    let run = Old::new(master).run().await?;
+    let fields = masters
+        .iter()
+        .map(strings)
+        .find(|fields| fields.get(1).is_some_and(|it| it == name));
+    let differs = |pair: &[String]| pair[0] == "runid" && !pair[1].is_empty() && pair[1] != run;
+    if fields.unwrap_or_default().chunks_exact(2).any(differs) {
+        return Err(Failed::told(format!(
+            "{} leads to another server from here than the Sentinel's master {name}. Name the master itself, or try again if it has \
+             just restarted",
+            master.address()
+        )));
+    }
+    Ok(())
+}
+
 /// The address of a Sentinel's master.
 async fn master_of(sentinel: &mut Old, name: &str) -> Result<String, Failed> {
     let asked = [command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name])];
@@ -327,22 +350,37 @@ fn of_cluster(named: &Server, mut nodes: Vec<Node>) -> Result<(Kind, Vec<Master>
     nodes.sort_by(|a, b| a.slots.cmp(&b.slots));
     let masters = nodes.iter().filter(|node| node.slots.first().is_some());
     let masters = masters.map(|node| Master::new(named.at(&node.address), node.slots.clone()));
-    let addresses = nodes.iter().map(|node| node.address.clone());
-    Ok((Kind::Cluster(addresses.collect()), masters.collect()))
+    let masters = masters.collect();
+    Ok((Kind::Cluster(nodes), masters))
 }
 
-async fn look_at_cluster(masters: &mut [Master], addresses: &[String]) -> Result<(), Failed> {
+/// As [`nodes_at`], at a learned address. A node of the same cluster lists some of the `known` ones.
+async fn nodes_within(old: &mut Old, known: &[Node]) -> Result<Vec<Node>, Failed> {
+    let nodes = nodes_at(old).await?;
+    if nodes
+        .iter()
+        .any(|node| known.iter().any(|ours| ours.id == node.id))
+    {
+        return Ok(nodes);
+    }
+    Err(Failed::told(format!(
+        "{} leads to another Redis Cluster from here. Run the import where the nodes are reached at the addresses that they announce",
+        old.server().address()
+    )))
+}
+
+async fn look_at_cluster(masters: &mut [Master], known: &[Node]) -> Result<(), Failed> {
     let (mut seen, mut own) = (Vec::new(), Vec::new());
     for master in &mut *masters {
-        own.push(nodes_at(&mut master.old).await.map(|nodes| {
+        own.push(nodes_within(&mut master.old, known).await.map(|nodes| {
             seen.extend_from_slice(&nodes);
             nodes.into_iter().find(|node| node.is_myself)
         }));
     }
     if seen.is_empty() {
-        for address in addresses {
-            let mut other = Old::new(&masters[0].server.at(address));
-            seen.extend(nodes_at(&mut other).await.unwrap_or_default());
+        for node in known {
+            let mut other = Old::new(&masters[0].server.at(&node.address));
+            seen.extend(nodes_within(&mut other, known).await.unwrap_or_default());
         }
     }
     let mut confirmed = Ok(());

@@ -1,7 +1,7 @@
 //! Connections to the old server.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::Position;
 use crate::base::Millis;
-use crate::client::{Credentials, parse_address};
+use crate::client::{Credentials, Identity, parse_address};
 use crate::host::tls::{Connector, TlsFiles};
 use crate::host::{Network, Stream, Tcp};
 use crate::import::job::Failed;
@@ -34,6 +34,8 @@ pub struct Server {
     pub(super) is_by_tls: bool,
     network: Arc<dyn Network>,
     credentials: Option<Credentials>,
+    /// Its cluster, once it is known to be a node of Quorate. Clones share it.
+    pub(super) identity: Arc<OnceLock<Identity>>,
 }
 
 fn with_port(host: &str) -> String {
@@ -72,6 +74,7 @@ impl Server {
             is_by_tls: place.is_by_tls,
             network,
             credentials,
+            identity: Arc::default(),
         })
     }
 
@@ -131,8 +134,17 @@ impl Server {
     pub(in crate::import) async fn connect(&self) -> io::Result<Link> {
         let address = self.address();
         let connecting = async {
+            let stream = self.network.connect(&address);
+            let stream = match self.identity.get() {
+                Some(identity) => {
+                    identity
+                        .connect(&address, self.credentials.as_ref(), stream)
+                        .await?
+                }
+                None => stream.await?,
+            };
             let mut link = Link {
-                stream: self.network.connect(&address).await?,
+                stream,
                 address,
                 input: BytesMut::new(),
             };

@@ -1,0 +1,178 @@
+//! Keeps a client or a tool to one cluster.
+//!
+//! An address that a cluster announces may lead elsewhere from here, and any address may do so later. So each new connection begins with
+//! `HELLO CLUSTER-ID`, which needs no login. The first answer at a given address decides which cluster is meant. This guards against
+//! mistakes; only TLS guards against a server that lies.
+//!
+//! Nodes before release 0.3.0 tell their cluster only in `INFO`, after the login. They are asked that way unless the cluster is known to have
+//! no such nodes. If the user may not run `INFO`, they are used only at the given addresses.
+
+use std::io;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::BytesMut;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::decode::Decoder;
+use super::{Credentials, Request, Value};
+use crate::host::Stream;
+
+/// Hexadecimal digits of a cluster's id. A node's `run_id` begins with them.
+const ID_DIGITS: usize = 32;
+/// How errors begin if a server doesn't know a question, or doesn't answer it to this user. After others, such as `LOADING`, it is unusable.
+const DECLINED: [&str; 5] = [
+    "ERR Protocol version",
+    "ERR unknown",
+    "NOAUTH",
+    "NOPERM",
+    "NOPROTO",
+];
+
+/// Which cluster is meant.
+pub struct Identity {
+    /// The addresses that the program or its user has named.
+    given: Vec<String>,
+    id: OnceLock<String>,
+    /// All nodes of the cluster answer `HELLO CLUSTER-ID`.
+    all_tell: AtomicBool,
+}
+
+impl Identity {
+    /// How the error begins if an address leads to another cluster.
+    pub const FOREIGN: &str = "a node of another cluster answers";
+
+    #[must_use]
+    pub fn new(given: &[String]) -> Identity {
+        Identity {
+            given: given.to_vec(),
+            id: OnceLock::new(),
+            all_tell: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn is_given(&self, address: &str) -> bool {
+        self.given.iter().any(|given| given == address)
+    }
+
+    /// Waits for a new connection to an address, and returns it if it leads to the cluster. The caller still has to log in.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::InvalidInput`] if the login is refused at a given address. Never at another one, where the server may be foreign.
+    pub async fn connect(
+        &self,
+        address: &str,
+        login: Option<&Credentials>,
+        connecting: impl Future<Output = io::Result<Stream>>,
+    ) -> io::Result<Stream> {
+        let is_given = self.is_given(address);
+        if !is_given && self.id.get().is_none() {
+            return Err(unverified());
+        }
+        let verified = async {
+            let mut stream = connecting.await?;
+            self.verify(&mut stream, is_given, login).await?;
+            io::Result::Ok(stream)
+        };
+        verified.await.map_err(|e| match e.kind() {
+            io::ErrorKind::InvalidInput if !is_given => io::Error::other(e),
+            _ => e,
+        })
+    }
+
+    async fn verify(
+        &self,
+        stream: &mut Stream,
+        is_given: bool,
+        login: Option<&Credentials>,
+    ) -> io::Result<()> {
+        if let Some(answer) = ask(stream, Request::read("HELLO").arg("CLUSTER-ID")).await? {
+            let mut words = answer.split(' ');
+            if let Some(id) = words.next().filter(|id| id.len() == ID_DIGITS) {
+                self.compare(id)?;
+                self.all_tell
+                    .fetch_or(words.next() == Some("all"), Ordering::Relaxed);
+                return Ok(());
+            }
+        }
+        if self.all_tell.load(Ordering::Relaxed) {
+            return Err(no_member());
+        }
+        if let Some(login) = login {
+            ask(
+                stream,
+                Request::read("AUTH").arg((login.user(), login.password())),
+            )
+            .await?;
+        }
+        let info = ask(stream, Request::read("INFO").arg("server")).await?;
+        match info.as_deref().map(id_in) {
+            Some(Some(id)) => self.compare(id),
+            Some(None) if self.id.get().is_some() => Err(no_member()),
+            // That may be a Redis, which `quorate bench` measures, too.
+            _ if is_given => Ok(()),
+            _ => Err(unverified()),
+        }
+    }
+
+    fn compare(&self, found: &str) -> io::Result<()> {
+        let meant = self.id.get_or_init(|| found.into());
+        if meant == found {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "{} ({found:.8}, not {meant:.8})",
+            Identity::FOREIGN
+        )))
+    }
+}
+
+fn no_member() -> io::Error {
+    io::Error::other("the server is not a Quorate node of this cluster")
+}
+
+fn unverified() -> io::Error {
+    io::Error::other(
+        "its cluster can't be verified: name this address, let the user run INFO, or upgrade the nodes",
+    )
+}
+
+/// The cluster's id in a reply to `INFO server`. `None`: the server isn't Quorate.
+fn id_in(info: &str) -> Option<&str> {
+    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
+    field("quorate_version:").and(field("run_id:"))?.get(..ID_DIGITS)
+}
+
+/// The text of the reply to a request. `None`: the server declines to answer.
+async fn ask(stream: &mut Stream, request: Request) -> io::Result<Option<String>> {
+    let (mut out, mut input, mut decoder) =
+        (Vec::new(), BytesMut::with_capacity(1 << 10), Decoder::default());
+    request.encode(&mut out);
+    stream.write_all(&out).await?;
+    let no_resp = || io::Error::other("not a Redis protocol (RESP) server; is this the client port?");
+    let why = loop {
+        if stream.read_buf(&mut input).await? == 0 {
+            return Err(io::Error::other("the server closed the connection"));
+        }
+        // The decoder would wait for the end of a line, which a peer port doesn't send.
+        if !decoder.is_inside() && !b"+-$*".contains(&input[0]) {
+            return Err(no_resp());
+        }
+        match decoder.next(&mut input).map_err(|_| no_resp())? {
+            Some(Value::Error(why)) => break String::from_utf8_lossy(&why).into_owned(),
+            Some(reply) => {
+                return Ok(reply
+                    .text()
+                    .map(|text| String::from_utf8_lossy(text).into_owned()));
+            }
+            None => {}
+        }
+    };
+    if DECLINED.iter().any(|start| why.starts_with(start)) {
+        Ok(None)
+    } else if why.starts_with("WRONGPASS") {
+        Err(io::Error::new(io::ErrorKind::InvalidInput, why))
+    } else {
+        Err(io::Error::other(why))
+    }
+}

@@ -1,0 +1,168 @@
+//! The Rust client behind a port forward.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate::client::{Client, Credentials, Error, Options, Value};
+use tokio::runtime::Runtime;
+
+use super::forward::{Forward, To, runtime};
+use super::{SOON, announcing, another, assert_only_asked, redis, say};
+use crate::eventually;
+use crate::nodes::Nodes;
+
+const ALL_RIGHTS: &str = "ACL SETUSER ann on >secret ~* &* +@all";
+const FEW_RIGHTS: &str = "ACL SETUSER ann on >secret ~* &* +@all -@dangerous";
+
+/// A client that was given a tunnel to a node, which announces another address.
+struct Tunnelled {
+    client: Client,
+    runtime: Runtime,
+    tunnel: Forward,
+    announced: Forward,
+    nodes: Nodes,
+}
+
+impl Tunnelled {
+    fn new(release: fn(SocketAddr) -> To, user: &str, announced: To) -> Tunnelled {
+        let (announced, runtime) = (Forward::new(announced), runtime());
+        let nodes = announcing(&[announced.address]);
+        assert!(say(nodes.address(1), user).is_ok());
+        assert!(say(nodes.address(1), "ACL SETUSER default >closed").is_ok());
+        let tunnel = Forward::new(release(nodes.address(1)));
+        let client = eventually("the client connects", SOON, || {
+            // Short, because the tests wait for calls to fail. Those that must succeed are repeated.
+            let options = Options {
+                timeout: Duration::from_secs(1),
+                ..Options::default()
+            };
+            let ann = Credentials::new("ann", "secret");
+            runtime
+                .block_on(Client::connect_as(&[tunnel.address], ann, options))
+                .ok()
+        });
+        Tunnelled {
+            client,
+            runtime,
+            tunnel,
+            announced,
+            nodes,
+        }
+    }
+
+    fn until_the_address_is_tried(&self) {
+        eventually("the announced address is tried", SOON, || {
+            self.runtime.block_on(self.client.set("k", "v")).ok()?;
+            (!self.announced.heard().is_empty()).then_some(())
+        });
+    }
+
+    /// Makes a call on each kind of connection, and returns the errors.
+    fn calls(&self) -> [Option<Error>; 7] {
+        let client = &self.client;
+        let write = |mut tx: quorate::client::Transaction| async move {
+            tx.get("t").await?;
+            tx.set("t", "v");
+            tx.commit(())
+        };
+        let all = async {
+            tokio::join!(
+                async { client.set("k", "v").await.err() },
+                async { client.get("k").await.err() },
+                async { client.command(&["INCR", "n"], true).await.err() },
+                async { client.transaction(write).await.err() },
+                async { client.blpop::<Value>("list", 0.01).await.err() },
+                async { client.subscribe("news").await.err() },
+                async { client.lock("lock").acquire().await.err() },
+            )
+        };
+        self.runtime.block_on(Box::pin(all)).into()
+    }
+
+    #[track_caller]
+    fn assert_works(&self) {
+        eventually("all calls succeed", SOON, || {
+            self.calls().iter().all(Option::is_none).then_some(())
+        });
+    }
+
+    #[track_caller]
+    fn assert_unavailable(&self) {
+        for error in self.calls() {
+            assert!(!matches!(error, None | Some(Error::Invalid(_))), "{error:?}");
+        }
+    }
+}
+
+#[test]
+fn foreign_servers_at_a_learned_address_get_no_command_and_no_password() {
+    let (_cluster, other) = another();
+    assert!(say(other, ALL_RIGHTS).is_ok());
+    let ours = Tunnelled::new(To::Node, FEW_RIGHTS, To::Node(other));
+    ours.until_the_address_is_tried();
+    ours.assert_works();
+    ours.tunnel.point(To::Nothing);
+    for foreign in [To::Node(other), To::OldNode(other), redis()] {
+        ours.announced.point(foreign);
+        ours.assert_unavailable();
+    }
+    assert_only_asked(&ours.announced);
+    ours.announced.point(To::Node(ours.nodes.address(1)));
+    ours.assert_works();
+}
+
+#[test]
+fn nodes_of_the_previous_release_are_verified_after_the_login() {
+    let (_cluster, other) = another();
+    let ours = Tunnelled::new(To::OldNode, ALL_RIGHTS, To::OldNode(other));
+    ours.until_the_address_is_tried();
+    ours.tunnel.point(To::Nothing);
+    // The other cluster refuses the password, which doesn't mean that it is wrong.
+    ours.assert_unavailable();
+    assert!(say(other, ALL_RIGHTS).is_ok());
+    for foreign in [To::OldNode(other), redis()] {
+        ours.announced.point(foreign);
+        ours.assert_unavailable();
+    }
+    for release in [To::OldNode, To::Node] {
+        ours.announced.point(release(ours.nodes.address(1)));
+        ours.assert_works();
+    }
+}
+
+#[test]
+fn a_user_who_cannot_verify_old_nodes_keeps_to_the_given_addresses() {
+    let (_cluster, other) = another();
+    assert!(say(other, FEW_RIGHTS).is_ok());
+    let ours = Tunnelled::new(To::OldNode, FEW_RIGHTS, To::OldNode(other));
+    ours.assert_works();
+    ours.tunnel.point(To::Nothing);
+    ours.assert_unavailable();
+    assert_only_asked(&ours.announced);
+}
+
+#[test]
+fn a_given_address_is_not_used_while_it_leads_to_another_cluster() {
+    let (_cluster, other) = another();
+    assert!(say(other, ALL_RIGHTS).is_ok());
+    let ours = Tunnelled::new(To::Node, ALL_RIGHTS, To::Nothing);
+    ours.tunnel.point(To::Node(other));
+    ours.assert_unavailable();
+    assert!(ours.runtime.block_on(ours.client.select(1)).is_err());
+    eventually("the error names the cause", SOON, || {
+        let read = ours.runtime.block_on(ours.client.with_cache(1 << 20).get("k"));
+        let error = read.expect_err("it has the same cluster").to_string();
+        error.contains("another cluster").then_some(())
+    });
+    ours.tunnel.point(To::Node(ours.nodes.address(1)));
+    ours.assert_works();
+}
+
+/// Fails if each call spends all its time on the silent address.
+#[test]
+fn a_silent_learned_address_does_not_keep_the_client_from_reconnecting() {
+    let ours = Tunnelled::new(To::Node, ALL_RIGHTS, To::Silence);
+    ours.until_the_address_is_tried();
+    ours.tunnel.point(To::Node(ours.nodes.address(1)));
+    ours.assert_works();
+}
