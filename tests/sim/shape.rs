@@ -34,12 +34,12 @@ impl Default for Lists {
 
 impl Lists {
     pub fn draw(rng: &mut SmallRng) -> Lists {
-        let count = one_of(rng, &[2, 6, 12, 24, 48]);
+        let count = one_of(rng, &[2, 8, 16, 32, 32, 64]);
         Lists {
             count,
-            together: count * rng.random_range(0..=4) / 4,
+            together: count * one_of(rng, &[0, 1, 2, 2, 2, 4]) / 4,
             tag: rng.random(),
-            lifetime: 30 * count,
+            lifetime: 15 * count,
         }
     }
 
@@ -137,7 +137,7 @@ impl Behaviour {
     pub fn draw(clients: u64, rng: &mut SmallRng) -> Vec<Behaviour> {
         let (mut in_use, others) = (Vec::new(), one_of(rng, &[0.0, 0.0, 0.2, 0.6]));
         while in_use.is_empty() {
-            in_use.extend(ON_LISTS.into_iter().filter(|_| rng.random_bool(0.7)));
+            in_use.extend(ON_LISTS.into_iter().filter(|_| rng.random_bool(0.8)));
             in_use.extend(OTHERS.into_iter().filter(|_| rng.random_bool(others)));
         }
         let (scripts, tracks) = (one_of(rng, &[0.0, 0.0, 0.3, 1.0]), one_of(rng, &[0.0, 0.0, 0.5]));

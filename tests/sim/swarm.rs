@@ -28,17 +28,17 @@ enum Fault {
 
 impl Profile {
     pub fn draw_swarm(_: u64, rng: &mut SmallRng) -> Profile {
-        let clients = one_of(rng, &[3, 8, 12, 16]);
+        let clients = one_of(rng, &[4, 12, 24, 32]);
         Profile {
             shards: one_of(rng, &[1, 2, 3, 4, 4, 6]),
-            founders: one_of(rng, &[3, 3, 3, 5]),
+            founders: one_of(rng, &[3, 3, 3, 3, 5]),
             clients,
             lists: Lists::draw(rng),
             behaviours: Behaviour::draw(clients, rng),
             fault_ms: rng.random_range(3000..8000),
             pace_ms: rng.random_range(100..1000),
             // That of clients. The links between nodes get their own.
-            latency_ms: one_of(rng, &[1, 1, 10]),
+            latency_ms: one_of(rng, &[1, 1, 1, 10]),
             flush_ms: 1,
             snapshot_log_bytes: one_of(rng, &[8 << 10, 64 << 10, 1 << 20]),
             crashes: rng.random_bool(0.5),
@@ -77,10 +77,11 @@ impl World<'_> {
         } else {
             "runs with faults"
         });
+        let jitter_ms = one_of(&mut self.rng, &[0, 30, 80]);
         let end = self.sim.elapsed() + Duration::from_millis(self.profile.fault_ms);
         while self.sim.elapsed() < end && self.history.story.borrow().len() < EVENTS_MAX {
             let pause = self.rng.random_range(1..self.profile.pace_ms * 2);
-            self.run_for(Duration::from_millis(pause));
+            self.run_with_jitter(Duration::from_millis(pause), jitter_ms);
             if !faults.is_empty() {
                 let fault = one_of(&mut self.rng, &faults);
                 self.inject(fault);
@@ -89,7 +90,7 @@ impl World<'_> {
     }
 
     /// With uneven delays, a client's next request can arrive before a message that was sent together with its last reply.
-    pub fn draw_delays(&mut self) {
+    fn draw_delays(&mut self) {
         let (link_max, disk_max) = (
             one_of(&mut self.rng, &[3, 15, 30]),
             one_of(&mut self.rng, &[1, 1, 20]),
@@ -106,6 +107,20 @@ impl World<'_> {
                 );
                 self.tell(&format!("node {} to node {} takes {ms} ms", node + 1, other + 1));
             }
+        }
+    }
+
+    /// Lets links stall for up to `longest_ms` all the time, as after lost packets. That is too short for any timeout.
+    fn run_with_jitter(&mut self, span: Duration, longest_ms: u64) {
+        if longest_ms == 0 {
+            return self.run_for(span);
+        }
+        let end = self.sim.elapsed() + span;
+        while self.sim.elapsed() < end {
+            let ((node, other), ms) = (self.some_link(), self.rng.random_range(1..=longest_ms));
+            self.hosts[node].paused_peers.hold(self.hosts[other].ip);
+            self.run_for(Duration::from_millis(ms));
+            self.hosts[node].paused_peers.release(self.hosts[other].ip);
         }
     }
 
