@@ -8,10 +8,10 @@
 //! no such nodes. If the user may not run `INFO`, they are used only at the given addresses.
 
 use std::io;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::decode::Decoder;
@@ -33,7 +33,9 @@ const DECLINED: [&str; 5] = [
 pub struct Identity {
     /// The addresses that the program or its user has named.
     given: Vec<String>,
-    id: OnceLock<String>,
+    id: Mutex<Option<String>>,
+    /// Whether another cluster may take its place: see [`Identity::give_up`].
+    is_replaceable: bool,
     /// All nodes of the cluster answer `HELLO CLUSTER-ID`.
     all_tell: AtomicBool,
 }
@@ -46,9 +48,28 @@ impl Identity {
     pub fn new(given: &[String]) -> Identity {
         Identity {
             given: given.to_vec(),
-            id: OnceLock::new(),
+            id: Mutex::default(),
+            is_replaceable: false,
             all_tell: AtomicBool::new(false),
         }
+    }
+
+    /// For a program that outlives its cluster: that may be recovered under a new id, or its host name moved to a standby. A tool must not
+    /// do half of its work in each.
+    pub(super) fn replaceable(given: &[String]) -> Identity {
+        Identity {
+            is_replaceable: true,
+            ..Identity::new(given)
+        }
+    }
+
+    /// Lets the next answer at a given address decide again, if that is allowed. To be called when no node of the cluster can be found.
+    pub(super) fn give_up(&self) -> bool {
+        if self.is_replaceable {
+            *self.id.lock() = None;
+            self.all_tell.store(false, Ordering::Relaxed);
+        }
+        self.is_replaceable
     }
 
     pub(super) fn is_given(&self, address: &str) -> bool {
@@ -66,7 +87,7 @@ impl Identity {
         connecting: impl Future<Output = io::Result<Stream>>,
     ) -> io::Result<Stream> {
         let is_given = self.is_given(address);
-        if !is_given && self.id.get().is_none() {
+        if !is_given && self.id.lock().is_none() {
             return Err(unverified());
         }
         let verified = async {
@@ -108,7 +129,7 @@ impl Identity {
         let info = ask(stream, Request::read("INFO").arg("server")).await?;
         match info.as_deref().map(id_in) {
             Some(Some(id)) => self.compare(id),
-            Some(None) if self.id.get().is_some() => Err(no_member()),
+            Some(None) if self.id.lock().is_some() => Err(no_member()),
             // That may be a Redis, which `quorate bench` measures, too.
             _ if is_given => Ok(()),
             _ => Err(unverified()),
@@ -116,7 +137,8 @@ impl Identity {
     }
 
     fn compare(&self, found: &str) -> io::Result<()> {
-        let meant = self.id.get_or_init(|| found.into());
+        let mut id = self.id.lock();
+        let meant = id.get_or_insert_with(|| found.into());
         if meant == found {
             return Ok(());
         }

@@ -53,7 +53,12 @@ impl Nodes {
                 }
             }
             if Instant::now() + PAUSE >= deadline {
-                return Err(self.nobody());
+                let error = self.nobody();
+                if error.to_string().contains(Identity::FOREIGN) && self.reach.identity.give_up() {
+                    tracing::warn!("{error}. Further requests go to the cluster at the given addresses");
+                    self.failures.lock().clear();
+                }
+                return Err(error);
             }
             sleep(PAUSE).await;
         }
@@ -70,11 +75,7 @@ impl Nodes {
         let each: Vec<String> = given
             .map(|(at, address)| format!("{address}: {}", why(at)))
             .collect();
-        let mut text = format!("no node answers; {}", each.join("; "));
-        if text.contains(Identity::FOREIGN) {
-            text.push_str(". If that cluster is meant, connect a new client or restart the program");
-        }
-        Error::Unavailable(text)
+        Error::Unavailable(format!("no node answers; {}", each.join("; ")))
     }
 }
 

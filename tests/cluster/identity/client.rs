@@ -142,20 +142,20 @@ fn a_user_who_cannot_verify_old_nodes_keeps_to_the_given_addresses() {
 }
 
 #[test]
-fn a_given_address_is_not_used_while_it_leads_to_another_cluster() {
+fn a_client_follows_a_given_address_to_another_cluster_only_when_its_own_is_gone() {
     let (_cluster, other) = another();
     assert!(say(other, ALL_RIGHTS).is_ok());
     let ours = Tunnelled::new(To::Node, ALL_RIGHTS, To::Nothing);
+    ours.announced.point(To::Node(ours.nodes.address(1)));
+    ours.until_the_address_is_tried();
     ours.tunnel.point(To::Node(other));
-    ours.assert_unavailable();
-    assert!(ours.runtime.block_on(ours.client.select(1)).is_err());
-    eventually("the error names the cause", SOON, || {
-        let read = ours.runtime.block_on(ours.client.with_cache(1 << 20).get("k"));
-        let error = read.expect_err("it has the same cluster").to_string();
-        error.contains("another cluster").then_some(())
-    });
-    ours.tunnel.point(To::Node(ours.nodes.address(1)));
     ours.assert_works();
+    assert_eq!(say(other, "DBSIZE").number(), Some(0));
+    ours.announced.point(To::Nothing);
+    eventually("the other cluster is written", SOON, || {
+        ours.runtime.block_on(ours.client.set("k", "v")).ok()?;
+        (say(other, "DBSIZE").number() == Some(1)).then_some(())
+    });
 }
 
 /// Fails if each call spends all its time on the silent address.
