@@ -47,6 +47,7 @@ fn first_seed_for(mutant: Mutant) -> u64 {
         "found-vote-leads" => 54,
         "lease-kept-over-restart" | "lease-without-margin" => 24,
         "lease-kept-after-slots-left" | "records-follow-keys" => 10,
+        "reads-pass-later-locks" => 18,
         "script-time-unseen" => 8,
         "lease-counted-from-answer" => 87,
         "one-replica-differs" => 6,

@@ -6,6 +6,7 @@ use redis_protocol::resp2::types::BytesFrame as Frame;
 
 use crate::checker::list_append::{Op, Outcome, Txn};
 use crate::client::{Sent, Verdict, command, text, verdict};
+use crate::shape::Lists;
 use crate::workload::{Ended, Worker};
 
 /// A transaction of appends and reads as one script; an empty argument stands for a read. If the first argument is
@@ -25,13 +26,15 @@ const SCRIPT: &str = "
     return out";
 
 impl Worker {
-    /// One of the first `count` lists that are in use.
-    fn some_list(&mut self, count: u64) -> u64 {
-        self.history.lists.first(self.history.txns.borrow().len()) + self.rng.random_range(0..count)
+    /// The list that is in use at this place.
+    fn list_at(&self, place: u64) -> u64 {
+        self.history.lists.first(self.history.txns.borrow().len()) + place
     }
 
     pub fn some_op(&mut self, appends: bool) -> Op {
-        let key = self.some_list(self.history.lists.count);
+        let Lists { count, teams, .. } = self.history.lists;
+        let place = self.rng.random_range(0..count / teams) * teams + self.id % teams;
+        let key = self.list_at(place);
         if appends {
             let element = self.fresh();
             return Op::Append { key, element };
@@ -52,18 +55,15 @@ impl Worker {
     /// Reads of many lists, often of one shard only.
     fn some_reads(&mut self) -> Vec<Op> {
         let lists = self.history.lists;
-        let among = if lists.together > 0 && self.rng.random_bool(0.7) {
+        let among = if lists.together > 0 && self.rng.random_bool(lists.local_reads) {
             lists.together
         } else {
             lists.count
         };
-        let count = self.rng.random_range(1..=2 * among.min(12));
-        (0..count)
-            .map(|_| Op::Read {
-                key: self.some_list(among),
-                list: None,
-            })
-            .collect()
+        let count = self.rng.random_range(1..=2 * among).min(among);
+        let (first, from) = (self.list_at(0), self.rng.random_range(0..among));
+        let keys = (from..from + count).map(|place| first + place % among);
+        keys.map(|key| Op::Read { key, list: None }).collect()
     }
 
     pub fn commands(&self, ops: &[Op]) -> Vec<Frame> {

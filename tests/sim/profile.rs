@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use crate::abandoned::Outage;
 use crate::availability::Incident;
 use crate::leases::Trial;
-use crate::shape::{Behaviour, Lists};
+use crate::shape::Lists;
 use crate::unpublished::Publisher;
 use crate::world::{ADMIN_PORT, CLIENT_PORT, NODES, PEER_PORT, address};
 
@@ -21,8 +21,6 @@ pub struct Profile {
     pub coordinators: u16,
     pub clients: u64,
     pub lists: Lists,
-    /// Of the first clients. The others have the default.
-    pub behaviours: Vec<Behaviour>,
     /// How long random faults go on.
     pub fault_ms: u64,
     /// Average time between two faults.
@@ -131,7 +129,6 @@ impl Profile {
             coordinators: rng.random_range(1..=3),
             clients: rng.random_range(2..=5),
             lists: Lists::default(),
-            behaviours: Vec::new(),
             fault_ms: rng.random_range(3000..12_000),
             pace_ms: rng.random_range(300..3000),
             latency_ms: [1, 5, 40][rng.random_range(0..3)],

@@ -9,6 +9,13 @@ pub fn one_of<T: Copy>(rng: &mut SmallRng, choices: &[T]) -> T {
     *choices.choose(rng).expect("there are choices")
 }
 
+/// One of `extremes` in one of eight draws, and otherwise one of `usual`. An extreme, such as a single shard, rules out whole classes of
+/// races. A run draws so many things that nearly every run would have one if all choices were equally likely.
+pub fn mostly<T: Copy>(rng: &mut SmallRng, usual: &[T], extremes: &[T]) -> T {
+    let choices = if rng.random_ratio(1, 8) { extremes } else { usual };
+    one_of(rng, choices)
+}
+
 /// The keys whose history is checked for strict serializability.
 #[derive(Debug, Clone, Copy)]
 pub struct Lists {
@@ -16,6 +23,10 @@ pub struct Lists {
     pub count: u64,
     /// So many of them have the same hash tag, and so the same shard.
     pub together: u64,
+    /// The clients form so many teams, each of which writes only lists of its own. If all write the same ones, they mostly wait.
+    pub teams: u64,
+    /// The share of wide reads that keep to the lists on one shard. The others may take locks, and then hold up all writers.
+    pub local_reads: f64,
     tag: u8,
     /// After so many transactions, new lists take the place of all. Long lists would make the run slow.
     lifetime: u64,
@@ -26,6 +37,8 @@ impl Default for Lists {
         Lists {
             count: 6,
             together: 0,
+            teams: 1,
+            local_reads: 0.0,
             tag: 0,
             lifetime: u64::MAX,
         }
@@ -34,10 +47,12 @@ impl Default for Lists {
 
 impl Lists {
     pub fn draw(rng: &mut SmallRng) -> Lists {
-        let count = one_of(rng, &[2, 8, 16, 32, 32, 64]);
+        let count = mostly(rng, &[24, 48], &[2, 8]);
         Lists {
             count,
-            together: count * one_of(rng, &[0, 1, 2, 2, 2, 4]) / 4,
+            together: count * mostly(rng, &[1, 2, 2], &[0, 4]) / 4,
+            teams: mostly(rng, &[count.div_ceil(4)], &[1]),
+            local_reads: mostly(rng, &[1.0, 1.0, 0.9], &[0.3]),
             tag: rng.random(),
             lifetime: 15 * count,
         }
@@ -88,7 +103,7 @@ const ON_LISTS: [(Action, u32); 6] = [
     (Action::Appends, 0),
     (Action::Append, 0),
     (Action::Reads, 0),
-    (Action::Watched, 0),
+    (Action::Watched, 2),
 ];
 const OTHERS: [(Action, u32); 10] = [
     (Action::Numbered, 4),
@@ -115,6 +130,8 @@ pub struct Behaviour {
     /// How likely it is to pause after an action, and to go to another gateway.
     pub pauses: f64,
     pub switches: f64,
+    /// Whether it sends single appends and wide reads to the leader of the lists that are together, as cluster clients do.
+    pub finds_leader: bool,
     /// Whether its connections begin with `CLIENT TRACKING ON`.
     pub tracks: bool,
 }
@@ -127,6 +144,7 @@ impl Default for Behaviour {
             width: 4,
             pauses: 0.3,
             switches: 0.05,
+            finds_leader: false,
             tracks: false,
         }
     }
@@ -137,19 +155,30 @@ impl Behaviour {
     pub fn draw(clients: u64, rng: &mut SmallRng) -> Vec<Behaviour> {
         let (mut in_use, others) = (Vec::new(), one_of(rng, &[0.0, 0.0, 0.2, 0.6]));
         while in_use.is_empty() {
-            in_use.extend(ON_LISTS.into_iter().filter(|_| rng.random_bool(0.8)));
+            // The usual runs have much of those with a weight.
+            let share = |weight| if weight == 0 { 0.9 } else { 0.4 };
+            in_use.extend(
+                ON_LISTS
+                    .into_iter()
+                    .filter(|(_, weight)| rng.random_bool(share(*weight))),
+            );
             in_use.extend(OTHERS.into_iter().filter(|_| rng.random_bool(others)));
         }
-        let (scripts, tracks) = (one_of(rng, &[0.0, 0.0, 0.3, 1.0]), one_of(rng, &[0.0, 0.0, 0.5]));
+        let (scripts, tracks) = (
+            mostly(rng, &[0.0, 0.0, 0.3], &[1.0]),
+            one_of(rng, &[0.0, 0.0, 0.5]),
+        );
         let (width, pauses) = (one_of(rng, &[2, 3, 6]), one_of(rng, &[0.1, 0.3, 1.0]));
+        let finds_leader = one_of(rng, &[0.0, 0.7, 1.0]);
         let draw_one = |_| {
-            let count = one_of(rng, &[1, 2, 4, 12]);
+            let count = one_of(rng, &[1, 1, 2, 8]);
             Behaviour {
                 actions: (0..count).map(|_| (one_of(rng, &in_use).0, 1)).collect(),
                 scripts,
                 width,
                 pauses,
                 switches: one_of(rng, &[0.0, 0.1, 1.0]),
+                finds_leader: rng.random_bool(finds_leader),
                 tracks: rng.random_bool(tracks),
             }
         };

@@ -6,15 +6,18 @@
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
+use quorate::base::GroupId;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use crate::profile::{Profile, Scenario, draw_reads};
-use crate::shape::{Behaviour, Lists, one_of};
-use crate::world::World;
+use crate::profile::{Profile, Scenario, config, draw_reads};
+use crate::shape::{Behaviour, Lists, mostly, one_of};
+use crate::workload::Worker;
+use crate::world::{World, client_address};
 
 /// A run ends early after so many events of clients, since quick clusters would take long to simulate.
-const EVENTS_MAX: usize = 6000;
+const EVENTS_MAX: usize = 4000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
@@ -28,17 +31,17 @@ enum Fault {
 
 impl Profile {
     pub fn draw_swarm(_: u64, rng: &mut SmallRng) -> Profile {
-        let clients = one_of(rng, &[4, 12, 24, 32]);
         Profile {
-            shards: one_of(rng, &[1, 2, 3, 4, 4, 6]),
+            shards: mostly(rng, &[3, 4, 6], &[1, 2]),
+            coordinators: mostly(rng, &[3], &[1, 2]),
             founders: one_of(rng, &[3, 3, 3, 3, 5]),
-            clients,
+            // The scenario starts them.
+            clients: 0,
             lists: Lists::draw(rng),
-            behaviours: Behaviour::draw(clients, rng),
             fault_ms: rng.random_range(3000..8000),
             pace_ms: rng.random_range(100..1000),
             // That of clients. The links between nodes get their own.
-            latency_ms: one_of(rng, &[1, 1, 1, 10]),
+            latency_ms: mostly(rng, &[1], &[10]),
             flush_ms: 1,
             snapshot_log_bytes: one_of(rng, &[8 << 10, 64 << 10, 1 << 20]),
             crashes: rng.random_bool(0.5),
@@ -55,6 +58,7 @@ impl World<'_> {
     /// The scenario, up to the point where all faults are repaired.
     pub fn swarm(&mut self) {
         self.draw_delays();
+        self.start_swarm();
         if self.rng.random_bool(0.2) {
             self.order(
                 &["CONFIG", "SET", "notify-keyspace-events", "KEA"],
@@ -89,17 +93,43 @@ impl World<'_> {
         }
     }
 
+    /// All clients share one host, since each host costs time in every step of the simulation.
+    fn start_swarm(&mut self) {
+        let shard = config(&self.profile)
+            .ring()
+            .shard_of(self.profile.lists.name(0).as_bytes());
+        let leader = client_address(self.preferred(GroupId::Shard(shard)));
+        let (count, mut workers) = (mostly(&mut self.rng, &[16, 24, 32], &[4, 8]), Vec::new());
+        for (id, behaviour) in (1..).zip(Behaviour::draw(count, &mut self.rng)) {
+            self.tell(&format!("client {id}: {behaviour:?}"));
+            let nodes = (0..self.hosts.len()).map(client_address).collect();
+            let mut worker = Worker::new(
+                id,
+                self.rng.random(),
+                nodes,
+                self.history.clone(),
+                self.stop.clone(),
+            );
+            (worker.leader, worker.behaviour) = (behaviour.finds_leader.then_some(leader), behaviour);
+            workers.push(worker.run());
+        }
+        self.sim.client("swarm", async move {
+            try_join_all(workers.into_iter().map(tokio::task::spawn_local)).await?;
+            Ok(())
+        });
+    }
+
     /// With uneven delays, a client's next request can arrive before a message that was sent together with its last reply.
     fn draw_delays(&mut self) {
         let (link_max, disk_max) = (
-            one_of(&mut self.rng, &[3, 15, 30]),
+            mostly(&mut self.rng, &[9, 15, 30], &[3]),
             one_of(&mut self.rng, &[1, 1, 20]),
         );
         for node in 0..self.hosts.len() {
             let ms = self.rng.random_range(1..=disk_max);
             self.slow_disk(node, ms);
             for other in 0..node {
-                let ms = one_of(&mut self.rng, &[1, link_max / 3, link_max]);
+                let ms = one_of(&mut self.rng, &[1, link_max / 3, link_max, link_max]);
                 self.sim.set_link_latency(
                     self.hosts[node].ip,
                     self.hosts[other].ip,

@@ -27,6 +27,8 @@ pub struct Worker {
     pub stop: Rc<Cell<bool>>,
     pub rng: SmallRng,
     pub behaviour: Behaviour,
+    /// See [`Behaviour::finds_leader`].
+    pub leader: Option<SocketAddr>,
     client: Client,
     next: u64,
 }
@@ -49,6 +51,7 @@ impl Worker {
             stop,
             rng,
             behaviour: Behaviour::default(),
+            leader: None,
             client,
             next: 0,
         }
@@ -57,7 +60,13 @@ impl Worker {
     pub async fn run(mut self) {
         self.client.tracks = self.behaviour.tracks;
         while !self.stop.get() {
-            match self.behaviour.next(&mut self.rng) {
+            let action = self.behaviour.next(&mut self.rng);
+            if let Some(leader) = self.leader.filter(|&leader| leader != self.client.node)
+                && matches!(action, Action::Append | Action::Reads)
+            {
+                self.client.switch_to(leader);
+            }
+            match action {
                 Action::Mixed => self.append_and_read(self.behaviour.scripts).await,
                 Action::Appends => self.append_to_several().await,
                 Action::Append => self.append_to_one().await,

@@ -40,7 +40,7 @@ pub struct World<'a> {
     pub profile: Profile,
     pub rng: SmallRng,
     pub rollout: Rollout,
-    stop: Rc<Cell<bool>>,
+    pub stop: Rc<Cell<bool>>,
     /// Why nodes ended that had no reason to.
     ended: Rc<RefCell<Vec<String>>>,
 }
@@ -145,12 +145,10 @@ impl World<'_> {
         while !opened.get() {
             self.step();
         }
-        let mut behaviours = self.profile.behaviours.clone().into_iter();
         for id in 1..=self.profile.clients {
             let (history, stop) = (Rc::clone(&self.history), Rc::clone(&self.stop));
             let nodes = (0..self.hosts.len()).map(client_address).collect();
-            let mut worker = Worker::new(id, self.rng.random(), nodes, history, stop);
-            worker.behaviour = behaviours.next().unwrap_or_default();
+            let worker = Worker::new(id, self.rng.random(), nodes, history, stop);
             let scenario = self.profile.scenario;
             self.sim.client(format!("client-{id}"), async move {
                 match scenario {
