@@ -53,7 +53,7 @@ struct Inner {
     started: Instant,
     /// The own clock's time when it was last found right. [`NEVER`] if it has to be checked again.
     believed: AtomicU64,
-    /// The clock that is furthest ahead of the own one, among the peers that may lead. As in [`State`], or `i64::MIN` if none is ahead.
+    /// The latest time among the peers, stored as in [`State`]. `i64::MIN` if no clock of theirs is known.
     foremost: AtomicI64,
     state: Mutex<State>,
     /// Wakes the task that asks the peers.
@@ -253,8 +253,9 @@ impl Clocks {
         state.compared = Some(own);
         let off = median(&state.peers, own).map_or(0, |median| own - median);
         let used = if off.abs() > CLOCK_OFF_MS { own - off } else { own };
-        let times = state.peers.values().filter_map(|peer| state.time_of(peer, used));
-        let foremost = times.filter(|&time| time > used).max();
+        // Peers that agree with this node count too, for the case that its clock is set back before the next comparison.
+        let time_of = |peer: &Reading| state.time_of(peer, used).unwrap_or(used.min(peer.earliest));
+        let foremost = state.peers.values().map(time_of).max();
         self.inner
             .foremost
             .store(foremost.unwrap_or(i64::MIN), Ordering::Relaxed);
@@ -406,7 +407,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_answer_is_not_taken_for_skew_and_does_not_hide_it() {
-        let (clocks, _) = clocks();
+        let (clocks, own) = clocks();
         clocks.hear(2, NOW - 20, Duration::from_millis(300));
         clocks.compare();
         assert_eq!(
@@ -425,6 +426,8 @@ mod tests {
             (Some(NOW), NOW),
             "node 3 uses the median"
         );
+        own.store(NOW - 900, Ordering::Relaxed);
+        assert_eq!(clocks.latest(), NOW, "also before the next comparison");
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! What a shard tells a gateway that reads several shards at once, or that runs scripts.
 
-use quorate::machine::{Condition, Machine, Read, ReadOutcome, Seen};
+use quorate::machine::{Condition, Machine, Read, ReadOutcome, Rules, Seen};
 
 use crate::talk::*;
 
@@ -58,10 +58,14 @@ fn the_time_of_a_script_reaches_the_next_one_unless_it_is_far_ahead() {
             other => panic!("{other:?}"),
         }
     };
-    let mut talk = Talk::shard();
-    talk.ask(run_if("SET k 1", &[Condition::Time(3_000_007)]));
-    assert_eq!(told(&talk.machine), Some(Condition::Time(3_000_007)));
-    assert_eq!(talk.machine.time(), 3000, "so that a snapshot keeps it");
-    talk.ask(run_if("SET k 2", &[Condition::Time(u64::MAX)]));
-    assert!(talk.machine.time() < 30_000);
+    // Under older rules it advances replicated time, which makes keys expire early.
+    for (rules, time) in [(Rules::NEWEST, 1000), (Rules::SCRIPT_TIME, 3000)] {
+        let mut talk = Talk::under(SHARD, rules);
+        talk.ask(run_if("SET k 1", &[Condition::Time(3_000_007)]));
+        assert_eq!(told(&talk.machine), Some(Condition::Time(3_000_007)));
+        assert_eq!(talk.machine.time(), time);
+        talk.ask(run_if("SET k 2", &[Condition::Time(u64::MAX)]));
+        assert!(matches!(told(&talk.machine), Some(Condition::Time(..30_000_000))));
+        assert!(talk.machine.time() < 30_000);
+    }
 }
