@@ -37,6 +37,14 @@ fn send_writes(nodes: &Nodes, memcached: SocketAddr) -> impl Iterator<Item = Cli
     all.map(|(address, bytes)| send(address, &bytes))
 }
 
+/// The end of its connection is behind more than a node reads at once.
+fn send_long_pipeline(nodes: &Nodes) -> Client {
+    send(
+        nodes.address(1),
+        &encode(&["SET", "long", &"x".repeat(1000)]).repeat(1000),
+    )
+}
+
 fn close_sending_side(client: &Client) {
     let closed = client
         .sender()
@@ -70,8 +78,7 @@ fn writes_are_dropped_if_their_clients_give_up_without_a_quorum() {
     // Until then, the leaders on node 1 would put the writes into their logs.
     give_up(vec![send(nodes.address(1), b"DEL nothing\r\n")]);
     let mut clients: Vec<Client> = send_writes(&nodes, memcached).collect();
-    let long_pipeline = encode(&["SET", "long", &"x".repeat(1000)]).repeat(1000);
-    clients.push(send(nodes.address(1), &long_pipeline));
+    clients.push(send_long_pipeline(&nodes));
     give_up(clients);
     nodes.start_node(2);
     wait_until_alone(&nodes);
@@ -83,7 +90,11 @@ fn writes_are_dropped_if_their_clients_give_up_during_a_pause() {
     let (nodes, memcached) = start();
     let tell = |words: &[&str]| assert!(nodes.client(2).call(words).is_ok_and(|reply| reply.is_ok()));
     tell(&["CLIENT", "PAUSE", "60000", "WRITE"]);
-    give_up(send_writes(&nodes, memcached).collect());
+    give_up(
+        send_writes(&nodes, memcached)
+            .chain([send_long_pipeline(&nodes)])
+            .collect(),
+    );
     tell(&["CLIENT", "UNPAUSE"]);
     wait_until_alone(&nodes);
     assert_eq!(count_keys(&nodes), Some(0));

@@ -4,7 +4,9 @@
 //! expect them to be executed. One that gives up has waited for a reply first.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
@@ -70,11 +72,16 @@ impl HangUp {
         if self.node.recent_stall().is_some_and(|stall| stall >= STALLED) && self.has_ended(stream, buffer) {
             self.caller.abandon();
         }
-        let work = self.caller.scope(&mut work);
+        let mut work = pin!(self.caller.scope(&mut work));
+        // Reads under a lease end here, and need no timer.
+        if let Poll::Ready(done) = futures::poll!(&mut work) {
+            return done;
+        }
+        // The socket comes first: the end of a wait and that of the stream may wake the task together.
         tokio::select! {
             biased;
-            done = work => done,
             never = self.abandon_when_given_up(stream, buffer) => match never {},
+            done = work => done,
         }
     }
 
@@ -109,7 +116,7 @@ impl HangUp {
     }
 
     /// Whether more may be read into the buffer. Beyond the first part, it `may_grow` as far as the limits allow.
-    fn make_room(&mut self, buffer: &BytesMut, may_grow: bool) -> bool {
+    pub(crate) fn make_room(&mut self, buffer: &BytesMut, may_grow: bool) -> bool {
         while buffer.len() >= (self.parts.len() + 1) * PART_BYTES {
             let wanted = (may_grow && self.parts.len() < PARTS_MAX).then(|| Arc::clone(&self.node_parts));
             let Some(Ok(part)) = wanted.map(Semaphore::try_acquire_owned) else {

@@ -30,9 +30,6 @@ use quorate_cluster::{Message, sent};
 use quorate_host::{Stream, elsewhere};
 use quorate_machine::Command;
 
-/// Bytes to read from a client while its command blocks. If it has sent more, its disconnection is noticed late.
-const AHEAD_BYTES: usize = 64 << 10;
-
 pub(super) type Requests = VecDeque<Vec<Bytes>>;
 
 /// Why no further requests are run for now.
@@ -171,7 +168,7 @@ impl Session {
     ) -> io::Result<bool> {
         let waited = match stop {
             Stop::Waits(blocking) => self.wait(*blocking, stream, buffer, hang_up).await?,
-            Stop::Paused { may_write } => self.pass(may_write, stream, buffer).await?,
+            Stop::Paused { may_write } => self.pass(may_write, stream, buffer, hang_up).await?,
         };
         if let Waited::Answered(reply) = &waited {
             self.order.note(reply);
@@ -315,10 +312,14 @@ impl Session {
         may_write: bool,
         stream: &mut Stream,
         buffer: &mut BytesMut,
+        hang_up: &mut HangUp,
     ) -> io::Result<Waited> {
         let shared = Arc::clone(&self.shared);
         loop {
-            let (ahead, hears) = (room_ahead(buffer), self.hears());
+            let (ahead, hears) = (
+                hang_up.make_room(buffer, true).then_some(&mut *buffer),
+                self.hears(),
+            );
             tokio::select! {
                 biased;
                 exchanged = self.replies.out.exchange(stream, ahead) => if exchanged? == Exchanged::Read(0) {
@@ -364,7 +365,10 @@ impl Session {
         let until = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let mut queued = self.node.join_wait_queues(&waits, arrived);
         loop {
-            let (ahead, hears) = (room_ahead(buffer), self.hears());
+            let (ahead, hears) = (
+                hang_up.make_room(buffer, false).then_some(&mut *buffer),
+                self.hears(),
+            );
             let group = tokio::select! {
                 biased;
                 exchanged = self.replies.out.exchange(stream, ahead) => match exchanged? {
@@ -435,11 +439,6 @@ impl Session {
         }
         Waited::Answered(reply)
     }
-}
-
-/// The buffer to read into while a command blocks. `None`: it has [`AHEAD_BYTES`] already.
-fn room_ahead(buffer: &mut BytesMut) -> Option<&mut BytesMut> {
-    Some(buffer).filter(|buffer| buffer.len() < AHEAD_BYTES)
 }
 
 /// Never returns for `None`.
