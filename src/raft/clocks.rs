@@ -1,19 +1,20 @@
 //! Provides the time for log entries: this node's clock, unless it is far from the median of all nodes' clocks.
 //!
 //! ```text
-//!  own clock ─▶ within CLOCK_OFF_MS of the median? ─┬─▶ yes: own clock
-//!                                                   └─▶ no: the median
+//!  own clock ─▶ within SKEW_MS of the median? ─┬─▶ yes: own clock
+//!                                              └─▶ no: the median
 //! ```
 //!
 //! Replicated time never goes back. Without the limit, one entry of a leader whose clock is a day ahead would expire every key with a
-//! shorter time to live, for good.
+//! shorter time to live, for good. The limit is small, so that all shards agree on the time, as a script on several of them needs.
 //!
 //! `cluster/upkeep/leader_watch.rs` asks the peers for their clocks twice a second. In between, the monotonic clock says how far they have advanced.
 //! After a jump of the own clock the peers are asked again before the next log entry gets a time ([`Clocks::sure`]), because all clocks
 //! may have jumped, for example when suspended machines wake up.
 //!
-//! Of two clocks the earlier one counts as right, since a key that lives too long does less harm than one that is lost. Not handled: a
-//! majority of clocks that are wrong by the same amount, because they are the median.
+//! Two clocks can't outvote each other, so each node keeps its own within [`CLOCK_OFF_MS`]. Beyond that the earlier one counts as right, since
+//! a key that lives too long does less harm than one that is lost. Not handled: a majority of clocks that are wrong by the same amount,
+//! because they are the median.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,8 +31,10 @@ use quorate_host::Clock;
 
 /// How long a peer's answer counts.
 const KNOWN_FOR: Duration = Duration::from_secs(10);
+/// A clock that is further than this from the median of three or more is not used.
+const SKEW_MS: i64 = 100;
 /// The own clock has jumped if it and the monotonic clock have advanced by amounts that differ by more than this.
-const JUMP_MS: i64 = 1000;
+const JUMP_MS: i64 = SKEW_MS;
 /// How long the own clock is used without another check. Each request asks for the time several times.
 const BELIEVED_MS: u64 = 50;
 /// Differences between clocks are computed from several times that are rounded to milliseconds.
@@ -85,6 +88,10 @@ impl Reading {
         self.earliest.midpoint(self.latest)
     }
 
+    fn nearest_to(&self, time: i64) -> i64 {
+        time.clamp(self.earliest, self.latest)
+    }
+
     /// Keeps the precision of the reading before, unless the clock has left its range.
     fn narrowed_by(self, before: &Reading) -> Reading {
         // A millisecond allows for drift.
@@ -109,9 +116,25 @@ impl State {
         if (peer.earliest..=peer.latest).contains(&own) {
             return None;
         }
-        let median = median(&self.peers, own)?;
-        let is_off = (peer.middle() - median).abs() > CLOCK_OFF_MS;
-        Some(if is_off { median } else { peer.latest }).filter(|&time| time != own)
+        let median = median_by(&self.peers, own, |peer| peer.nearest_to(own))?;
+        let is_corrected = (peer.nearest_to(median) - median).abs() > self.skew_max();
+        Some(if is_corrected { median } else { peer.latest }).filter(|&time| time != own)
+    }
+
+    fn skew_max(&self) -> i64 {
+        if self.peers.len() < 2 {
+            CLOCK_OFF_MS
+        } else {
+            SKEW_MS
+        }
+    }
+
+    /// The time that this node gives log entries while its clock shows `own`.
+    fn corrected(&self, own: i64) -> i64 {
+        // In doubt the own clock is right, so that slow answers don't move the time.
+        let nearest = median_by(&self.peers, own, |peer| peer.nearest_to(own));
+        let wrong = nearest.filter(|nearest| (own - nearest).abs() > self.skew_max());
+        wrong.and_then(|_| median(&self.peers, own)).unwrap_or(own)
     }
 
     /// Whether the own clock has jumped since the last comparison, or was never compared.
@@ -171,12 +194,7 @@ impl Clocks {
         let steady = self.steady();
         let ahead = signed(own) - steady;
         let state = self.inner.state.lock();
-        let median = median(&state.peers, ahead).unwrap_or(ahead);
-        let bounded = if (ahead - median).abs() > CLOCK_OFF_MS {
-            median
-        } else {
-            ahead
-        };
+        let bounded = state.corrected(ahead);
         match (bounded == ahead, state.has_jumped(ahead)) {
             (true, false) => self.inner.believed.store(own, Ordering::Relaxed),
             (false, true) => self.inner.wanted.notify_one(),
@@ -252,7 +270,7 @@ impl Clocks {
         state.peers.retain(|_, peer| peer.at.elapsed() < KNOWN_FOR);
         state.compared = Some(own);
         let off = median(&state.peers, own).map_or(0, |median| own - median);
-        let used = if off.abs() > CLOCK_OFF_MS { own - off } else { own };
+        let used = state.corrected(own);
         // Peers that agree with this node count too, for the case that its clock is set back before the next comparison.
         let time_of = |peer: &Reading| state.time_of(peer, used).unwrap_or(used.min(peer.earliest));
         let foremost = state.peers.values().map(time_of).max();
@@ -320,8 +338,12 @@ fn signed(ms: Millis) -> i64 {
 
 /// The median of all nodes' clocks; of two in the middle, the earlier one. `None` if no peer's clock is known.
 fn median(peers: &BTreeMap<NodeId, Reading>, own: i64) -> Option<i64> {
+    median_by(peers, own, Reading::middle)
+}
+
+fn median_by(peers: &BTreeMap<NodeId, Reading>, own: i64, time: impl Fn(&Reading) -> i64) -> Option<i64> {
     let known = peers.values().filter(|peer| peer.at.elapsed() < KNOWN_FOR);
-    let mut all: smallvec::SmallVec<[i64; 8]> = known.map(Reading::middle).collect();
+    let mut all: smallvec::SmallVec<[i64; 8]> = known.map(time).collect();
     if all.is_empty() {
         return None;
     }
@@ -426,8 +448,17 @@ mod tests {
             (Some(NOW), NOW),
             "node 3 uses the median"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_two_other_clocks_outvote_a_small_skew() {
+        let (clocks, own) = clocks();
+        clocks.hear(2, NOW, Duration::ZERO);
+        clocks.compare();
         own.store(NOW - 900, Ordering::Relaxed);
-        assert_eq!(clocks.latest(), NOW, "also before the next comparison");
+        assert_eq!((clocks.now(), clocks.latest()), (NOW - 900, NOW - 2));
+        clocks.hear(3, NOW, Duration::ZERO);
+        assert_eq!((clocks.compare(), clocks.now()), (None, NOW));
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,8 +12,9 @@ use crate::world::World;
 
 /// The longest fault. Shorter ones end within each of the timeouts of a home and its gateways.
 const FAULT_MS_MAX: u64 = 1800;
-/// The clocks differ by up to this much, which is longer than a script takes.
-const SKEW_MS_MAX: i64 = 500;
+/// The clocks differ by up to this much, which is longer than a script takes, and too little to be corrected. They keep changing, since
+/// gateways allow for the skews that they know of.
+const SKEW_MS_MAX: i64 = 95;
 
 /// Stores the time, and replies by how much it is later than the stored one.
 const TIMED: &str = "local time = redis.call('time')
@@ -23,12 +24,12 @@ const TIMED: &str = "local time = redis.call('time')
 impl World<'_> {
     /// The scenario, up to the point where all faults are repaired.
     pub fn have_clients_crowd(&mut self) {
-        for host in &self.hosts {
-            host.offset_ms
-                .store(self.rng.random_range(0..SKEW_MS_MAX), Ordering::Relaxed);
-        }
         let end = self.sim.elapsed() + Duration::from_millis(self.profile.fault_ms);
         while self.sim.elapsed() < end {
+            for host in &self.hosts {
+                host.offset_ms
+                    .store(self.rng.random_range(0..SKEW_MS_MAX), Ordering::Relaxed);
+            }
             let pause = self.rng.random_range(200..self.profile.pace_ms * 2);
             self.run_for(Duration::from_millis(pause));
             let node = self.rng.random_range(0..self.hosts.len());

@@ -1,10 +1,10 @@
 //! The scenario in which one node's clock is wrong, and clients of all nodes set TTLs in every way that a gateway takes part in. Each
-//! must last as long as that of a plain `SET`, and none may change the TTL of another key.
+//! must last as long as that of a plain `SET`, and none may change the TTL of another key. In half of the runs a node is down, so
+//! that no majority corrects the clock.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate::base::GroupId;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
@@ -19,12 +19,12 @@ const TTL_MS: i64 = 1500;
 /// Nodes know each other's clocks to within a round trip.
 const ERROR_MS: i64 = 12;
 
-/// How the TTL that a script sets may differ from that of a plain `SET`.
+/// How the TTL that a script sets may differ from that of a plain `SET`, while the clock is not corrected.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Lasts {
     Exactly,
     AtLeast,
-    /// Exactly, if the shard's leader has the right time.
+    /// The client's clock and that of the shard's leader decide.
     ByClient,
 }
 
@@ -63,9 +63,8 @@ const SCRIPTS: [(&str, usize, Lasts); 8] = [
 impl Profile {
     pub fn draw_skewed(seed: u64, rng: &mut SmallRng) -> Profile {
         Profile {
-            scenario: Scenario::Skewed(
-                [-4000, 4000, -300, 300, -9000, 9000, -60_000, 60_000][seed as usize % 8],
-            ),
+            scenario: Scenario::Skewed([-4000, 4000, -300, 300, -9000, 9000, -60, 60][seed as usize / 2 % 8]),
+            crashes: seed.is_multiple_of(2),
             reads: draw_reads(rng),
             ..Profile::draw_unpublished(seed, rng)
         }
@@ -75,21 +74,30 @@ impl Profile {
 impl World<'_> {
     pub fn set_ttls_beside_a_wrong_clock(&mut self, skew_ms: i64) {
         let (skewed, tags) = (self.rng.random_range(0..3), self.tags());
+        if self.profile.crashes {
+            self.crash((skewed + 2) % 3);
+            // Until its clock is forgotten.
+            self.run_for(Duration::from_secs(11));
+        }
+        let (gateways, is_corrected) = (
+            3 - usize::from(self.profile.crashes),
+            !self.profile.crashes && skew_ms.abs() > 100,
+        );
         self.hosts[skewed].offset_ms.store(skew_ms, Ordering::Relaxed);
         // Until the leaders have settled, and a clock that was set back has caught up with replicated time.
         self.run_for(Duration::from_secs(20));
-        for (shard, tag) in (0..).zip(&tags) {
-            let is_right = self.preferred(GroupId::Shard(shard)) != skewed;
-            let (tag, other) = (tag.clone(), tags[(usize::from(shard) + 1) % tags.len()].clone());
+        for (shard, tag) in tags.iter().enumerate() {
+            let (tag, other) = (tag.clone(), tags[(shard + 1) % tags.len()].clone());
             // Recent log entries would tell the gateway the time.
             self.run_for(Duration::from_secs(2));
             self.run_client(&format!("shard-{shard}"), async move {
-                for (n, script) in SCRIPTS
+                for (n, (body, declared, lasts)) in SCRIPTS
                     .into_iter()
                     .enumerate()
-                    .filter(|(_, it)| is_right || it.2 != Lasts::ByClient)
+                    .filter(|(_, it)| is_corrected || it.2 != Lasts::ByClient)
                 {
-                    for gateway in (skewed..skewed + 3).map(|host| host % 3) {
+                    let script = (body, declared, if is_corrected { Lasts::Exactly } else { lasts });
+                    for gateway in (skewed..skewed + gateways).map(|host| host % 3) {
                         check(gateway, script, &format!("{tag}{n}:{gateway}"), &other).await;
                     }
                 }

@@ -1,7 +1,8 @@
 //! The time at which commands run at a gateway. Keys expire by the time of their shard, so their TTLs have to count from that, and not from
 //! the gateway's clock. With a clock that is behind, `SET … PX` would end early. With one that is ahead, `PEXPIREAT` would.
 //!
-//! A run has one time. If the leaders of its shards disagree, it takes the latest, by which no `SET … PX` ends early.
+//! Usually all nodes agree on the time. They differ by small skews, and by larger ones while only two clocks are known (`raft/clocks.rs`). A
+//! batch has one time, so if the leaders of its shards disagree, it takes the latest.
 
 use bytes::Bytes;
 
