@@ -79,10 +79,15 @@ fn writes_are_dropped_if_their_clients_give_up_without_a_quorum() {
     give_up(vec![send(nodes.address(1), b"DEL nothing\r\n")]);
     let mut clients: Vec<Client> = send_writes(&nodes, memcached).collect();
     clients.push(send_long_pipeline(&nodes));
+    clients.push(send(nodes.address(1), b"ACL SETUSER late on\r\n"));
     give_up(clients);
     nodes.start_node(2);
     wait_until_alone(&nodes);
     assert_eq!(eventually("the cluster serves", READY, || count_keys(&nodes)), 0);
+    assert_eq!(
+        nodes.client(1).call(&["ACL", "GETUSER", "late"]).ok(),
+        Some(Reply::Nil)
+    );
 }
 
 #[test]

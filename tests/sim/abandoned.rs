@@ -9,7 +9,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use redis_protocol::resp2::types::BytesFrame as Frame;
 
-use crate::client::{Client, Sent, command, text};
+use crate::client::{Client, command, text};
 use crate::profile::{Profile, Scenario, draw_reads};
 use crate::verify::ask;
 use crate::world::{World, client_address};
@@ -54,6 +54,8 @@ struct Trial {
     keys: [String; 2],
     gateway: usize,
     timeout: Duration,
+    /// Whether it sends `QUIT` before it hangs up.
+    quits: bool,
     next_gateway: usize,
 }
 
@@ -73,8 +75,12 @@ impl Trial {
         let mut first = Client::new(client_address(self.gateway));
         ask(&mut first, &["PING"]).await;
         tokio::time::sleep(BEFORE + Duration::from_millis(10)).await;
-        first.timeout = self.timeout;
-        let sent = first.send(&self.commands()).await;
+        let sent = tokio::time::timeout(self.timeout, first.send(&self.commands())).await;
+        if self.quits {
+            first.timeout = Duration::from_millis(1);
+            first.send(&[command(&["QUIT"])]).await;
+        }
+        drop(first);
         let set = async |key: &String| {
             ask(
                 &mut Client::new(client_address(self.next_gateway)),
@@ -83,7 +89,7 @@ impl Trial {
             .await
         };
         join_all(self.keys.iter().map(&set)).await;
-        matches!(sent, Sent::Lost)
+        sent.is_err()
     }
 
     async fn check(self) {
@@ -132,17 +138,22 @@ impl World<'_> {
             "checker",
             join_all(trials.into_iter().map(Trial::check)).map(drop),
         );
+        if outage == Outage::GatewayPaused {
+            self.serve_after_a_long_pause();
+        }
     }
 
     fn draw_trials(&mut self, gateway: usize, next_gateways: [usize; 2], timeout_ms_max: u64) -> Vec<Trial> {
         let tags = self.tags();
         let trial = |n: usize| {
             let (first, step) = (n / FORMS.len(), self.rng.random_range(1..tags.len()));
+            let timeout_ms = self.rng.random_range(100..timeout_ms_max);
             Trial {
                 form: FORMS[n % FORMS.len()],
                 keys: [first, first + step].map(|shard| format!("{}{n}", tags[shard % tags.len()])),
                 gateway,
-                timeout: Duration::from_millis(self.rng.random_range(100..timeout_ms_max)),
+                timeout: Duration::from_millis(timeout_ms),
+                quits: timeout_ms > 300,
                 next_gateway: next_gateways[self.rng.random_range(0..2)],
             }
         };

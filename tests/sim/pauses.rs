@@ -9,8 +9,9 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use tokio::runtime::{Handle, Id};
 
+use crate::client::Client;
 use crate::profile::{Profile, Scenario};
-use crate::world::World;
+use crate::world::{World, client_address};
 
 thread_local! {
     /// The runtime of the paused node, and its tasks that want to run.
@@ -61,6 +62,20 @@ impl World<'_> {
             let ms = self.rng.random_range(longest / 4..longest);
             self.with_paused(node, |world| world.run_for(Duration::from_millis(ms)));
         }
+        self.run_for(Duration::from_secs(1));
+    }
+
+    /// A pause outlasts the time for which a node relies on its users. A request that has arrived meanwhile must still be served.
+    pub fn serve_after_a_long_pause(&mut self) {
+        self.with_paused(0, |world| {
+            world.run_for(Duration::from_secs(11));
+            world.sim.client("after the pause", async {
+                let done = Client::new(client_address(0)).done(&["SET", "after", "1"]).await;
+                assert!(done.is_some(), "a node refuses a client after a pause");
+                Ok(())
+            });
+            world.run_for(Duration::from_millis(100));
+        });
         self.run_for(Duration::from_secs(1));
     }
 }

@@ -34,6 +34,7 @@ impl Node {
                 let is_abandoned =
                     |waiting: &mut Waiting| waiting.caller.as_ref().is_some_and(Caller::is_abandoned);
                 for Waiting { one, task, .. } in batch.extract_if(.., is_abandoned) {
+                    self.router().abandoned().add(1);
                     let refused = Next::Answer(Err(Error::Unavailable(ABANDONED.into())));
                     // Fails if its session has just ended.
                     let _ = task.send(Told::Ended(one, refused, Arc::default()));

@@ -112,6 +112,18 @@ impl Node {
         self.inner.groups.now(clocks.latest())
     }
 
+    /// Whether any other node has no link to this one.
+    #[must_use]
+    pub fn misses_peers(&self) -> bool {
+        !self.router().missing().is_empty()
+    }
+
+    /// How many writes were dropped or withdrawn here, because their clients had given up.
+    #[must_use]
+    pub fn abandoned_writes(&self) -> u64 {
+        self.router().abandoned().get()
+    }
+
     /// For how long this node has stood still, if that has just ended.
     #[must_use]
     pub fn recent_stall(&self) -> Option<Duration> {

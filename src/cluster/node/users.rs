@@ -76,6 +76,14 @@ impl Node {
         Ok(newest)
     }
 
+    /// A node that has stood still for long must confirm its users again. That is usually quick, so requests wait instead of failing.
+    pub async fn await_users_after_stall(&self) {
+        let limit = Instant::now() + Duration::from_millis(3 * self.config().timeouts.election_max_ms);
+        while self.users().may_be_outdated() && Instant::now() < limit {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
     /// Changes the users, and returns when the change holds on all nodes: each has taken it, or has been silent for so long that it refuses its
     /// clients. Returns false, and changes nothing, if the change is about older users.
     ///

@@ -130,7 +130,7 @@ pub(crate) fn note_outage() {
     let _ = CALLERS.try_with(|all| {
         all.iter()
             .filter(|one| one.has_hung_up())
-            .for_each(Caller::abandon)
+            .for_each(Caller::abandon);
     });
 }
 

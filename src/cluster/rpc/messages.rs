@@ -215,7 +215,12 @@ impl PeerRequest {
         match self {
             PeerRequest::Propose(request) => matches!(
                 request.body,
-                Body::Run { .. } | Body::Prepare(_) | Body::Functions(_)
+                Body::Run { .. }
+                    | Body::Prepare(_)
+                    | Body::Functions(_)
+                    | Body::Users(_)
+                    | Body::Settings(_)
+                    | Body::Map(_)
             ),
             PeerRequest::Begin(_) | PeerRequest::BeginBatch(..) | PeerRequest::Visit(_) => true,
             _ => false,

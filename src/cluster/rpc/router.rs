@@ -24,6 +24,7 @@ use super::stalls::Stalls;
 use super::writers::Writers;
 use quorate_base::codec::CodecError;
 use quorate_base::limits::LARGE_BYTES;
+use quorate_base::measures::Count;
 use quorate_base::{GroupId, NodeId, codec};
 use quorate_host::{Stripes, elsewhere};
 use quorate_machine::{NOT_FINAL, Read};
@@ -79,6 +80,7 @@ pub(super) struct Inner {
     hints: Stripes<BTreeMap<GroupId, NodeId>>,
     pub(super) writers: Writers,
     stalls: Stalls,
+    abandoned: Count,
     pub(super) service: Arc<dyn Service>,
 }
 
@@ -106,6 +108,7 @@ impl Router {
                 hints,
                 writers: Writers::default(),
                 stalls: Stalls::new(),
+                abandoned: Count::default(),
                 service,
             }),
         }
@@ -131,6 +134,10 @@ impl Router {
 
     pub(crate) fn stalls(&self) -> &Stalls {
         &self.inner.stalls
+    }
+
+    pub(crate) fn abandoned(&self) -> &Count {
+        &self.inner.abandoned
     }
 
     /// The steps of requests that took long on this node.
@@ -189,6 +196,7 @@ impl Router {
                     }
                     Ok(Err(failed)) => failed,
                     Err(_) => {
+                        caller::note_outage();
                         timeout = ask.time_after(timeout);
                         (Failure::Unknown(self.silence(group, target)), true)
                     }
@@ -229,6 +237,7 @@ impl Router {
                 }
             }
         }
+        self.abandoned().add(1);
         Err(RouteError::after(open, ABANDONED.into()))
     }
 

@@ -23,7 +23,10 @@ use quorate_host::Stream;
 const LOOK: Duration = Duration::from_millis(25);
 /// A client has given up if it hangs up after it was seen to wait for this long.
 const GAVE_UP: Duration = Duration::from_millis(50);
-/// The writes of a client that has hung up at once are abandoned if a request waits for this long.
+/// The same if it has kept sending, as a shared connection does. But so does a bulk load, which closes after its last request.
+const GAVE_UP_SENDING: Duration = Duration::from_millis(200);
+/// The writes of a client that has hung up at once are abandoned if this node stands still for this long, or if a request waits so
+/// long while a node is missing. In a healthy cluster it only waits for its turn.
 const STALLED: Duration = Duration::from_secs(1);
 
 /// The end of the stream comes after all that the client has sent, so that has to be read. It is read in parts of this size.
@@ -68,9 +71,12 @@ impl HangUp {
         if !self.parts.is_empty() && buffer.len() < PART_BYTES {
             (*buffer, self.parts) = (BytesMut::from(&buffer[..]), Vec::new());
         }
-        // The requests may have waited in the socket for as long as the node stood still.
-        if self.node.recent_stall().is_some_and(|stall| stall >= STALLED) && self.has_ended(stream, buffer) {
-            self.caller.abandon();
+        if let Some(stall) = self.node.recent_stall() {
+            Box::pin(self.node.await_users_after_stall()).await;
+            // The requests may have waited in the socket for as long as the node stood still.
+            if stall >= STALLED && self.has_ended(stream, buffer) {
+                self.caller.abandon();
+            }
         }
         let mut work = pin!(self.caller.scope(&mut work));
         // Reads under a lease end here, and need no timer.
@@ -96,18 +102,20 @@ impl HangUp {
 
     async fn abandon_when_given_up(&mut self, stream: &mut Stream, buffer: &mut BytesMut) -> Infallible {
         sleep(LOOK).await;
-        let mut silence = Duration::ZERO;
+        let (mut silence, mut open) = (Duration::ZERO, Duration::ZERO);
         while !self.caller.has_hung_up() {
             let began = Instant::now();
             if self.make_room(buffer, self.caller.waited() >= GAVE_UP) {
                 self.read(stream, buffer).await;
                 silence = began.elapsed();
+                open += silence;
             } else {
                 sleep(LOOK).await;
             }
         }
-        if silence.min(self.caller.waited()) < GAVE_UP {
-            while self.caller.waited() < STALLED {
+        let waited = self.caller.waited();
+        if silence.min(waited) < GAVE_UP && open.min(waited) < GAVE_UP_SENDING {
+            while self.caller.waited() < STALLED || !self.node.misses_peers() {
                 sleep(LOOK).await;
             }
         }

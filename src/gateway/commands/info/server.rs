@@ -172,6 +172,7 @@ pub(crate) fn quorate(source: &Source<'_>) -> Vec<Line> {
         line("clock_off_seconds", status.clock_off_s.unwrap_or(0)),
         line("health", readiness.in_words()),
         line("sent_home", sent_home.join(",")),
+        line("abandoned_writes", node.abandoned_writes()),
         line("pubsub_forwarded", node.pubsub().forwarded()),
     ]
 }
