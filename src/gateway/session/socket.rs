@@ -361,14 +361,11 @@ impl Session {
             Ok(resolved) => resolved,
             Err(reply) => return Ok(Waited::Answered(reply)),
         };
-        let timeout = waits.timeout_ms.map(Duration::from_millis);
-        let until = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let until = waits.timeout_ms.and_then(after_ms);
         let mut queued = self.node.join_wait_queues(&waits, arrived);
         loop {
-            let (ahead, hears) = (
-                hang_up.make_room(buffer, false).then_some(&mut *buffer),
-                self.hears(),
-            );
+            let ahead = hang_up.make_room(buffer, false).then_some(&mut *buffer);
+            let hears = self.hears();
             let group = tokio::select! {
                 biased;
                 exchanged = self.replies.out.exchange(stream, ahead) => match exchanged? {
@@ -439,6 +436,11 @@ impl Session {
         }
         Waited::Answered(reply)
     }
+}
+
+/// `None` if the time can't be represented.
+fn after_ms(ms: u64) -> Option<Instant> {
+    Instant::now().checked_add(Duration::from_millis(ms))
 }
 
 /// Never returns for `None`.
