@@ -163,7 +163,7 @@ const OF_MEMBERS: Runs = Runs {
 /// Runs in which a node loses its disk. These seeds have each scenario.
 const OF_EMPTIED: Runs = Runs {
     test: "clusters_stay_consistent_when_a_node_loses_its_disk",
-    seeds: 3,
+    seeds: 5,
     draw: Profile::draw_emptied,
 };
 /// Runs in which a cluster grows, repairs damaged files, or loses its first coordinator.

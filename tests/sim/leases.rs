@@ -174,8 +174,8 @@ impl World<'_> {
             }
             Trial::Slots => self.move_the_slot(counter, round),
             Trial::Mixed => self.mix_faults(leader, follower, round),
-            Trial::Paused if round == ROUNDS - 1 => self.pause_holder(leader, 1500..2500),
-            Trial::Paused => (0..4).for_each(|_| self.pause_holder(follower, 380..450)),
+            Trial::Paused if round == ROUNDS - 1 => self.pause_holder(leader, 1500..2500, counter),
+            Trial::Paused => (0..4).for_each(|_| self.pause_holder(follower, 380..450, counter)),
             Trial::Members if round == 0 => self.begin(voters),
             Trial::Members if round == 1 => {
                 self.order(&["QUORATE", "REMOVE", &(follower + 1).to_string()], &[leader]);
@@ -187,14 +187,18 @@ impl World<'_> {
     }
 
     /// Afterwards the node hears from its clients before it hears what its peers have done meanwhile.
-    fn pause_holder(&mut self, node: usize, ms: std::ops::Range<u64>) {
+    fn pause_holder(&mut self, node: usize, ms: std::ops::Range<u64>, counter: &Counter) {
         let peers = [1, 2].map(|next| (node + next) % 3);
+        // A node that knows of a write which it has not applied would not answer from its own state anyway.
+        counter.rest.set(true);
+        self.pause_for(40..50);
         self.with_paused(node, |world| {
             // Answers that are under way still reach its sockets.
             world.pause_for(5..6);
             for peer in peers {
                 world.hold(node, peer);
             }
+            counter.rest.set(false);
             world.pause_for(ms);
         });
         self.pause_for(30..40);
