@@ -9,7 +9,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use redis_protocol::resp2::types::BytesFrame as Frame;
 
-use crate::client::{Client, command, text};
+use crate::client::{Client, Sent, command, text};
 use crate::profile::{Profile, Scenario, draw_reads};
 use crate::verify::ask;
 use crate::world::{World, client_address};
@@ -104,6 +104,20 @@ impl Trial {
     }
 }
 
+/// No single request is held up, but all together take longer than the client waits.
+async fn give_up_on_a_long_pipeline(gateway: usize) {
+    let mut client = Client::new(client_address(gateway));
+    client.timeout = Duration::from_millis(700);
+    let step = [command(&["SET", "long", "old"]), command(&["ECHO", "apart"])];
+    let pipeline: Vec<Frame> = step.into_iter().cycle().take(1000).collect();
+    assert!(matches!(client.send(&pipeline).await, Sent::Lost));
+    ask(&mut client, &["SET", "long", "new"]).await;
+    for _ in 0..20 {
+        let value = text(&ask(&mut client, &["GET", "long"]).await);
+        assert!(value.as_deref() == Some("new"), "an abandoned pipeline goes on");
+    }
+}
+
 /// Clients connect so long before the outage.
 const BEFORE: Duration = Duration::from_millis(50);
 
@@ -140,6 +154,9 @@ impl World<'_> {
         );
         if outage == Outage::GatewayPaused {
             self.serve_after_a_long_pause();
+        }
+        if outage == Outage::PeerCrashed {
+            self.run_client("long pipeline", give_up_on_a_long_pipeline(gateway));
         }
     }
 

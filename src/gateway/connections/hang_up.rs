@@ -25,6 +25,8 @@ const LOOK: Duration = Duration::from_millis(25);
 const GAVE_UP: Duration = Duration::from_millis(50);
 /// The same if it has kept sending, as a shared connection does. But so does a bulk load, which closes after its last request.
 const GAVE_UP_SENDING: Duration = Duration::from_millis(200);
+/// The same if no single request is held up, as in a long pipeline, and it has been silent without getting a reply.
+const GAVE_UP_UNANSWERED: Duration = Duration::from_millis(500);
 /// The writes of a client that has hung up at once are abandoned if this node stands still for this long, or if a request waits so
 /// long while a node is missing. In a healthy cluster it only waits for its turn.
 const STALLED: Duration = Duration::from_secs(1);
@@ -114,7 +116,10 @@ impl HangUp {
             }
         }
         let waited = self.caller.waited();
-        if silence.min(waited) < GAVE_UP && open.min(waited) < GAVE_UP_SENDING {
+        let has_given_up = silence.min(waited) >= GAVE_UP
+            || open.min(waited) >= GAVE_UP_SENDING
+            || silence >= GAVE_UP_UNANSWERED;
+        if !has_given_up {
             while self.caller.waited() < STALLED || !self.node.misses_peers() {
                 sleep(LOOK).await;
             }
