@@ -429,7 +429,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_answer_is_not_taken_for_skew_and_does_not_hide_it() {
-        let (clocks, own) = clocks();
+        let (clocks, _) = clocks();
         clocks.hear(2, NOW - 20, Duration::from_millis(300));
         clocks.compare();
         assert_eq!(
