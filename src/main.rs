@@ -2,7 +2,8 @@
 
 mod cli;
 
-/// Chosen over the system's allocator by measurement.
+/// Chosen over the system's allocator by measurement. Its time goes mostly to cache misses: with a job queue's scripts, tcmalloc,
+/// jemalloc and mimalloc 2 were no faster.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

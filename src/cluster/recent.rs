@@ -1,5 +1,6 @@
 //! The values that this gateway's last transactions over several shards have left behind. The next ones on the same keys run on them at once:
 //! at the shards the keys are still locked, and followers learn of the commit even later (`machine/shard/stamps.rs`).
+//! Without these values, BullMQ with workers on all nodes finishes about a third fewer jobs a second.
 //!
 //! Like all values that a run reads, they only count if their conditions hold at its commit.
 

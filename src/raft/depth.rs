@@ -3,6 +3,9 @@
 //! If the processor is the limit, one is best, because a large entry costs about as much as a small one. If disks and links are, a request
 //! would wait for a whole round of the entry before its own. The shortest recent round tells the two apart: load lengthens most rounds, but
 //! only disks and links lengthen all. (TCP BBR estimates its round trip in the same way.)
+//!
+//! With one entry in flight, the cores are idle while all clients wait for the same round. On fast disks, more entries fill that time but
+//! gain no throughput: they get two fifths smaller, and each has a fixed cost of about four `SET`s.
 
 use std::time::Duration;
 

@@ -6,6 +6,9 @@
 //!
 //! One thread writes and syncs in turns. On two cores, a second thread that syncs during the next frame's
 //! write costs as much in wake-ups as the overlap gains.
+//! Slow disks don't change that: with 1 ms added to each sync, up to four syncs in flight gave 0.9 to 1.1 times
+//! the throughput. They would also need page-aligned frames, and so another journal format. `O_DIRECT` doesn't
+//! shorten a write and its sync either.
 //!
 //! **Full disk.** A frame that doesn't fit is kept and written again until there is space. Nothing of it was
 //! synced or acknowledged, so a retry is safe. A *failed sync* is final: the kernel may have dropped the

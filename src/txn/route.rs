@@ -21,6 +21,8 @@ pub enum Route {
     /// Two-phase commit, as a transaction of its own.
     Commit,
     /// A job of the scheduler, whose commands run at their shards in one transaction with those of other jobs.
+    ///
+    /// For 64 clients that pipeline 16 `SET`s, [`Route::Commit`] gives about 0.7 times the throughput, and [`Route::Compute`] 0.6 times.
     Merge,
     /// A job of the scheduler that runs at the gateway, on values that were read before. The result is committed if they haven't changed.
     Compute { is_alone: bool },
@@ -75,7 +77,8 @@ pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situa
     }
     // The record of a number has the same form for all copies of a request, so a numbered one stays as it is.
     if request.id.is_none() && request.conditions.is_empty() && situation.is_contended(request) {
-        // It joins the scripts on these keys, which it would overtake again and again.
+        // It joins the scripts on these keys, which it would overtake again and again. In separate batches, scripts and `EXEC`s
+        // on the same eight keys have about half the throughput.
         return Route::Compute { is_alone: false };
     }
     // Under older rules, the large replies of one transaction would displace those of others.

@@ -1,5 +1,6 @@
 //! Forwards jobs on contended keys to one node, so that those of all gateways share batches instead of taking turns. That node, the *home*
-//! of a group of keys, is the leader of the shard that has the group's name.
+//! of a group of keys, is the leader of the shard that has the group's name. Without forwarding, BullMQ with clients on all nodes has about
+//! half the throughput.
 //!
 //! The job travels with a number: its client's, or one of its gateway. The commit records the replies under it. So if the home doesn't
 //! answer, the gateway settles the number, and then answers its client or runs the job itself. A job that has to run alone is returned.

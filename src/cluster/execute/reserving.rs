@@ -1,4 +1,7 @@
-//! Has other clients' writes held back while a batch that has lost against them runs again. Correctness doesn't depend on it.
+//! Has other clients' writes held back while a batch that has lost against them runs again.
+//!
+//! No committed result depends on that, but progress does. A plain write never has to run again, so a steady stream of them starves a
+//! script on the same key. Without reservations, scripts beside `INCR`s from all nodes failed or timed out in all of four benchmark runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

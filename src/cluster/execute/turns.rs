@@ -1,5 +1,7 @@
 //! Orders the batches of nodes that keep changing each other's keys. Without that, those on busy keys would fail again and again.
-//! Correctness doesn't depend on it.
+//!
+//! No committed result depends on turns, since the conditions of a commit decide whether it is valid. Progress does: without them, scripts
+//! and `EXEC`s from all nodes on the same eight keys failed or timed out in one benchmark run of five.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
