@@ -18,9 +18,27 @@ import contextlib
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 
-from peers import SYNCING, Run, Test, add_turn_options, in_turns, median, positive, ratios, servers, start_quorate, start_replicated, start_single, with_range
+if not __package__:  # started by its path, so Python looks for modules in benches/ instead of the repository's root
+    sys.path[0] = os.path.dirname(sys.path[0])
+
+from benches.harness.peers import (
+    SYNCING,
+    Run,
+    Test,
+    add_turn_options,
+    in_turns,
+    median,
+    positive,
+    ratios,
+    servers,
+    start_quorate,
+    start_replicated,
+    start_single,
+    with_range,
+)
 
 SHARDS, MANY_SHARDS = 4, 32
 SET, GET, EXEC = Test("set", 64), Test("get", 64), Test("exec2", 64)

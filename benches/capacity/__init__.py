@@ -1,0 +1,1 @@
+"""Memory, eviction and large data sets."""

@@ -1,0 +1,1 @@
+"""What the benchmarks share: clusters, a minimal client, and measurements in turns."""

@@ -1,0 +1,1 @@
+"""What clients notice of moves, migrations, upgrades and outages."""

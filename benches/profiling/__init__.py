@@ -1,0 +1,1 @@
+"""Tools that compare builds and show where the time goes."""
