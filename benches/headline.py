@@ -4,7 +4,7 @@
     python3 benches/headline.py target/release/quorate [--valkey PATH]    # about four minutes
     python3 benches/headline.py target/release/quorate --scaling          # Quorate beside itself: more shards, more threads
 
-- Quorate has three nodes and four shards. All clients are at node 1, and write until the leaders have followed them there.
+- Quorate has three nodes, four shards and `reads = "local"`. All clients are at node 1, and write until the leaders have followed them there.
 - "One Valkey" has no replica. It syncs every write, but for `GET` it stores nothing.
 - Valkey with `WAITAOF 1 1` is a primary with two replicas that all sync every write, so it is as durable as Quorate. It is left out for
   one client, which would mostly wait for the replicas' timer.

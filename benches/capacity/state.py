@@ -108,7 +108,7 @@ def redis(args: argparse.Namespace) -> None:
 
 
 def snapshots(args: argparse.Namespace) -> None:
-    os.environ["QUORATE_LOG"] = "warn,quorate::raft::state_machine=debug"
+    os.environ["QUORATE_LOG"] = "warn,quorate_raft::state::state_machine=debug"
     cluster = Cluster(args.binary, SHARDS)
     try:
         cluster.load(args.large, VALUE)

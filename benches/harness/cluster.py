@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterable
 from typing import TypedDict
 
 SHARDS_COMMON, CLIENTS_COMMON, KEYS_COMMON = 4, 64, 100_000
+# As `quorate init` and `quorate dev` choose. A config without `reads` would mean "index".
+READS = "local"
 START_SECONDS = 60
 LEADERS_SECONDS = 60
 # Leaders follow the writes within about 6 s. If none has moved for this long, none will.
@@ -47,7 +49,7 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
-def config(shards: int, ports: list[int], threads: int) -> str:
+def config(shards: int, ports: list[int], threads: int, reads: str) -> str:
     count = len(ports) // 3
     own = f"threads = {threads}\n" if threads else ""  # older builds don't know this key
     nodes = [
@@ -55,7 +57,7 @@ def config(shards: int, ports: list[int], threads: int) -> str:
         f'admin = "127.0.0.1:{ports[3 * n + 2]}"\n{own}'
         for n in range(count)
     ]
-    return f'[cluster]\nname = "growth"\nshards = {shards}\nreplication = {3 if count >= 3 else 1}\n\n' + "\n".join(nodes)
+    return f'[cluster]\nname = "growth"\nshards = {shards}\nreads = "{reads}"\nreplication = {3 if count >= 3 else 1}\n\n' + "\n".join(nodes)
 
 
 def load(port: int, keys: int, size: int) -> None:
@@ -78,13 +80,20 @@ class Cluster:
     """
 
     def __init__(
-        self, binary: str, shards: int, threads: int = 0, more: str = "", ports: list[int] | None = None, edit: Callable[[str], str] = str
+        self,
+        binary: str,
+        shards: int,
+        threads: int = 0,
+        more: str = "",
+        ports: list[int] | None = None,
+        edit: Callable[[str], str] = str,
+        reads: str = READS,
     ) -> None:
         self.dir = pathlib.Path(tempfile.mkdtemp(prefix="quorate-growth."))
         self.binary = binary
         self.ports = ports or free_ports(9)
         self.port = self.ports[0]
-        (self.dir / "c.toml").write_text(edit(config(shards, self.ports, threads) + more))
+        (self.dir / "c.toml").write_text(edit(config(shards, self.ports, threads, reads) + more))
         self.numbers = range(1, len(self.ports) // 3 + 1)
         self.nodes: list[subprocess.Popen[bytes]] = []
         try:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from benches.harness.beside import Client, redis_server
-from benches.harness.cluster import CLIENTS_COMMON, Cluster, bench_at, free_ports, load
+from benches.harness.cluster import CLIENTS_COMMON, READS, Cluster, bench_at, free_ports, load
 
 KEYS, VALUE = 100_000, 100
 TIMEOUT_SECONDS = 60
@@ -105,9 +105,10 @@ def start_quorate(
     clients: int = CLIENTS_COMMON,
     is_spread: bool = False,
     edit: Callable[[str], str] = str,
+    reads: str = READS,
 ) -> Target:
     """Start a cluster, set the keys, and write until the leaders have settled. Clients use node 1, or all nodes if `is_spread`."""
-    cluster = stack.enter_context(contextlib.closing(Cluster(binary, shards, threads, ports=free_ports(3 * nodes), edit=edit)))
+    cluster = stack.enter_context(contextlib.closing(Cluster(binary, shards, threads, ports=free_ports(3 * nodes), edit=edit, reads=reads)))
     cluster.load(keys, VALUE)
     ports = cluster.ports[::3] if is_spread else [cluster.port]
     cluster.settle_leaders(lambda: bench_at(binary, ports, ["set"], clients, keys, 1))
@@ -183,6 +184,10 @@ def positive(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
         raise argparse.ArgumentTypeError(f"{text!r} is no whole number above 0")
     return int(text)
+
+
+def add_reads_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--reads", choices=["local", "lease", "index"], default=READS, help="the read mode (default: %(default)s, which 0.1.0 lacks)")
 
 
 def add_turn_options(parser: argparse.ArgumentParser, turns: int, seconds: int) -> None:

@@ -59,7 +59,7 @@ def main() -> int:
         parser.error(f"{args.binary} is no program that can be run")
 
     def edit(text: str) -> str:
-        return text.replace("[cluster]\n", '[cluster]\nreads = "local"\nleaders = "spread"\n')
+        return text.replace("[cluster]\n", '[cluster]\nleaders = "spread"\n')
 
     with servers() as stack:
         cluster = start_quorate(stack, args.binary, SHARDS_COMMON, args.threads, keys=KEYS, is_spread=True, edit=edit).cluster

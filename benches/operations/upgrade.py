@@ -16,6 +16,7 @@ import time
 from typing import BinaryIO
 
 from benches.harness.cluster import Cluster
+from benches.harness.peers import add_reads_option
 
 SHARDS, KEYS = 4, 8
 SCRIPT = "redis.call('TIME') for _, key in ipairs(KEYS) do redis.call('INCR', key) end return 1"
@@ -80,8 +81,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("old")
     parser.add_argument("new")
+    add_reads_option(parser)
     args = parser.parse_args()
-    cluster = Cluster(args.old, SHARDS)
+    cluster = Cluster(args.old, SHARDS, reads=args.reads)
     counters = [Counter(port) for port in cluster.ports[::3]]
     try:
         for counter in counters:

@@ -47,7 +47,7 @@ def build(flag: str) -> pathlib.Path:
 
 def train(binary: str) -> None:
     with servers() as stack:
-        cluster = start_quorate(stack, binary, SHARDS).cluster
+        cluster = start_quorate(stack, binary, SHARDS, reads="index").cluster  # at first, so that both read modes are trained
         assert cluster
         client = Client(cluster.port)
         bench_at(binary, [cluster.port], ["get", "watch2"], 64, KEYS, 1)

@@ -10,7 +10,7 @@ processor time of all three nodes per command, also in relation to the first bui
 import argparse
 import statistics
 
-from benches.harness.peers import KEYS, Run, Test, add_turn_options, in_turns, median, ratios, servers, start_quorate
+from benches.harness.peers import KEYS, Run, Test, add_reads_option, add_turn_options, in_turns, median, ratios, servers, start_quorate
 
 SHARDS = 4
 
@@ -20,6 +20,7 @@ def main() -> None:
     parser.add_argument("what", nargs="+", metavar="NAME=BINARY[@THREADS] or TEST")
     parser.add_argument("--keys", type=int, default=KEYS)
     add_turn_options(parser, turns=5, seconds=3)
+    add_reads_option(parser)
     parser.add_argument("--load", help="the program that puts the load on; the last build, if nothing is named")
     args = parser.parse_intermixed_args()
     if args.turns < 2:
@@ -30,7 +31,10 @@ def main() -> None:
     # The same load generator for all builds, so that only the servers differ.
     load = args.load or list(builds.values())[-1][0]
     with servers() as stack:
-        targets = {name: start_quorate(stack, binary, SHARDS, int(threads or 0), keys=args.keys) for name, (binary, _, threads) in builds.items()}
+        targets = {
+            name: start_quorate(stack, binary, SHARDS, int(threads or 0), keys=args.keys, reads=args.reads)
+            for name, (binary, _, threads) in builds.items()
+        }
         rows = [[Run(target, test) for target in targets.values()] for test in tests.values()]
         figures = in_turns(load, rows, args.turns, args.seconds, args.keys)
     print("| test | build | a second | p50, ms | processor, µs each | processor, × the first build |\n|---|---|--:|--:|--:|--:|")

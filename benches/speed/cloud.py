@@ -27,7 +27,7 @@ from typing import Literal, NamedTuple
 
 from benches.harness.beside import Client
 from benches.harness.cluster import Cluster, bench_at, free_ports
-from benches.harness.peers import KEYS, SYNCING, VALUE, server, servers, start_replicated, start_single, wait_until
+from benches.harness.peers import KEYS, SYNCING, VALUE, add_reads_option, server, servers, start_replicated, start_single, wait_until
 
 SHARDS = 4
 # Between the writes of a client that waits for a failover. More than 200 a second would draw the leader to its node.
@@ -99,10 +99,10 @@ class SlowCluster(Cluster):
             for port, target in targets.items():
                 peer = f'peer = "127.0.0.1:{target}"\n'
                 text = text.replace(peer, f'{peer}announce_peer = "127.0.0.1:{port}"\n')
-            return text.replace("[cluster]\n", f'[cluster]\nreads = "{reads}"\n')
+            return text
 
         stack.enter_context(cloud.links(targets))
-        super().__init__(binary, SHARDS, ports=ports[:9], edit=edit)
+        super().__init__(binary, SHARDS, ports=ports[:9], edit=edit, reads=reads)
         stack.callback(self.close)
 
     def launched(self, node: int, under: Iterable[str] = ()) -> subprocess.Popen[bytes]:
@@ -198,7 +198,7 @@ def main() -> None:
     parser.add_argument("--valkey", metavar="PATH", default=shutil.which("valkey-server"), help="without one, its column stays empty")
     parser.add_argument("--redis", metavar="PATH", default="redis-server")
     parser.add_argument("--load", metavar="PATH", help="the build whose `quorate bench` puts the load on; the measured one by default")
-    parser.add_argument("--reads", choices=["local", "lease", "index"], default="local")
+    add_reads_option(parser)
     parser.add_argument("--seconds", type=int, default=4, help="for each row and server")
     parser.add_argument("--rows", type=lambda text: text.split(","), default=NAMES, help=f"some of {','.join(NAMES)}")
     parser.add_argument("--kills", type=int, default=5)

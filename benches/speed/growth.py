@@ -1,8 +1,8 @@
-"""Measure how throughput and latency depend on the number of clients, shards and keys, and draw the diagrams in docs/performance.md.
+"""Measure how throughput and latency depend on the number of clients, shards and keys, and draw diagrams of that.
 
     cargo build --release
     python3 -m benches.speed.growth measure results.tsv     # starts and stops its own clusters on loopback
-    python3 -m benches.speed.growth draw results.tsv docs   # needs matplotlib
+    python3 -m benches.speed.growth draw results.tsv .      # needs matplotlib
 
 Each figure is the median of `--repeat` runs of `quorate bench` against node 1 of a cluster of three processes. A machine's speed changes
 within minutes, so each repetition measures all points of a diagram. Clusters with different numbers of keys run side by side; each is
