@@ -10,8 +10,8 @@
 //! ```
 //!
 //! Replies, digests and the work that a command is charged depend only on the text, never on how a rope is divided. Snapshots contain the
-//! text. Replicas must agree on the canonical form and on what a pattern matches, so `Cargo.toml` pins the crates that decide these, and a
-//! change of their results needs new [`Rules`](crate::Rules).
+//! text. Replicas must agree on the canonical form and on what a pattern matches, so a node tests the crates that decide these
+//! (`self_test.rs`).
 //!
 //! The commands are in `commands/json`, the changes for feeds in `changes/json.rs`, and RedisJSON's dumps in `rdb/json.rs`.
 
@@ -25,6 +25,7 @@ mod path;
 mod precision;
 mod rope;
 mod scan;
+mod self_test;
 #[cfg(test)]
 mod tests;
 mod work;
@@ -42,6 +43,7 @@ pub(crate) use parse::{Parsed, quoted};
 pub(crate) use path::{Last, Path};
 pub(crate) use precision::Precision;
 pub use rope::Rope;
+pub use self_test::self_test;
 pub(crate) use work::{Work, too_deep};
 
 /// Longer documents are ropes. The two forms have different digests, so this is part of the rules.

@@ -11,7 +11,7 @@ const SCANNED_BYTES_MAX: usize = 2 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Work {
-    steps: usize,
+    pub(super) steps: usize,
     replied: usize,
 }
 

@@ -4,7 +4,7 @@
 //! many times the memory of the text.
 
 mod parser;
-mod pattern;
+pub(super) mod pattern;
 mod select;
 
 use super::Parsed;

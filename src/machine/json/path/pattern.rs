@@ -26,11 +26,11 @@ struct Compiled {
 
 /// The patterns that one selection has used. `None`: it is not valid, and so matches nothing, as in Redis.
 #[derive(Default)]
-pub(super) struct Patterns(BTreeMap<Vec<u8>, Option<Compiled>>);
+pub(crate) struct Patterns(BTreeMap<Vec<u8>, Option<Compiled>>);
 
 impl Patterns {
     /// Whether the pattern matches a part of the text.
-    pub(super) fn find(&mut self, pattern: &[u8], text: &[u8], work: &mut Work) -> Result<bool, Reply> {
+    pub(crate) fn find(&mut self, pattern: &[u8], text: &[u8], work: &mut Work) -> Result<bool, Reply> {
         if !self.0.contains_key(pattern) {
             self.0.insert(pattern.to_vec(), compile(pattern, work)?);
         }
