@@ -484,6 +484,8 @@ async fn announce(starting: &Starting, node: &Node, ready: &watch::Sender<bool>,
         starting.open();
     };
     futures::join!(serving, quorate_cluster::caught_up(node));
+    // The first wait gives up if an election is slow. Now all groups have leaders, and whoever waits for `ready` expects all commands.
+    quorate_cluster::newest_rules(node).await;
     node.copy_loaded_scripts().await;
     // Nodes of one process share its limit of open files, so it is known only after all of them have started.
     limits::log_limits(node);

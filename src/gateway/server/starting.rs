@@ -118,13 +118,20 @@ impl Starting {
 
     /// Whether the node can't serve clients before others have started.
     pub(crate) fn needs_others(&self) -> bool {
+        !self.is_open() && self.inner.begun.elapsed() >= SETTLED && self.lacks_nodes()
+    }
+
+    /// Whether the start may need an operator. Otherwise it waits for elections or its disk, as every start does.
+    fn is_held_up(&self) -> bool {
+        self.inner.begun.elapsed() >= SETTLED || self.lacks_nodes()
+    }
+
+    fn lacks_nodes(&self) -> bool {
         let is_missing_some = |links: &Links| !links.missing().is_empty();
-        !self.is_open()
-            && self.inner.begun.elapsed() >= SETTLED
-            && match self.node() {
-                Some(node) => status::lacks_nodes(node),
-                None => self.inner.links.get().is_some_and(is_missing_some),
-            }
+        match self.node() {
+            Some(node) => status::lacks_nodes(node),
+            None => self.inner.links.get().is_some_and(is_missing_some),
+        }
     }
 
     /// What the start waits for, in one line.
@@ -135,7 +142,7 @@ impl Starting {
         if let Some(node) = self.node() {
             let readiness = status::readiness(node);
             return if readiness.is_ready {
-                "the node is about to serve clients".into()
+                "the node is fetching the cluster's rules, settings and users".into()
             } else {
                 readiness.in_words()
             };
@@ -153,7 +160,7 @@ impl Starting {
 
     /// Logs what the start waits for whenever that changes, until clients are served. From then on, logs lost peers.
     pub(crate) async fn log_progress(self) {
-        let (mut told, mut open) = (String::new(), self.inner.open.subscribe());
+        let (mut told, mut open) = (None, self.inner.open.subscribe());
         let mut next = HOLD_TIME;
         loop {
             // An error is impossible, since `self` holds the sender.
@@ -161,16 +168,19 @@ impl Starting {
                 .await
                 .is_ok()
             {
-                if !told.is_empty() {
+                if told.is_some() {
                     tracing::info!("serving clients");
                 }
                 break;
             }
             next = CHECK_INTERVAL;
-            let now = self.waits_for();
-            if now != told {
-                tracing::warn!("not serving clients yet: {now}");
-                told = now;
+            let now = (self.waits_for(), self.is_held_up());
+            if told.as_ref() != Some(&now) {
+                match &now {
+                    (what, true) => tracing::warn!("not serving clients yet: {what}"),
+                    (what, false) => tracing::info!("not serving clients yet: {what}"),
+                }
+                told = Some(now);
                 next = LOG_INTERVAL;
             }
         }
