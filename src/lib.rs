@@ -41,7 +41,7 @@
 //! | `server` (default) | the server, its program, and `testing`, which runs a cluster inside a program's tests |
 //! | `otel` | the server's program exports traces by OpenTelemetry's protocol |
 //!
-//! `examples/` has a shop, an order service, workers that share jobs, a rate limiter and a leader election. `src/ARCHITECTURE.md` describes the server.
+//! `examples/` has a bank, a shop, an order service, workers that share jobs, a rate limiter and a leader election. `src/ARCHITECTURE.md` describes the server.
 
 #![warn(unreachable_pub)]
 #![forbid(unsafe_code)]

@@ -8,7 +8,11 @@ mod cli;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    // Enables the failpoints that the FAILPOINTS variable names. Does nothing unless the build contains failpoints.
-    let _failpoints = fail::FailScenario::setup();
+    // Enables the failpoints that the FAILPOINTS variable names.
+    let _failpoints = has_failpoints().then(fail::FailScenario::setup);
     cli::main()
+}
+
+fn has_failpoints() -> bool {
+    quorate::base::failpoint::ALLOWED && fail::has_failpoints()
 }

@@ -1,12 +1,12 @@
 //! Plays the planner on large clusters, of which only the map exists, and prints the figures of `docs/scale.md`:
-//! `cargo test --test scale -- --nocapture`.
+//! `bash tests/extended pure scale:: --nocapture`.
 
 use std::time::{Duration, Instant};
 
-use quorate::base::{GroupId, NodeId, codec};
-use quorate::machine::map::{ClusterMap, MapChange, Member};
-use quorate::ring::place;
-use quorate::ring::planner::{Seen, next_changes, voters_after};
+use quorate_base::{GroupId, NodeId, codec};
+use quorate_machine::map::{ClusterMap, MapChange, Member};
+use quorate_ring::place;
+use quorate_ring::planner::{Seen, next_changes, voters_after};
 
 const ZONES: u64 = 10;
 
@@ -144,6 +144,7 @@ fn idle_messages(nodes: u64, groups: u16) -> u64 {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn sizes_of_clusters() {
     println!(
         "| nodes | groups | replicas a node | map, bytes | links | idle messages a second, a node | all nodes | a call, ms |"
@@ -167,6 +168,7 @@ fn sizes_of_clusters() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn a_thousand_nodes_change_with_few_moves() {
     let mut world = World::new(1000, 10_000);
     println!(

@@ -1,4 +1,4 @@
-//! A module for the crate `lock_api`, which `benches/locks.py` adds to a copy of it. At each tick of the process's processor time, the thread
+//! A module for the crate `lock_api`, which `benches/profiling/locks.py` adds to a copy of it. At each tick of the process's processor time, the thread
 //! that runs writes a line to standard error, with the address and the type of each mutex that it holds. Needs 64-bit Linux.
 
 extern crate std;

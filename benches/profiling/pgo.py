@@ -40,7 +40,7 @@ def rustc(what: str) -> str:
 def build(flag: str) -> pathlib.Path:
     # With --target, build scripts don't get the flag. Unlike RUSTFLAGS, --config keeps the flags of .cargo/config.toml.
     host = rustc("host-tuple")
-    command = ["cargo", "build", "--locked", "--release", "--bin", "quorate", "--target", host, "--target-dir", str(OUT)]
+    command = ["cargo", "build", "--locked", "--release", "--package", "quorate", "--target", host, "--target-dir", str(OUT)]
     subprocess.run([*command, "--config", f"build.rustflags={json.dumps([flag])}"], check=True, cwd=ROOT)
     return OUT / host / "release/quorate"
 

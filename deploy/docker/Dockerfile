@@ -7,7 +7,7 @@ FROM rust:1-slim-trixie AS build
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
-    cargo build --locked --profile dist --bin quorate \
+    cargo build --locked --profile dist --package quorate \
     && install -D --strip target/dist/quorate /image/usr/bin/quorate \
     && install -d /image/var/lib/quorate
 

@@ -131,7 +131,7 @@ pub const JOURNAL_MEMORY_BYTES: usize = 8 << 20;
 pub const JOURNAL_QUEUE_MAX: usize = 64 << 10;
 
 /// Free disk space below which a node refuses clients' writes: this fraction of the disk, at least `MIN` and
-/// at most `MAX`, plus what the largest of its next snapshots may take.
+/// at most `MAX`, plus what the largest of its next snapshots may take, and what the other groups have grown by.
 pub const DISK_RESERVE_SHARE: u64 = 16;
 pub const DISK_RESERVE_BYTES_MIN: u64 = 16 << 20;
 pub const DISK_RESERVE_BYTES_MAX: u64 = 256 << 20;

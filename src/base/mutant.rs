@@ -456,7 +456,7 @@ mutants! {
     /// A replay takes a group whose archive has ended for an idle one.
     EndedArchiveTrusted "ended-archive-trusted" "P16" Restores;
     /// After `quorate recover`, slots go where the cluster map has them, and not where their keys are.
-    RepairTrustsMap "repair-trusts-map" "P2" Restores;
+    RepairTrustsMap "repair-trusts-map" "P2" Repairs;
 
     // ── Change feeds
     /// The removal of an expired key is not captured.

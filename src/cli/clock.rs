@@ -17,7 +17,7 @@ const LOOK: Duration = Duration::from_millis(50);
 /// # Errors
 /// The build has no failpoints, or the file can't be read or contains no number.
 pub fn with_offset(file: &Path) -> Result<Clock, String> {
-    if !fail::has_failpoints() {
+    if !crate::has_failpoints() {
         return Err("only test builds (with failpoints) support this option".into());
     }
     let offset = Arc::new(AtomicI64::new(read(file)?));

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use quorate::base::version;
 use quorate::cluster::Env;
-use quorate::config::{Config, NodeSection};
+use quorate::config::Config;
 use quorate::gateway::{Server, ServerError, ServerOptions};
-use quorate::host::{Clock, LookAtMemory, system_clock, system_memory};
+use quorate::host::{Clock, LookAtMemory, files, system_clock, system_memory};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::manager::Manager;
@@ -44,6 +44,11 @@ pub fn dev(options: &super::DevOptions) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let nodes: Vec<u64> = config.nodes.iter().map(|node| node.id).collect();
+    // The user has not asked for a number of clients, so a lower one than the default is no reason for a warning.
+    config.limits.connections = config
+        .limits
+        .connections
+        .min(files::clients_max_among(nodes.len()));
     run(config, &nodes, &Origin::Dev, &Machine::real())
 }
 
@@ -74,6 +79,11 @@ pub fn server(options: &super::ServerOptions) -> ExitCode {
     for warning in &found.warnings {
         tracing::warn!("{warning}");
     }
+    // Not for `dev`: its nodes are one program, so they agree in any case.
+    if let Err(why) = quorate::machine::json::self_test() {
+        out::error(why);
+        return ExitCode::FAILURE;
+    }
     if options.check {
         return ExitCode::SUCCESS;
     }
@@ -91,12 +101,12 @@ pub fn server(options: &super::ServerOptions) -> ExitCode {
         }
     };
     let memory_root = options.memory_root.as_deref();
-    if memory_root.is_some() && !fail::has_failpoints() {
+    if memory_root.is_some() && !crate::has_failpoints() {
         out::error("--memory-root: only test builds (with failpoints) support this option");
         return ExitCode::from(2);
     }
     if options.next_release {
-        if !fail::has_failpoints() {
+        if !crate::has_failpoints() {
             out::error("--next-release: only test builds (with failpoints) support this option");
             return ExitCode::from(2);
         }
@@ -162,10 +172,12 @@ fn run(config: Config, ids: &[u64], origin: &Origin<'_>, machine: &Machine) -> E
         Ok(runtime) => runtime,
         Err(code) => return code,
     };
-    runtime.block_on(serve(&config, servers)).unwrap_or_else(|e| {
-        out::error(e);
-        ExitCode::FAILURE
-    })
+    runtime
+        .block_on(serve(&started::greeting(&config, ids, origin), servers))
+        .unwrap_or_else(|e| {
+            out::error(e);
+            ExitCode::FAILURE
+        })
 }
 
 /// The signals that stop the process.
@@ -193,11 +205,11 @@ impl Signals {
 
 /// Runs the nodes until a signal arrives or one of them has stopped by itself. Then stops all. A second signal ends the process at once,
 /// which is safe, since acknowledged writes are on disk.
-async fn serve(config: &Config, servers: Vec<Server>) -> io::Result<ExitCode> {
+async fn serve(greeting: &str, servers: Vec<Server>) -> io::Result<ExitCode> {
     let (mut signals, manager) = (Signals::listen()?, Manager::find());
     tokio::select! {
         what = signals.next() => tracing::info!("{what}: stopping"),
-        () = wait(config, &servers, &manager) => {}
+        () = wait(greeting, &servers, &manager) => {}
     }
     manager.tell("STOPPING=1");
     Ok(tokio::select! {
@@ -209,8 +221,8 @@ async fn serve(config: &Config, servers: Vec<Server>) -> io::Result<ExitCode> {
     })
 }
 
-/// Prints a line when all nodes are ready. Returns when one has stopped by itself.
-async fn wait(config: &Config, servers: &[Server], manager: &Manager) {
+/// Prints the greeting when all nodes are ready. Returns when one has stopped by itself.
+async fn wait(greeting: &str, servers: &[Server], manager: &Manager) {
     let ready = async {
         for server in servers {
             if server.ready().wait_for(|&ready| ready).await.is_err() {
@@ -218,14 +230,8 @@ async fn wait(config: &Config, servers: &[Server], manager: &Manager) {
                 std::future::pending::<()>().await;
             }
         }
-        let mine = |id: u64| servers.iter().any(|server| server.id() == id);
-        let nodes = config.nodes.iter().filter(|node| mine(node.id));
-        let clients: Vec<String> = nodes.map(NodeSection::client_address).collect();
-        let (clients, shards) = (clients.join(" "), config.cluster.shards);
-        // The nodes go on, even if this line can't be printed.
-        let _ = out::print(&format!(
-            "ready: {clients} serve Redis clients ({shards} shards); Ctrl-C stops\n"
-        ));
+        // The nodes go on, even if it can't be printed.
+        let _ = out::print(greeting);
         manager.tell("READY=1");
         manager.keep_notifying(servers).await;
     };

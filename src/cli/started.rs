@@ -1,9 +1,10 @@
-//! What `quorate dev` and `quorate server` say about a start: to the log, what is started, and to the user, what to change if it fails.
+//! What `quorate dev` and `quorate server` say about a start: to the log, what is started, and to the user, where to connect or what to
+//! change.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use quorate::config::{Config, NO_FILE};
+use quorate::config::{Config, NO_FILE, NodeSection};
 use quorate::gateway::ServerError;
 use quorate::host::LookAtMemory;
 use quorate::storage::{DirectoryLock, IN_USE};
@@ -97,4 +98,29 @@ pub fn log(config: &Config, nodes: &[u64], origin: &Origin<'_>, look_at_memory: 
             dir.display()
         );
     }
+}
+
+/// What is printed when the nodes are ready. Scripts wait for its first line.
+pub fn greeting(config: &Config, ids: &[u64], origin: &Origin<'_>) -> String {
+    let mut nodes = config.nodes.iter().filter(|node| ids.contains(&node.id));
+    let clients: Vec<String> = nodes.clone().map(NodeSection::client_address).collect();
+    let (clients, shards) = (clients.join(" "), config.cluster.shards);
+    let mut lines = vec![format!(
+        "ready: {clients} serve Redis clients ({shards} shards); Ctrl-C stops"
+    )];
+    if let (Origin::Dev, Some(first)) = (origin, nodes.next()) {
+        let (port, other) = (
+            first.client.port(),
+            nodes.next_back().unwrap_or(first).client.port(),
+        );
+        lines.push(format!("  console: http://{}/console", first.admin));
+        lines.push(format!("  try:     redis-cli -p {port} MSET alice 100 bob 0"));
+        lines.push(format!("           redis-cli -p {other} MGET alice bob"));
+    }
+    if cfg!(debug_assertions) {
+        lines.push(
+            "This is a debug build, which is slow. For real use: cargo install --locked --path .".into(),
+        );
+    }
+    lines.join("\n") + "\n"
 }

@@ -79,6 +79,13 @@ pub fn clients_max() -> usize {
     clients_of(limit(), NODES.load(Ordering::Relaxed))
 }
 
+/// How many clients each node will be able to serve if this process starts so many `nodes`.
+#[must_use]
+pub fn clients_max_among(nodes: usize) -> usize {
+    raise_limit();
+    clients_of(limit(), nodes)
+}
+
 fn clients_of(limit: usize, nodes: usize) -> usize {
     (limit / nodes.max(1)).saturating_sub(FILES_RESERVED).max(1)
 }

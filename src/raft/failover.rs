@@ -94,7 +94,7 @@ impl Group {
 
     /// Stands for election, if a quorum would elect this replica.
     async fn take_over(&self, links: &Links) -> Option<()> {
-        fail::fail_point!("no-early-election", |_| None);
+        quorate_base::fail_point!("no-early-election", |_| None);
         let (inner, me) = (&self.inner, self.inner.shared.node);
         self.wait_until_free().await;
         let vote = inner.journal.with(inner.id.number(), |log| log.vote.clone())?;

@@ -1,8 +1,7 @@
 //! Makes one replica differ from the others, to test that digests find it. Active only in test builds (failpoint `apply-loses-writes`)
 //! and in builds with the mutant `OneReplicaDiffers`.
 
-use fail::fail_point;
-
+use quorate_base::fail_point;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_machine::{Batch, Body, Command, Touches};
 

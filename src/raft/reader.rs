@@ -239,7 +239,7 @@ impl Reader {
             let occupied = self.shared.occupation.begin().await;
             let shared = Arc::clone(&self.shared);
             elsewhere(async move {
-                fail::fail_point!("long-read");
+                quorate_base::fail_point!("long-read");
                 look(&shared, now, looked_at, Some(occupied))
             })
             .await

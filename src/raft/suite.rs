@@ -222,12 +222,19 @@ async fn heartbeats_go_on_while_an_entry_of_many_keys_is_applied_or_brought_to_i
 
 #[test]
 fn storage_passes_openrafts_suite() {
+    pass_suite(usize::MAX);
+}
+
+#[test]
+fn storage_passes_openrafts_suite_with_no_entry_in_memory() {
+    pass_suite(0);
+}
+
+fn pass_suite(in_memory: usize) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .expect("runtime");
-    for in_memory in [usize::MAX, 0] {
-        let suite = Suite::test_all(Builder(in_memory));
-        runtime.block_on(suite).expect("the suite passes");
-    }
+    let suite = Suite::test_all(Builder(in_memory));
+    runtime.block_on(suite).expect("the suite passes");
 }

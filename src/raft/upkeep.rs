@@ -178,7 +178,7 @@ impl Group {
         let shared = &self.inner.shared;
         let (applied, copy) = shared.with(|state| (state.applied, state.machine.freeze()));
         let walk = move || {
-            fail::fail_point!("digest-walks");
+            quorate_base::fail_point!("digest-walks");
             copy.digest().map_err(io::Error::other)
         };
         Ok((

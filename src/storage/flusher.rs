@@ -241,7 +241,7 @@ impl Flusher {
         const UNKNOWN: &str =
             "could not be synced; how much of it is on disk is unknown until the next start reads it";
         // Tests make the disk slow here.
-        fail::fail_point!("journal-sync");
+        quorate_base::fail_point!("journal-sync");
         self.segments.sync().map_err(|e| self.fail(UNKNOWN, &e))?;
         let noted = self
             .watermark

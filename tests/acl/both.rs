@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use quorate::resp::Protocol;
 
-use crate::meaning::Meaning;
-use crate::redis::Connection;
-use crate::resp::{Reply, render};
+use crate::acl::meaning::Meaning;
+use test_support::redis::Connection;
+use test_support::resp::{Reply, render};
 
 pub struct Both<'a> {
     redis: Connection,

@@ -4,8 +4,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use crate::meaning::Meaning;
-use crate::trial::{Request, words};
+use crate::acl::meaning::Meaning;
+use crate::acl::trial::{Request, words};
 
 const KEYS: &[&str] = &["a1", "a2", "b1", "b2"];
 const PATTERNS: &[&str] = &["a*", "b?", "*1", "[ab]2", "a1", "b1"];

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use quorate::resp::Protocol;
 
-use crate::redis::Connection;
-use crate::resp::Reply;
+use test_support::redis::Connection;
+use test_support::resp::Reply;
 
 type Commands = BTreeSet<String>;
 

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use quorate::resp::Protocol;
 
-use crate::both::Both;
-use crate::meaning::Meaning;
+use crate::acl::both::Both;
+use crate::acl::meaning::Meaning;
 
 pub type Request = Vec<String>;
 

@@ -1,7 +1,7 @@
 //! The order of the modules within a layer.
 
-use crate::rust_tokens::{paths, tokens};
-use crate::{Finding, Source, look_up, module};
+use crate::architecture::rust_tokens::{paths, tokens};
+use crate::architecture::{Finding, Source, look_up, module};
 
 /// The modules of a layer: its folders, and the files beside them. A module may import only those before it in its list. Layers that are
 /// not listed have no order.

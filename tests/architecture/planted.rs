@@ -1,6 +1,6 @@
 //! Tests the rules of `architecture.rs`: each must report planted violations, and accept similar code that is allowed.
 
-use crate::{
+use crate::architecture::{
     FILE_LINES_MAX, FUNCTION_LINES_MAX, Finding, Source, file_lengths, function_lengths, modules, purity,
     ratchet, unfinished,
 };

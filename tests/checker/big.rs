@@ -1,5 +1,5 @@
 //! Large valid histories, and the same ones with a single error. The tests print how long the checkers take, but no time
-//! makes them fail. For meaningful times: `cargo test --release --test checker big -- --nocapture --include-ignored`.
+//! makes them fail. For meaningful times: `bash tests/extended pure checker big -- --nocapture --include-ignored`.
 #![expect(
     clippy::disallowed_methods,
     reason = "the time is printed, and nothing depends on it"
@@ -7,12 +7,12 @@
 
 use std::time::Instant;
 
-use crate::checker::linear::{self, Operation, Outcome};
-use crate::checker::list_append::{self, Op, Txn};
-use crate::checker::register::{Call, Register, RegisterOperation, Reply};
+use test_support::checker::linear::{self, Operation, Outcome};
+use test_support::checker::list_append::{self, Op, Txn};
+use test_support::checker::register::{Call, Register, RegisterOperation, Reply};
 
-use crate::rng::Rng;
-use crate::stores::{Isolation, Planned, Shape, run, transactions};
+use crate::checker::stores::{Isolation, Planned, Shape, run, transactions};
+use test_support::rng::Rng;
 
 const CLIENTS: usize = 16;
 
@@ -194,7 +194,7 @@ fn histories_of_10_000_register_operations_are_judged_correctly() {
 }
 
 #[test]
-#[ignore = "seconds in release, more in debug"]
+#[ignore = "extended suite"]
 fn histories_of_100_000_register_operations_are_judged_correctly() {
     registers(100_000);
 }
@@ -236,7 +236,7 @@ fn histories_of_20_000_transactions_are_judged_correctly() {
 }
 
 #[test]
-#[ignore = "seconds in release, more in debug"]
+#[ignore = "extended suite"]
 fn histories_of_500_000_transactions_are_judged_correctly() {
     lists(500_000);
 }
@@ -260,7 +260,7 @@ fn a_history_without_any_isolation_is_rejected() {
 
 /// A cycle through a million transactions, each reading its neighbour's key: the checker must not recurse or be quadratic.
 #[test]
-#[ignore = "seconds in release, more in debug"]
+#[ignore = "extended suite"]
 fn a_cycle_of_1_000_000_transactions_is_found() {
     let txns = 1_000_000;
     let history: Vec<Txn> = (0..txns)

@@ -1,7 +1,7 @@
 //! The linearizability checker on small hand-made register histories.
 
-use crate::checker::linear::{self, Answer, Operation, Outcome, check_within};
-use crate::checker::register::{Call, Register, RegisterOperation, Reply};
+use test_support::checker::linear::{self, Answer, Operation, Outcome, check_within};
+use test_support::checker::register::{Call, Register, RegisterOperation, Reply};
 
 use Call::{Delete, Get, Incr, Set, SetIf};
 use Reply::{Count, Deleted, Stored, Swapped, Value};

@@ -1,11 +1,11 @@
 //! Compares the linearizability checker with a brute-force search over all orders, on random histories of a few operations.
 
-use crate::checker::linear::{Makes, Model, Operation, Outcome, check, check_within};
-use crate::checker::register::{Call, Register, Reply};
+use test_support::checker::linear::{Makes, Model, Operation, Outcome, check, check_within};
+use test_support::checker::register::{Call, Register, Reply};
 
-use crate::rng::Rng;
-use crate::rounds;
-use crate::stores::{Planned, run};
+use crate::checker::rounds;
+use crate::checker::stores::{Planned, run};
+use test_support::rng::Rng;
 
 /// Whether any order is valid that contains all completed operations and any subset of the unknown ones.
 fn any_order<M: Model>(model: &M, history: &[Operation<M::Call, M::Reply>]) -> bool {
@@ -218,6 +218,7 @@ impl Tally {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn the_register_checker_agrees_with_trying_all_orders() {
     let mut tally = Tally::default();
     let answer = |state: &Option<u64>, call: &Call| Register::run(*state, *call).expect("small numbers");
@@ -264,6 +265,7 @@ fn the_register_checker_agrees_with_trying_all_orders() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn the_queue_checker_agrees_with_trying_all_orders() {
     let mut tally = Tally::default();
     for seed in 0..rounds(50_000) {

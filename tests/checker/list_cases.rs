@@ -1,6 +1,6 @@
 //! The transaction checker on small hand-made histories: one for each anomaly, beside a similar valid one.
 
-use crate::checker::list_append::{Cycle, Kind, Op, Outcome, Txn, check};
+use test_support::checker::list_append::{Cycle, Kind, Op, Outcome, Txn, check};
 
 /// A committed transaction. All of them are concurrent; [`during`] makes one with other times.
 pub fn txn(ops: &[Op]) -> Txn {

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::list_append::{Cycle, Kind, Op, Outcome, Txn, check};
+use test_support::checker::list_append::{Cycle, Kind, Op, Outcome, Txn, check};
 
-use crate::rng::Rng;
-use crate::rounds;
-use crate::stores::{Isolation, Shape, transactions};
+use crate::checker::rounds;
+use crate::checker::stores::{Isolation, Shape, transactions};
+use test_support::rng::Rng;
 
 type Lists = BTreeMap<u64, Vec<u64>>;
 
@@ -162,6 +162,7 @@ const ISOLATIONS: [Isolation; 4] = [
 ];
 
 #[test]
+#[ignore = "extended suite"]
 fn the_transaction_checker_agrees_with_trying_all_orders() {
     let mut kinds: BTreeMap<Kind, u64> = BTreeMap::new();
     let (mut accepted, mut rejected) = (0_u64, 0_u64);

@@ -1,7 +1,7 @@
 //! The transaction checker on small histories with pipelines: each anomaly beside similar valid histories.
 
-use crate::checker::list_append::{Kind, Txn, check};
-use crate::list_cases::{a, aborted, during, illegal, legal, r, txn, unknown};
+use crate::checker::list_cases::{a, aborted, during, illegal, legal, r, txn, unknown};
+use test_support::checker::list_append::{Kind, Txn, check};
 
 /// A history of these pipelines.
 fn pipelines(all: &[&[Txn]]) -> Vec<Txn> {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::linear::{Model, Operation, Outcome};
-use crate::checker::list_append::{self, Op, Txn};
+use test_support::checker::linear::{Model, Operation, Outcome};
+use test_support::checker::list_append::{self, Op, Txn};
 
-use crate::rng::Rng;
+use test_support::rng::Rng;
 
 /// A call and its times. It takes effect at `point`, between `invoked` and `at`, or later if its outcome is unknown.
 pub struct Planned<C> {

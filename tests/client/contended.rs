@@ -2,8 +2,8 @@
 
 use quorate::client::{Client, Error};
 
-use crate::run;
-use crate::typed::CLUSTER;
+use crate::client::run;
+use crate::client::typed::CLUSTER;
 
 const TASKS: i64 = 24;
 const CALLS: i64 = 5;
@@ -52,6 +52,7 @@ fn scripts_on_one_key_all_run_once() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn moves_between_shards_all_happen_once() {
     run(async {
         let client = Client::connect(&CLUSTER.addrs()).await.expect("connects");
@@ -100,6 +101,7 @@ fn a_script_whose_own_error_asks_for_a_retry_runs_once() {
 
 /// A numbered script has one run for each number. Fails if the nodes don't hold the plain writes back for the next one.
 #[test]
+#[ignore = "extended suite"]
 fn plain_writes_to_a_key_do_not_starve_scripts() {
     const SLOW: &str = "local n = redis.call('INCR', KEYS[1]) for i = 1, 3e5 do end return n";
     run(async {

@@ -28,6 +28,7 @@ async fn repeat(client: Client, request: String, replies: Arc<AtomicUsize>) {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn a_node_that_is_killed_during_transactions_starts_again() {
     let mut cluster = Cluster::start(1, 4).expect("the cluster starts");
     for _ in 0..5 {

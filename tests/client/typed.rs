@@ -11,7 +11,7 @@ use quorate::client::{
 };
 use quorate::testing::Cluster;
 
-use crate::{run, until};
+use crate::client::{run, until};
 
 pub static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| Cluster::start(3, 4).expect("the cluster starts"));
 
@@ -119,6 +119,7 @@ fn tasks_that_share_a_connection_get_their_own_replies() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn snapshots_see_no_half_transaction() {
     run(async {
         let client = connect().await;

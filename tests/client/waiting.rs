@@ -7,7 +7,7 @@ use quorate::client::{Client, Delivered, Heard, Messages, Popped};
 use quorate::testing::Cluster;
 use tokio::time::timeout;
 
-use crate::run;
+use crate::client::run;
 
 /// The next entry has this number.
 #[track_caller]

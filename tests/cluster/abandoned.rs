@@ -4,9 +4,9 @@
 use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
-use crate::nodes::{Nodes, READY, free_port};
-use crate::wait::eventually;
-use crate::wire::{Client, Reply, encode};
+use test_support::nodes::{Nodes, READY, free_port};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, encode};
 
 /// Three nodes, and the address of the first for memcached clients.
 fn start() -> (Nodes, SocketAddr) {

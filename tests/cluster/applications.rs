@@ -9,24 +9,17 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::thread;
 
-use crate::load::{Load, REST_LIMIT, StopOnPanic, with_short_timeouts};
-use crate::nodes::{NODES, Nodes};
-use crate::within;
+use crate::cluster::load::{Load, REST_LIMIT, StopOnPanic, with_short_timeouts};
 use attempts::Client;
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::within;
 
-#[path = "applications/attempts.rs"]
 mod attempts;
-#[path = "applications/boards.rs"]
 mod boards;
-#[path = "applications/jobs.rs"]
 mod jobs;
-#[path = "applications/limiter.rs"]
 mod limiter;
-#[path = "applications/locks.rs"]
 mod locks;
-#[path = "applications/sessions.rs"]
 mod sessions;
-#[path = "applications/stream.rs"]
 mod stream;
 
 /// The work that each application must do between two kills.

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, words};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, words};
 
 const KEYS: usize = 400;
 /// The node that fails to start.
@@ -338,7 +338,7 @@ impl Mount {
         if mount.status().is_ok_and(|status| status.success()) {
             return Some(Mount(at.into()));
         }
-        crate::skip::skip("mounting a tmpfs needs root, so no read-only disk was tried");
+        test_support::skip::skip("mounting a tmpfs needs root, so no read-only disk was tried");
         None
     }
 

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Fate, Reply, words};
-use crate::{eventually, now};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::{eventually, now};
+use test_support::wire::{Client, Fate, Reply, words};
 
 const ACCOUNTS: u64 = 100;
 const OPENING: i64 = 1000;

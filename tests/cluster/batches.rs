@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
 use std::time::Duration;
 
-use crate::eventually;
-use crate::nodes::{NODES, Nodes, READY, group_of};
-use crate::wire::{Client, Reply, encode};
+use test_support::nodes::{NODES, Nodes, READY, group_of};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, encode};
 
 /// Counts up, and notes each number in a list on another shard, which it doesn't name.
 const COUNT: &str = "local n = redis.call('incr', KEYS[1]) redis.call('rpush', 'noted', n) return n";

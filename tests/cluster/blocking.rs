@@ -3,10 +3,10 @@
 use std::net::Shutdown;
 use std::time::Duration;
 
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
-use crate::wait::now;
-use crate::wire::{Client, Reply, encode, words};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wait::now;
+use test_support::wire::{Client, Reply, encode, words};
 
 pub const LONG: Duration = Duration::from_secs(30);
 /// Longer than the messages of two clients can differ in delay.

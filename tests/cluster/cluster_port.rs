@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use quorate::base::slot::{SLOTS, slot_of};
 
-use crate::eventually;
-use crate::nodes::{NODES, Nodes, free_port};
-use crate::wire::{Client, Reply};
+use test_support::nodes::{NODES, Nodes, free_port};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply};
 
 /// How long after a death the others may need to elect leaders and to show them.
 const TIMEOUT: Duration = Duration::from_secs(20);

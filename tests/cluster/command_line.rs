@@ -7,11 +7,11 @@ use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::admin_port::admin;
-use crate::nodes::members::quorate;
-use crate::nodes::{Launch, NODES, Nodes};
-use crate::wire::Reply;
-use crate::{eventually, now};
+use test_support::admin_port::admin;
+use test_support::nodes::members::quorate;
+use test_support::nodes::{Launch, NODES, Nodes};
+use test_support::wait::{eventually, now};
+use test_support::wire::Reply;
 
 const SOON: Duration = Duration::from_secs(20);
 /// Users learn within two seconds that no node answers. The rest is for busy test machines.
@@ -259,7 +259,7 @@ fn runs_with_log(log: Stdio) {
     drop((child.stdout.take(), child.stderr.take()));
     let address = nodes.address(1).to_string();
     // It has logged why it waits by the time that it says so to clients.
-    let answered = crate::within(SOON, || {
+    let answered = test_support::wait::within(SOON, || {
         let ended = child.try_wait().expect("it can be waited for");
         assert!(ended.is_none(), "{ended:?}");
         let ran = quorate(&["status", "--addr", &address]);

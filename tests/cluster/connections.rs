@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use quorate::testing::Cluster;
 
-use crate::nodes::{Launch, Nodes};
-use crate::wire::{Client, Reply, encode, words};
+use test_support::nodes::{Launch, Nodes};
+use test_support::wire::{Client, Reply, encode, words};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// More than the buffers of any socket hold.
@@ -163,7 +163,7 @@ fn a_node_with_few_file_descriptors_refuses_clients_and_keeps_working() {
 
 /// Waits until `count` connections to a port have the kernel's keepalive timer. While data is in flight, they have another timer.
 fn expect_kept_alive(port: u16, count: usize) {
-    crate::eventually(&format!("{count} connections are probed"), TIMEOUT, || {
+    test_support::wait::eventually(&format!("{count} connections are probed"), TIMEOUT, || {
         (kept_alive(port) == count).then_some(())
     });
 }
@@ -348,7 +348,7 @@ fn client_info_has_every_field_of_redis_with_true_values() {
     slow.send(&echo.repeat(PIPELINE_BYTES / 10_000))
         .expect("the node reads");
     let mut listed = BTreeMap::new();
-    crate::eventually("replies pile up for the slow client", TIMEOUT, || {
+    test_support::wait::eventually("replies pile up for the slow client", TIMEOUT, || {
         let list = call(&mut client, &["CLIENT", "LIST"]).text().expect("a text");
         listed = list
             .lines()
@@ -384,7 +384,7 @@ fn nothing_of_a_killed_client_takes_effect_after_client_kill_has_replied() {
         killed
             .send(&pipeline.map(encode).concat())
             .expect("the node is up");
-        crate::eventually("the pipeline has begun", TIMEOUT, || {
+        test_support::wait::eventually("the pipeline has begun", TIMEOUT, || {
             call(&mut killer, &["GET", "begun"])
                 .text()
                 .filter(|begun| *begun == id)

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::eventually;
-use crate::nodes::{Launch, NODES, Nodes};
-use crate::wire::{Client, Reply, encode};
+use test_support::nodes::{Launch, NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, encode};
 
 /// How long it may take to notice a difference. Less than a second is usual, since `digest_ms` is 300; slow machines take longer.
 const NOTICED: Duration = Duration::from_secs(15);
@@ -156,11 +156,11 @@ fn an_idle_cluster_logs_no_digests() {
         groups.map(|group| group["last_log"].as_u64()).collect()
     };
     // No new entry for a second, in which ten digests would be due.
-    let mut still = (Vec::new(), crate::now());
+    let mut still = (Vec::new(), test_support::wait::now());
     eventually("the logs stop growing", NOTICED, || {
         let now = logged(&nodes)?;
         if now != still.0 {
-            still = (now, crate::now());
+            still = (now, test_support::wait::now());
         }
         (still.1.elapsed() > Duration::from_secs(1)).then_some(())
     });

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, words};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, words};
 
 const KEYS: usize = 200;
 const VALUE_BYTES: usize = 1024;

@@ -8,12 +8,12 @@ use std::thread;
 
 use quorate::config::NodeFile;
 
-use crate::bank::StopAtEnd;
-use crate::eventually;
-use crate::nodes::members::quorate;
-use crate::nodes::{READY, free_port};
-use crate::users::{call, ok};
-use crate::wire::{Client, Reply, words};
+use crate::cluster::bank::StopAtEnd;
+use crate::cluster::users::{call, ok};
+use test_support::nodes::members::quorate;
+use test_support::nodes::{READY, free_port};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, words};
 
 /// A node that has only variables.
 struct Node {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate::testing::Cluster;
 
-use crate::wait::eventually;
-use crate::wire::{Client, Reply, encode};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, encode};
 
 const SCRIPT: &str = include_str!("events.script");
 /// How long an event may take to arrive.

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::admin_port::admin;
-use crate::digests::assert_equal;
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Reply};
+use crate::cluster::digests::assert_equal;
+use test_support::admin_port::admin;
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply};
 
 const LIMIT: u64 = 4 << 20;
 /// What may be under way beyond the limit: one entry a shard.

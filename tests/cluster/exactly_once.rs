@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use quorate::base::GroupId;
 
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Fate, Reply, words};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Fate, Reply, words};
 
 const SESSION: &str = "5e5510";
 const AGAIN: Duration = Duration::from_secs(20);
@@ -193,7 +193,7 @@ fn a_repeated_request_is_not_executed_even_if_it_would_touch_other_shards() {
     let old = nodes.key_per_shard("old");
     assert_eq!(last(&nodes, 1, 7, &[], &[&["INCR", &old[0]]]), Reply::Int(1));
     // All replicas have the record then, as after a start.
-    crate::digests::assert_equal(&nodes);
+    crate::cluster::digests::assert_equal(&nodes);
     let eval: &[&[&str]] = &[&["EVAL", SPREADS, "1", &old[0], &old[1]]];
     assert_eq!(
         last(&nodes, 2, 7, &[], eval),

@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use quorate::base::GroupId;
 
-use crate::nodes::{NODES, Nodes, UNPREPARED, one_coordinator};
-use crate::wire::{Client, Fate, Reply, words};
-use crate::{eventually, now};
+use test_support::nodes::failing::{
+    preferred, start_with_failing_leader, start_with_failpoint, wait_leading,
+};
+use test_support::nodes::{NODES, Nodes, UNPREPARED, one_coordinator};
+use test_support::wait::{eventually, now};
+use test_support::wire::{Client, Fate, Reply, words};
 
 pub const COORDINATOR: GroupId = GroupId::Coordinator(0);
 /// How long a dead leader's groups may be without a new one. Less than 3 s is usual; slow machines take longer.
 const ELECTION: Duration = Duration::from_secs(10);
-/// How long it may take until the leadership is back at the preferred node.
-const HAND_OVER: Duration = Duration::from_secs(30);
 const DEATH: Duration = Duration::from_secs(10);
 
 const STREAM_CLIENTS: usize = 4;
@@ -120,14 +121,6 @@ pub fn wait_leaders(nodes: &Nodes, at: u64, dead: u64) {
     );
 }
 
-fn wait_leading(nodes: &Nodes, node: u64, group: GroupId) {
-    eventually(&format!("node {node} leads {group}"), HAND_OVER, || {
-        // A leader that has been replaced may not know it yet.
-        let agrees = |&each: &u64| nodes.leader(each, &group.to_string()) == Some(node);
-        NODES.iter().all(agrees).then_some(())
-    });
-}
-
 /// Asserts that what the client was told matches whether the transaction was executed.
 fn compare(fate: &Fate, done: bool, client: &mut Client) {
     match fate {
@@ -198,30 +191,6 @@ fn die_at(nodes: &mut Nodes, leader: u64, point: &str, attempt: &Attempt, must_c
         assert_eq!(attempt.outcome(&mut nodes.client(node)), done, "at node {node}");
         nodes.wait_unprepared(node);
     }
-}
-
-/// Starts all nodes; `node` dies when it reaches `point`.
-fn start_with_failpoint(nodes: &mut Nodes, node: u64, point: &str) {
-    for each in NODES {
-        nodes.launch(each, (each == node).then_some(point));
-    }
-    for each in NODES {
-        nodes.wait_ready(each);
-        nodes.wait_member(each);
-    }
-}
-
-/// The node that leads a group when all nodes are up.
-fn preferred(nodes: &Nodes, group: GroupId) -> u64 {
-    nodes.config.placement()[&group][0]
-}
-
-/// Starts all nodes, and returns the leader of `group`, which dies when it reaches `point`.
-pub fn start_with_failing_leader(nodes: &mut Nodes, group: GroupId, point: &str) -> u64 {
-    let leader = preferred(nodes, group);
-    start_with_failpoint(nodes, leader, point);
-    wait_leading(nodes, leader, group);
-    leader
 }
 
 /// Tests an MSET on a fresh cluster, then a MULTI after the restarted node leads again.

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use crate::eventually;
-use crate::load::with_short_timeouts;
-use crate::nodes::members::{Ran, quorate};
-use crate::nodes::{NODES, Nodes};
+use crate::cluster::load::with_short_timeouts;
+use test_support::nodes::members::{Ran, quorate};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
 
 const SOON: Duration = Duration::from_secs(30);
 const FEED: &str = "changes";

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::eventually;
-use crate::load::with_short_timeouts;
-use crate::nodes::{NODES, Nodes};
-use crate::resharding::spread;
-use crate::wire::{Client, Reply, encode, words};
+use crate::cluster::load::with_short_timeouts;
+use crate::cluster::resharding::spread;
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, encode, words};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -210,7 +210,7 @@ fn load_export(nodes: &Nodes, copy: &mut BTreeMap<String, i64>) -> String {
         .expect("a position");
     let other = quorate::testing::Cluster::start(1, 1).expect("a cluster");
     let address = other.addrs()[0];
-    let imported = crate::nodes::members::quorate(&["import", file, "--addr", &address.to_string()]);
+    let imported = test_support::nodes::members::quorate(&["import", file, "--addr", &address.to_string()]);
     assert_eq!(imported.code, Some(0), "{imported:?}");
     let mut client = Client::open(address).expect("it is up");
     for key in items(&call(&mut client, "KEYS *")).iter().filter_map(Reply::text) {
@@ -234,7 +234,7 @@ fn an_export_and_the_feed_give_the_state_through_kills_and_resharding() {
         });
     };
     let mut after = thread::scope(|scope| {
-        let _stop = crate::bank::StopAtEnd(&stop);
+        let _stop = crate::cluster::bank::StopAtEnd(&stop);
         for _ in 0..3 {
             scope.spawn(|| transfer(&addresses, &keys, &done, &stop));
         }

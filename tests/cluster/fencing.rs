@@ -14,17 +14,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::nodes::{NODES, Nodes};
-use crate::wire::Reply;
-use crate::{eventually, now};
 use holders::{LEASE, Plan, places};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::{eventually, now};
+use test_support::wire::Reply;
 
-#[path = "fencing/holders.rs"]
 mod holders;
 
 /// The test of this binary that the programs run.
 const TEST: &str =
-    "fencing::only_writes_of_the_present_holder_count_while_leaders_die_and_holders_are_stopped";
+    "cluster::fencing::only_writes_of_the_present_holder_count_while_leaders_die_and_holders_are_stopped";
 const PROGRAMS: u64 = 2;
 const LOCKS_TAKEN: u64 = 200;
 /// Locks that must be taken while a leader is dead, or while a program is stopped.

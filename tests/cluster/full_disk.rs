@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Reply, words};
-use crate::{eventually, within};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::{eventually, within};
+use test_support::wire::{Client, Reply, words};
 
 const INSIDE: &str = "QUORATE_TEST_OWN_MOUNTS";
 const DISK_MIB: u64 = 300;
@@ -31,7 +31,7 @@ fn may_mount(test: &str) -> bool {
     };
     let tried = mounts(&["mount", "-t", "tmpfs", "quorate", "/mnt"]).output();
     if !tried.is_ok_and(|output| output.status.success()) {
-        crate::skip::skip("mounting file systems takes root and `unshare -m`");
+        test_support::skip::skip("mounting file systems takes root and `unshare -m`");
         return false;
     }
     let program = std::env::current_exe().expect("this program has a path");
@@ -235,7 +235,7 @@ fn check_own_numbers(addresses: &[SocketAddr], keys: &[String]) {
 
 #[test]
 fn full_disks_refuse_writes_but_end_no_node_and_lose_no_data() {
-    if !may_mount("full_disk::full_disks_refuse_writes_but_end_no_node_and_lose_no_data") {
+    if !may_mount("cluster::full_disk::full_disks_refuse_writes_but_end_no_node_and_lose_no_data") {
         return;
     }
     let mut small = SmallDisks::start();
@@ -302,7 +302,7 @@ fn full_disks_refuse_writes_but_end_no_node_and_lose_no_data() {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn clients_can_delete_keys_after_the_data_has_filled_the_disks() {
-    if may_mount("full_disk::clients_can_delete_keys_after_the_data_has_filled_the_disks") {
+    if may_mount("cluster::full_disk::clients_can_delete_keys_after_the_data_has_filled_the_disks") {
         fill_and_delete(true);
     }
 }
@@ -310,7 +310,7 @@ fn clients_can_delete_keys_after_the_data_has_filled_the_disks() {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn clients_can_delete_keys_after_writes_have_outrun_the_snapshots() {
-    if may_mount("full_disk::clients_can_delete_keys_after_writes_have_outrun_the_snapshots") {
+    if may_mount("cluster::full_disk::clients_can_delete_keys_after_writes_have_outrun_the_snapshots") {
         fill_and_delete(false);
     }
 }

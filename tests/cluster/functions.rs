@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::bank::{Counts, count, keep_busy, under_kills};
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Fate, Reply, TIMEOUT, encode};
+use crate::cluster::bank::{Counts, count, keep_busy, under_kills};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Fate, Reply, TIMEOUT, encode};
 
 const ACCOUNTS: usize = 8;
 const OPENING: i64 = 100;
@@ -265,7 +265,7 @@ fn libraries_survive_a_full_restart_and_reach_a_wiped_node_by_snapshot() {
     check(&nodes, 3);
     assert!(call(&mut nodes.client(3), &["FUNCTION", "FLUSH"]).is_ok());
     nodes.start_node(1);
-    crate::digests::assert_equal(&nodes);
+    crate::cluster::digests::assert_equal(&nodes);
     let gone = call(&mut nodes.client(1), &["FCALL", "f3", "0"]);
     assert_eq!(error(&gone), "ERR Function not found");
 }

@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
-use crate::bank::{self, Counts, Picks, StopAtEnd};
-use crate::nodes::Nodes;
-use crate::nodes::members::Addresses;
-use crate::wire::{Client, Reply, encode};
-use crate::{eventually, within};
+use crate::cluster::bank::{self, Counts, Picks, StopAtEnd};
+use test_support::nodes::Nodes;
+use test_support::nodes::members::Addresses;
+use test_support::wait::{eventually, within};
+use test_support::wire::{Client, Reply, encode};
 
 const MOVERS: usize = 2;
 /// The pause of each client after a request, so that two cores have time for five nodes.

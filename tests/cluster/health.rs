@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::admin_port::{admin, get};
-use crate::eventually;
-use crate::nodes::{Launch, NODES, Nodes};
-use crate::wire::{Client, Reply, words};
+use test_support::admin_port::{admin, get};
+use test_support::nodes::{Launch, NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, words};
 
 const SOON: Duration = Duration::from_secs(20);
 const HOUR_S: &str = "3600";
@@ -123,7 +123,7 @@ fn a_node_without_a_quorum_is_not_ready_and_names_no_leader() {
         (code == 200 && text.contains("not connected: node 1") && !text.contains("no leader")).then_some(())
     });
     nodes.kill(3);
-    let lost = crate::now();
+    let lost = test_support::wait::now();
     eventually("the last node is not ready and names no leader", SOON, || {
         let status = nodes.status(2)?;
         let mut groups = status["groups"].as_array()?.iter();

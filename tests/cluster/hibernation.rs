@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::nodes::{NODES, Nodes, group_of};
-use crate::wait::{eventually, within};
-use crate::wire::Reply;
+use test_support::nodes::{NODES, Nodes, group_of};
+use test_support::wait::{eventually, within};
+use test_support::wire::Reply;
 
 const LIMIT: Duration = Duration::from_secs(20);
 /// How long sleeping groups are observed: several election timeouts.

@@ -8,10 +8,10 @@ use std::time::Duration;
 use quorate::base::GroupId;
 use quorate::base::limits::REPLIES_BYTES_MAX;
 
-use crate::eventually;
-use crate::failpoints::start_with_failing_leader;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Reply, encode, words};
+use test_support::nodes::failing::start_with_failing_leader;
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, encode, words};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Counts up in all its keys. It is so long that a gateway sends only its name at first.

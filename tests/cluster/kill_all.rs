@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::eventually;
-use crate::nodes::{NODES, Nodes, READY, free_port};
-use crate::wire::{Client, Fate, Reply, words};
+use test_support::nodes::{NODES, Nodes, READY, free_port};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Fate, Reply, words};
 
 const ROUNDS: usize = 2;
 /// How many requests are acknowledged before the nodes are killed.

@@ -6,9 +6,9 @@ use quorate::base::limits::{
     BULK_BYTES_MAX, KEY_BYTES_MAX, REPLIES_BYTES_MAX, WATCHED_BYTES_MAX, WORK_BYTES_MAX,
 };
 
-use crate::nodes::{NODES, Nodes};
-use crate::wait::eventually;
-use crate::wire::Reply;
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::Reply;
 
 const LIMIT: Duration = Duration::from_secs(60);
 

@@ -10,10 +10,10 @@ use quorate::base::GroupId;
 use quorate::cluster::Env;
 use quorate::gateway::{Server, ServerOptions};
 
-use crate::bank::StopAtEnd;
-use crate::nodes::{NODES, Nodes, one_coordinator};
-use crate::wait::{eventually, now, within};
-use crate::wire::{Reply, words};
+use crate::cluster::bank::StopAtEnd;
+use test_support::nodes::{NODES, Nodes, one_coordinator};
+use test_support::wait::{eventually, now, within};
+use test_support::wire::{Reply, words};
 
 const SHARD: &str = "shard-0";
 /// How many clients write at once. Even on a busy machine they make some hundred writes a second.

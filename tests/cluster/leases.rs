@@ -1,9 +1,9 @@
 //! Reads under leases at every node, what a holder that hangs costs, and elections that don't wait for their timeout.
 
-use crate::admin_port::metric;
-use crate::nodes::{NODES, Nodes, READY};
-use crate::wait::eventually;
-use crate::wire::{Client, Reply, words};
+use test_support::admin_port::metric;
+use test_support::nodes::{NODES, Nodes, READY};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, words};
 
 fn lease_reads(nodes: &Nodes, node: u64) -> u64 {
     metric(nodes, node, "quorate_lease_reads_total").expect("the metric exists")
@@ -86,7 +86,7 @@ fn a_holder_that_was_paused_reads_what_was_written_meanwhile() {
     assert!(call(&mut writer, &["SET", &key, "new"]).is_ok());
     // The read waits in the socket, so the node may see it before the write.
     reader
-        .send(&crate::wire::encode(&["GET", &key]))
+        .send(&test_support::wire::encode(&["GET", &key]))
         .expect("it can be sent");
     nodes.signal(holder, "CONT");
     assert_eq!(

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::admin_port::admin;
-use crate::bank::StopAtEnd;
-use crate::nodes::members::quorate;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Reply, encode};
-use crate::{eventually, now};
+use crate::cluster::bank::StopAtEnd;
+use test_support::admin_port::admin;
+use test_support::nodes::members::quorate;
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::{eventually, now};
+use test_support::wire::{Client, Reply, encode};
 
 /// Kubernetes kills a process 30 s after SIGTERM.
 const ENDS: Duration = Duration::from_secs(25);

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::nodes::{NODES, Nodes, READY};
-use crate::{bank, eventually, now};
+use crate::cluster::bank;
+use test_support::nodes::{NODES, Nodes, READY};
+use test_support::wait::{eventually, now};
 
 /// How long a step may take, and how long the remaining work may take at the end. Two cores must be enough.
 const STEP_LIMIT: Duration = Duration::from_secs(60);

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use quorate::client::{Client as Library, Error};
 
-use crate::blocking::{answer, wait_in_line, waiting};
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Reply, words};
+use crate::cluster::blocking::{answer, wait_in_line, waiting};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wire::{Client, Reply, words};
 
 fn call(client: &mut Client, request: &[&str]) -> Reply {
     client.call(request).expect("the node is up")

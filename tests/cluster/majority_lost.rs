@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::eventually;
-use crate::nodes::Nodes;
-use crate::nodes::members::{Ran, quorate};
-use crate::wire::Reply;
+use test_support::nodes::Nodes;
+use test_support::nodes::members::{Ran, quorate};
+use test_support::wait::eventually;
+use test_support::wire::Reply;
 
 const SOON: Duration = Duration::from_secs(40);
 

@@ -6,9 +6,9 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::nodes::{NODES, Nodes};
-use crate::wait::{eventually, now};
-use crate::wire::{Client, Reply};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::{eventually, now};
+use test_support::wire::{Client, Reply};
 
 const KEYS: usize = 30_000;
 /// Longer than a gateway tries to execute such a command.

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::eventually;
-use crate::nodes::{Launch, NODES, Nodes};
-use crate::wire::{Client, Reply};
+use test_support::nodes::{Launch, NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply};
 
 const MB: u64 = 1 << 20;
 const MACHINE: u64 = 8192 * MB;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::eventually;
-use crate::tracking::{Listening, all_stale, cluster, stale};
-use crate::wire::Reply;
+use crate::cluster::tracking::{Listening, all_stale, cluster, stale};
+use test_support::wait::eventually;
+use test_support::wire::Reply;
 
 /// How often each kind of write is repeated. A late invalidation would show in some of the rounds only.
 const ROUNDS: usize = 10;

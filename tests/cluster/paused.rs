@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use crate::eventually;
-use crate::nodes::Nodes;
-use crate::wire::{Client, Reply, TIMEOUT, encode};
+use test_support::nodes::Nodes;
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, TIMEOUT, encode};
 
 fn call(client: &mut Client, request: &[&str]) -> Reply {
     client.call(request).expect("the node is up")

@@ -10,8 +10,8 @@ use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::kill_all::{Known, check, check_free, load_and_kill, pairs};
-use crate::nodes::{Launch, NODES, Nodes};
+use crate::cluster::kill_all::{Known, check, check_free, load_and_kill, pairs};
+use test_support::nodes::{Launch, NODES, Nodes};
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/plsim.c");
 /// The percentage of unsynced writes that survive, for each round.
@@ -43,7 +43,7 @@ impl Machines {
             .status();
         match built {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                crate::skip::skip("power loss needs a C compiler, and there is no `cc`");
+                test_support::skip::skip("power loss needs a C compiler, and there is no `cc`");
                 None
             }
             Err(e) => panic!("cc: {e}"),

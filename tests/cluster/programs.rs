@@ -10,17 +10,13 @@ use quorate::client::{Client, Error, Options};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::load::{Load, StopOnPanic, with_short_timeouts};
-use crate::nodes::Nodes;
-use crate::settled::{Settled, settle};
+use crate::cluster::load::{Load, StopOnPanic, with_short_timeouts};
+use crate::cluster::settled::{Settled, settle};
+use test_support::nodes::Nodes;
 
-#[path = "programs/accounts.rs"]
 mod accounts;
-#[path = "programs/counters.rs"]
 mod counters;
-#[path = "programs/queues.rs"]
 mod queues;
-#[path = "programs/shop.rs"]
 mod shop;
 
 /// The work that each program must do between two kills.

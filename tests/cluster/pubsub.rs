@@ -3,9 +3,9 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Reply, TIMEOUT, encode, words};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, TIMEOUT, encode, words};
 
 fn bulk(text: &str) -> Reply {
     Reply::Bulk(text.as_bytes().to_vec())

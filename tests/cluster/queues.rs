@@ -1,8 +1,8 @@
 //! Queues over several shards: acknowledgements as conditions, delayed entries and dead letters, also after a leader has died.
 
-use crate::blocking::{answer, waiting};
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Reply, words};
+use crate::cluster::blocking::{answer, waiting};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wire::{Client, Reply, words};
 
 fn call(client: &mut Client, request: &str) -> Reply {
     let request: Vec<&str> = request.split(' ').collect();

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate::testing::Cluster;
 
-use crate::wait::eventually;
-use crate::wire::{Client, Reply};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply};
 
 const LIMIT: Duration = Duration::from_secs(30);
 /// How long a client waits for a reply: several times this cluster's `request_ms`.

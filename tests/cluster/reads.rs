@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::bank::StopAtEnd;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Fate, Reply, words};
+use crate::cluster::bank::StopAtEnd;
+use test_support::nodes::{NODES, Nodes};
+use test_support::wire::{Client, Fate, Reply, words};
 
 const QUIET_READS: usize = 50;
 const WRITERS: usize = 6;

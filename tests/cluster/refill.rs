@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::eventually;
-use crate::nodes::{NODES, Nodes, group_of};
-use crate::wire::{Client, words};
+use test_support::nodes::{NODES, Nodes, group_of};
+use test_support::wait::eventually;
+use test_support::wire::{Client, words};
 
 const KEYS: usize = 4000;
 const VALUE_BYTES: usize = 200;

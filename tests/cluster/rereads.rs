@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::tracking::{Listening, all_stale, cluster, stale};
-use crate::wait::eventually;
-use crate::wire::Client;
+use crate::cluster::tracking::{Listening, all_stale, cluster, stale};
+use test_support::wait::eventually;
+use test_support::wire::Client;
 
 const SOON: Duration = Duration::from_secs(10);
 /// The reads race with invalidations of earlier writes, so each way to read is repeated.

@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
-use crate::bank::{self, Counts, Picks, StopAtEnd};
-use crate::growing::{Load, ask, check_list, list};
-use crate::nodes::Nodes;
-use crate::nodes::members::Addresses;
-use crate::wire::{Client, Reply, words};
-use crate::within;
+use crate::cluster::bank::{self, Counts, Picks, StopAtEnd};
+use crate::cluster::growing::{Load, ask, check_list, list};
+use test_support::nodes::Nodes;
+use test_support::nodes::members::Addresses;
+use test_support::wait::within;
+use test_support::wire::{Client, Reply, words};
 
 /// Keys that nobody writes meanwhile.
 const REST: usize = 5000;

@@ -8,11 +8,11 @@ use quorate::config::Config;
 use quorate::testing::Cluster;
 use redis::{Commands, Connection, RedisResult, TlsCertificates};
 
-use crate::nodes::members::quorate;
-use crate::nodes::{NODES, Nodes};
-use crate::now;
-use crate::users::{call, ok};
-use crate::wire::{Client, Reply};
+use crate::cluster::users::{call, ok};
+use test_support::nodes::members::quorate;
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::now;
+use test_support::wire::{Client, Reply};
 
 const SECRET: &str = "open-sesame";
 /// Wrong passwords that a client tries. The last ones have to wait.

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::bank::{Picks, StopAtEnd, count, keep_busy};
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Reply};
+use crate::cluster::bank::{Picks, StopAtEnd, count, keep_busy};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply};
 
 /// How many keys, and elements of each collection, exist all the time.
 const STAY: usize = 2000;

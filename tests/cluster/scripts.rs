@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::bank::{Counts, StopAtEnd, count, keep_busy, under_kills};
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
-use crate::wait::now;
-use crate::wire::{Client, Fate, Reply, TIMEOUT, encode};
+use crate::cluster::bank::{Counts, StopAtEnd, count, keep_busy, under_kills};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wait::now;
+use test_support::wire::{Client, Fate, Reply, TIMEOUT, encode};
 
 const WORKERS: usize = 4;
 const ACCOUNTS: usize = 8;
@@ -420,7 +420,7 @@ fn replicas_store_the_large_values_that_the_script_has_seen() {
         );
         assert_eq!(call(&mut client, &["STRLEN", "string"]).number(), Some(5000));
     }
-    crate::digests::assert_equal(&nodes);
+    crate::cluster::digests::assert_equal(&nodes);
 }
 
 /// The runs of the script take different times, so some end after the time that was chosen for their commit.

@@ -1,8 +1,8 @@
 //! Clients of Redis Sentinel: every node names them the same live node, and tells them when that one is gone.
 
-use crate::eventually;
-use crate::nodes::{NODES, Nodes, READY};
-use crate::wire::{Client, Reply};
+use test_support::nodes::{NODES, Nodes, READY};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply};
 
 /// The node that `asked` names to clients on this machine.
 fn named_by(nodes: &Nodes, asked: u64) -> Option<u64> {

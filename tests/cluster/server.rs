@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Reply, TIMEOUT, encode, words};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, TIMEOUT, encode, words};
 
 fn call(client: &mut Client, request: &[&str]) -> Reply {
     client.call(request).expect("the node is up")

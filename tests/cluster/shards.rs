@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::eventually;
-use crate::nodes::Nodes;
-use crate::wire::{Reply, words};
+use test_support::nodes::Nodes;
+use test_support::wait::eventually;
+use test_support::wire::{Reply, words};
 
 const KEYS: usize = 3000;
 /// Time for all slots to move, on a busy machine.

@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::admin_port::admin;
-use crate::bank::StopAtEnd;
-use crate::nodes::{Launch, NODES, Nodes, READY};
-use crate::users::{call, ok};
-use crate::wait::{eventually, within};
-use crate::wire::{Reply, words};
+use crate::cluster::bank::StopAtEnd;
+use crate::cluster::users::{call, ok};
+use test_support::admin_port::admin;
+use test_support::nodes::{Launch, NODES, Nodes, READY};
+use test_support::wait::{eventually, within};
+use test_support::wire::{Reply, words};
 
 /// From its next start on, the node does this before each sync.
 fn slow_down(nodes: &mut Nodes, node: u64, action: &str) {

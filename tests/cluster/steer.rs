@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use quorate::base::{GroupId, RequestId, gateway_session};
 
-use crate::failpoints::{COORDINATOR, start_with_failing_leader, wait_leaders};
-use crate::nodes::{NODES, Nodes, READY, one_coordinator};
-use crate::wire::{Client, Fate, Reply, words};
-use crate::{eventually, now};
+use crate::cluster::failpoints::{COORDINATOR, wait_leaders};
+use test_support::nodes::failing::start_with_failing_leader;
+use test_support::nodes::{NODES, Nodes, READY, one_coordinator};
+use test_support::wait::{eventually, now};
+use test_support::wire::{Client, Fate, Reply, words};
 
 const STARTS: usize = 10;
 const SEEN: Duration = Duration::from_secs(3);

@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
-use crate::bank::{Counts, count, keep_busy, under_kills};
-use crate::blocking::{LONG, answer, wait_in_line, waiting};
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
-use crate::wire::{Client, Fate, Reply};
+use crate::cluster::bank::{Counts, count, keep_busy, under_kills};
+use crate::cluster::blocking::{LONG, answer, wait_in_line, waiting};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Fate, Reply};
 
 const WORKERS: usize = 4;
 /// The producer pauses at this many unfinished jobs.

@@ -1,7 +1,7 @@
 //! `MULTI STRICT` as a client sees it, on one shard and on several: any error in EXEC rolls back the whole transaction.
 
-use crate::nodes::Nodes;
-use crate::wire::{Client, Reply, words};
+use test_support::nodes::Nodes;
+use test_support::wire::{Client, Reply, words};
 
 const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
 

@@ -11,9 +11,9 @@ use quorate::host::system_clock;
 use quorate::host::tls::Authority;
 use redis::{ClientTlsConfig, Commands, Connection, RedisResult, TlsCertificates};
 
-use crate::nodes::{NODES, Nodes, free_port};
-use crate::wire::{Client, Reply};
-use crate::{eventually, now};
+use test_support::nodes::{NODES, Nodes, free_port};
+use test_support::wait::{eventually, now};
+use test_support::wire::{Client, Reply};
 
 /// Longer than nodes need to notice that files have changed, and to be sure of an error.
 const RENEWED: Duration = Duration::from_secs(30);

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use quorate::testing::Cluster;
 
-use crate::wait::{eventually, now};
-use crate::wire::{Client, Reply, encode};
+use test_support::wait::{eventually, now};
+use test_support::wire::{Client, Reply, encode};
 
 /// How long a reply or an invalidation may take while nothing fails.
 const SOON: Duration = Duration::from_secs(10);

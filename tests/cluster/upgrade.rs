@@ -10,9 +10,9 @@ use std::time::Duration;
 use quorate::client::{Client, Error};
 use serde_json::Value;
 
-use crate::bank::StopAtEnd;
-use crate::eventually;
-use crate::nodes::{Launch, NODES, Nodes, REFUSAL};
+use crate::cluster::bank::StopAtEnd;
+use test_support::nodes::{Launch, NODES, Nodes, REFUSAL};
+use test_support::wait::eventually;
 
 const SOON: Duration = Duration::from_secs(20);
 const NEXT: &str = "--next-release";

@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use quorate::testing::Cluster;
 
-use crate::admin_port::admin;
-use crate::nodes::{NODES, Nodes};
-use crate::wait::eventually;
-use crate::wire::{Client, Reply, TIMEOUT};
+use test_support::admin_port::admin;
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, TIMEOUT};
 
-#[path = "users/first_password.rs"]
 mod first_password;
 
 pub fn call(client: &mut Client, request: &str) -> Reply {

@@ -3,8 +3,8 @@
 use quorate::resp::Protocol;
 use quorate::testing::Cluster;
 
-use crate::redis::{Connection, Server};
-use crate::resp::{Reply, render};
+use test_support::redis::{Connection, Server};
+use test_support::resp::{Reply, render};
 
 fn call(connection: &mut Connection, words: &[&str]) -> Reply {
     let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();

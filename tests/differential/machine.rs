@@ -7,7 +7,7 @@ use quorate::machine::keyspace::Keyspace;
 use quorate::machine::overlay::Overlay;
 use quorate::resp::{Protocol, encode};
 
-use crate::resp::{Reply, read_reply};
+use test_support::resp::{Reply, read_reply};
 
 pub struct Machine {
     pub keyspace: Keyspace,

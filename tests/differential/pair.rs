@@ -2,10 +2,10 @@
 
 use std::env;
 
-use crate::generate::{Command, Generator, Order};
-use crate::machine::Machine;
-use crate::redis::Connection;
-use crate::resp::{Reply, render, without};
+use crate::differential::generate::{Command, Generator, Order};
+use crate::differential::machine::Machine;
+use test_support::redis::Connection;
+use test_support::resp::{Reply, render, without};
 
 /// How many seconds the replies may differ if they depend on running clocks.
 const SECONDS_APART: u64 = 20;

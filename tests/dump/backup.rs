@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use quorate::resp::Protocol;
 use quorate::testing::Cluster;
 
-use crate::machine::words;
-use crate::redis::Connection;
-use crate::resp::render;
+use crate::dump::machine::words;
+use test_support::redis::Connection;
+use test_support::resp::render;
 
 const ACCOUNTS: u64 = 24;
 const OPENING: i64 = 1000;
@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const LIBRARY: &str = "#!lua name=l\nredis.register_function('answer', function() return 42 end)";
 
 pub fn quorate(args: &[&str], folder: &Path, node: Option<SocketAddr>) -> Output {
-    crate::deadline::arm();
+    test_support::deadline::arm();
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(args).arg(folder);
     if let Some(node) = node {

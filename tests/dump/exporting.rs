@@ -10,10 +10,10 @@ use quorate::testing::Cluster;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::machine::words;
-use crate::redis::{Connection, Server};
-use crate::resp::{Reply, render};
-use crate::values::{KINDS, assert_same, make, whole};
+use crate::dump::machine::words;
+use crate::dump::values::{KINDS, assert_same, make, whole};
+use test_support::redis::{Connection, Server};
+use test_support::resp::{Reply, render};
 
 const DATABASES: [&str; 3] = ["0", "3", "15"];
 const LIBRARY: &str = "#!lua name=l\nredis.register_function('answer', function() return 42 end)";

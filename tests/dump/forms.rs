@@ -5,10 +5,10 @@ use quorate::machine::rdb::{self, trailer};
 use quorate::machine::values::{Blob, Flagged, Value};
 use quorate::resp::Protocol;
 
-use crate::machine::{Machine, words};
-use crate::redis::{Connection, Server};
-use crate::resp::render;
-use crate::values::whole;
+use crate::dump::machine::{Machine, words};
+use crate::dump::values::whole;
+use test_support::redis::{Connection, Server};
+use test_support::resp::render;
 
 fn short(len: usize) -> u8 {
     u8::try_from(len).expect("short")

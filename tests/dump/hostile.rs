@@ -8,9 +8,9 @@ use quorate::machine::values::{Kind, Value, set, stream};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::forms;
-use crate::machine::{Machine, words};
-use crate::values::{KINDS, make};
+use crate::dump::forms;
+use crate::dump::machine::{Machine, words};
+use crate::dump::values::{KINDS, make};
 
 /// Payloads without their trailers: some by Quorate, some in the formats of other versions of Redis.
 fn bodies() -> Vec<Vec<u8>> {

@@ -11,7 +11,7 @@ use quorate::machine::values::{Kind, Value, hash, set, zset};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::machine::{Machine, words};
+use crate::dump::machine::{Machine, words};
 
 fn of(kind: Kind, count: u32) -> Value {
     let mut value = Value::empty(kind);

@@ -16,11 +16,11 @@ use quorate::testing::Cluster;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::backup::{ask, quorate, succeed};
-use crate::machine::{Machine, words};
-use crate::redis::Connection;
-use crate::resp::render;
-use crate::values::{KINDS, assert_same, make, whole};
+use crate::dump::backup::{ask, quorate, succeed};
+use crate::dump::machine::{Machine, words};
+use crate::dump::values::{KINDS, assert_same, make, whole};
+use test_support::redis::Connection;
+use test_support::resp::render;
 
 /// Keys of each of the three sorts in a file. Together they are more than one batch.
 const KEYS: u64 = 900;

@@ -6,10 +6,10 @@ use quorate::testing::Cluster;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::machine::{Machine, words};
-use crate::redis::{Connection, Server};
-use crate::resp::{Reply, render};
-use crate::values::{KINDS, assert_same, make, whole};
+use crate::dump::machine::{Machine, words};
+use crate::dump::values::{KINDS, assert_same, make, whole};
+use test_support::redis::{Connection, Server};
+use test_support::resp::{Reply, render};
 
 const ROUNDS: u64 = 25;
 

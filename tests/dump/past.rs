@@ -8,8 +8,8 @@ use quorate::host::system_clock;
 use quorate::resp::Protocol;
 use quorate::testing::Cluster;
 
-use crate::backup::{ask, quorate, succeed};
-use crate::redis::Connection;
+use crate::dump::backup::{ask, quorate, succeed};
+use test_support::redis::Connection;
 
 const KEYS: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -10,11 +10,11 @@ use quorate::testing::Cluster;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::backup::{ask, succeed};
-use crate::machine::{Machine, words};
-use crate::redis::Connection;
-use crate::resp::render;
-use crate::values::{KINDS, assert_same, make, whole};
+use crate::dump::backup::{ask, succeed};
+use crate::dump::machine::{Machine, words};
+use crate::dump::values::{KINDS, assert_same, make, whole};
+use test_support::redis::Connection;
+use test_support::resp::render;
 
 /// Writes the key `k` of a machine into a new one, over an older value. Returns that machine and the number of transactions.
 fn copy(from: &mut Machine) -> (Machine, usize) {

@@ -3,8 +3,8 @@
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt};
 
-use crate::machine::words;
-use crate::resp::{Reply, masked, render};
+use crate::dump::machine::words;
+use test_support::resp::{Reply, masked, render};
 
 pub type Command = Vec<Vec<u8>>;
 
@@ -170,7 +170,7 @@ pub fn whole(kind: &str, key: &str, call: &mut dyn FnMut(&[Vec<u8>]) -> Reply) -
     let mut reply = masked(call(&words(read)), &hidden);
     if read[0] == "XINFO" {
         // Quorate has these as Redis 8 does.
-        reply = crate::resp::without(reply, &["active-time", "lag"]);
+        reply = test_support::resp::without(reply, &["active-time", "lag"]);
     }
     match &mut reply {
         Reply::List("~", items) => items.sort_by_key(render),

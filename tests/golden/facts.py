@@ -17,7 +17,7 @@ Arguments are separated by a space. Each is `name,type` and these marks, in this
     ,#N        its key spec        ,+V   since version V         ,?  optional   ,&  each repetition begins with the token
     ,=TOKEN    its token           ,-V   deprecated since V      ,*  multiple   (ARGUMENTS)  what it consists of
 
-tests/commands.rs compares both files with a server.
+tests/commands compares both files with a server.
 """
 
 import pathlib

@@ -22,7 +22,7 @@ stops it at the end. Golden scripts (*.script next to this file) consist of:
     3: (null)            in RESP3, where the two differ
 
 Every script runs twice, in RESP2 and after HELLO 3, each time on connections
-of its own, and begins with FLUSHALL. tests/golden.rs replays the scripts.
+of its own, and begins with FLUSHALL. tests/golden replays the scripts.
 """
 
 import pathlib

@@ -1,11 +1,11 @@
 //! Small and large collections in snapshots, in prepared transactions, and when they are deleted.
 
-use quorate::base::limits::SNAPSHOT_SECTION_BYTES;
-use quorate::machine::keyspace::{Keyspace, Stored};
-use quorate::machine::{Frozen, Rules};
+use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
+use quorate_machine::keyspace::{Keyspace, Stored};
+use quorate_machine::{Frozen, Rules};
 
-use crate::snapshot::{bytes_of, thaw};
-use crate::talk::*;
+use crate::machine::snapshot::{bytes_of, thaw};
+use test_support::talk::*;
 
 /// So many elements that a collection needs more than two sections of a snapshot.
 const MANY: usize = 25_000;
@@ -47,6 +47,7 @@ fn keyspace(talk: &Talk) -> &Keyspace {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn small_and_large_collections_are_restored_from_a_snapshot() {
     for many in [3, MANY] {
         let mut talk = filled(many);
@@ -74,7 +75,7 @@ fn a_large_collection_is_split_into_several_sections() {
     let put = |section: &[u8]| {
         sections += 1;
         longest = longest.max(section.len());
-        Ok::<(), quorate::base::codec::CodecError>(())
+        Ok::<(), quorate_base::codec::CodecError>(())
     };
     talk.machine.freeze().sections(put).expect("a state is encoded");
     assert!(
@@ -100,6 +101,7 @@ fn deleted_large_values_are_left_for_another_thread_to_free() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn changes_of_a_prepare_become_visible_at_the_commit() {
     for many in [3, MANY] {
         for commit in [true, false] {
@@ -128,6 +130,7 @@ fn version(talk: &Talk, key: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn the_version_of_a_key_changes_with_every_change_and_only_then() {
     // As in Redis, an LTRIM that trims nothing counts as a change, and so does setting a field to its present value.
     let changes = "HSET hash 1 one; HDEL hash 1; HSETNX hash fresh 1; HINCRBY hash count 1; SADD set fresh; SREM set fresh; \

@@ -2,11 +2,11 @@
 //! release did, so that digests agree during an upgrade.
 
 use proptest::prelude::*;
-use quorate::base::Reply;
-use quorate::machine::values::{Kind, Packed, Value};
-use quorate::machine::{Response, Rules, Thaw};
+use quorate_base::Reply;
+use quorate_machine::values::{Kind, Packed, Value};
+use quorate_machine::{Response, Rules, Thaw};
 
-use crate::talk::*;
+use test_support::talk::*;
 
 /// The rules of release 0.1.0.
 fn released() -> Talk {
@@ -50,7 +50,7 @@ proptest! {
         let mut thaw = Thaw::default();
         new.machine.freeze().sections(|bytes| {
             thaw.take(bytes).expect("a section is read");
-            Ok::<(), quorate::base::codec::CodecError>(())
+            Ok::<(), quorate_base::codec::CodecError>(())
         }).expect("a snapshot is written");
         prop_assert_eq!(thaw.finish().expect("it is complete").running_digest().ok(), new.machine.running_digest().ok());
     }
@@ -97,8 +97,8 @@ fn a_hash_keeps_the_order_of_its_fields_as_long_as_in_redis() {
     ));
     let moved = [&fields[1..], &fields[..1]].concat();
     assert!(talk.run("HKEYS h") == in_order(&moved));
-    let dump = quorate::machine::rdb::dump(value(&talk, "h").view()).expect("it is small");
-    assert!(quorate::machine::rdb::load(&dump) == Ok(value(&talk, "h")));
+    let dump = quorate_machine::rdb::dump(value(&talk, "h").view()).expect("it is small");
+    assert!(quorate_machine::rdb::load(&dump) == Ok(value(&talk, "h")));
     talk.run(&format!("HEXPIRE h 100 FIELDS 1 {second}; HSET h {first} 2"));
     assert!(talk.run("HKEYS h") == in_order(&moved));
     talk.run(&format!(
@@ -150,7 +150,7 @@ fn a_snapshot_lets_go_of_the_keys_that_it_has_written() {
     let (before, mut during) = (holders(), Vec::new());
     let written = talk.machine.freeze().sections(|_| {
         during.push(holders() - before);
-        Ok::<(), quorate::base::codec::CodecError>(())
+        Ok::<(), quorate_base::codec::CodecError>(())
     });
     written.expect("a snapshot is written");
     assert_eq!((during.first(), during.last()), (Some(&slots.len()), Some(&1)));

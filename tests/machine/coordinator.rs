@@ -1,17 +1,17 @@
 //! The coordinator's log: the first decision for a transaction is final, and a forgotten transaction can't be committed.
 
-use quorate::base::limits::SESSION_IDLE_MS;
-use quorate::machine::users::{UserRules, UsersChange};
-use quorate::machine::{Body, Decision, Read, ReadOutcome, Request, Response, Seen};
+use quorate_base::limits::SESSION_IDLE_MS;
+use quorate_machine::users::{UserRules, UsersChange};
+use quorate_machine::{Body, Decision, Read, ReadOutcome, Request, Response, Seen};
 
-use crate::snapshot::{bytes_of, thaw};
-use crate::talk::*;
+use crate::machine::snapshot::{bytes_of, thaw};
+use test_support::talk::*;
 
 fn decided(decision: Decision) -> Response {
     Response::Decision(decision)
 }
 
-fn log(talk: &Talk) -> &quorate::machine::Coordinator {
+fn log(talk: &Talk) -> &quorate_machine::Coordinator {
     talk.machine.as_coordinator().expect("a coordinator")
 }
 
@@ -125,7 +125,7 @@ fn forgetting_an_idle_session_never_allows_a_late_commit() {
     talk.ask(decide(2, record.clone(), 0));
     talk.now = FAR + 2 * SESSION_IDLE_MS;
     let mut other = decide(1, Decision::Abort, 0);
-    if let quorate::machine::Body::Decide(decide) = &mut other.body {
+    if let quorate_machine::Body::Decide(decide) = &mut other.body {
         decide.txn.session = 10;
     }
     talk.ask(other);

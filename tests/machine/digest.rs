@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate::machine::keyspace::{Blob, Keyspace, Object, Value};
-use quorate::machine::users::{UserRules, UsersChange};
-use quorate::machine::{Body, Digest, Machine, Request, Response, Thaw, Vote};
+use quorate_machine::keyspace::{Blob, Keyspace, Object, Value};
+use quorate_machine::users::{UserRules, UsersChange};
+use quorate_machine::{Body, Digest, Machine, Request, Response, Thaw, Vote};
 
-use crate::talk::*;
+use test_support::talk::*;
 
 fn digest(machine: &Machine) -> Digest {
     machine.running_digest().expect("a state is encoded")
@@ -18,7 +18,7 @@ pub fn thawed(machine: &Machine) -> Machine {
     let mut thaw = Thaw::default();
     let taken = machine.freeze().sections(|section| {
         thaw.take(section).expect("a section is taken");
-        Ok::<(), quorate::base::codec::CodecError>(())
+        Ok::<(), quorate_base::codec::CodecError>(())
     });
     taken.expect("a state is encoded");
     thaw.finish().expect("the snapshot is complete")
@@ -169,6 +169,7 @@ fn some_command() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
+    #[ignore = "extended suite"]
     fn after_any_commands_the_running_digest_equals_one_computed_from_all_keys(
         steps in prop::collection::vec((some_command(), 0..8u8, 0..12u64), 1..120)
     ) {
@@ -194,7 +195,7 @@ proptest! {
     }
 }
 
-/// Measures what the digest adds to a SET: `cargo test --test machine cost -- --ignored --nocapture`.
+/// Measures what the digest adds to a SET: `bash tests/extended pure cost --nocapture`.
 #[test]
 #[ignore = "a measurement"]
 #[expect(clippy::disallowed_methods, reason = "measures real time")]

@@ -1,10 +1,10 @@
 //! A run writes directly to the keyspace, or to a buffer first if it may be rolled back. Both ways must have the same effect.
 
-use quorate::base::GroupId;
-use quorate::machine::keyspace::Object;
-use quorate::machine::{Body, Mode, Request, Response, Shard};
+use quorate_base::GroupId;
+use quorate_machine::keyspace::Object;
+use quorate_machine::{Body, Mode, Request, Response, Shard};
 
-use crate::talk::{Talk, commands_of};
+use test_support::talk::{Talk, commands_of};
 
 const SEEDS: u64 = 200;
 const RUNS: u64 = 40;
@@ -69,6 +69,7 @@ fn ask(talk: &mut Talk, text: &str, strict: bool) -> Response {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn direct_and_buffered_runs_have_the_same_effect() {
     for seed in 0..SEEDS {
         let mut random_u64 = Chance(seed);

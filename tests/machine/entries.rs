@@ -2,10 +2,10 @@
 //! reference to the entry's buffer.
 
 use bytes::Bytes;
-use quorate::base::{Reply, codec};
-use quorate::machine::{Batch, Request, Response};
+use quorate_base::{Reply, codec};
+use quorate_machine::{Batch, Request, Response};
 
-use crate::talk::{FAR, Numbered, Talk, attempt, batch, finish, first_phase, prepare, run};
+use test_support::talk::{FAR, Numbered, Talk, attempt, batch, finish, first_phase, prepare, run};
 
 /// Two replicas of one log. Nobody waits for replies at the second one.
 struct Both {

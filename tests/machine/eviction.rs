@@ -2,12 +2,12 @@
 //! more is refused and the rest goes on.
 
 use bytes::Bytes;
-use quorate::base::Reply;
-use quorate::base::memory::Policy;
-use quorate::machine::keyspace::Keyspace;
-use quorate::machine::{Body, Counted, Mode, No, Request, Response, Thaw, Vote, Walk};
+use quorate_base::Reply;
+use quorate_base::memory::Policy;
+use quorate_machine::keyspace::Keyspace;
+use quorate_machine::{Body, Counted, Mode, No, Request, Response, Thaw, Vote, Walk};
 
-use crate::talk::*;
+use test_support::talk::*;
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -82,7 +82,7 @@ fn chosen_keys_go_unless_they_have_changed_or_are_held() {
     let old = talk.version("b");
     talk.run("SET b 5");
     talk.ask(first_phase(prepare(attempt(1, 1), "SET held 6")));
-    let watched = [quorate::machine::Condition::Key {
+    let watched = [quorate_machine::Condition::Key {
         key: "a".into(),
         version: talk.version("a"),
     }];
@@ -255,7 +255,7 @@ fn another_replica_and_a_snapshot_know_the_reads_without_a_change_of_the_digests
         let mut thaw = Thaw::default();
         let written = other.machine.freeze().sections(|bytes| {
             thaw.take(bytes).expect("a section is read");
-            Ok::<(), quorate::base::codec::CodecError>(())
+            Ok::<(), quorate_base::codec::CodecError>(())
         });
         written.expect("a snapshot is written");
         other.machine = thaw.finish().expect("it is complete");

@@ -1,12 +1,12 @@
 //! Keys expire only by replicated time: an expired key never comes back, and no read sees an expiry before it is in the log.
 
-use quorate::base::Reply;
-use quorate::base::limits::EXPIRE_KEYS_MAX;
-use quorate::machine::{Condition, No, ReadOutcome, Response, Rules, Seen};
+use quorate_base::Reply;
+use quorate_base::limits::EXPIRE_KEYS_MAX;
+use quorate_machine::{Condition, No, ReadOutcome, Response, Rules, Seen};
 
-use crate::digest::thawed;
-use crate::mutants::mutate;
-use crate::talk::*;
+use crate::machine::digest::thawed;
+use test_support::mutants::mutate;
+use test_support::talk::*;
 
 #[test]
 fn a_key_expires_by_the_time_of_entries_and_stays_expired() {
@@ -291,5 +291,5 @@ fn a_timed_commit_on_a_hash_ignores_expired_fields_but_no_write() {
 #[cfg(any(feature = "mutants", debug_assertions))]
 #[test]
 fn the_faults_of_timed_commits_are_found() {
-    crate::mutants::assert_found(quorate::base::mutant::Hunt::Expiries, &["expiry::a_timed"]);
+    test_support::mutants::assert_found(quorate_base::mutant::Hunt::Expiries, &["expiry::a_timed"]);
 }

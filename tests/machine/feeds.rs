@@ -2,24 +2,16 @@
 //!
 //! `QUORATE_SIM_SEEDS=5000` asks for more of them, and `QUORATE_SIM_FIRST` names the first seed.
 
-#[path = "feeds/cluster.rs"]
 mod cluster;
-#[path = "feeds/examples.rs"]
 mod examples;
-#[path = "feeds/random.rs"]
 mod random;
-#[path = "../txn_sim/rng.rs"]
-mod rng;
-#[path = "../support/feed/mod.rs"]
-mod support;
-#[path = "feeds/upkeep.rs"]
 mod upkeep;
 
 use bytes::Bytes;
-use quorate::machine::Command;
+use quorate_machine::Command;
 use serde_json::Value as Json;
 
-use crate::mutants::mutate;
+use test_support::mutants::mutate;
 
 const SEEDS: u64 = 150;
 
@@ -44,7 +36,7 @@ const EVENTS: &[&str] = &[
 fn commands_in(database: u16, text: &str) -> Vec<Command> {
     let command = |text: &str| {
         let words: Vec<Bytes> = text.split_whitespace().map(|it| it.to_string().into()).collect();
-        support::command_in(database, &words)
+        test_support::feed::command_in(database, &words)
     };
     text.split(';').map(command).collect()
 }
@@ -57,12 +49,14 @@ fn words_of(changes: &[Json]) -> impl Iterator<Item = &str> {
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 #[test]
+#[ignore = "extended suite"]
 fn each_mutant_of_feeds_is_found() {
     let tests = ["feeds::a_consumer_rebuilds", "feeds::examples::a_feed_has_only"];
-    crate::mutants::assert_found(quorate::base::mutant::Hunt::Feeds, &tests);
+    test_support::mutants::assert_found(quorate_base::mutant::Hunt::Feeds, &tests);
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn a_consumer_rebuilds_the_cluster_from_a_backup_and_the_feed() {
     mutate();
     let number = |name| {

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use quorate::base::Reply;
-use quorate::base::limits::FUNCTIONS_BYTES_MAX;
-use quorate::machine::{
+use quorate_base::Reply;
+use quorate_base::limits::FUNCTIONS_BYTES_MAX;
+use quorate_machine::{
     Body, Function, FunctionChange, FunctionFlag, Libraries, Library, Machine, Read, ReadOutcome, Request,
     Response, RestorePolicy, Seen, Thaw, dumped_codes,
 };
 
-use crate::snapshot::{bytes_of, thaw};
-use crate::talk::*;
+use crate::machine::snapshot::{bytes_of, thaw};
+use test_support::talk::*;
 
 fn library(name: &str, functions: &[&str], code: &str) -> Library {
     let function = |name: &&str| Function {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use quorate::base::limits::REPLIES_BYTES_MAX;
-use quorate::base::{GroupId, Reply};
-use quorate::machine::{Body, Decision, Mode, Request, Response, Rules, Staged, Vote, scope_of};
-use quorate::txn::{Answer, Coordinator, Effect, Part, Txn};
+use quorate_base::limits::REPLIES_BYTES_MAX;
+use quorate_base::{GroupId, Reply};
+use quorate_machine::{Body, Decision, Mode, Request, Response, Rules, Staged, Vote, scope_of};
+use quorate_txn::{Answer, Coordinator, Effect, Part, Txn};
 
-use crate::mutants::mutate;
-use crate::talk::*;
+use test_support::mutants::mutate;
+use test_support::talk::*;
 
 const MIB: usize = 1 << 20;
 
@@ -30,7 +30,7 @@ fn replies(response: Response) -> Vec<Reply> {
 #[cfg(any(feature = "mutants", debug_assertions))]
 #[test]
 fn each_mutant_of_large_replies_is_found() {
-    crate::mutants::assert_found(quorate::base::mutant::Hunt::Replies, &["large_replies::a"]);
+    test_support::mutants::assert_found(quorate_base::mutant::Hunt::Replies, &["large_replies::a"]);
 }
 
 #[test]

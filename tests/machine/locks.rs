@@ -1,11 +1,11 @@
 //! Fencing tokens of locks: they rise with every grant, and a request that requires an older one has no effect.
 
-use quorate::base::{GroupId, Reply};
-use quorate::machine::{Condition, No, ReadOutcome, Response, Seen, SlotStep, Vote};
+use quorate_base::{GroupId, Reply};
+use quorate_machine::{Condition, No, ReadOutcome, Response, Seen, SlotStep, Vote};
 
-use crate::digest::thawed;
-use crate::slots::{hand_over, step};
-use crate::talk::*;
+use crate::machine::digest::thawed;
+use crate::machine::slots::{hand_over, step};
+use test_support::talk::*;
 
 fn token(response: &Response) -> u64 {
     let (Response::Replies(replies) | Response::Vote(Vote::Yes(replies))) = response else {

@@ -2,19 +2,19 @@
 //! flags that are stored beside a string. Replicas must agree on all of it.
 
 use bytes::Bytes;
-use quorate::base::Reply;
-use quorate::machine::commands::Memcached;
-use quorate::machine::commands::memcached::{Delete, Delta, Look, Mode, Store, Word};
-use quorate::machine::{Body, Command, Read, ReadOutcome, Request, Response, Seen};
+use quorate_base::Reply;
+use quorate_machine::commands::Memcached;
+use quorate_machine::commands::memcached::{Delete, Delta, Look, Mode, Store, Word};
+use quorate_machine::{Body, Command, Read, ReadOutcome, Request, Response, Seen};
 
-use crate::snapshot::{bytes_of, thaw};
-use crate::talk::*;
+use crate::machine::snapshot::{bytes_of, thaw};
+use test_support::talk::*;
 
 fn request(command: Memcached) -> Request {
     Request::anonymous(Body::Run {
         commands: vec![Command::Memcached(Box::new(command))],
         conditions: Vec::new(),
-        mode: quorate::machine::Mode::Together,
+        mode: quorate_machine::Mode::Together,
     })
 }
 

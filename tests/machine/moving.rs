@@ -6,19 +6,19 @@
 //!       └──▶ the model ─▶ the same reply
 //! ```
 //!
-//! `tests/mutations` runs this with each planted fault about moves.
+//! `tests/mutations.rs` runs this with each planted fault about moves.
 
 mod mover;
 
 use std::collections::BTreeMap;
 
-use quorate::base::slot::slot_of;
-use quorate::base::{AttemptId, Millis, Reply};
-use quorate::machine::keyspace::Value;
-use quorate::machine::{Condition, No, ReadOutcome, Refusal, Request, Response, Seen, SlotSet, Vote};
+use quorate_base::slot::slot_of;
+use quorate_base::{AttemptId, Millis, Reply};
+use quorate_machine::keyspace::Value;
+use quorate_machine::{Condition, No, ReadOutcome, Refusal, Request, Response, Seen, SlotSet, Vote};
 
 use self::mover::Move;
-use crate::talk::*;
+use test_support::talk::*;
 
 const ACTIONS: usize = 90;
 const KEYS: u64 = 8;

@@ -1,9 +1,9 @@
 //! Options that came after Redis 7.0. The replies are those of Redis 8.8, or of Valkey 9.1 if only that has the option.
 
-use quorate::base::Reply;
-use quorate::machine::{Response, Rules};
+use quorate_base::Reply;
+use quorate_machine::{Response, Rules};
 
-use crate::talk::{SHARD, Talk};
+use test_support::talk::{SHARD, Talk};
 
 const DATA: &str = "HSET h f v; ZADD z 1 m; SADD s m; MSET a abc b abdxy c q; \
                     GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania 12.758489 38.788135 west 17.24151 38.788135 east";

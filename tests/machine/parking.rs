@@ -1,9 +1,9 @@
 //! Requests that meet a lock: they wait in the replicated state, run in order, and are answered under their own tickets.
 
-use quorate::base::Reply;
-use quorate::machine::{Condition, No, ReadOutcome, Refusal, Response, Ticket};
+use quorate_base::Reply;
+use quorate_machine::{Condition, No, ReadOutcome, Refusal, Response, Ticket};
 
-use crate::talk::*;
+use test_support::talk::*;
 
 #[test]
 fn a_request_that_waits_for_a_lock_is_answered_under_its_own_ticket() {

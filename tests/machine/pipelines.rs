@@ -1,8 +1,8 @@
 //! What a shard tells a gateway that reads several shards at once, or that runs scripts.
 
-use quorate::machine::{Condition, Machine, Read, ReadOutcome, Rules, Seen};
+use quorate_machine::{Condition, Machine, Read, ReadOutcome, Rules, Seen};
 
-use crate::talk::*;
+use test_support::talk::*;
 
 /// How many of these reads are unchanged.
 fn unchanged(talk: &Talk, text: &str, since: u64) -> usize {

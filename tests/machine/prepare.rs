@@ -1,9 +1,9 @@
 //! Both phases of a commit at a participant: votes are final, wait-die prevents deadlocks, and late or repeated messages do no harm.
 
-use quorate::base::{AttemptId, Reply};
-use quorate::machine::{No, ReadOutcome, Response};
+use quorate_base::{AttemptId, Reply};
+use quorate_machine::{No, ReadOutcome, Response};
 
-use crate::talk::*;
+use test_support::talk::*;
 
 #[test]
 fn a_repeated_prepare_gets_the_same_vote_and_is_applied_once() {

@@ -1,11 +1,11 @@
 //! An acknowledgement as the condition of a transaction, on one shard and as the vote of a participant.
 
-use quorate::base::Reply;
-use quorate::machine::{Command, Condition, No, Response};
+use quorate_base::Reply;
+use quorate_machine::{Command, Condition, No, Response};
 
-use crate::digest::thawed;
-use crate::mutants::mutate;
-use crate::talk::*;
+use crate::machine::digest::thawed;
+use test_support::mutants::mutate;
+use test_support::talk::*;
 
 const WORK: &str = "INCR done; XACKCHECK q g ann 1 DELIVERIES 1";
 
@@ -22,7 +22,7 @@ fn delivered() -> Talk {
 #[cfg(any(feature = "mutants", debug_assertions))]
 #[test]
 fn each_mutant_of_queues_is_found() {
-    crate::mutants::assert_found(quorate::base::mutant::Hunt::Queues, &["queues::a_consumer"]);
+    test_support::mutants::assert_found(quorate_base::mutant::Hunt::Queues, &["queues::a_consumer"]);
 }
 
 #[test]

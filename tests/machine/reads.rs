@@ -3,12 +3,12 @@
 //! and went would mix two moments (mutant `absent-is-unchanged`).
 
 use bytes::Bytes;
-use quorate::base::Reply;
-use quorate::base::database::key_in;
-use quorate::machine::keyspace::{Blob, Value};
-use quorate::machine::{Body, Command, Condition, Mode, Read, ReadOutcome, Request, Seen};
+use quorate_base::Reply;
+use quorate_base::database::key_in;
+use quorate_machine::keyspace::{Blob, Value};
+use quorate_machine::{Body, Command, Condition, Mode, Read, ReadOutcome, Request, Seen};
 
-use crate::talk::{Talk, attempt, commands_of, finish, first_phase, prepare, run, sweep, yes};
+use test_support::talk::{Talk, attempt, commands_of, finish, first_phase, prepare, run, sweep, yes};
 
 fn read_at(talk: &Talk, asked: u64) -> ReadOutcome {
     run_at(talk, "GET a", asked)

@@ -3,16 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::base::slot::{SLOTS, slot_of};
-use quorate::machine::{
+use quorate_base::slot::{SLOTS, slot_of};
+use quorate_machine::{
     Arrival, Body, Holdings, Machine, Refusal, Request, Response, SlotSet, SlotStep, SlotsCopy,
 };
-use quorate::ring::recovery::{Found, Repair, repair};
+use quorate_ring::recovery::{Found, Repair, repair};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::mutants::mutate;
-use crate::talk::*;
+use test_support::mutants::mutate;
+use test_support::talk::*;
 
 const SHARDS: u16 = 3;
 const KEYS: usize = 12;
@@ -244,6 +244,7 @@ fn check(seed: u64) -> [bool; 3] {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn each_slot_is_served_by_one_shard_with_the_newest_keys_that_are_left() {
     mutate();
     let seen: Vec<[bool; 3]> = (0..SEEDS).map(check).collect();
@@ -273,7 +274,9 @@ fn keys_that_a_whole_shard_has_deleted_do_not_come_back() {
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 #[test]
-fn each_mutant_of_restores_is_found() {
-    let tests = ["recovery::each_slot_is_served", "past::an_archive_that_ends"];
-    crate::mutants::assert_found(quorate::base::mutant::Hunt::Restores, &tests);
+fn each_mutant_of_repairs_is_found() {
+    test_support::mutants::assert_found(
+        quorate_base::mutant::Hunt::Repairs,
+        &["recovery::each_slot_is_served"],
+    );
 }

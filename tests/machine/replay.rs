@@ -7,15 +7,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate::base::codec;
-use quorate::machine::{Batch, Body, Command, Digest, Machine, Mode, Request, Rules, commands};
+use quorate_base::codec;
+use quorate_machine::{Batch, Body, Command, Digest, Machine, Mode, Request, Rules, commands};
 
-use crate::script;
-use crate::snapshot::{bytes_of, thaw};
-use crate::talk::{Numbered, SHARD, attempt, batch, finish, first_phase, prepare_of, sweep};
+use crate::machine::snapshot::{bytes_of, thaw};
+use test_support::script;
+use test_support::talk::{Numbered, SHARD, attempt, batch, finish, first_phase, prepare_of, sweep};
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
+    test_support::repository().join("tests/released")
 }
 
 /// An encoded entry, and the digest of the state after it.
@@ -26,6 +26,7 @@ fn read(path: &Path) -> Vec<Recorded> {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn replicas_that_start_from_any_snapshot_of_a_released_log_agree_with_the_release() {
     let logs = fs::read_dir(folder()).expect("the folder is read");
     let logs = logs.map(|entry| entry.expect("an entry").path());
@@ -49,7 +50,7 @@ fn replicas_that_start_from_any_snapshot_of_a_released_log_agree_with_the_releas
 
 /// The commands of the golden scripts, without those whose replies depend on more than the log.
 fn all_commands() -> Vec<Command> {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let golden = test_support::repository().join("tests/golden");
     let scripts = script::load(&golden).expect("the scripts are read");
     let lines = scripts
         .into_iter()

@@ -1,10 +1,10 @@
 //! Requests that arrive more than once are executed once, and every copy gets the same reply.
 
-use quorate::base::RequestId;
-use quorate::base::limits::SESSION_IDLE_MS;
-use quorate::machine::{Fate, Read, ReadOutcome, Refusal, Response, Seen};
+use quorate_base::RequestId;
+use quorate_base::limits::SESSION_IDLE_MS;
+use quorate_machine::{Fate, Read, ReadOutcome, Refusal, Response, Seen};
 
-use crate::talk::*;
+use test_support::talk::*;
 
 fn status(talk: &Talk, seq: u64) -> Seen {
     let read = Read::Status(RequestId { session: 7, seq });
@@ -115,7 +115,7 @@ fn an_unused_number_is_accepted_only_above_the_watermark() {
 /// network had delayed for longer was executed as a new one. So when an idle session's replies are dropped, its watermark stays.
 ///
 /// Refusing requests that are long past their deadline is no solution. It compares a gateway's clock with replicated
-/// time: after clocks have been minutes ahead, all writes would be refused for minutes (`tests/client.rs`).
+/// time: after clocks have been minutes ahead, all writes would be refused for minutes (`tests/client`).
 #[test]
 fn a_copy_that_arrives_after_its_reply_was_forgotten_is_not_executed() {
     let mut talk = Talk::shard();

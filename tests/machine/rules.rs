@@ -1,11 +1,11 @@
 //! A corrected command behaves as before until a log entry activates the new rules, so that old logs replay unchanged.
 
 use bytes::Bytes;
-use quorate::base::Reply;
-use quorate::machine::{Body, Condition, Machine, Mode, Request, Response, Rules, commands};
+use quorate_base::Reply;
+use quorate_machine::{Body, Condition, Machine, Mode, Request, Response, Rules, commands};
 
-use crate::snapshot::{bytes_of, thaw};
-use crate::talk::{SHARD, Talk, int, ok, run_if};
+use crate::machine::snapshot::{bytes_of, thaw};
+use test_support::talk::{SHARD, Talk, int, ok, run_if};
 
 #[test]
 fn a_log_follows_the_first_rules_until_an_entry_activates_newer_ones() {

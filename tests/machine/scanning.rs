@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate::base::Reply;
-use quorate::base::slot::{SLOTS, slot_of};
-use quorate::machine::commands::{choose_random_key, cursor_at, slot_at};
-use quorate::machine::keyspace::Keyspace;
-use quorate::machine::overlay::Overlay;
-use quorate::machine::{Command, SlotSet, Touches};
+use quorate_base::Reply;
+use quorate_base::slot::{SLOTS, slot_of};
+use quorate_machine::commands::{choose_random_key, cursor_at, slot_at};
+use quorate_machine::keyspace::Keyspace;
+use quorate_machine::overlay::Overlay;
+use quorate_machine::{Command, SlotSet, Touches};
 
-use crate::talk::commands_of;
+use test_support::talk::commands_of;
 
 const CURSORS_END: u64 = 1 << 53;
 
@@ -320,6 +320,7 @@ fn random_key(shards: &mut [Reply]) -> Reply {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn randomkey_returns_every_key_with_the_same_probability() {
     const KEYS: usize = 300;
     const EACH: usize = 200;

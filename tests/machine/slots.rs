@@ -1,20 +1,21 @@
 //! Single steps by which slots move between shards, and what a shard answers meanwhile. `moving.rs` has random moves.
 
 use bytes::Bytes;
-use quorate::base::limits::SNAPSHOT_SECTION_BYTES;
-use quorate::base::slot::slot_of;
-use quorate::base::{GroupId, Reply, RequestId, gateway_session};
-use quorate::machine::{
+use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
+use quorate_base::slot::slot_of;
+use quorate_base::{GroupId, Reply, RequestId, gateway_session};
+use quorate_machine::{
     Arrival, Body, Condition, Machine, No, ReadOutcome, Refusal, Request, Response, Rules, Seen, SlotSet,
     SlotStep, SlotsCopy, Vote,
 };
 
-use crate::moving::run_seed;
-use crate::talk::*;
+use crate::machine::moving::run_seed;
+use test_support::talk::*;
 
 const SEEDS: u64 = 50;
 
 #[test]
+#[ignore = "extended suite"]
 fn clients_notice_no_move_of_slots() {
     (0..SEEDS).for_each(run_seed);
 }

@@ -1,16 +1,16 @@
 //! Snapshots and replicas: the same entries lead to the same state, and a state that is restored from a snapshot is the same.
 
-use quorate::base::Millis;
-use quorate::base::limits::{BULK_BYTES_MAX, FRAME_BYTES_MAX, SNAPSHOT_SECTION_BYTES};
-use quorate::machine::{Decision, Frozen, Machine, Request, Response, Thaw, Ticket};
+use quorate_base::Millis;
+use quorate_base::limits::{BULK_BYTES_MAX, FRAME_BYTES_MAX, SNAPSHOT_SECTION_BYTES};
+use quorate_machine::{Decision, Frozen, Machine, Request, Response, Thaw, Ticket};
 
-use crate::talk::*;
+use test_support::talk::*;
 
 pub fn bytes_of(frozen: &Frozen) -> Vec<u8> {
     let mut bytes = Vec::new();
     let put = |section: &[u8]| {
         bytes.extend_from_slice(section);
-        Ok::<(), quorate::base::codec::CodecError>(())
+        Ok::<(), quorate_base::codec::CodecError>(())
     };
     frozen.clone().sections(put).expect("a state is encoded");
     bytes
@@ -219,7 +219,7 @@ fn sections_of(machine: &Machine) -> Vec<Vec<u8>> {
     let mut sections = Vec::new();
     let put = |section: &[u8]| {
         sections.push(section.to_vec());
-        Ok::<(), quorate::base::codec::CodecError>(())
+        Ok::<(), quorate_base::codec::CodecError>(())
     };
     machine.freeze().sections(put).expect("a state is encoded");
     sections
@@ -255,6 +255,7 @@ fn a_large_slot_is_split_into_several_sections() {
 
 /// A reply table can be larger than any message between nodes.
 #[test]
+#[ignore = "extended suite"]
 fn a_reply_table_larger_than_any_message_can_be_restored() {
     let mut talk = Talk::shard();
     let value = "x".repeat(BULK_BYTES_MAX);

@@ -1,10 +1,10 @@
 //! A transaction learns at its prepare which version its writes get. The next one can rely on that before the commit is applied.
 
 use bytes::Bytes;
-use quorate::base::AttemptId;
-use quorate::machine::{Body, Command, Condition, Machine, No, Request, Response, Rules, Stamp, Vote};
+use quorate_base::AttemptId;
+use quorate_machine::{Body, Command, Condition, Machine, No, Request, Response, Rules, Stamp, Vote};
 
-use crate::talk::{
+use test_support::talk::{
     SHARD, Talk, at_version, attempt, commands_of, finish, first_phase, no, prepare, prepare_of, run,
 };
 

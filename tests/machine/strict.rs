@@ -1,12 +1,12 @@
 //! Strict transactions: an error of any command leaves the whole state unchanged.
 
-use quorate::base::{GroupId, Reply};
-use quorate::machine::{
+use quorate_base::{GroupId, Reply};
+use quorate_machine::{
     Body, Failed, Fate, Machine, Mode, No, Prepare, Read, ReadOutcome, Request, Response, Seen,
 };
-use quorate::txn::{Answer, Coordinator, Effect, Part, Txn};
+use quorate_txn::{Answer, Coordinator, Effect, Part, Txn};
 
-use crate::talk::*;
+use test_support::talk::*;
 
 fn strict(mut request: Request) -> Request {
     match &mut request.body {
@@ -127,7 +127,7 @@ fn a_failing_prepare_is_refused_for_good_and_locks_nothing() {
 fn a_run_at_the_gateway_fails_if_its_recorded_replies_contain_an_error() {
     let mut talk = filled();
     let error = Reply::err("ERR no such key");
-    let recall = quorate::machine::Command::RecordedReplies {
+    let recall = quorate_machine::Command::RecordedReplies {
         key: "a".into(),
         replies: vec![Reply::ok(), error.clone()],
     };
@@ -222,7 +222,7 @@ fn a_failure_on_one_shard_undoes_the_transaction_on_all_shards() {
         .and_then(|log| log.decision(self::txn(1)));
     assert_eq!(
         recorded,
-        Some(&quorate::machine::Decision::Abort),
+        Some(&quorate_machine::Decision::Abort),
         "the log answers later questions with an abort"
     );
 }

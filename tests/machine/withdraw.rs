@@ -1,12 +1,12 @@
 //! `Withdraw` asks for the outcome of a request, and has it refused for good if it was not executed. The answer
 //! "refused" must be certain.
 
-use quorate::base::limits::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
-use quorate::base::{GroupId, Reply, RequestId};
-use quorate::machine::users::UsersChange;
-use quorate::machine::{Body, Decision, Fate, Refusal, Request, Response, Rules, Stage, Staged, State, Wait};
+use quorate_base::limits::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
+use quorate_base::{GroupId, Reply, RequestId};
+use quorate_machine::users::UsersChange;
+use quorate_machine::{Body, Decision, Fate, Refusal, Request, Response, Rules, Stage, Staged, State, Wait};
 
-use crate::talk::*;
+use test_support::talk::*;
 
 fn withdraw(seq: u64) -> Request {
     Request::anonymous(Body::Withdraw).numbered(seq, 0)

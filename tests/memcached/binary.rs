@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 use std::net::Shutdown;
 
-use crate::frames::Frames;
-use crate::{SCRIPTS, Started};
+use crate::memcached::frames::Frames;
+use crate::memcached::{SCRIPTS, Started};
 
 /// Extras of `set` and `add`: no flags, no expiry.
 const PLAIN: &str = "x=0000000000000000";
@@ -89,6 +89,7 @@ fn both_protocols_share_items_numbers_and_counters() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn a_binary_pipeline_over_all_shards_is_answered_in_order() {
     const KEYS: usize = 3000;
     let started = Started::new();
@@ -131,6 +132,7 @@ fn a_binary_pipeline_over_all_shards_is_answered_in_order() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn too_large_values_of_frames_are_skipped() {
     let started = Started::new();
     let mut client = frames(&started, 2);
@@ -157,6 +159,7 @@ fn too_large_values_of_frames_are_skipped() {
 
 /// Sends frames whose bytes are changed at random, from a fixed seed. Every connection must end after the client has sent all.
 #[test]
+#[ignore = "extended suite"]
 fn damaged_frames_harm_nothing() {
     const REQUESTS: [&str; 8] = [
         "get k=key",

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use crate::wire::bytes;
+use crate::memcached::wire::bytes;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The commands, in the order of their numbers.

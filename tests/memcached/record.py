@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Records the replies of a real memcached 1.6 into the scripts of tests/memcached.rs.
+"""Records the replies of a real memcached 1.6 into the scripts of tests/memcached.
 
     tests/memcached/record.py             rewrite the replies of every script
     tests/memcached/record.py --check     compare only; exit 1 if a reply differs

@@ -15,11 +15,11 @@ use tokio::time::{Instant, timeout};
 use turmoil::net::TcpStream;
 
 use crate::client::{Client, Sent, TIMEOUT, command, text};
-use crate::consumer::{Backup, Consumer, Rule, Rules, create_request, sync_request};
 use crate::history::Shared;
 use crate::verify::until;
 use crate::workload::{ACCOUNTS, OPENING};
 use crate::world::{World, client_address};
+use test_support::consumer::{Backup, Consumer, Rule, Rules, create_request, sync_request};
 
 const FEED: &str = "feed";
 /// The pause after a failed request.

@@ -4,9 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use crate::checker::linear;
-use crate::checker::list_append::{self, Txn};
-use crate::checker::register::{Register, RegisterOperation};
+use test_support::checker::linear;
+use test_support::checker::list_append::{self, Txn};
+use test_support::checker::register::{Register, RegisterOperation};
 
 use crate::once::Known;
 use crate::shape::Lists;

@@ -106,6 +106,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
 
 /// Each of these faults has a scenario of its own, so they are found at once.
 #[test]
+#[ignore = "extended suite"]
 fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
     for (mutant, seed) in [
         (Mutant::EmptiedNodeTakesAnyTerm, 0),
@@ -119,7 +120,7 @@ fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
 }
 
 #[test]
-#[ignore = "takes minutes: .ci/run runs it"]
+#[ignore = "extended suite"]
 fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
     let seeds = crate::number_from("QUORATE_MUTATION_SEEDS").unwrap_or(SEEDS);
     // The other tests of this file hunt the rest.
@@ -153,6 +154,7 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
 
 /// Most seeds find each of them, and a search ends at the first.
 #[test]
+#[ignore = "extended suite"]
 fn the_simulation_finds_the_faults_of_pipelines() {
     for (mutant, failure) in [
         (Mutant::PipelinesUnordered, "not strictly serializable"),
@@ -173,6 +175,7 @@ fn the_simulation_finds_the_faults_of_pipelines() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn the_simulation_finds_a_feed_that_splits_a_transaction() {
     let found = hunt(Mutant::FeedSplitsTransaction, 4);
     let is_by_consumer = |(_, seen): &(u64, String)| seen.starts_with("the feed has a wrong entry");
@@ -180,6 +183,7 @@ fn the_simulation_finds_a_feed_that_splits_a_transaction() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn the_simulation_finds_a_script_whose_time_goes_back() {
     let found = hunt(Mutant::ScriptTimeUnseen, 4);
     let is_by_time = |(_, seen): &(u64, String)| seen.starts_with("a script's time");
@@ -187,6 +191,7 @@ fn the_simulation_finds_a_script_whose_time_goes_back() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn the_simulation_finds_messages_that_are_late_or_lost() {
     for (mutant, failure) in [
         (Mutant::AnswersOvertakeMessages, "a message is out of order"),
@@ -204,6 +209,7 @@ fn the_simulation_finds_messages_that_are_late_or_lost() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn the_simulation_finds_messages_that_are_lost_with_their_leader() {
     for mutant in [
         Mutant::FailedLeaderTrusted,
@@ -218,6 +224,7 @@ fn the_simulation_finds_messages_that_are_lost_with_their_leader() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn the_simulation_finds_writes_that_overtake_blocked_clients() {
     for &mutant in Mutant::ALL.iter().filter(|mutant| mutant.hunt() == Hunt::Blocked) {
         let found = hunt(mutant, 2);
@@ -228,6 +235,7 @@ fn the_simulation_finds_writes_that_overtake_blocked_clients() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn the_simulation_finds_a_leader_that_ignores_the_time_of_a_commit() {
     let found = hunt(Mutant::CommitTimeIgnored, 1);
     println!("{found:?}");
@@ -235,6 +243,7 @@ fn the_simulation_finds_a_leader_that_ignores_the_time_of_a_commit() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn the_simulation_finds_a_coordinator_that_ignores_a_reservation() {
     let found = hunt(Mutant::CoordinatorsUnreserved, 1);
     println!("{found:?}");

@@ -4,10 +4,10 @@
 use rand::RngExt;
 use redis_protocol::resp2::types::BytesFrame as Frame;
 
-use crate::checker::list_append::{Op, Outcome, Txn};
 use crate::client::{Sent, Verdict, command, text, verdict};
 use crate::shape::Lists;
 use crate::workload::{Ended, Worker};
+use test_support::checker::list_append::{Op, Outcome, Txn};
 
 /// A transaction of appends and reads as one script; an empty argument stands for a read. If the first argument is
 /// `names`, the keys follow as arguments instead of in `KEYS`, so the server learns of them only while the script runs.

@@ -12,13 +12,13 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use crate::Stats;
-use crate::checker::list_append::{Op, Outcome, Txn};
 use crate::client::{Sent, Verdict, verdict};
 use crate::lists::parse_list;
 use crate::profile::{Profile, Scenario, config};
 use crate::spreading::SPREAD;
 use crate::workload::Worker;
 use crate::world::{World, gateways};
+use test_support::checker::list_append::{Op, Outcome, Txn};
 
 /// What a pipeline consists of.
 #[derive(Debug, Clone, Copy)]

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::checker::list_append::{Op, Outcome, Txn};
 use quorate::base::{GroupId, RequestId, gateway_session};
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use serde_json::Value;
+use test_support::checker::list_append::{Op, Outcome, Txn};
 
 use crate::client::{Client, Sent, Verdict, command, number, text, verdict};
 use crate::history::Shared;

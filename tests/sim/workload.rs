@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::checker::linear::{Operation, Outcome as Seen};
-use crate::checker::register::{Call, Reply};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use redis_protocol::resp2::types::BytesFrame as Frame;
+use test_support::checker::linear::{Operation, Outcome as Seen};
+use test_support::checker::register::{Call, Reply};
 
 use crate::client::{Client, Sent, Verdict, command, number, verdict};
 use crate::history::Shared;

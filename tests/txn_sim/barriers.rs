@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate::base::GroupId;
-use quorate::base::limits::CLOSED_MS_MAX;
-use quorate::machine::{SlotSet, SlotStep};
-use quorate::ring::slot_of;
+use quorate_base::GroupId;
+use quorate_base::limits::CLOSED_MS_MAX;
+use quorate_machine::{SlotSet, SlotStep};
+use quorate_ring::slot_of;
 
 use super::checks::check;
 use super::world::World;

@@ -1,8 +1,8 @@
 //! Single commands under their client's number. The key's shard records the reply, so the
 //! record has to move with the slot: the client often misses the reply, and sends the command again through any gateway.
 
-use quorate::base::RequestId;
-use quorate::machine::{Refusal, Response};
+use quorate_base::RequestId;
+use quorate_machine::{Refusal, Response};
 
 use super::message::OpId;
 use super::numbers::clients_session;

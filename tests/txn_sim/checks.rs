@@ -32,9 +32,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use quorate::base::{AttemptId, GroupId, Millis, Reply, RequestId, TxnId};
-use quorate::machine::{Decision, No, Response, Scope, Staged, Vote};
-use quorate::txn::Coordinator;
+use quorate_base::{AttemptId, GroupId, Millis, Reply, RequestId, TxnId};
+use quorate_machine::{Decision, No, Response, Scope, Staged, Vote};
+use quorate_txn::Coordinator;
 
 use super::gateway::by_shard;
 use super::message::OpId;

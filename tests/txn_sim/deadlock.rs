@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::base::TxnId;
-use quorate::machine::{State, Wait};
+use quorate_base::TxnId;
+use quorate_machine::{State, Wait};
 
 use super::checks::check;
 use super::world::World;

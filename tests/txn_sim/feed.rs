@@ -3,18 +3,18 @@
 //! The feed has its own random numbers, and its stream is on a shard of its own, so a seed runs the same with and without it.
 //! `tests/machine/feeds.rs` has streams that move, and checks the marks.
 
-use quorate::base::{GroupId, Millis, Reply};
-use quorate::machine::commands::FeedCommand;
-use quorate::machine::feed::{FeedStep, Page};
-use quorate::machine::{Body, Command, Response, SlotSet, SlotStep};
+use quorate_base::{GroupId, Millis, Reply};
+use quorate_machine::commands::FeedCommand;
+use quorate_machine::feed::{FeedStep, Page};
+use quorate_machine::{Body, Command, Response, SlotSet, SlotStep};
 
 use super::checks::check;
-use super::feeds::{Consumer, Content, ID, Merging, Shards, Taken};
-use super::feeds::{content_at, content_of, entries_of, of_all_keys, request_for};
 use super::log::Log;
-use super::rng::Rng;
 use super::workload::{accounts, first_commands};
 use super::world::World;
+use test_support::feed::{Consumer, Content, ID, Merging, Shards, Taken};
+use test_support::feed::{content_at, content_of, entries_of, of_all_keys, request_for};
+use test_support::rng::Rng;
 
 /// The id of the cut that begins the feed. No move or backup has it.
 const FIRST_CUT: u64 = u64::MAX;

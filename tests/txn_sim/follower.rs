@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 
-use quorate::base::Millis;
-use quorate::machine::{Batch, Condition, Footprint, Held, Machine, Read, ReadOutcome, Seen};
+use quorate_base::Millis;
+use quorate_machine::{Batch, Condition, Footprint, Held, Machine, Read, ReadOutcome, Seen};
 
 use super::checks::check;
 use super::log::thawed;
-use super::rng::Rng;
 use super::world::World;
+use test_support::rng::Rng;
 
 pub struct Follower {
     pub machine: Machine,

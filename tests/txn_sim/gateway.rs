@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate::base::mutant::{self, Mutant};
-use quorate::base::{GroupId, Reply, RequestId, TxnId, gateway_of};
-use quorate::machine::keyspace::Value;
-use quorate::machine::{
+use quorate_base::mutant::{self, Mutant};
+use quorate_base::{GroupId, Reply, RequestId, TxnId, gateway_of};
+use quorate_machine::keyspace::Value;
+use quorate_machine::{
     Body, Condition, Decide, Decision, Mode, Read, ReadOutcome, Refusal, Request, Response, Seen,
 };
-use quorate::txn::{Answer, Txn};
+use quorate_txn::{Answer, Txn};
 
 use super::checks::check;
 use super::message::{Decider, Message, OpId, Waiter};

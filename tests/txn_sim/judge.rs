@@ -1,12 +1,12 @@
 //! Passes the answers that gateways got to the history checkers of `src/checker`, which know nothing of this
 //! simulation's model. Lists must be strictly serializable; each register and counter must be linearizable.
 
-use crate::checker::linear::{self, Answer};
-use crate::checker::list_append::{self, Op as ListOp, Outcome as ListOutcome, Txn};
-use crate::checker::register::{Call, Register, RegisterOperation, Reply as Learnt};
 use bytes::Bytes;
-use quorate::base::{Millis, Reply};
-use quorate::machine::{Command, Read, ReadOutcome, Seen};
+use quorate_base::{Millis, Reply};
+use quorate_machine::{Command, Read, ReadOutcome, Seen};
+use test_support::checker::linear::{self, Answer};
+use test_support::checker::list_append::{self, Op as ListOp, Outcome as ListOutcome, Txn};
+use test_support::checker::register::{Call, Register, RegisterOperation, Reply as Learnt};
 
 use super::checks::check;
 use super::keys::Use;

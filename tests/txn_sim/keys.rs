@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use quorate::ring::{Ring, slot_of};
+use quorate_ring::{Ring, slot_of};
 
 /// The largest number of shards in any run.
 pub const SHARDS_MAX: u16 = 4;

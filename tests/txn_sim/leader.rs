@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate::base::{AttemptId, GroupId, TxnId};
-use quorate::machine::{Body, Decide, Decision, Finish, Machine, Prepared, Read, ReadOutcome, Request, Seen};
-use quorate::txn::{Answer, Coordinator, Effect, Query, Txn};
+use quorate_base::{AttemptId, GroupId, TxnId};
+use quorate_machine::{Body, Decide, Decision, Finish, Machine, Prepared, Read, ReadOutcome, Request, Seen};
+use quorate_txn::{Answer, Coordinator, Effect, Query, Txn};
 
 use super::message::{Decider, Message, OpId, Waiter};
 use super::workload::Kind;

@@ -2,9 +2,9 @@
 //! and then write with tokens that they got long ago. No write may happen under a token that isn't the lock's current one.
 
 use bytes::Bytes;
-use quorate::base::{Millis, Reply};
-use quorate::machine::commands::{Expiry, find, parse};
-use quorate::machine::{Command, Condition};
+use quorate_base::{Millis, Reply};
+use quorate_machine::commands::{Expiry, find, parse};
+use quorate_machine::{Command, Condition};
 
 use super::checks::check;
 use super::keys::Use;

@@ -1,10 +1,10 @@
 //! One Raft group, as a log that never fails: the leader's state, and in some runs a second replica to compare it with.
 
 use bytes::Bytes;
-use quorate::base::codec::CodecError;
-use quorate::base::{GroupId, Millis};
-use quorate::machine::keyspace::Object;
-use quorate::machine::{Batch, Body, Digest, Machine, Origin, Request, Response, Rules, Thaw, Ticket, Vote};
+use quorate_base::codec::CodecError;
+use quorate_base::{GroupId, Millis};
+use quorate_machine::keyspace::Object;
+use quorate_machine::{Batch, Body, Digest, Machine, Origin, Request, Response, Rules, Thaw, Ticket, Vote};
 
 use super::checks::check;
 use super::follower::Follower;
@@ -42,11 +42,11 @@ impl Log {
         }
     }
 
-    pub fn shard(&self) -> &quorate::machine::Shard {
+    pub fn shard(&self) -> &quorate_machine::Shard {
         self.machine.as_shard().expect("a shard's log")
     }
 
-    pub fn coordinator(&self) -> &quorate::machine::Coordinator {
+    pub fn coordinator(&self) -> &quorate_machine::Coordinator {
         self.machine.as_coordinator().expect("a coordinator's log")
     }
 

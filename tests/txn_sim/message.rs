@@ -1,9 +1,9 @@
 //! The messages between gateways, leaders and logs, and where a log's answers go.
 
-use quorate::base::Millis;
-use quorate::base::{AttemptId, GroupId, TxnId};
-use quorate::machine::{Decide, Decision, Finish, Prepare, Prepared, Request, Response, Stage, Staged, Vote};
-use quorate::txn::{Answer, Txn};
+use quorate_base::Millis;
+use quorate_base::{AttemptId, GroupId, TxnId};
+use quorate_machine::{Decide, Decision, Finish, Prepare, Prepared, Request, Response, Stage, Staged, Vote};
+use quorate_txn::{Answer, Txn};
 
 /// The number of an operation, in the order in which they started.
 pub type OpId = usize;

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate::base::{Millis, Reply};
-use quorate::machine::commands::{Call, ExpireWhen, Expiry, SetCommand, SetCondition, SetReply};
-use quorate::machine::{Command, SlotSet};
-use quorate::ring::slot_of;
+use quorate_base::{Millis, Reply};
+use quorate_machine::commands::{Call, ExpireWhen, Expiry, SetCommand, SetCondition, SetReply};
+use quorate_machine::{Command, SlotSet};
+use quorate_ring::slot_of;
 
 use super::keys::Keys;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::base::{GroupId, RequestId, gateway_session};
+use quorate_base::{GroupId, RequestId, gateway_session};
 
 use super::message::OpId;
 use super::slots::Placing;

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate::base::{GroupId, Millis, Reply, RequestId};
-use quorate::machine::keyspace::{Blob, Value};
-use quorate::machine::{Command, Condition, scope_of};
-use quorate::txn::{Optimistic, Part, Plan, Scratch};
+use quorate_base::{GroupId, Millis, Reply, RequestId};
+use quorate_machine::keyspace::{Blob, Value};
+use quorate_machine::{Command, Condition, scope_of};
+use quorate_txn::{Optimistic, Part, Plan, Scratch};
 
 use super::keys::Keys;
 use super::model::Expect;
@@ -167,7 +167,7 @@ impl Op {
         let plan = Plan::new(&commands, &conditions, keys.shards(), &shard_of);
         self.plan = plan.expect("commands that can be taken apart");
         self.plan.note_given(|shard| placing.given(shard));
-        let part = |(&shard, work): (&u16, &quorate::txn::Work)| Part {
+        let part = |(&shard, work): (&u16, &quorate_txn::Work)| Part {
             shard: GroupId::Shard(shard),
             scope: scope_of(&work.commands, &work.conditions),
             conditions: work.conditions.clone(),

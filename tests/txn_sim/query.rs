@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate::base::{AttemptId, GroupId, TxnId, gateway_session};
-use quorate::machine::{Command, Decision, No, Staged, Vote, scope_of};
-use quorate::txn::{Answer, Coordinator, Effect, Now, Part, Query, Txn};
+use quorate_base::{AttemptId, GroupId, TxnId, gateway_session};
+use quorate_machine::{Command, Decision, No, Staged, Vote, scope_of};
+use quorate_txn::{Answer, Coordinator, Effect, Now, Part, Query, Txn};
 
 const TERM: u64 = 5;
 const SHARDS: [GroupId; 2] = [GroupId::Shard(0), GroupId::Shard(1)];
@@ -240,7 +240,7 @@ fn attempt_numbers_are_never_reused_within_a_term() {
     }
 }
 
-/// The bug (found by `tests/nemesis.rs`): a clock was a minute ahead for a moment, so replicated time stood still for
+/// The bug (found by `tests/nemesis`): a clock was a minute ahead for a moment, so replicated time stood still for
 /// a minute. Transactions that waited for a retry or for a key waited as long, and their outcomes stayed unknown.
 #[test]
 fn retries_and_timeouts_go_on_while_replicated_time_stands_still() {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate::base::GroupId;
-use quorate::machine::{Body, Command, Mode, Response};
-use quorate::ring::slot_of;
+use quorate_base::GroupId;
+use quorate_machine::{Body, Command, Mode, Response};
+use quorate_ring::slot_of;
 
 use super::checks::check;
 use super::world::World;

@@ -14,34 +14,7 @@
 //!
 //! `batches/` is a second, smaller world, in which gateways commit their jobs through the scheduler.
 //!
-//! Not covered: Raft, disks and sockets (`tests/sim.rs`), eviction.
-
-mod barriers;
-pub mod batches;
-mod calls;
-mod checks;
-mod deadlock;
-mod feed;
-#[path = "../support/feed/mod.rs"]
-#[allow(dead_code, unused_imports, reason = "tests/machine.rs uses the rest")]
-mod feeds;
-mod follower;
-mod gateway;
-mod judge;
-mod keys;
-mod leader;
-mod locks;
-mod log;
-mod message;
-mod model;
-mod numbers;
-mod op;
-mod rng;
-mod served;
-mod slots;
-mod strict;
-mod workload;
-mod world;
+//! Not covered: Raft, disks and sockets (`tests/sim`), eviction.
 
 use std::any::Any;
 use std::ops::Range;
@@ -50,13 +23,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
-pub use checks::judge_alone;
-pub use log::digest;
-pub use world::{Stats, World};
-
-/// The product's allocator. The simulation makes many small allocations, and is a quarter faster with it.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use super::batches;
+use super::world::{Stats, World};
 
 /// Why a run failed, with its event log if it was traced.
 #[derive(Debug)]
@@ -139,7 +107,7 @@ pub fn run_all(simulation: Simulation, seeds: Range<u64>) -> Result<Stats, Failu
     })
 }
 
-fn text_of(panic: &(dyn Any + Send)) -> String {
+pub fn text_of(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(|&text| text.into()));
     text.unwrap_or_else(|| "a panic without a message".into())

@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::base::GroupId;
-use quorate::machine::{Arrival, Body, Request, Response, SlotSet, SlotStep, SlotsCopy};
-use quorate::ring::slot_of;
+use quorate_base::GroupId;
+use quorate_machine::{Arrival, Body, Request, Response, SlotSet, SlotStep, SlotsCopy};
+use quorate_ring::slot_of;
 
 use super::checks::check;
 use super::keys::Keys;

@@ -1,17 +1,17 @@
 //! Strict transactions: operations whose commands may fail, and checks that they are rolled back for the right reason.
 
-use quorate::base::{GroupId, Reply};
-use quorate::machine::commands::Expiry;
-use quorate::machine::{Command, Failed};
+use quorate_base::{GroupId, Reply};
+use quorate_machine::commands::Expiry;
+use quorate_machine::{Command, Failed};
 
 use super::checks::check;
 use super::keys::{Keys, Use};
 use super::message::OpId;
 use super::model::Expect;
 use super::op::Op;
-use super::rng::Rng;
 use super::workload::{FICKLE, set};
 use super::world::World;
+use test_support::rng::Rng;
 
 impl Op {
     pub fn draw_fickle(&mut self, number: OpId, keys: &Keys, rng: &mut Rng) {

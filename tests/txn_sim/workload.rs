@@ -1,14 +1,14 @@
 //! The operations that clients request. Each says what it reads first, and then derives its commands from what it read.
 
 use bytes::Bytes;
-use quorate::machine::Command;
-use quorate::machine::commands::{ExpireWhen, Expiry, SetCommand, SetCondition, SetReply};
+use quorate_machine::Command;
+use quorate_machine::commands::{ExpireWhen, Expiry, SetCommand, SetCondition, SetReply};
 
 use super::keys::{Keys, Use};
 use super::message::OpId;
 use super::model::number;
 use super::op::Op;
-use super::rng::Rng;
+use test_support::rng::Rng;
 
 /// The kinds of operations. Those that the history checkers judge share no keys with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -444,7 +444,7 @@ impl Op {
     fn mark(&mut self, number: OpId, keys: &Keys) {
         let mut shards = Vec::new();
         for command in &self.commands {
-            if let quorate::machine::Touches::Keys(touched) = command.touches() {
+            if let quorate_machine::Touches::Keys(touched) = command.touches() {
                 shards.extend(touched.iter().map(|key| keys.shard_of(key)));
             }
         }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::base::{AttemptId, GroupId, Millis, Reply};
-use quorate::machine::{Body, Command, Condition, Mode, Request, Staged, Ticket};
+use quorate_base::{AttemptId, GroupId, Millis, Reply};
+use quorate_machine::{Body, Command, Condition, Mode, Request, Staged, Ticket};
 
 use super::barriers::Backup;
 use super::checks::{Records, check};
@@ -16,10 +16,10 @@ use super::message::{Message, Waiter};
 use super::model::Model;
 use super::numbers::Gateway;
 use super::op::{Moment, Op, State};
-use super::rng::Rng;
 use super::served::Versions;
 use super::slots::Moves;
 use super::workload::{Kind, first_commands};
+use test_support::rng::Rng;
 
 /// One run's parameters, drawn from its seed.
 #[derive(Debug, Clone)]
@@ -210,7 +210,7 @@ impl World {
         for command in first_commands(self.keys) {
             self.model.run(&command, &times);
             let shard = match command.touches() {
-                quorate::machine::Touches::Keys(keys) => self.keys.shard_of(keys[0]),
+                quorate_machine::Touches::Keys(keys) => self.keys.shard_of(keys[0]),
                 _ => continue,
             };
             let body = Body::Run {

@@ -35,8 +35,10 @@ pub enum Hunt {
     Replies,
     /// `tests/machine/queues.rs`.
     Queues,
-    /// `tests/machine/past.rs` and `tests/machine/recovery.rs`.
+    /// `tests/backups/past.rs`.
     Restores,
+    /// `tests/machine/recovery.rs`.
+    Repairs,
     /// `tests/machine/feeds.rs`.
     Feeds,
     /// `tests/sim/blocked.rs`.

@@ -1,12 +1,12 @@
 //! Answers what gateways and participants ask of a coordinator's leader.
 
-use fail::fail_point;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::driver::{Driver, Report, send};
 use super::drivers::DriverCall;
 use crate::rpc::messages::{Failure, PeerReply};
+use quorate_base::fail_point;
 use quorate_base::limits::{RESERVED_MS_MAX, TXNS_ACTIVE_MAX};
 use quorate_base::{AttemptId, Millis, TxnId};
 use quorate_machine::{Body, Decide, Decision, Request, Response};

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use fail::fail_point;
 use futures::future::join_all;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
@@ -14,6 +13,7 @@ use crate::rpc::caller::Caller;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::Source;
 use crate::rpc::router::Router;
+use quorate_base::fail_point;
 use quorate_base::{AttemptId, GroupId, Millis, TxnId};
 use quorate_host::{elsewhere, spawn_unless_ending};
 use quorate_machine::{

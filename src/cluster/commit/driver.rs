@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
-use fail::fail_point;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -22,6 +21,7 @@ use crate::pubsub::PubSub;
 use crate::rpc::caller::Caller;
 use crate::rpc::messages::PeerReply;
 use crate::rpc::router::Router;
+use quorate_base::fail_point;
 use quorate_base::limits::TXNS_ACTIVE_MAX;
 use quorate_base::spent::micros;
 use quorate_base::{AttemptId, GroupId, Millis, Mutant, Spent, TxnId, gateway_of, mutant};

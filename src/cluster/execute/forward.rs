@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use fail::fail_point;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::moved::Waits;
@@ -24,6 +23,7 @@ use crate::node::Node;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::visits::{Visit, Visited};
 use crate::rpc::{caller, sent};
+use quorate_base::fail_point;
 use quorate_base::{GroupId, NodeId, Result};
 use quorate_machine::commands::Guard;
 use quorate_machine::{Command, Rules};

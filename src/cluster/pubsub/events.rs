@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fail::fail_point;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -14,6 +13,7 @@ use crate::rpc::router::Router;
 use crate::settings::Settings;
 use quorate_base::MISSED_CHANNEL;
 use quorate_base::events::Events;
+use quorate_base::fail_point;
 use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
 use quorate_machine::{ChannelMessage, Notice, Publication};
 use quorate_raft::Group;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use fail::fail_point;
+use quorate_base::fail_point;
 
 use quorate_machine::{Body, Request};
 

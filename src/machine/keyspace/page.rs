@@ -97,7 +97,7 @@ fn as_record<'a>(name: &[u8], value: ValueRef<'a>) -> Option<(u32, Cow<'a, [u8]>
     value.to_record().filter(|_| u8::try_from(name.len()).is_ok())
 }
 
-/// A record's share of its page's header and of the free blocks between pages, as `benches/memory.py` measures it.
+/// A record's share of its page's header and of the free blocks between pages, as `benches/capacity/memory.py` measures it.
 const UNUSED_BYTES: usize = 10;
 
 /// See [`cost`](super::cost).

@@ -7,7 +7,7 @@ use redis::{Commands, Value};
 
 use super::Run;
 use super::attempts::{Client, Fate};
-use crate::bank::Picks;
+use crate::cluster::bank::Picks;
 
 const BOARDS: u64 = 4;
 const OPENING: i64 = 1000;

@@ -8,7 +8,7 @@ use redis::{Commands, ExistenceCheck, SetExpiry, SetOptions};
 
 use super::Run;
 use super::attempts::{Client, Fate};
-use crate::{now, within};
+use test_support::wait::{now, within};
 
 const LEASE: Duration = Duration::from_millis(1500);
 const OVERSTAYS_EVERY: u64 = 4;

@@ -5,7 +5,7 @@ use redis::Commands;
 
 use super::Run;
 use super::attempts::{Client, Fate};
-use crate::bank::Picks;
+use crate::cluster::bank::Picks;
 
 /// How many sessions a writer uses at a time.
 const LIVE: u64 = 4;

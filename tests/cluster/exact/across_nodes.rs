@@ -3,10 +3,10 @@
 use quorate::base::GroupId;
 
 use super::{pipe, say};
-use crate::eventually;
-use crate::failpoints::start_with_failing_leader;
-use crate::nodes::{Nodes, READY};
-use crate::wire::{Reply, encode};
+use test_support::nodes::failing::start_with_failing_leader;
+use test_support::nodes::{Nodes, READY};
+use test_support::wait::eventually;
+use test_support::wire::{Reply, encode};
 
 #[test]
 fn a_subscriber_that_has_missed_a_message_is_disconnected() {

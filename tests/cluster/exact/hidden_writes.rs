@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorate::base::limits::{KEY_BYTES_MAX, REPLIES_BYTES_MAX, TXN_BYTES_MAX};
 
 use super::{assert_error, pipe, request, say, with_short_timeouts};
-use crate::nodes::Nodes;
-use crate::wire::{Reply, words};
+use test_support::nodes::Nodes;
+use test_support::wire::{Reply, words};
 
 const MIB: usize = 1 << 20;
 
@@ -24,11 +24,15 @@ fn the_commands_of_a_pipeline_share_no_limit_and_a_transaction_beyond_it_has_no_
     client.wait_for(Duration::from_secs(150)).expect("it is open");
     for key in &keys[..2] {
         // With such slow elections, clients may be served before a shard follows the newest rules, which JSON needs as well.
-        crate::eventually("the shard follows the newest rules", crate::nodes::READY, || {
-            say(&mut client, &format!("JSON.SET {key} $ 1"))
-                .is_ok()
-                .then_some(())
-        });
+        test_support::wait::eventually(
+            "the shard follows the newest rules",
+            test_support::nodes::READY,
+            || {
+                say(&mut client, &format!("JSON.SET {key} $ 1"))
+                    .is_ok()
+                    .then_some(())
+            },
+        );
         say(&mut client, &format!("DEL {key}"));
         say(&mut client, &format!("SETRANGE {key} {} x", MIB - 1));
     }
@@ -109,7 +113,7 @@ fn without_a_quorum_blocking_commands_fail_and_no_change_hides_behind_clusterdow
     let mut client = nodes.client(home);
     assert_eq!(say(&mut client, "BLPOP jobs 0.01"), Reply::NilArray);
     pipe(&mut client, "RPUSH jobs a; XADD events 1-1 f v");
-    let others: Vec<u64> = crate::nodes::NODES
+    let others: Vec<u64> = test_support::nodes::NODES
         .into_iter()
         .filter(|node| *node != home)
         .collect();
@@ -127,7 +131,7 @@ fn without_a_quorum_blocking_commands_fail_and_no_change_hides_behind_clusterdow
         .zip(["BLPOP jobs 1", "XREAD BLOCK 1000 STREAMS events 0"])
     {
         client
-            .send(&crate::wire::encode(&request(line)))
+            .send(&test_support::wire::encode(&request(line)))
             .expect("it is sent");
     }
     for client in &mut clients {
@@ -146,6 +150,6 @@ fn a_read_that_takes_longer_than_one_try_gets_its_reply() {
     env.push(("FAILPOINTS".into(), "long-read=sleep(2100)".into()));
     nodes.start_all();
     let leads = || (nodes.leader(1, "shard-0") == Some(1)).then_some(());
-    crate::eventually("node 1 leads the shard", crate::nodes::READY, leads);
+    test_support::wait::eventually("node 1 leads the shard", test_support::nodes::READY, leads);
     assert_eq!(say(&mut nodes.client(1), "KEYS *"), Reply::Array(Vec::new()));
 }

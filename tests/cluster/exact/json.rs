@@ -1,8 +1,8 @@
 //! JSON documents are values like any other, also across shards.
 
 use super::{assert_error, pipe, say};
-use crate::nodes::Nodes;
-use crate::wire::{Client, Reply};
+use test_support::nodes::Nodes;
+use test_support::wire::{Client, Reply};
 
 fn texts(reply: &Reply) -> String {
     match reply {

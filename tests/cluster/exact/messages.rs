@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::thread::scope;
 
 use super::{assert_error, pipe, say};
-use crate::eventually;
-use crate::nodes::{NODES, Nodes, READY};
-use crate::wire::{Client, Reply, encode};
+use test_support::nodes::{NODES, Nodes, READY};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, encode};
 
 /// Counts in KEYS[1], also writes the other keys, and publishes ARGV[1].
 const COUNT: &str = "for i = 2, #KEYS do redis.call('set', KEYS[i], 1) end

@@ -10,8 +10,8 @@ mod refused_state;
 mod scripts;
 mod time;
 
-use crate::nodes::Nodes;
-use crate::wire::{Client, Reply, words};
+use test_support::nodes::Nodes;
+use test_support::wire::{Client, Reply, words};
 
 /// Sends a line of words.
 fn say(client: &mut Client, line: &str) -> Reply {

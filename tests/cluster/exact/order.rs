@@ -6,8 +6,8 @@ use std::thread;
 use quorate::base::limits::KEY_BYTES_MAX;
 
 use super::{assert_error, pipe, request, say, with_short_timeouts};
-use crate::nodes::Nodes;
-use crate::wire::{Reply, encode};
+use test_support::nodes::Nodes;
+use test_support::wire::{Reply, encode};
 
 const ROUNDS: i64 = 150;
 
@@ -88,7 +88,7 @@ fn large_values_that_a_pipeline_reads_between_its_writes_are_not_logged() {
         lines.push(format!("GET {key}; EXPIRE {key} 1000"));
     }
     let committed = || {
-        let (_, page) = crate::admin_port::admin(&nodes, 1, "/metrics");
+        let (_, page) = test_support::admin_port::admin(&nodes, 1, "/metrics");
         let counts =
             |line: &&str| line.starts_with("quorate_transactions_total") && line.contains("committed");
         page.lines()
@@ -138,7 +138,7 @@ fn writes_behind_a_failed_command_are_refused_until_the_client_can_know() {
     assert_eq!(say(&mut client, "PUBLISH news x"), Reply::Int(0));
     let held = || say(&mut client, &format!("GET {}", keys[1])).text();
     assert_eq!(
-        crate::eventually("the cluster serves", crate::nodes::READY, held),
+        test_support::wait::eventually("the cluster serves", test_support::nodes::READY, held),
         "held"
     );
 }

@@ -1,9 +1,9 @@
 //! After a command that sets the state of a connection was refused, later commands don't run as if it had not been sent.
 
 use super::{assert_error, pipe, say, with_short_timeouts};
-use crate::eventually;
-use crate::nodes::{NODES, Nodes, READY};
-use crate::wire::{Client, Reply};
+use test_support::nodes::{NODES, Nodes, READY};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply};
 
 #[test]
 fn a_connection_whose_select_was_refused_during_the_start_is_closed() {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use quorate::base::limits::SCRIPTS_RUNNING_MAX;
 
 use super::{assert_error, pipe, say};
-use crate::eventually;
-use crate::nodes::{NODES, Nodes, READY};
-use crate::wire::{Client, Reply, encode, words};
+use test_support::nodes::{NODES, Nodes, READY};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, encode, words};
 
 fn eval(client: &mut Client, script: &str) -> Reply {
     client.call(&["EVAL", script, "0"]).expect("the node answers")

@@ -3,8 +3,8 @@
 use std::{fs, thread};
 
 use super::say;
-use crate::nodes::{Launch, NODES, Nodes};
-use crate::wire::Reply;
+use test_support::nodes::{Launch, NODES, Nodes};
+use test_support::wire::Reply;
 
 const SCRIPT: &str =
     "local t = redis.call('TIME') return redis.call('RPUSH', ARGV[1], t[1] .. string.format('%06d', t[2]))";

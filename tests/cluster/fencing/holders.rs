@@ -11,8 +11,8 @@ use std::time::Duration;
 use quorate::client::{Client, Error, LockGuard};
 use tokio::time::sleep;
 
-use crate::bank::Picks;
-use crate::settled::{Settled, settle};
+use crate::cluster::bank::Picks;
+use crate::cluster::settled::{Settled, settle};
 
 /// The environment variable by which a process of this program knows what it is to do.
 pub const PLAN: &str = "QUORATE_TEST_LOCK_HOLDER";

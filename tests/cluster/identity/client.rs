@@ -8,8 +8,8 @@ use tokio::runtime::Runtime;
 
 use super::forward::{Forward, To, runtime};
 use super::{SOON, announcing, another, assert_only_asked, redis, say};
-use crate::eventually;
-use crate::nodes::Nodes;
+use test_support::nodes::Nodes;
+use test_support::wait::eventually;
 
 const ALL_RIGHTS: &str = "ACL SETUSER ann on >secret ~* &* +@all";
 const FEW_RIGHTS: &str = "ACL SETUSER ann on >secret ~* &* +@all -@dangerous";

@@ -11,9 +11,9 @@ use std::time::Duration;
 use quorate::testing::Cluster;
 
 use self::forward::{Forward, To};
-use crate::eventually;
-use crate::nodes::{Nodes, free_port};
-use crate::wire::{Client, Reply, encode};
+use test_support::nodes::{Nodes, free_port};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, encode};
 
 const SOON: Duration = Duration::from_secs(30);
 

@@ -4,9 +4,9 @@ use std::fs;
 
 use super::forward::{Forward, To};
 use super::{SOON, announcing, another, assert_only_asked, bulk, redis, say};
-use crate::eventually;
-use crate::nodes::members::{Ran, quorate};
-use crate::wire::encode;
+use test_support::nodes::members::{Ran, quorate};
+use test_support::wait::eventually;
+use test_support::wire::encode;
 
 fn run(line: &str) -> Ran {
     quorate(&line.split(' ').collect::<Vec<_>>())

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate::client::{Client, Error, Reads, Request};
 
 use super::Run;
-use crate::bank::Picks;
-use crate::settled::Settled;
+use crate::cluster::bank::Picks;
+use crate::cluster::settled::Settled;
 
 const ACCOUNTS: u64 = 60;
 const OPENING: i64 = 1000;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::Run;
-use crate::settled::Settled;
+use crate::cluster::settled::Settled;
 
 pub struct Record(Mutex<BTreeMap<String, i64>>);
 

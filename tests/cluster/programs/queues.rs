@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use quorate::client::{Client, Error, Reads};
 
 use super::Run;
-use crate::settled::Settled;
+use crate::cluster::settled::Settled;
 
 #[derive(Clone, Copy)]
 pub struct Queue {

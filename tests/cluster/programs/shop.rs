@@ -11,8 +11,8 @@ use quorate::client::{Client, Consumer, Delivered, Entry, Error, Value};
 use tokio::time::timeout;
 
 use super::Run;
-use crate::bank::Picks;
-use crate::settled::Settled;
+use crate::cluster::bank::Picks;
+use crate::cluster::settled::Settled;
 
 pub const CUSTOMERS: usize = 3;
 pub const SENDERS: usize = 2;

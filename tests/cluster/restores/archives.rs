@@ -15,10 +15,10 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::{SOON, join, metric, ok, succeeds, wait_for_rest};
-use crate::eventually;
-use crate::nodes::Nodes;
-use crate::nodes::members::{Addresses, quorate};
-use crate::wire::Client;
+use test_support::nodes::Nodes;
+use test_support::nodes::members::{Addresses, quorate};
+use test_support::wait::eventually;
+use test_support::wire::Client;
 
 /// The keys in the backup that a replay of this moment makes, or why it fails.
 fn replay(archives: &[PathBuf], until: Millis) -> Result<BTreeSet<String>, String> {

@@ -4,8 +4,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use super::{metric, ok, say, setting, succeeds, texts};
-use crate::nodes::Nodes;
-use crate::wire::Reply;
+use test_support::nodes::Nodes;
+use test_support::wire::Reply;
 
 const LIBRARY: &str = "#!lua name=later\nredis.register_function('f', function() return 1 end)";
 

@@ -9,11 +9,11 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use crate::admin_port::metric;
-use crate::eventually;
-use crate::nodes::Nodes;
-use crate::nodes::members::Ran;
-use crate::wire::{Client, Reply};
+use test_support::admin_port::metric;
+use test_support::nodes::Nodes;
+use test_support::nodes::members::Ran;
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply};
 
 const SOON: Duration = Duration::from_secs(60);
 

@@ -3,10 +3,10 @@
 use std::fs;
 
 use super::{SOON, join, ok, say, setting, succeeds, wait_for_rest};
-use crate::eventually;
-use crate::nodes::members::quorate;
-use crate::nodes::{Nodes, group_of};
-use crate::wire::{Client, Reply};
+use test_support::nodes::members::quorate;
+use test_support::nodes::{Nodes, group_of};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply};
 
 const KEYS: usize = 300;
 

@@ -1,8 +1,8 @@
 //! Settings belong to the cluster.
 
 use super::{SOON, join, ok, say, setting, succeeds, texts};
-use crate::eventually;
-use crate::nodes::{NODES, Nodes};
+use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
 
 /// Asserts that a write to each shard is told to a subscriber of keyspace events.
 fn assert_events(nodes: &Nodes) {

@@ -2,18 +2,18 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Command, Stdio};
 
 use quorate::config::Config;
 use quorate::testing::Cluster;
 
 use super::{call, logged_in, ok, refused, status};
-use crate::admin_port::get;
-use crate::nodes::members::quorate;
-use crate::nodes::{NODES, Nodes, READY, free_port};
-use crate::wait::eventually;
-use crate::wire::{Client, Reply};
+use test_support::admin_port::get;
+use test_support::nodes::members::quorate;
+use test_support::nodes::{NODES, Nodes, READY, free_base_port};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply};
 
 const PASSWORD: (&str, &str) = ("QUORATE_REQUIREPASS", "sesame");
 
@@ -224,10 +224,7 @@ fn an_empty_password_in_a_flag_gets_a_warning() {
 #[test]
 fn dev_takes_the_password_from_its_variable() {
     let dir = tempfile::tempdir().expect("a directory can be made");
-    let has_room = |base: &u16| (1..5).all(|n| TcpListener::bind(("127.0.0.1", base + 100 * n)).is_ok());
-    let port = std::iter::repeat_with(free_port)
-        .find(has_room)
-        .expect("some ports are free");
+    let port = free_base_port();
     let mut dev = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args(["dev", "--nodes=1", &format!("--base-port={port}"), "--data-dir"])
         .arg(dir.path())

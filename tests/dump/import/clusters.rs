@@ -1,11 +1,11 @@
-//! A Redis Cluster is imported as a whole. `benches/switch.py` does the same with 300,000 keys.
+//! A Redis Cluster is imported as a whole. `benches/operations/switch.py` does the same with 300,000 keys.
 
 use quorate::base::slot::slot_of_name;
 use quorate::resp::Protocol;
 
 use super::rig::{Redis, Target, Writer, ask, call, free_port};
-use crate::redis::Connection;
-use crate::resp::Reply;
+use test_support::redis::Connection;
+use test_support::resp::Reply;
 
 const KEYS: u64 = 600;
 /// The first slot of each master, and the end.
@@ -71,7 +71,7 @@ fn assert_equal(masters: &mut [Redis], target: &mut Target) {
             panic!("KEYS replies a list");
         };
         for key in keys {
-            let key = crate::resp::render(&key).replace('"', "");
+            let key = test_support::resp::render(&key).replace('"', "");
             let read = match &master.ask(&format!("TYPE {key}"))[..] {
                 "list" => format!("LRANGE {key} 0 -1"),
                 _ => format!("GET {key}"),

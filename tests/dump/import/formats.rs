@@ -10,7 +10,7 @@ use std::thread;
 use quorate::machine::rdb::trailer;
 
 use super::rig::{Import, Target};
-use crate::resp::{Reply, read_reply};
+use test_support::resp::{Reply, read_reply};
 
 const STRING: &[u8] = b"\x00\x01k\x01v";
 /// The key `a`, with elements of all kinds; and `b`, with a place for the next insertion.

@@ -8,10 +8,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::rig::{Writer, ask, call, until};
-use crate::machine::words;
-use crate::redis::Connection;
-use crate::resp::{Reply, without};
-use crate::values::{KINDS, assert_same, make, whole};
+use crate::dump::machine::words;
+use crate::dump::values::{KINDS, assert_same, make, whole};
+use test_support::redis::Connection;
+use test_support::resp::{Reply, without};
 
 const DATABASES: u64 = 4;
 /// Their balances in database 0 add up to 0.

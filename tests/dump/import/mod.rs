@@ -13,10 +13,10 @@ use quorate::resp::Protocol;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::redis::Connection;
-use crate::resp::{Reply, render};
-use crate::values::{KINDS, assert_same, make, whole};
+use crate::dump::values::{KINDS, assert_same, make, whole};
 use rig::{Redis, Target, Writer, ask, call, until};
+use test_support::redis::Connection;
+use test_support::resp::{Reply, render};
 
 const DATABASES: u64 = 3;
 /// Keys of each kind in each database.

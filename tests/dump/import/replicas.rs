@@ -11,12 +11,12 @@ use quorate::testing::Cluster;
 
 use super::load::{assert_balanced, assert_copied, mixed_load, settle};
 use super::rig::{Redis, ask, call, until};
-use crate::machine::words;
-use crate::redis::Connection;
-use crate::resp::{Reply, render};
+use crate::dump::machine::words;
+use test_support::redis::Connection;
+use test_support::resp::{Reply, render};
 
 fn start(nodes: u16, shards: u16) -> (Cluster, Connection, Redis) {
-    crate::deadline::arm();
+    test_support::deadline::arm();
     let cluster = Cluster::start(nodes, shards).expect("a cluster");
     let quorate = Connection::open(cluster.addrs()[0], Protocol::Resp3);
     (cluster, quorate, Redis::start("logfile log"))

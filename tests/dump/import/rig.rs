@@ -13,9 +13,9 @@ use quorate::resp::Protocol;
 use quorate::testing::Cluster;
 use tempfile::TempDir;
 
-use crate::machine::words;
-use crate::redis::Connection;
-use crate::resp::{Reply, render};
+use crate::dump::machine::words;
+use test_support::redis::Connection;
+use test_support::resp::{Reply, render};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(10);
@@ -63,7 +63,7 @@ impl Redis {
     pub fn is_installed() -> bool {
         let is_there = Command::new("redis-server").arg("--version").output().is_ok();
         if !is_there {
-            crate::skip::skip("there is no redis-server on the PATH");
+            test_support::skip::skip("there is no redis-server on the PATH");
         }
         is_there
     }
@@ -131,7 +131,7 @@ pub struct Target {
 
 impl Target {
     pub fn start(nodes: u16, shards: u16) -> Target {
-        crate::deadline::arm();
+        test_support::deadline::arm();
         let cluster = Cluster::start(nodes, shards).expect("a cluster");
         Target {
             connection: Connection::open(cluster.addrs()[0], Protocol::Resp3),

@@ -8,8 +8,8 @@ use quorate::testing::Cluster;
 
 use super::load::{assert_balanced, assert_copied, mixed_load, settle};
 use super::rig::{Target, ask, call, until};
-use crate::redis::Connection;
-use crate::resp::read_reply;
+use test_support::redis::Connection;
+use test_support::resp::read_reply;
 
 fn start(nodes: u16, shards: u16) -> (Cluster, Connection, Target) {
     let standby = Target::start(1, 3);

@@ -3,7 +3,7 @@
 use quorate::resp::Protocol;
 
 use super::rig::{Import, Redis, Target, Writer, call};
-use crate::redis::Connection;
+use test_support::redis::Connection;
 
 /// A server with one key, and an import that follows it.
 fn following(flags: &[&str]) -> (Redis, Target, Import) {

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use quorate::base::slot::slot_of;
-use quorate::base::{Millis, Reply};
-use quorate::machine::commands::FeedCommand;
-use quorate::machine::feed::{Description, Feed, FeedStep, Page};
-use quorate::machine::values::stream::Id;
-use quorate::machine::{Body, Request, Response, SlotSet, SlotStep};
+use quorate_base::slot::slot_of;
+use quorate_base::{Millis, Reply};
+use quorate_machine::commands::FeedCommand;
+use quorate_machine::feed::{Description, Feed, FeedStep, Page};
+use quorate_machine::values::stream::Id;
+use quorate_machine::{Body, Request, Response, SlotSet, SlotStep};
 
-use super::support::{Content, Entry, ID, KEY, Merging, Shards, content_of, entries_of, request_for};
-use crate::talk::*;
+use test_support::feed::{Content, Entry, ID, KEY, Merging, Shards, content_of, entries_of, request_for};
+use test_support::talk::*;
 
 /// The shards at the beginning. One more joins the map when it gets its first slots.
 pub const FIRST_SHARDS: u16 = 3;

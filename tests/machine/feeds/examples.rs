@@ -1,18 +1,20 @@
 //! What the random runs leave out: filters, formats, limits, and what clients may do to a feed.
 
 use bytes::Bytes;
-use quorate::base::Reply;
-use quorate::base::database::key_in;
-use quorate::base::limits::{CAPTURED_BYTES_MAX, CLOSED_MS_MAX, FEED_ENTRY_BYTES};
-use quorate::machine::commands::FeedCommand;
-use quorate::machine::feed::{Feed, FeedStep, Format};
-use quorate::machine::{Body, Command, Mode, Request, Response, SlotSet, SlotStep, Vote};
+use quorate_base::Reply;
+use quorate_base::database::key_in;
+use quorate_base::limits::{CAPTURED_BYTES_MAX, CLOSED_MS_MAX, FEED_ENTRY_BYTES};
+use quorate_machine::commands::FeedCommand;
+use quorate_machine::feed::{Feed, FeedStep, Format};
+use quorate_machine::{Body, Command, Mode, Request, Response, SlotSet, SlotStep, Vote};
 
 use super::cluster::{Cluster, FIRST_SHARDS};
 use super::commands_in;
-use super::support::{Consumer, Content, ID, KEY, Merging, Shards, Taken, command_in, of_all_keys, running};
-use crate::digest::thawed;
-use crate::talk::*;
+use crate::machine::digest::thawed;
+use test_support::feed::{
+    Consumer, Content, ID, KEY, Merging, Shards, Taken, command_in, of_all_keys, running,
+};
+use test_support::talk::*;
 
 fn set(key: &str, value: impl Into<Bytes>) -> Command {
     command_in(0, &["SET".into(), key.to_string().into(), value.into()])

@@ -6,19 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate::base::AttemptId;
-use quorate::base::database::key_in;
-use quorate::machine::commands::FeedCommand;
-use quorate::machine::{Body, Command, Condition, Prepare, Request, Response, Ticket};
+use quorate_base::AttemptId;
+use quorate_base::database::key_in;
+use quorate_machine::commands::FeedCommand;
+use quorate_machine::{Body, Command, Condition, Prepare, Request, Response, Ticket};
 use serde_json::Value as Json;
 
 use super::cluster::Cluster;
-use super::rng::Rng;
-use super::support::{Consumer, Content, Merging, Shards, Taken, content_at, of_all_keys, running};
 use super::upkeep::{Cut, Move};
 use super::{commands_in, words_of};
-use crate::digest::thawed;
-use crate::talk::*;
+use crate::machine::digest::thawed;
+use test_support::feed::{Consumer, Content, Merging, Shards, Taken, content_at, of_all_keys, running};
+use test_support::rng::Rng;
+use test_support::talk::*;
 
 const ACTIONS: usize = 1200;
 /// Each tag has an account, a receipt and a key of any type, in each database.

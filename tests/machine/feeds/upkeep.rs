@@ -1,13 +1,13 @@
 //! Cuts and moves of slots in the random runs, one log entry at a time.
 
-use quorate::base::limits::CLOSED_MS_MAX;
-use quorate::base::slot::slot_of;
-use quorate::machine::feed::FeedStep;
-use quorate::machine::{Body, SlotSet, SlotStep, SlotsCopy};
+use quorate_base::limits::CLOSED_MS_MAX;
+use quorate_base::slot::slot_of;
+use quorate_machine::feed::FeedStep;
+use quorate_machine::{Body, SlotSet, SlotStep, SlotsCopy};
 
 use super::random::{TAGS, World};
-use super::support::{KEY, Shards, of_all_keys};
-use crate::talk::sweep;
+use test_support::feed::{KEY, Shards, of_all_keys};
+use test_support::talk::sweep;
 
 pub struct Cut {
     id: u64,

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quorate::base::Error;
-use quorate::base::events::Events;
-use quorate::machine::{Command, Condition, Decision, Held, Publication, Read, Seen};
-use quorate::txn::{Commit, Job, Outcome, Protocol, Ran, Scratch, Tried, Used};
+use quorate_base::Error;
+use quorate_base::events::Events;
+use quorate_machine::{Command, Condition, Decision, Held, Publication, Read, Seen};
+use quorate_txn::{Commit, Job, Outcome, Protocol, Ran, Scratch, Tried, Used};
 
 use super::World;
 use super::commits::{Replies, by_shard, unavailable};

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use quorate::base::{Error, GroupId, Millis, RequestId, Result};
-use quorate::machine::{Body, Decision, Request, Response};
-use quorate::txn::{Execution, Job, Number, Outcome};
+use quorate_base::{Error, GroupId, Millis, RequestId, Result};
+use quorate_machine::{Body, Decision, Request, Response};
+use quorate_txn::{Execution, Job, Number, Outcome};
 
 use super::commits::by_shard;
 use super::gateway::recorded;

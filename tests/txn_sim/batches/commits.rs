@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quorate::base::{Error, GroupId, Reply, RequestId, Result};
-use quorate::machine::{
+use quorate_base::{Error, GroupId, Reply, RequestId, Result};
+use quorate_machine::{
     Body, Condition, Decide, Decision, Member, Mode, Read, Request, Response, Seen, scope_of,
 };
-use quorate::txn::{Answer, Number, Part, Txn, Work};
+use quorate_txn::{Answer, Number, Part, Txn, Work};
 
 use super::gateway::Gateway;
 use super::ops::plan;

@@ -4,9 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use quorate::base::{Error, GroupId, Millis, RequestId, Result};
-use quorate::machine::{Condition, Held, Rules};
-use quorate::txn::{
+use quorate_base::{Error, GroupId, Millis, RequestId, Result};
+use quorate_machine::{Condition, Held, Rules};
+use quorate_txn::{
     BatchId, Execution, Forwarded, Job, Next, Number, Optimistic, Outcome, Route, Scheduler, Situation,
     Tried, classify, with_locks,
 };

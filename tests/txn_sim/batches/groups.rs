@@ -4,8 +4,8 @@ use std::cell::RefMut;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quorate::base::{AttemptId, GroupId, Millis};
-use quorate::machine::{
+use quorate_base::{AttemptId, GroupId, Millis};
+use quorate_machine::{
     Batch, Body, Machine, Origin, Read, ReadOutcome, Refusal, Request, Response, Seen, Ticket, Vote,
 };
 

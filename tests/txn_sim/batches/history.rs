@@ -12,9 +12,9 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quorate::base::{AttemptId, Error, GroupId, Reply, Result};
-use quorate::machine::ChannelMessage;
-use quorate::txn::{Number, Outcome};
+use quorate_base::{AttemptId, Error, GroupId, Reply, Result};
+use quorate_machine::ChannelMessage;
+use quorate_txn::{Number, Outcome};
 
 use super::super::checks::check;
 use super::ops::{Op, Values, length_in};

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quorate::base::{GroupId, Millis, TxnId};
-use quorate::machine::{Body, Decision, Finish, Prepared, Request, Response};
-use quorate::txn::{Answer, Coordinator, Effect, Query, Txn};
+use quorate_base::{GroupId, Millis, TxnId};
+use quorate_machine::{Body, Decision, Finish, Prepared, Request, Response};
+use quorate_txn::{Answer, Coordinator, Effect, Query, Txn};
 
 use super::commits::{abort, with_watermark};
 use super::tasks::{Process, Slot};

@@ -25,8 +25,8 @@ use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
-use quorate::base::{GroupId, Millis};
-use quorate::machine::keyspace::Keyspace;
+use quorate_base::{GroupId, Millis};
+use quorate_machine::keyspace::Keyspace;
 
 use self::gateway::Gateway;
 use self::groups::Group;
@@ -34,8 +34,9 @@ use self::history::History;
 use self::leader::Leader;
 use self::tasks::{Process, Tasks};
 use super::checks::check;
-use super::rng::Rng;
-use super::{Failure, Stats, text_of};
+use super::sim::{Failure, text_of};
+use super::world::Stats;
+use test_support::rng::Rng;
 
 const SHARDS: u16 = 3;
 const COORDINATORS: u16 = 3;

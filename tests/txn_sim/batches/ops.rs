@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate::base::Reply;
-use quorate::machine::commands::Eval;
-use quorate::machine::keyspace::Value;
-use quorate::machine::{ChannelMessage, Command, Condition};
-use quorate::txn::Plan;
+use quorate_base::Reply;
+use quorate_machine::commands::Eval;
+use quorate_machine::keyspace::Value;
+use quorate_machine::{ChannelMessage, Command, Condition};
+use quorate_txn::Plan;
 
 use super::SHARDS;
 

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use quorate::base::Millis;
+use quorate_base::Millis;
 
 /// A process, whose tasks end when it dies.
 #[derive(Clone, Default)]

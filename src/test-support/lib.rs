@@ -1,0 +1,48 @@
+//! What the test executables share. It depends only on crates that do no I/O, and on the config, so that `tests/pure.rs` builds without
+//! the server. `docs/testing.md` describes the suites.
+
+#![expect(clippy::panic, reason = "a test fails by panicking")]
+
+// Judges of histories and change feeds.
+pub mod checker;
+pub mod consumer;
+pub mod feed;
+
+// For tests of state machines, and for simulations.
+pub mod mutants;
+pub mod rng;
+pub mod talk;
+
+// For comparisons with Redis, and with its recorded replies.
+pub mod redis;
+pub mod resp;
+pub mod script;
+
+// For tests of real processes.
+pub mod admin_port;
+pub mod deadline;
+pub mod nodes;
+pub mod shell;
+pub mod skip;
+pub mod wait;
+pub mod wire;
+
+use std::path::{Path, PathBuf};
+
+/// The root of the repository.
+pub fn repository() -> &'static Path {
+    let mut above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    above.nth(2).expect("this crate is in src/")
+}
+
+/// The program `quorate` that Cargo has built for the running test.
+pub fn program() -> PathBuf {
+    // Older versions of Cargo don't set the variable at run time. They put tests into `deps/`, which is beside the program.
+    let beside_deps = || {
+        let test = std::env::current_exe().expect("this test has a path");
+        test.parent()
+            .expect("it is in a folder")
+            .with_file_name("quorate")
+    };
+    std::env::var_os("CARGO_BIN_EXE_quorate").map_or_else(beside_deps, PathBuf::from)
+}

@@ -1,0 +1,77 @@
+//! Tests with real clusters: each starts three `quorate server` processes from `cluster-configs/three-nodes.toml`, on free ports
+//! and in a temporary directory. Nodes are killed with `kill -9` or at failpoints, and lose, fill or damage their disks.
+//!
+//! At most six clusters run at a time. `QUORATE_TEST_SECONDS` lengthens the tests that kill nodes in turn under load, and
+//! `QUORATE_TEST_LOCKS=10000` the test of locks (`cluster/fencing.rs`).
+//! When a test fails, it prints the last lines of each node's log.
+
+#![expect(
+    clippy::panic,
+    reason = "a test fails by panicking; the message says more than an assertion would"
+)]
+
+mod abandoned;
+mod applications;
+mod bad_starts;
+mod bank;
+mod batches;
+mod blocking;
+mod cluster_port;
+mod command_line;
+mod connections;
+mod digests;
+mod disk;
+mod environment;
+mod events;
+mod eviction;
+mod exact;
+mod exactly_once;
+mod failpoints;
+mod feed_client;
+mod feeds;
+mod fencing;
+mod full_disk;
+mod functions;
+mod growing;
+mod health;
+mod hibernation;
+mod homes;
+mod identity;
+mod idle;
+mod kill_all;
+mod large;
+mod leading;
+mod leases;
+mod leaving;
+mod load;
+mod locks;
+mod majority_lost;
+mod many_keys;
+mod memory;
+mod own_writes;
+mod paused;
+mod power_loss;
+mod programs;
+mod pubsub;
+mod queues;
+mod quorum_reads;
+mod reads;
+mod refill;
+mod rereads;
+mod resharding;
+mod restores;
+mod safe_defaults;
+mod scanning;
+mod scripts;
+mod sentinel;
+mod server;
+mod settled;
+mod shards;
+mod slow_disks;
+mod steer;
+mod streams;
+mod strict;
+mod tls;
+mod tracking;
+mod upgrade;
+mod users;

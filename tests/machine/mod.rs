@@ -1,0 +1,36 @@
+//! Tests the replicated state machine through its public interface: log entries go in, and the tests check the
+//! answers and the state that they leave. `talk.rs` has the helpers.
+//!
+//! `golden.rs` compares the commands that Redis has with its replies, and `txn_sim.rs` has random faults.
+#![expect(clippy::panic, reason = "a test fails by panicking")]
+
+mod collections;
+mod compact;
+mod coordinator;
+mod digest;
+mod direct;
+mod entries;
+mod eviction;
+mod expiry;
+mod feeds;
+mod functions;
+mod large_replies;
+mod locks;
+mod memcached;
+pub mod moving;
+mod options;
+mod parking;
+mod pipelines;
+mod prepare;
+mod queues;
+mod reads;
+mod recovery;
+mod replay;
+mod replies;
+mod rules;
+mod scanning;
+mod slots;
+mod snapshot;
+mod stamps;
+mod strict;
+mod withdraw;
