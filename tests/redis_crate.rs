@@ -79,6 +79,7 @@ fn atomic_pipelines_span_shards() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn watched_transactions_in_a_retry_loop_lose_no_update() {
     let (from, to) = ("loop:from", "loop:to");
     let () = connect(0, false).mset(&[(from, 1000), (to, 0)]).expect("MSET");

@@ -23,7 +23,7 @@ use test_support::script::{Reading, Script, Step, load, parse_script};
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 /// Fewer replies than this mean that scripts are missing.
 const LEAST_REPLIES: usize = 2000;
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const MOST_PAGES: usize = 100_000;
 
 /// The scripts delete all keys, so only one test at a time may use the server at `QUORATE_GOLDEN_ADDR`.
@@ -243,6 +243,7 @@ fn replay_all(nodes: u16, protocol: Protocol, database: &str) {
             .collect()
     } else {
         cluster = Cluster::start(nodes, 4).expect("cluster starts");
+        allow_slow_scripts(cluster.addrs()[0]);
         cluster.addrs()
     };
     assert!(!addrs.is_empty(), "no server to talk to");
@@ -259,6 +260,13 @@ fn replay_all(nodes: u16, protocol: Protocol, database: &str) {
         "{}\n\n{count} differences, {replies} replies",
         differences.join("\n")
     );
+}
+
+/// Without optimisation and on a busy machine, a script with thousands of commands exceeds the usual time limit.
+fn allow_slow_scripts(addr: SocketAddr) {
+    let mut client = test_support::wire::Client::open(addr).expect("the node listens");
+    let set = client.call(&["CONFIG", "SET", "lua-time-limit", "120000"]);
+    assert!(set.expect("it answers").is_ok());
 }
 
 /// One node does a fraction of the work of three, and its commands still span four shards.
