@@ -12,7 +12,7 @@ const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
 /// A shell in a directory that has what the tutorial uses of a clone.
 fn shell_in_clone() -> Shell {
     let mut shell = Shell::start();
-    shell.run("mkdir target cluster-configs; export TMPDIR=$PWD");
+    shell.run("mkdir target cluster-configs; export TMPDIR=$PWD; unset CARGO_TARGET_DIR");
     let program = test_support::program();
     symlink(
         program.parent().expect("it is in a folder"),
@@ -59,6 +59,10 @@ fn the_tutorial_keeps_its_total_and_counts_each_transfer_once() {
     for command in commands {
         if command == "tail -n 3 bank.log" {
             wait_for_transfers(&mut shell);
+        }
+        // A reader may repeat a start, which must not lose track of the process.
+        if command.starts_with("start 1;") {
+            shell.run(command);
         }
         let (code, said) = shell.try_run(command);
         println!("$ {command}\n{said}");
