@@ -1,4 +1,4 @@
-//! Tests the rules of `architecture.rs`: each must report planted violations, and accept similar code that is allowed.
+//! Tests the rules of `mod.rs`: each must report planted violations, and accept similar code that is allowed.
 
 use crate::architecture::{
     FILE_LINES_MAX, FUNCTION_LINES_MAX, Finding, Source, file_lengths, function_lengths, modules, purity,

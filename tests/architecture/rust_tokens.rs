@@ -1,4 +1,4 @@
-//! A small Rust tokenizer for the rules of `architecture.rs`: it finds paths, functions and code that is compiled
+//! A small Rust tokenizer for the rules of `mod.rs`: it finds paths, functions and code that is compiled
 //! only for tests. It does not resolve names, and expects code that compiles.
 
 #[derive(Clone, Copy)]

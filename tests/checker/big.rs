@@ -1,5 +1,5 @@
 //! Large valid histories, and the same ones with a single error. The tests print how long the checkers take, but no time
-//! makes them fail. For meaningful times: `bash tests/extended pure checker big -- --nocapture --include-ignored`.
+//! makes them fail. For meaningful times: `bash tests/extended pure checker::big --nocapture`.
 #![expect(
     clippy::disallowed_methods,
     reason = "the time is printed, and nothing depends on it"

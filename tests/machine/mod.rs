@@ -1,7 +1,7 @@
 //! Tests the replicated state machine through its public interface: log entries go in, and the tests check the
-//! answers and the state that they leave. `talk.rs` has the helpers.
+//! answers and the state that they leave. `test_support::talk` has the helpers.
 //!
-//! `golden.rs` compares the commands that Redis has with its replies, and `txn_sim.rs` has random faults.
+//! `tests/golden` compares the commands that Redis has with its replies, and `tests/txn_sim` has random faults.
 #![expect(clippy::panic, reason = "a test fails by panicking")]
 
 mod collections;

@@ -84,7 +84,7 @@ fn all_commands() -> Vec<Command> {
 }
 
 /// Records a log with the present version, to be kept when it is released: `QUORATE_RECORD=NAME cargo test --test
-/// machine record_a_log`.
+/// pure record_a_log`.
 #[test]
 fn record_a_log() {
     let Ok(name) = std::env::var("QUORATE_RECORD") else {

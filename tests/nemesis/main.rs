@@ -2,13 +2,13 @@
 //! checkers then judge everything that the clients saw. With the fault `members`, nodes also join, leave and get lost for good. With
 //! `shards`, slots move, because the number of shards changes.
 //!
-//! `cargo test --profile extended --test nemesis` runs it for half a minute. To run it longer, or with certain faults only:
+//! `cargo test --release --features mutants --test nemesis` runs it for half a minute. To run it longer, or with certain faults only:
 //!
 //! ```text
-//! cargo test --profile extended --test nemesis -- --duration 30m --faults kill,pause,partition,clock --seed 7
-//! cargo test --profile extended --test nemesis -- --duration 30m --faults kill,pause,partition,clock,members
-//! cargo test --profile extended --test nemesis -- --duration 30m --faults kill,pause,partition,clock,shards
-//! cargo test --profile extended --test nemesis -- --duration 30m --faults kill,pause,partition,clock,shards --feed
+//! cargo test --release --features mutants --test nemesis -- --duration 30m --faults kill,pause,partition,clock --seed 7
+//! cargo test --release --features mutants --test nemesis -- --duration 30m --faults kill,pause,partition,clock,members
+//! cargo test --release --features mutants --test nemesis -- --duration 30m --faults kill,pause,partition,clock,shards
+//! cargo test --release --features mutants --test nemesis -- --duration 30m --faults kill,pause,partition,clock,shards --feed
 //! ```
 //!
 //! Partitions need root, `unshare`, `ip` and `setpriv`. Without them, the other faults run on the loopback interface.

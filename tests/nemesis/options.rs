@@ -1,9 +1,9 @@
-//! The arguments of `cargo test --profile extended --test nemesis -- …`.
+//! The arguments of `cargo test --release --features mutants --test nemesis -- …`.
 
 use std::time::Duration;
 
 pub const USAGE: &str = "\
-cargo test --profile extended --test nemesis -- [--duration 35s] [--faults kill,pause,partition,clock] [--seed 7]
+cargo test --release --features mutants --test nemesis -- [--duration 35s] [--faults kill,pause,partition,clock] [--seed 7]
                                        [--min-rate 1000] [--feed]
 Others are `members`: nodes join, are removed, or are lost for good; `shards`: the number of shards changes; `replicas`: the groups go to
 the most replicas that fit, or to one, and back to three; and `damage`: a bit flips in the journal or a snapshot of a node that is killed.

@@ -17,6 +17,7 @@
 //!
 //! `tests/txn_sim` simulates transactions without Raft, disks and sockets, a thousand times faster.
 #![expect(clippy::panic, reason = "a test fails by panicking")]
+#![allow(unexpected_cfgs, reason = "tokio declares `tokio_unstable`")]
 
 mod abandoned;
 mod amnesia;
@@ -329,6 +330,16 @@ fn check_rare(runs: &Runs, (seen, seeds): (&Stats, u64), rare: &[&str]) {
     for &what in rare {
         let count = seen.get(what).copied().unwrap_or(0);
         assert!(count > 0 || !is_whole, "{seeds} runs contain no {what}");
+    }
+}
+
+/// Without the flag, turmoil neither seeds tokio nor notices the panic of a task.
+#[test]
+fn the_simulation_is_built_with_the_flag_that_it_needs() {
+    if !cfg!(tokio_unstable) {
+        test_support::skip::skip(
+            "your rustflags replace those of .cargo/config.toml: add `--cfg tokio_unstable`",
+        );
     }
 }
 

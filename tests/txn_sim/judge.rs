@@ -1,4 +1,4 @@
-//! Passes the answers that gateways got to the history checkers of `src/checker`, which know nothing of this
+//! Passes the answers that gateways got to the history checkers of `src/test-support/checker`, which know nothing of this
 //! simulation's model. Lists must be strictly serializable; each register and counter must be linearizable.
 
 use bytes::Bytes;
