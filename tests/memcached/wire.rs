@@ -166,7 +166,7 @@ pub fn play(script: &str, addresses: &[SocketAddr], first: usize) -> (Vec<String
                 None => (expected, false),
             };
             let expected = expand(expected, &names);
-            if seen != expected || closed != closes {
+            if !agrees(&seen, &expected) || closed != closes {
                 let (seen, expected) = (seen.escape_ascii(), expected.escape_ascii());
                 wrong.push(format!(
                     "> {text}\n  expected {expected} {closes}\n  but      {seen} {closed}"
@@ -180,6 +180,25 @@ pub fn play(script: &str, addresses: &[SocketAddr], first: usize) -> (Vec<String
         }
     }
     (wrong, steps)
+}
+
+/// Whether the replies are equal, except that a remaining time such as `t100` may have run down a little on a busy machine.
+fn agrees(seen: &[u8], expected: &[u8]) -> bool {
+    let seconds = |word: &[u8]| {
+        str::from_utf8(word)
+            .ok()?
+            .strip_prefix('t')?
+            .trim_end()
+            .parse::<u64>()
+            .ok()
+    };
+    let [seen, expected] =
+        [seen, expected].map(|reply| reply.split_inclusive(u8::is_ascii_whitespace).collect::<Vec<_>>());
+    let agree = |(seen, expected): (&&[u8], &&[u8])| match (seconds(seen), seconds(expected)) {
+        (Some(left), Some(recorded)) => (left..=left + 5).contains(&recorded),
+        _ => seen == expected,
+    };
+    seen.len() == expected.len() && seen.iter().zip(&expected).all(agree)
 }
 
 /// The number in the reply at the position where the expected reply has the variable's name.
