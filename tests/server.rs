@@ -1,5 +1,5 @@
-//! The tests of `cargo test` that need the server. They must pass without optimisation and on a busy machine, and need no Redis, root or
-//! Python. Other tests of the server belong in `system.rs`.
+//! Tests of the server that need no Redis, root or Python. Unless they are left to the extended suite, they must pass without optimisation
+//! and on a busy machine. Other tests of the server belong in `system.rs`.
 
 mod backups;
 mod client;

@@ -91,6 +91,7 @@ fn replies_are_those_recorded_from_memcached() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn memcached_and_redis_clients_share_strings() {
     let started = Started::new();
     let mut client = started.client(0);

@@ -1,4 +1,4 @@
-//! Types the commands of `docs/tutorial.md` into a shell. Only the ports differ, and Cargo has already built the programs.
+//! Types the commands of `docs/tutorial.md` into a shell. Only the ports differ, and the programs are those of the running suite.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -52,6 +52,7 @@ fn wait_for_transfers(shell: &mut Shell) {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn the_tutorial_keeps_its_total_and_counts_each_transfer_once() {
     let mut commands = TUTORIAL.lines().filter_map(|line| line.strip_prefix("$ "));
     assert_eq!(commands.next(), Some("cargo build --bins --example bank"));
