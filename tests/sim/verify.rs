@@ -63,6 +63,16 @@ pub async fn open_accounts(seed: u64, history: &Shared) {
     history.tell(|| "accounts are open".into());
 }
 
+/// How long [`check_all`] may take. It reads each pair of keys at each node, one after another, and a read of two shards can take several
+/// round trips on slow links.
+pub fn time_allowed(history: &Shared, nodes: usize) -> Duration {
+    Duration::from_secs(60) + Duration::from_millis(250) * (pairs(history) * nodes) as u32
+}
+
+fn pairs(history: &Shared) -> usize {
+    history.acked.borrow().len() + history.open.borrow().len() + history.rolled_back.borrow().len()
+}
+
 /// `nodes`: where clients reach them.
 pub async fn check_all(history: &Shared, nodes: &[SocketAddr]) {
     check_locks(nodes).await;
@@ -77,6 +87,7 @@ pub async fn check_all(history: &Shared, nodes: &[SocketAddr]) {
         check_counters(&mut client, history).await;
         once::check(&mut client, history).await;
         check_outcomes(&mut client, history).await;
+        history.tell(|| format!("{node} is audited, with {} pairs", pairs(history)));
     }
 }
 

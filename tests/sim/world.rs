@@ -236,6 +236,7 @@ impl World<'_> {
         self.history.check();
         let (history, done) = (Rc::clone(&self.history), Rc::new(Cell::new(false)));
         let nodes: Vec<SocketAddr> = self.running().into_iter().map(client_address).collect();
+        let limit = limit + verify::time_allowed(&history, nodes.len());
         let told = Rc::clone(&done);
         self.sim.client("auditor", async move {
             verify::check_all(&history, &nodes).await;
@@ -243,10 +244,7 @@ impl World<'_> {
             Ok(())
         });
         while !done.get() {
-            assert!(
-                self.sim.elapsed() < limit + Duration::from_secs(60),
-                "the audit never ends"
-            );
+            assert!(self.sim.elapsed() < limit, "the audit never ends");
             self.step();
         }
         self.history.check();
