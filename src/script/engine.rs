@@ -25,8 +25,10 @@ use quorate_base::limits::SCRIPTS_COMPILED_MAX;
 use quorate_machine::commands::Eval;
 use quorate_machine::overlay::Overlay;
 
-/// Lua instructions between two checks whether the script has to stop.
-const LOOK_EVERY: u32 = 10_000;
+/// Lua instructions between two checks whether the script has to stop. One of them may create and hash a long string.
+const LOOK_EVERY: u32 = 1000;
+/// What the steps of a pattern between two checks count for.
+const PATTERN_INSTRUCTIONS: u32 = 10_000;
 /// The same for a [brief](Budget::brief) run.
 const LOOK_OFTEN: u32 = 100;
 
@@ -233,7 +235,7 @@ impl Engine {
             stop.load(Ordering::Relaxed) || budget.is_spent()
         };
         let in_pattern = is_over.clone();
-        *self.stop.borrow_mut() = Box::new(move || in_pattern(LOOK_EVERY));
+        *self.stop.borrow_mut() = Box::new(move || in_pattern(PATTERN_INSTRUCTIONS));
         let seldom = HookTriggers::new().every_nth_instruction(every);
         self.lua.set_global_hook(seldom, move |lua, _| {
             if is_over(every) {

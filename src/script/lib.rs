@@ -13,6 +13,8 @@ mod calls;
 mod convert;
 mod engine;
 mod globals;
+#[cfg(test)]
+mod hash_tests;
 mod json;
 mod library;
 mod memory;

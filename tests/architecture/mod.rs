@@ -47,6 +47,8 @@ const IMPURE_ALLOWED: &[(&str, &str)] = &[
     // Its hash has no seed, and it is encoded in the order of its keys.
     ("src/machine/key_table.rs", "HashMap"),
     ("src/machine/key_table.rs", "HashSet"),
+    // It runs only during the build.
+    ("src/script/build.rs", "std::fs"),
 ];
 
 /// Without tests.
