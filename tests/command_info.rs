@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Bytes, BytesMut};
 use quorate::gateway::catalogue::command;
 use quorate::gateway::catalogue::facts;
-use quorate::gateway::catalogue::table::GATEWAY_COMMANDS;
-use quorate::machine::commands::{COMMANDS, Flag};
+use quorate::machine::gateway_commands::Listed;
 use quorate::resp::{Protocol, encode};
 use quorate::testing::Cluster;
 
@@ -80,6 +79,14 @@ fn redis() -> Option<(Server, Connection)> {
     Some((server, connection))
 }
 
+/// Whether a command's declaration says that a Redis 7.0 server lacks it.
+fn is_newer(name: &str) -> bool {
+    let fact = facts::find(name.as_bytes()).expect("described");
+    let is_later =
+        matches!(fact.listed, Listed::Since(version) if version.starts_with("quorate") || version > "7.1");
+    is_later || ["json", "sentinel"].contains(&fact.group)
+}
+
 #[test]
 fn command_describes_every_command_as_redis_does() {
     let Some((_server, mut redis)) = redis() else {
@@ -91,10 +98,7 @@ fn command_describes_every_command_as_redis_does() {
     let mut differences = Vec::new();
     for (name, mut fields) in here {
         let Some(theirs) = there.get(&name) else {
-            assert!(
-                ["txn", "quorate"].contains(&&*name) || facts::is_newer(&name),
-                "{name} is not a command of Redis"
-            );
+            assert!(is_newer(&name), "{name} is not a command of Redis");
             continue;
         };
         if KNOWN.iter().any(|(known, _)| *known == name) {
@@ -189,44 +193,14 @@ fn every_command_has_a_summary() {
 }
 
 #[test]
-fn the_command_table_agrees_with_redis() {
-    for spec in COMMANDS {
-        let fact = facts::find(spec.name).expect("a command of Redis");
-        // The table counts a subcommand's full name as one word, Redis as two.
-        let more = i64::from(spec.name.contains('|'));
-        assert_eq!(
-            spec.arity + more * spec.arity.signum(),
-            fact.arity,
-            "{}",
-            spec.name
-        );
-        assert_eq!(spec.group, fact.group, "{}", spec.name);
-        // The flags of containers and scripts don't tell whether they write.
-        let write = fact.flags.contains(&"write");
-        let read = fact.flags.contains(&"readonly");
-        if write || read {
-            assert_eq!(spec.flag == Flag::Write, write, "{}", spec.name);
-        }
-        assert_eq!(
-            spec.waiting().is_some(),
-            fact.flags.contains(&"blocking"),
-            "{}",
-            spec.name
-        );
-        if spec.movable.is_none() && fact.keys != (0, 0, 0) {
-            let (first, last, step) = spec.keys;
-            assert_eq!(
-                (first + more, last + more * last.signum(), step),
-                fact.keys,
-                "{}",
-                spec.name
-            );
-        }
-    }
-    for own in GATEWAY_COMMANDS {
-        let known = ["txn", "quorate", "multi"].contains(&own.name);
-        let arity = facts::find(own.name).map(|fact| fact.arity);
-        assert!(known || arity == Some(own.arity), "{}: {arity:?}", own.name);
+fn rules_can_name_every_command_of_redis() {
+    let Some((_server, mut redis)) = redis() else {
+        return;
+    };
+    let mut there = BTreeMap::new();
+    rows(redis.call(&words("COMMAND")), &mut there);
+    for name in there.keys() {
+        assert!(facts::find(name.as_bytes()).is_some(), "{name} is not declared");
     }
 }
 
@@ -329,7 +303,8 @@ fn every_described_subcommand_exists() {
     // With the fewest arguments possible, so that most commands do nothing.
     for name in all.keys().filter(|name| name.contains('|')) {
         let mut args = words(&name.replace('|', " "));
-        let few = usize::try_from(facts::find(name).expect("described").arity.abs() - 1).expect("a number");
+        let few = usize::try_from(facts::find(name.as_bytes()).expect("described").arity.abs() - 1)
+            .expect("a number");
         args.truncate(few.max(2));
         let reply = render(&node.call(&args));
         if reply.starts_with("(error)") && (reply.contains("unknown") || reply.contains("not supported")) {

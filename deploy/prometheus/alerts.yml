@@ -22,6 +22,16 @@ groups:
           description: "No node finds a leader with a quorum for them, so their keys can't be read or written."
           runbook: docs/runbook.md#a-majority-is-gone
 
+      - alert: QuorateReplicaHalted
+        expr: quorate_halted_replicas > 0
+        for: 30s
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $labels.instance }} runs without {{ $value }} of its replicas"
+          description: "A log entry has crashed the node repeatedly. `quorate halted` names it. The replica stays halted until an operator retries or skips the entry."
+          runbook: docs/runbook.md#a-replica-is-halted
+
       - alert: QuorateNotReady
         expr: quorate_ready == 0
         for: 1m

@@ -32,6 +32,7 @@
 //! - P17: a feed has each committed transaction once, whole and in order.
 //! - P18: once a change of the users is acknowledged, no node serves by older ones.
 //! - P19: no write takes the element for which a blocked client was woken.
+//! - P20: no command stops the cluster.
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 mod active;
@@ -471,6 +472,20 @@ mutants! {
     FeedIgnoresMoves "feed-ignores-moves" "P17" Feeds;
     /// The merger adds a mark after any survey.
     FeedMarksAnyState "feed-marks-any-state" "P17" Feeds;
+    /// Those who wait for a key or cache it don't hear of the writes of a long entry.
+    ForkHidesWrites "fork-hides-writes" "P20" Costs;
+    /// A command may add any amount of memory.
+    ClaimsAlwaysGranted "claims-always-granted" "P20" Costs;
+    /// Each request of a log entry may take the room of the whole entry.
+    EachRequestGetsAllRoom "each-request-gets-all-room" "P20" Costs;
+    /// An entry is skipped although a replica has applied it.
+    SkipIgnoresApplied "skip-ignores-applied" "P20" Skips;
+    /// An entry is run although a node has skipped it.
+    RetryIgnoresSkipped "retry-ignores-skipped" "P20" Skips;
+    /// A node holds an entry for two drivers with the same ballot.
+    BallotTakenTwice "ballot-taken-twice" "P20" Skips;
+    /// A node takes the ruling of a driver that another one has overtaken.
+    OvertakenRulingTaken "overtaken-ruling-taken" "P20" Skips;
 }
 
 /// True if this fault is active.

@@ -117,7 +117,8 @@ enum Command {
     Recover(recover::RecoverOptions),
     /// Show problems, nodes with their throughput, Raft groups with their leaders, and keys per shard.
     ///
-    /// Exit code: 0 if all nodes answer and all groups have a leader, else 1; 2 if the arguments or the config file are wrong.
+    /// Exit code: 0 if all nodes answer, all groups have a leader and all replicas run, else 1; 2 if the arguments or the config file are
+    /// wrong.
     Status(status::StatusOptions),
     /// List the cluster's nodes, remove (decommission) one, or cancel a removal.
     ///
@@ -138,6 +139,11 @@ enum Command {
     /// Exit code when listing: 0 if all shards have a leader, 1 if one has none or no node answers, 3 if all have one and slots are
     /// migrating. For a change: 1 if it is refused.
     Shards(map::shards::ShardsOptions),
+    /// List replicas that are halted because a log entry crashes their nodes, and skip or retry that entry.
+    ///
+    /// docs/runbook.md has all steps. Exit code when listing: 0 if no replica is halted, 3 if one is, 1 if no node answers. For `skip` and
+    /// `retry`: 1 if it is refused or unfinished.
+    Halted(map::halted::HaltedOptions),
     /// Show which releases the nodes run, or finalize a rolling upgrade.
     ///
     /// Exit code: 0 if there is nothing to do, 3 if all nodes run the new release and --finalize is next, 4 if the upgrade is blocked; 1 if
@@ -258,6 +264,7 @@ pub fn main() -> ExitCode {
         Command::Plan(options) => map::plan::run(&options),
         Command::Replicas(options) => map::replicas::run(&options),
         Command::Shards(options) => map::shards::run(&options),
+        Command::Halted(options) => map::halted::run(&options),
         Command::Txn(options) => txn::run(&options),
         Command::Feed(options) => feed::run(&options),
         Command::Upgrade(options) => upgrade::run(&options),

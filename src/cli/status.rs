@@ -106,6 +106,7 @@ pub fn run(options: &StatusOptions) -> ExitCode {
         }
         let healthy = answers.iter().all(|(_, answer)| answer.is_ok())
             && signs.lost.is_empty()
+            && !signs::lacks_replicas(&signs)
             && signs::missing_newcomers(&answers).is_empty();
         match printed {
             Some(true) if options.watch => std::thread::sleep(EVERY),

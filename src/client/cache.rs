@@ -9,14 +9,15 @@
 //! A node sends its message behind the replies that it makes outdated, and the link's task removes the place at once. So a reply that comes
 //! too late finds no place.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Request, Value};
+use super::{COMMANDS, Request, Value};
 
 /// The highest age of a copy. It matters if a connection is dead and nobody has noticed yet.
 const AGE_MAX: Duration = Duration::from_secs(5);
@@ -24,43 +25,11 @@ const AGE_MAX: Duration = Duration::from_secs(5);
 const OVERHEAD: usize = 128;
 
 /// Commands whose replies depend only on what their key holds.
-const CACHED: &[&str] = &[
-    "BITCOUNT",
-    "BITPOS",
-    "EXISTS",
-    "GET",
-    "GETBIT",
-    "GETRANGE",
-    "HEXISTS",
-    "HGET",
-    "HGETALL",
-    "HKEYS",
-    "HLEN",
-    "HMGET",
-    "HSTRLEN",
-    "HVALS",
-    "JSON.GET",
-    "JSON.MGET",
-    "LINDEX",
-    "LLEN",
-    "LPOS",
-    "LRANGE",
-    "SCARD",
-    "SISMEMBER",
-    "SMEMBERS",
-    "SMISMEMBER",
-    "STRLEN",
-    "TYPE",
-    "ZCARD",
-    "ZCOUNT",
-    "ZMSCORE",
-    "ZRANGE",
-    "ZRANGEBYSCORE",
-    "ZRANK",
-    "ZREVRANGE",
-    "ZREVRANK",
-    "ZSCORE",
-];
+static CACHED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
+    let all = COMMANDS.iter().copied().flatten();
+    all.filter_map(|&(_, name, is_cached)| is_cached.then_some(name))
+        .collect()
+});
 
 /// What is known of a key.
 struct Copies {
@@ -96,7 +65,7 @@ pub(super) struct CacheSlot {
 pub(super) fn key_of(request: &Request) -> Option<&[u8]> {
     let mut keys = request.keys();
     let key = keys.next()?;
-    let is_cached = keys.next().is_none() && CACHED.binary_search(&request.name()).is_ok();
+    let is_cached = keys.next().is_none() && CACHED.contains(request.name());
     is_cached.then_some(key)
 }
 
@@ -290,7 +259,6 @@ mod tests {
 
     #[test]
     fn only_replies_that_depend_on_one_key_are_kept() {
-        assert!(CACHED.is_sorted());
         assert_eq!(key_of(&get("k")), Some(&b"k"[..]));
         assert_eq!(key_of(&Request::read("EXISTS").key(["a", "b"])), None);
         assert_eq!(key_of(&Request::read("PTTL").key("k")), None);

@@ -210,7 +210,6 @@ async fn take(group: &Group, closed: Option<u64>, limit: Instant) -> Result<Opti
             return Err(GroupError::NotLeader(group.leader().0));
         }
         applied.mark_unchanged();
-        group.wait_until_free().await;
         let copy = group.peek(|machine| machine.as_shard().and_then(|shard| shard.copy(moment)));
         if copy.is_some() {
             return Ok(copy);

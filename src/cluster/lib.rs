@@ -79,6 +79,7 @@ pub use map::view::{NodeRow, PlanRow, Presence, Reason};
 pub use node::Node;
 pub use pubsub::{Listener, Message, PubSub};
 pub use quorate_txn::can_join;
+pub use rpc::absences::{Absence, Halt};
 pub use rpc::known_users::KnownUsers;
 pub use rpc::payloads::{About, ClientPause, Kind, Release, ShardLoad, Size, TrafficPoint};
 pub use rpc::{caller, sent, traces};

@@ -119,6 +119,7 @@ impl Coordinator {
                 | Body::Evict(_)
                 | Body::Used(_)
                 | Body::Feeds(_)
+                | Body::Room { .. }
                 | Body::Full
                 | Body::Prepare(_)
                 | Body::Finish(_)

@@ -62,11 +62,9 @@ fn steps_for(command: &Command, reply: &Reply, rules: Rules) -> Option<Vec<Comma
     }
     // The others depend on the time or on several keys, which only `Redo` provides for.
     match command {
-        _ if rules < Rules::REDO => None,
-        // It may read keys that are not among its arguments.
-        Command::Call(call) if call.parts().0 == "sort" => None,
+        _ if rules < Rules::REDO || command.is_unrepeatable() => None,
         _ if has_one_key(command) => Some(vec![command.clone()]),
-        Command::Call(call) => Some(call.shares(command.keys())?.map(|(_, share)| share).collect()),
+        Command::Call(call) => Some(call.shares()?.0.map(|(_, share)| share).collect()),
         Command::Rename { .. } | Command::Move { .. } | Command::Copy(_) => {
             let keys = keys_of(command);
             (slot_of(keys[0]) == slot_of(keys[1])).then(|| vec![command.clone()])

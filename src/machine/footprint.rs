@@ -61,6 +61,7 @@ fn changed_by(body: &Body) -> Keys {
         | Body::Digest
         | Body::Used(_)
         | Body::Feeds(_)
+        | Body::Room { .. }
         | Body::Full => none,
         Body::Slots(_) if mutant::is(Mutant::LeaseKeptAfterSlotsLeft) => none,
         _ => None,

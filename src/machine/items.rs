@@ -1,7 +1,8 @@
-//! Estimates how long work takes by counting keys and arguments. Callers move long work to another thread.
+//! Tells which requests, reads and log entries take long, so that callers move them to another thread. `is_long` looks only at the
+//! arguments, which is what planning and encoding cost. Execution also depends on the values (`commands/work.rs`).
 
-use super::commands::{Command, Memcached, json};
-use super::json::Path;
+use super::commands::work::ITEM_BYTES;
+use super::commands::{Command, Estimate};
 use super::locks::Scope;
 use super::read::Read;
 use super::request::{Batch, Body, Condition, Request};
@@ -9,42 +10,6 @@ use super::shard::Shard;
 use super::slots::SlotStep;
 use super::{Machine, Prepare};
 use quorate_base::limits::LONG_WORK_ITEMS;
-
-/// Bytes that take about as long to copy a few times as a key takes to be written.
-const ITEM_BYTES: usize = 1 << 10;
-
-impl Command {
-    /// Number of keys or arguments. Commands with a fixed number of them count as one, and one for each KiB of a string that they write.
-    #[must_use]
-    pub fn items(&self) -> usize {
-        match self {
-            Command::MGet { keys }
-            | Command::Del { keys }
-            | Command::Exists { keys }
-            | Command::Touch { keys }
-            | Command::Fetch { keys } => keys.len(),
-            Command::MSet { pairs } | Command::MSetNx { pairs } => pairs.len(),
-            Command::Call(call) if call.is_json() => json::items(call),
-            Command::Redo(redo) => redo
-                .commands
-                .iter()
-                .map(Command::items)
-                .fold(0, usize::saturating_add),
-            Command::Call(call) | Command::Page(call) => call.parts().1.len(),
-            Command::Eval(eval) => eval.keys.len(),
-            Command::Set(set) => 1 + set.value.len() / ITEM_BYTES,
-            Command::Append { value, .. } | Command::SetRange { value, .. } => 1 + value.len() / ITEM_BYTES,
-            Command::Memcached(memcached) => match &**memcached {
-                Memcached::Get { keys, .. } => keys.len(),
-                other => 1 + other.weight() / ITEM_BYTES,
-            },
-            // It walks over all keys of the shard.
-            Command::Keys { .. } => usize::MAX,
-            Command::Within { command, .. } => command.items(),
-            _ => 1,
-        }
-    }
-}
 
 /// Whether these commands and conditions take long.
 #[must_use]
@@ -80,7 +45,7 @@ impl SlotStep {
 }
 
 impl Request {
-    /// Whether it takes long, apart from prepared or parked requests that it finishes: see [`Machine::has_long_work`].
+    /// Whether it takes long.
     #[must_use]
     pub fn is_long(&self) -> bool {
         match &self.body {
@@ -118,56 +83,63 @@ impl Batch {
     }
 }
 
+/// The items that values may cause in all requests of a log entry, or in reads that are answered together.
+const TOGETHER_ITEMS: usize = 4 * LONG_WORK_ITEMS;
+
 impl Shard {
-    fn has_long_work(&self) -> bool {
-        let prepared = self.head.prepared.values().any(|intent| intent.scope.is_long());
-        prepared
-            || self
-                .head
-                .parked
-                .iter()
-                .any(|parked| parked.scope.is_long() || parked.request.is_long())
+    /// Whether the values make these commands take long.
+    pub(crate) fn takes_long(&self, commands: &[Command]) -> bool {
+        Estimate::new(&self.keyspace).of(commands) > LONG_WORK_ITEMS
+    }
+
+    fn work_of(&self, batch: &Batch) -> Option<usize> {
+        let mut unlocks = false;
+        for request in &batch.requests {
+            if let Body::Finish(finish) = &request.body {
+                unlocks = true;
+                let intent = self.head.prepared.get(&finish.attempt);
+                if intent.is_some_and(|intent| intent.scope.is_long() || intent.is_long_for_feeds) {
+                    return None;
+                }
+            }
+        }
+        let woken = self
+            .head
+            .parked
+            .iter()
+            .take_while(|_| unlocks)
+            .map(|parked| &parked.request);
+        let mut estimate = Estimate::new(&self.keyspace);
+        let each = woken.chain(&batch.requests);
+        unless_long(each.map(|request| (request.is_long(), estimate.of(request.commands()))))
     }
 }
 
+/// The sum of the items that values cause, unless it is long. Each also tells whether its arguments are long.
+fn unless_long(mut each: impl Iterator<Item = (bool, usize)>) -> Option<usize> {
+    each.try_fold(0, |sum, (is_long, items)| {
+        (!is_long && items <= LONG_WORK_ITEMS && sum + items <= TOGETHER_ITEMS).then(|| sum + items)
+    })
+}
+
 impl Machine {
-    /// As [`Read::is_long`], knowing that most paths into small documents take little time.
+    /// Whether it takes long to answer these reads.
     #[must_use]
-    pub fn takes_long(&self, read: &Read) -> bool {
-        let (Machine::Shard(shard), Read::Run { commands, .. } | Read::Pipeline { commands, .. }) =
-            (self, read)
-        else {
-            return read.is_long();
-        };
-        let items = commands.iter().map(|command| match command {
-            Command::Call(call)
-                if call.is_json()
-                    && command.items() > LONG_WORK_ITEMS
-                    && !call.parts().1.iter().any(|arg| Path::may_multiply(arg)) =>
-            {
-                let found = call
-                    .keys()
-                    .into_iter()
-                    .filter_map(|key| shard.keyspace().get(key));
-                let bytes: usize = found.map(|document| document.value().weight()).sum();
-                (bytes + call.weight()) * call.parts().1.len() / json::ITEM_BYTES
+    pub fn takes_long<'a>(&self, reads: impl IntoIterator<Item = &'a Read>) -> bool {
+        let Machine::Shard(shard) = self else { return false };
+        let items = |read: &Read| match read {
+            Read::Run { commands, .. } | Read::Pipeline { commands, .. } => {
+                Estimate::new(&shard.keyspace).of(commands)
             }
-            _ => command.items(),
-        });
-        let conditions = match read {
-            Read::Run { conditions, .. } => conditions.len(),
             _ => 0,
         };
-        items.fold(conditions, usize::saturating_add) > LONG_WORK_ITEMS
+        unless_long(reads.into_iter().map(|read| (read.is_long(), items(read)))).is_none()
     }
 
-    /// Whether a prepared or parked request takes long. Then even a short entry may, because it can finish that request.
+    /// The items that values cause in the next log entry, with the requests that it may wake. `None`: the entry takes long.
     #[must_use]
-    pub fn has_long_work(&self) -> bool {
-        match self {
-            Machine::Shard(shard) => shard.has_long_work(),
-            Machine::Coordinator(_) => false,
-        }
+    pub fn work_of(&self, batch: &Batch) -> Option<usize> {
+        self.as_shard().map_or(Some(0), |shard| shard.work_of(batch))
     }
 }
 
@@ -181,12 +153,12 @@ mod tests {
     fn paths_that_multiply_their_work_take_long_in_any_document() {
         let takes_long = |path: &str| {
             let commands = vec![parsed(&format!("JSON.GET k {path}"))];
-            Machine::new(GroupId::Shard(0)).takes_long(&Read::Pipeline {
+            Machine::new(GroupId::Shard(0)).takes_long([&Read::Pipeline {
                 commands,
                 seed: 0,
                 misses: false,
                 since: None,
-            })
+            }])
         };
         for path in ["$.a", "$..a", "$.*[1:]", "$[0,1]", "$.a[?(@.b>1)].c"] {
             assert!(!takes_long(path), "{path}");

@@ -356,7 +356,7 @@ impl Keyspace {
     pub(crate) fn has_expired_fields(&self, now: Millis) -> bool {
         let mut first = self
             .databases()
-            .filter_map(|(_, database)| database.field_expiries.first());
+            .filter_map(|(_, database)| database.field_expiries.get_min());
         first.any(|(at, _)| *at <= now)
     }
 

@@ -22,7 +22,9 @@ mod digest;
 mod effects;
 pub mod feed;
 mod footprint;
+mod fork;
 mod functions;
+pub mod gateway_commands;
 pub mod glob;
 mod items;
 pub mod json;
@@ -48,7 +50,7 @@ pub mod values;
 mod writes;
 
 pub use arrangement::Arrangement;
-pub use commands::{Command, Touches};
+pub use commands::{Command, ReplySize, Touches};
 pub use coordinator::{ClusterState, Coordinator};
 pub use digest::Digest;
 pub use effects::Effects;
@@ -64,6 +66,7 @@ pub use keyspace::tracked::{Changes, Tracked, TrackerId};
 pub use locks::{Scope, scope_of};
 pub use members::Member;
 pub use notices::{ChannelMessage, Notice, Notices, Publication};
+pub use overlay::room::Room;
 pub use read::{Held, Moment, Part, PartStart, Read, ReadOutcome, Seen, ShardCopy};
 pub use request::{
     Age, Batch, Body, Condition, Decide, Decision, Finish, Mode, No, Origin, Prepare, Prepared, Refusal,
@@ -74,7 +77,7 @@ pub use shard::chores::Chore;
 pub use shard::departing::SlotsCopy;
 pub use shard::listing::{Listing, Row, State, Wait};
 pub use shard::recovery::{Holdings, SlotRepair};
-pub use shard::replies::{LARGE_VOTE, ReplySize};
+pub use shard::replies::LARGE_VOTE;
 pub use shard::serving::{Ahead, Preview};
 pub use shard::stamps::Stamp;
 pub use shard::strict::Failed;

@@ -167,6 +167,28 @@ impl Notices {
         }
     }
 
+    /// The part for a fork of the state. Messages that wait to be published stay here.
+    pub(crate) fn fork(&self) -> Notices {
+        Notices {
+            wanted: self.wanted,
+            prepared: self.prepared.clone(),
+            of_others: self.of_others.clone(),
+            ..Notices::default()
+        }
+    }
+
+    /// Takes over what the fork's entry has published.
+    pub(crate) fn join(&mut self, fork: &mut Notices) {
+        std::mem::swap(&mut self.prepared, &mut fork.prepared);
+        // An own entry adds nothing to these, and this leader may have taken them meanwhile.
+        if !fork.own {
+            std::mem::swap(&mut self.of_others, &mut fork.of_others);
+        }
+        let (messages, lost) = fork.take();
+        self.lost += lost;
+        self.queue(messages);
+    }
+
     /// Takes what the last entries of other nodes have published.
     #[must_use]
     pub fn take_unsure(&mut self) -> [Unsure; 2] {

@@ -4,12 +4,14 @@
 
 mod collections;
 mod recording;
+pub(crate) mod room;
 
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use self::room::{Claims, Room};
 use super::Command;
 use super::arrangement::Arrangement;
 use super::browsing::{Placed, placed};
@@ -83,6 +85,9 @@ pub struct Overlay<'a> {
     pub grants: Grants,
     /// Whether a script has called the current command.
     pub in_script: bool,
+    /// The memory that commands may claim.
+    pub room: Room,
+    claims: Claims,
 }
 
 impl<'a> Overlay<'a> {
@@ -132,6 +137,8 @@ impl<'a> Overlay<'a> {
             database: 0,
             grants,
             in_script: false,
+            room: Room::UNLIMITED,
+            claims: Claims::default(),
         }
     }
 

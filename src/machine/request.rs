@@ -16,7 +16,7 @@ use super::members::Member;
 use super::settings::SettingsChange;
 use super::slots::SlotStep;
 use super::users::UsersChange;
-use super::{ClusterState, Command, Failed, FunctionChange, Rules, Scope, Touches};
+use super::{ClusterState, Command, Failed, FunctionChange, Room, Rules, Scope, Touches};
 use quorate_base::{AttemptId, GroupId, Millis, NodeId, Reply, RequestId, TxnId};
 
 /// Identifies a request by its position in the log.
@@ -109,6 +109,8 @@ pub enum Body {
     Used(Vec<(Bytes, u32)>),
     /// Shard: a step that concerns the changes which it captures for feeds.
     Feeds(Box<FeedStep>),
+    /// Shard: later commands of this entry may let the shard grow by so much `from` this size (`shard/room.rs`).
+    Room { room: Room, from: u64 },
 }
 
 /// How the commands of a [`Body::Run`] depend on each other.
@@ -375,31 +377,38 @@ impl Request {
         conditions.iter().find_map(Condition::at)
     }
 
-    /// Whether the request may add data.
+    /// The commands that the request runs or prepares.
     #[must_use]
-    pub fn grows(&self) -> bool {
+    pub fn commands(&self) -> &[Command] {
         match &self.body {
-            Body::Run { commands, .. } => commands.iter().any(Command::grows),
-            Body::Prepare(prepare) => prepare.commands.iter().any(Command::grows),
-            _ => false,
+            Body::Run { commands, .. } => commands,
+            Body::Prepare(prepare) => &prepare.commands,
+            _ => &[],
         }
     }
 
-    /// Upper estimate of the bytes that the request adds to keys and values. Too low for commands that create large values from existing
-    /// data (`SETRANGE`, `*STORE`).
+    /// Whether the request may add data.
+    #[must_use]
+    pub fn grows(&self) -> bool {
+        self.commands().iter().any(Command::grows)
+    }
+
+    /// Whether its entry needs a [`Body::Room`]: for its own commands, or for parked ones that it may wake.
+    #[must_use]
+    pub fn needs_room(&self) -> bool {
+        matches!(self.body, Body::Finish(_)) || self.commands().iter().any(Command::amplifies)
+    }
+
+    /// Upper estimate of the bytes that the request adds to keys and values, without those that its commands claim when they run.
     #[must_use]
     pub fn growth(&self) -> u64 {
-        let commands = match &self.body {
-            Body::Run { commands, .. } => &commands[..],
-            Body::Prepare(prepare) => &prepare.commands,
-            Body::Slots(step) if step.is_import() => return step.weight() as u64,
-            _ => return 0,
-        };
-        commands
-            .iter()
-            .filter(|command| command.grows())
-            .map(growth)
-            .sum()
+        if let Body::Slots(step) = &self.body
+            && step.is_import()
+        {
+            return step.weight() as u64;
+        }
+        let growing = self.commands().iter().filter(|command| command.grows());
+        growing.map(growth).sum()
     }
 
     /// Approximate size in a log entry, in bytes, for limits.
@@ -432,6 +441,7 @@ impl Request {
             | Body::Sweep
             | Body::Retire(_)
             | Body::Withdraw
+            | Body::Room { .. }
             | Body::Full
             | Body::Rules(_)
             | Body::Inquire { .. } => 0,

@@ -100,6 +100,8 @@ impl Rules {
     pub(crate) const ONLY_LEADERS_SET_TIME: Rules = Rules::RELEASE_0_3;
     /// [`Body::Withdraw`] refuses a request that waits for a lock. Of the same release as [`Rules::RELEASE_0_3`].
     pub(crate) const PARKED_WITHDRAWN: Rules = Rules::RELEASE_0_3;
+    /// [`Body::Room`], and subcommands that free memory run when it is full. Of the same release as [`Rules::RELEASE_0_3`].
+    pub const ROOM: Rules = Rules::RELEASE_0_3;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_3;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -109,12 +111,6 @@ impl Rules {
     #[must_use]
     pub fn newest() -> Rules {
         Rules(version::pretended(Rules::NEWEST.0))
-    }
-
-    /// Whether logs may contain a command with this name.
-    #[must_use]
-    pub fn allow_command(self, name: &str) -> bool {
-        self >= Rules::NEWEST || self >= first_with(name, LATER_COMMANDS)
     }
 
     /// Whether this program can apply entries under these rules.
@@ -146,18 +142,6 @@ impl From<Rules> for u32 {
     }
 }
 
-/// Data commands that came after wire version 16, in lower case, each with the rules since which logs may contain it. A name that ends with
-/// a dot stands for all that begin with it.
-const LATER_COMMANDS: &[(&str, Rules)] = &[
-    ("json.", Rules::JSON),
-    ("mrestore", Rules::MRESTORE),
-    ("xackcheck", Rules::QUEUES),
-    ("xdeadletter", Rules::QUEUES),
-    ("xdelay", Rules::QUEUES),
-    ("xpromote", Rules::QUEUES),
-    ("xqueueinfo", Rules::QUEUES),
-];
-
 impl Request {
     /// The rules since which logs may contain this request. Under older ones leaders refuse it, because a replica may run a release that
     /// can't decode it.
@@ -172,6 +156,7 @@ impl Request {
             Body::Slots(_) => return Rules::MOVING_SLOTS,
             Body::Settings(_) => return Rules::STORED_SETTINGS,
             Body::Recovered(_) => return Rules::RECOVERY,
+            Body::Room { .. } => return Rules::ROOM,
             Body::Used(_) => return Rules::SHARED_USES,
             Body::Feeds(_) => return Rules::FEEDS,
             Body::StageBatch(..) => return Rules::NUMBERED_BATCHES,
@@ -189,31 +174,19 @@ impl Request {
             Condition::Pending { .. } => Rules::QUEUES,
             _ => Rules::FIRST,
         });
-        let since = commands.iter().map(|command| since(command, LATER_COMMANDS));
+        let since = commands.iter().map(since);
         since.chain(conditions).max().unwrap_or(Rules::FIRST)
     }
 }
 
-fn since(command: &Command, later: &[(&str, Rules)]) -> Rules {
-    let call = match command.plain() {
-        Command::Call(call) | Command::Page(call) => call,
-        Command::Feed { .. } => return Rules::FEEDS,
-        Command::Stamp { .. } => return Rules::STAMPS,
-        Command::Publish { .. } => return Rules::ORDERED_MESSAGES,
-        Command::Redo(redo) => {
-            let inner = redo.commands.iter().map(|command| since(command, later));
-            return inner.fold(Rules::REDO, Rules::max);
-        }
-        _ => return Rules::FIRST,
-    };
-    first_with(call.parts().0, later)
-}
-
-/// The first rules that have a command.
-fn first_with(name: &str, later: &[(&str, Rules)]) -> Rules {
-    let is_meant = |other: &str| other == name || other.ends_with('.') && name.starts_with(other);
-    let found = later.iter().find(|(other, _)| is_meant(other));
-    found.map_or(Rules::FIRST, |(_, rules)| *rules)
+fn since(command: &Command) -> Rules {
+    match command {
+        Command::Feed { .. } => Rules::FEEDS,
+        Command::Stamp { .. } => Rules::STAMPS,
+        Command::Publish { .. } => Rules::ORDERED_MESSAGES,
+        Command::Redo(redo) => redo.commands.iter().map(since).fold(Rules::REDO, Rules::max),
+        _ => command.spec().map_or(Rules::FIRST, |spec| spec.since),
+    }
 }
 
 /// The newest rules, for commands that run outside a log and store nothing.
@@ -236,8 +209,7 @@ mod tests {
 
     #[test]
     fn only_later_commands_need_newer_rules() {
-        let later = [("lpush", Rules(9))];
-        let needed = ["LPUSH a b", "RPUSH a b", "GET a"].map(|text| since(&parsed(text), &later));
-        assert_eq!(needed, [Rules(9), Rules::FIRST, Rules::FIRST]);
+        let needed = ["XPROMOTE a", "RPUSH a b", "GET a"].map(|text| since(&parsed(text)));
+        assert_eq!(needed, [Rules::QUEUES, Rules::FIRST, Rules::FIRST]);
     }
 }

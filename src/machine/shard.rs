@@ -28,6 +28,7 @@ pub(crate) mod parked;
 pub(crate) mod recovery;
 pub(crate) mod removals;
 pub(crate) mod replies;
+mod room;
 pub(crate) mod run;
 mod script_time;
 pub(crate) mod second_phase;
@@ -72,6 +73,9 @@ pub(super) struct Intent {
     pub(super) scope: Scope,
     pub(super) writes: Writes,
     pub(super) replies: Vec<Reply>,
+    /// Whether feeds take long to describe the writes. Only chooses the thread of the commit.
+    #[serde(skip)]
+    pub(super) is_long_for_feeds: bool,
 }
 
 /// What the reply table knows about a request.
@@ -115,6 +119,7 @@ pub(super) struct Applying {
     pub(super) seed: u64,
     /// Memory is full, so commands that may need more are refused.
     pub(super) full: bool,
+    budget: Option<room::Budget>,
     /// See [`super::Machine::apply_heard`].
     heard: bool,
     pub(super) out: Vec<(Ticket, Response)>,
@@ -239,6 +244,7 @@ impl Shard {
             time: self.head.time,
             seed: batch.seed,
             full: false,
+            budget: None,
             heard,
             out: Vec::with_capacity(if heard { batch.requests.len() } else { 0 }),
         };
@@ -290,7 +296,7 @@ impl Shard {
                 Some(Response::Done)
             }
             Body::Inquire { attempt, deadline } => Some(self.inquire(*attempt, *deadline, applying)),
-            Body::Sweep | Body::Digest | Body::Evict(_) | Body::Full | Body::Used(_) => {
+            Body::Sweep | Body::Digest | Body::Evict(_) | Body::Room { .. } | Body::Full | Body::Used(_) => {
                 self.keep_house(&request.body, applying);
                 Some(Response::Done)
             }

@@ -24,6 +24,14 @@ pub struct Writes {
 pub(crate) type Written = Option<(Value, Option<Millis>)>;
 
 impl Writes {
+    /// The keys that get a value, each with the bytes by which that is larger than the one in `keyspace`.
+    pub(crate) fn growths<'a>(&'a self, keyspace: &'a Keyspace) -> impl Iterator<Item = (&'a Bytes, u64)> {
+        self.keys.iter().filter_map(|(key, write)| {
+            let before = keyspace.get(key).map_or(0, |old| old.value().weight());
+            Some((key, write.as_ref()?.0.weight().saturating_sub(before) as u64))
+        })
+    }
+
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.databases.is_unchanged() && self.keys.is_empty()

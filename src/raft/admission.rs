@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::proposer::Proposal;
 use quorate_base::GroupId;
+use quorate_machine::Room;
 
 /// What happens to the requests that need memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +24,9 @@ pub trait Admission: Send + Sync {
 
     /// `growths` are the bytes that the waiting requests may add, in their order. There is at least one.
     fn admit(&self, group: GroupId, growths: &[u64]) -> Verdict;
+
+    /// What the commands of one log entry may claim.
+    fn room(&self, group: GroupId) -> Room;
 }
 
 /// The writes of a group that wait for memory. All other requests, evictions among them, pass.

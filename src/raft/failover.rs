@@ -96,7 +96,6 @@ impl Group {
     async fn take_over(&self, links: &Links) -> Option<()> {
         quorate_base::fail_point!("no-early-election", |_| None);
         let (inner, me) = (&self.inner, self.inner.shared.node);
-        self.wait_until_free().await;
         let vote = inner.journal.with(inner.id.number(), |log| log.vote.clone())?;
         // A leader of an earlier release may rely on the election timeout for its reads.
         if !self.stands()

@@ -1,9 +1,9 @@
-//! Makes one replica differ from the others, to test that digests find it. Active only in test builds (failpoint `apply-loses-writes`)
-//! and in builds with the mutant `OneReplicaDiffers`.
+//! Faults in applying entries, only for test builds. They make one replica differ from the others (failpoint `apply-loses-writes`, mutant
+//! `OneReplicaDiffers`), or let an entry kill its replicas (failpoints `apply-panics` and `apply-aborts`).
 
 use quorate_base::fail_point;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
-use quorate_machine::{Batch, Body, Command, Touches};
+use quorate_machine::{Batch, Body, Command, Request, Touches};
 
 /// The mutant spoils one entry of this many.
 const ONE_IN: u64 = 32;
@@ -23,13 +23,47 @@ pub(crate) fn lose_writes(group: GroupId, node: NodeId, index: u64, batch: &mut 
     let Some(prefix) = lost_prefix(group, node, index) else {
         return;
     };
-    let is_lost = |command: &Command| match command.touches() {
-        Touches::Keys(keys) => keys.iter().any(|key| key.starts_with(prefix.as_bytes())),
-        Touches::Everything | Touches::Shard(_) => false,
-    };
     for request in &mut batch.requests {
         if let Body::Run { commands, .. } = &mut request.body {
-            commands.retain(|command| !is_lost(command));
+            commands.retain(|command| !has_key_with(command, &prefix));
         }
     }
+}
+
+fn has_key_with(command: &Command, prefix: &str) -> bool {
+    match command.touches() {
+        Touches::Keys(keys) => keys.iter().any(|key| key.starts_with(prefix.as_bytes())),
+        Touches::Everything | Touches::Shard(_) => false,
+    }
+}
+
+/// The prefix of the keys on which this replica dies, and whether by a panic.
+fn fatal_prefix() -> Option<(String, bool)> {
+    fail_point!("apply-panics", |prefix: Option<String>| prefix.zip(Some(true)));
+    fail_point!("apply-aborts", |prefix: Option<String>| prefix.zip(Some(false)));
+    None
+}
+
+/// Dies like a command with a bug, or like one that takes all memory. The prefix `users` also stands for changes of the users, which
+/// reach a coordinator.
+pub(crate) fn die(batch: &Batch) {
+    let Some((prefix, panics)) = fatal_prefix() else {
+        return;
+    };
+    let is_fatal = |request: &Request| match request.body {
+        Body::Users(_) => prefix == "users",
+        _ => request
+            .commands()
+            .iter()
+            .any(|command| has_key_with(command, &prefix)),
+    };
+    if batch.requests.iter().any(is_fatal) {
+        assert!(!panics, "failpoint apply-panics");
+        std::process::abort();
+    }
+}
+
+/// Simulations have small values, so they treat some entries as long in order to test forks of the state.
+pub(crate) fn seems_long(batch: &Batch) -> bool {
+    batch.seed % (2 * ONE_IN) == 1 && quorate_host::is_simulated()
 }

@@ -21,14 +21,12 @@ use tokio::time::Instant;
 use super::group::GroupError;
 use super::links::link::Links;
 use super::links::wire::{Call, Return};
-use super::occupation::Occupied;
 use super::reader::Query;
 use super::state::shared::Shared;
 use super::waiter::Waiter;
 use quorate_base::limits::{GROUP_QUEUE_MAX, SMALL_VALUES_BYTES};
 use quorate_base::spent::micros;
 use quorate_base::{Millis, Mutant, NodeId, Spent, mutant};
-use quorate_host::elsewhere;
 use quorate_machine::{Machine, Read, ReadOutcome, Seen};
 use quorate_storage::Journal;
 
@@ -70,18 +68,21 @@ impl FollowerReader {
                 None => None,
             };
             let peers = asked.elapsed();
-            self.shared.occupation.over().await;
             // Another leader may have been elected in the meantime.
             let leader = self.leader.lock().0;
             if let Some(told) = told.filter(|told| told.index > self.applied()) {
                 self.put_off(&mut waiting, told);
             }
-            if waiting.iter().any(|query| query.read.is_long()) {
-                let occupied = self.shared.occupation.begin().await;
-                let (shared, queries) = (Arc::clone(&self.shared), std::mem::take(&mut waiting));
-                elsewhere(async move { look(&shared, queries, told, leader, Some(occupied)) }).await;
-            } else {
-                look(&self.shared, waiting.drain(..), told, leader, None);
+            let is_long =
+                |machine: &Machine, all: &Vec<Query>| machine.takes_long(all.iter().map(|one| &one.read));
+            let look = move |machine: &Machine, applied, all| look(machine, applied, all, told);
+            // The state is unlocked again before the answers are sent, because other tasks need it.
+            for (answer, outcome) in self
+                .shared
+                .look(std::mem::take(&mut waiting), is_long, look)
+                .await
+            {
+                send(answer, outcome, leader);
             }
             let spent = Spent {
                 peers: micros(peers),
@@ -107,7 +108,6 @@ impl FollowerReader {
                 let there = applied.wait_for(|applied| *applied >= told.index);
                 // If it takes too long, the caller has to ask the leader.
                 let there = tokio::time::timeout(CATCH_UP, there).await.is_ok();
-                shared.occupation.over().await;
                 let outcome = if there {
                     shared.with(|state| read_from(&state.machine, &read, told.now, told.index))
                 } else {
@@ -150,27 +150,20 @@ fn read_from(machine: &Machine, read: &Read, now: Millis, applied: u64) -> ReadO
 
 /// Answers reads from the current state, if the read index is applied.
 fn look(
-    shared: &Shared,
-    queries: impl IntoIterator<Item = Query>,
+    machine: &Machine,
+    applied: u64,
+    queries: Vec<Query>,
     told: Option<ReadIndex>,
-    leader: Option<NodeId>,
-    occupied: Option<Occupied>,
-) {
-    let answers: Vec<_> = shared.with(|state| {
-        let applied = state.applied.map_or(0, |id| id.index);
-        let told = told.filter(|told| told.index <= applied);
-        let look = |read: &Read| match told {
-            Some(told) => read_from(&state.machine, read, told.now, applied),
-            None => ReadOutcome::Locked,
-        };
-        let looked = queries.into_iter().map(|query| (query.answer, look(&query.read)));
-        looked.collect()
-    });
-    drop(occupied);
-    // The state is unlocked again before the answers are sent, because other tasks need it.
-    for (answer, outcome) in answers {
-        send(answer, outcome, leader);
-    }
+) -> Vec<(Waiter<Seen>, ReadOutcome)> {
+    let told = told.filter(|told| told.index <= applied);
+    let look = |read: &Read| match told {
+        Some(told) => read_from(machine, read, told.now, applied),
+        None => ReadOutcome::Locked,
+    };
+    queries
+        .into_iter()
+        .map(|query| (query.answer, look(&query.read)))
+        .collect()
 }
 
 fn send(answer: Waiter<Seen>, outcome: ReadOutcome, leader: Option<NodeId>) {

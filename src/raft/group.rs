@@ -287,7 +287,7 @@ impl Group {
         journal.with(self.inner.id.number(), |log| log.vote.as_ref() == Some(vote))
     }
 
-    /// Calls `look` with the replica's state, which may be out of date. Blocks while [`Group::is_occupied`].
+    /// Calls `look` with the replica's state, which may be out of date.
     pub fn peek<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
         self.inner.shared.with(|state| look(&state.machine))
     }
@@ -406,6 +406,7 @@ impl Group {
         if let Err(e) = self.inner.raft.shutdown().await {
             tracing::warn!(group = %self.inner.id, "did not stop cleanly: {e}");
         }
+        self.inner.shared.gate.save();
     }
 }
 
@@ -422,6 +423,7 @@ async fn start_raft(
     let mut log = LogStore::new(group.number(), journal.clone(), Arc::clone(&shared.members));
     log.syncs = Arc::clone(&shared.syncs);
     log.promises = Arc::clone(&shared.leases.promises);
+    log.gate = Arc::clone(&shared.gate);
     let past = log.look_back(options.may_have_forgotten).await;
     let past = past.map_err(|e| fails(&e))?;
     let purged_reads = log.purged_reads();
@@ -433,6 +435,7 @@ async fn start_raft(
     };
     let raft = Raft::new(options.node, Arc::new(config), factory, log, machine.clone());
     let raft = raft.await;
+    shared.gate.end_replay();
     let raft = raft.map_err(|e| machine.unreadable().map_or_else(|| fails(&e), |why| fails(&why)))?;
     // Nothing is appended before this, because peers and elections can't reach the replica yet.
     let members = raft.with_raft_state(|state| state.membership_state.clone()).await;

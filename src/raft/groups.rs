@@ -117,17 +117,6 @@ impl Groups {
         self.replicas.load().values().cloned().collect()
     }
 
-    /// Waits until no group's state is occupied: see [`Group::is_occupied`]. Gives up after as many waits as there are groups.
-    pub async fn wait_until_free(&self) {
-        let groups = self.all();
-        for _ in &groups {
-            match groups.iter().find(|group| group.is_occupied()) {
-                Some(group) => group.wait_until_free().await,
-                None => return,
-            }
-        }
-    }
-
     /// The largest replicated time of all groups here.
     #[must_use]
     pub fn time(&self) -> Millis {

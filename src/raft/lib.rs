@@ -11,7 +11,7 @@
 //! and it needn't lead any more. So a change of leaders alone makes no outcome unknown.
 //!
 //! `group` is the handle to a replica, `state/` the applied state and its snapshots, `links/` the connections between nodes, `members/` who
-//! belongs to a group.
+//! belongs to a group, `halting/` what happens if an entry kills its replicas.
 
 #![warn(unreachable_pub)]
 
@@ -33,12 +33,12 @@ pub mod fuzzing;
 mod gathering;
 mod group;
 mod groups;
+pub mod halting;
 mod hibernation;
 mod lease;
 mod links;
 mod log_store;
 mod members;
-mod occupation;
 mod options;
 mod precedence;
 mod proposer;
@@ -65,7 +65,6 @@ pub use links::link::{ClusterData, LinkOptions, Links, PeerHello, Responder, Ser
 pub use links::newcomers::{Admit, Unanswered, ask_as_newcomer};
 pub use links::wire::{LinkError, newest_wire_version};
 pub use members::{Changing, Members, Remainder, Term, delete_replica, remainder};
-pub use occupation::Occupied;
 pub use options::GroupOptions;
 pub use state::figures::Figures;
 pub use state::outbox::Outbox;

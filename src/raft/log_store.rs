@@ -13,6 +13,7 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::halting::Gate;
 use super::lease::Promises;
 use super::members::{KnownMembers, Past};
 use super::state::syncs::Syncs;
@@ -39,6 +40,7 @@ pub(crate) struct LogStore {
     /// Is told when entries are on disk.
     pub(super) syncs: Arc<Syncs>,
     pub(super) promises: Arc<Promises>,
+    pub(super) gate: Arc<Gate>,
 }
 
 /// A flag that is set when a replication stream has asked for purged entries.
@@ -98,6 +100,7 @@ impl LogStore {
             past: Arc::default(),
             syncs: Arc::default(),
             promises: Arc::default(),
+            gate: Arc::default(),
         }
     }
 
@@ -153,8 +156,15 @@ impl LogStore {
         self.purged_reads.clone()
     }
 
-    /// Reads the entries of the range that `choose` returns, from memory or from disk.
+    /// Reads the entries of the range that `choose` returns, with skipped ones as blank.
     async fn read(&self, choose: impl Fn(&GroupLog) -> Range<u64>) -> io::Result<Vec<Entry>> {
+        let mut entries = self.read_stored(choose).await?;
+        self.gate.blank(&mut entries);
+        Ok(entries)
+    }
+
+    /// Reads entries as they are in memory or on disk.
+    async fn read_stored(&self, choose: impl Fn(&GroupLog) -> Range<u64>) -> io::Result<Vec<Entry>> {
         loop {
             let chosen = self.journal.with(self.group, |log| {
                 let Range { start, end } = choose(log);
@@ -283,6 +293,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             let count = (start..end).take_while(fits).count() as u64;
             start..start + count
         };
+        self.gate.decided(start..end).await;
         self.read(fitting).await
     }
 }

@@ -7,6 +7,7 @@ use super::admission::{Admission, Used};
 use super::clocks::Clocks;
 use super::disk_space::DiskSpace;
 use super::gathering::Gathering;
+use super::halting::Gate;
 use super::hibernation::HibernationOptions;
 use super::lease::{LeaseOptions, Leases};
 use super::state::figures::Figures;
@@ -41,6 +42,7 @@ pub struct GroupOptions {
     pub boot: u32,
     /// Takes the entries that the replica applies.
     pub archive: Option<Archive>,
+    pub gate: Arc<Gate>,
 }
 
 impl GroupOptions {
@@ -51,6 +53,7 @@ impl GroupOptions {
         shared.slow = Arc::clone(&self.figures.slow);
         shared.leases = Leases::new(&self.figures);
         shared.archive.clone_from(&self.archive);
+        shared.gate = Arc::clone(&self.gate);
         Arc::new(shared)
     }
 }

@@ -39,7 +39,7 @@ use quorate_base::Millis;
 use quorate_base::codec::{self, CodecError};
 use quorate_base::limits::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, ENTRY_BYTES_MAX};
 use quorate_host::{elsewhere, random_u64};
-use quorate_machine::{Batch, Body, Condition, Origin, Request};
+use quorate_machine::{Batch, Body, Condition, Origin, Request, Room, Rules};
 
 /// The longest delay of follow-up requests. A single client sends several requests in this time.
 const LINGER: Duration = Duration::from_millis(10);
@@ -168,12 +168,9 @@ impl Proposer {
             tokio::select! {
                 biased;
                 Some(Ended { nonce, took, result }) = under_way.next(), if !under_way.is_empty() => {
-                    match result {
-                        Ok(()) => {
-                            self.figures.committed(took);
-                            self.depth.note(took);
-                        }
-                        Err(_) => self.shared.occupation.over().await,
+                    if result.is_ok() {
+                        self.figures.committed(took);
+                        self.depth.note(took);
                     }
                     self.ended(nonce, result);
                     if under_way.is_empty() && depth == 1 {
@@ -198,7 +195,6 @@ impl Proposer {
                 Ok(()) = self.locked_reads.changed(), if lingers || free && self.prepares.wake_at().is_some() => {}
                 () = tokio::time::sleep_until(self.until), if lingers => {}
             }
-            self.shared.occupation.over().await;
             let is_full = self.arrange(&mut waiting);
             let due = self.locked_reads.borrow().any || self.holds_any() || Instant::now() >= self.until;
             if waiting.is_empty() && !due && self.lingering.len() < BATCH_REQUESTS_MAX {
@@ -263,13 +259,12 @@ impl Proposer {
         self.next_nonce += 1;
         let (mut requests, mut waiters, present) = Self::take_apart(batch);
         self.clocks.sure().await;
-        self.shared.occupation.over().await;
-        if is_full {
+        let limits = [is_full.then_some(Body::Full), self.room_for(&requests)];
+        for limit in limits.into_iter().flatten() {
             waiters.insert(0, Waiter::nobody());
-            requests.insert(0, Request::anonymous(Body::Full));
+            requests.insert(0, Request::anonymous(limit));
         }
         let time = self.time_of(&requests);
-        let seed = random_u64();
         let origin = Origin {
             node: self.shared.node,
             nonce,
@@ -277,7 +272,7 @@ impl Proposer {
         let batch = Batch {
             origin,
             time,
-            seed,
+            seed: random_u64(),
             requests,
         };
         let Encoded { bytes, batch } = if batch.is_long() {
@@ -298,7 +293,6 @@ impl Proposer {
             }
         };
         self.figures.requests.add(waiters.len() as u64, 1);
-        self.shared.occupation.over().await;
         let proposed = Proposed::new(waiters, batch, present);
         self.shared.expect(nonce, proposed);
         let (responder, outcome) = ProgressResponder::complete_only();
@@ -320,6 +314,19 @@ impl Proposer {
                 result,
             }
         })
+    }
+
+    /// The limit for an entry with these requests, if it needs one.
+    fn room_for(&self, requests: &[Request]) -> Option<Body> {
+        if !requests.iter().any(Request::needs_room) {
+            return None;
+        }
+        let from = self.shared.with(|state| {
+            let shard = state.machine.as_shard()?;
+            (state.machine.rules() >= Rules::ROOM).then(|| shard.bytes())
+        })?;
+        let room = self.admission.room(self.shared.group);
+        (room != Room::UNLIMITED).then_some(Body::Room { room, from })
     }
 
     /// The time of an entry with these requests. It is earlier than the clock only for a timed request, which is the last one.
@@ -348,11 +355,11 @@ impl Proposer {
     }
 
     fn ended(&self, nonce: u64, result: Result<(), GroupError>) {
-        if let Err(error) = result {
-            // Waiters that were answered when the entry was applied are no longer registered. The others get the error.
-            for waiter in self.shared.give_up(nonce) {
-                waiter.send(Err(error.clone()));
-            }
+        // Waiters that were answered when the entry was applied are no longer registered. The others get an error.
+        let error = result.err();
+        for waiter in self.shared.give_up(nonce) {
+            let skipped = || GroupError::Unknown("its log entry was skipped".into());
+            waiter.send(Err(error.clone().unwrap_or_else(skipped)));
         }
     }
 }

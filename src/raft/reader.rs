@@ -27,7 +27,6 @@ use super::format;
 use super::group::GroupError;
 use super::hibernation::Hibernation;
 use super::lease::LeaseOptions;
-use super::occupation::Occupied;
 use super::proposer::Proposal;
 use super::state::shared::Shared;
 use super::waiter::Waiter;
@@ -35,8 +34,7 @@ use super::{Raft, TypeConfig};
 use quorate_base::limits::GROUP_QUEUE_MAX;
 use quorate_base::spent::micros;
 use quorate_base::{Millis, Mutant, Spent, mutant};
-use quorate_host::elsewhere;
-use quorate_machine::{Body, Read, ReadOutcome, Request, Seen};
+use quorate_machine::{Body, Machine, Read, ReadOutcome, Request, Seen};
 
 /// A read, and where its result goes.
 pub(crate) struct Query {
@@ -100,7 +98,6 @@ impl Reader {
                     }
                 }
             }
-            self.shared.occupation.over().await;
             let free = Instant::now();
             waiting = self.serve(waiting).await;
             let queue = began.map_or(Duration::ZERO, |began| {
@@ -127,7 +124,6 @@ impl Reader {
         self.shared.pace.note_use();
         let asked = Instant::now();
         self.clocks.sure().await;
-        self.shared.occupation.over().await;
         // Only reads rely on clocks. Transactions and moves of slots also ask for indexes.
         let is_of_data =
             |question: &Question| matches!(question, Question::Read(query) if query.read.is_of_data());
@@ -137,7 +133,6 @@ impl Reader {
             .then(|| self.shared.leases.holding.read_index(&self.shared, &self.leases));
         let confirmed = self.confirm(leased.flatten()).await;
         let peers = asked.elapsed();
-        self.shared.occupation.over().await;
         let now = self.now();
         for question in fresh.drain(..) {
             match (question, &confirmed) {
@@ -230,22 +225,19 @@ impl Reader {
     /// Answers the reads that can be answered, and returns those that have to wait for the next applied entry.
     async fn serve(&self, looked_at: Vec<Waiting>) -> Vec<Waiting> {
         let now = self.now();
-        let is_long = looked_at.iter().any(|waiting| waiting.query.read.is_long());
+        let is_long =
+            |machine: &Machine, all: &Vec<Waiting>| machine.takes_long(all.iter().map(|one| &one.query.read));
+        let look = move |machine: &Machine, applied, all| look(machine, applied, now, all);
         let Looked {
+            answers,
             mut waiting,
             expired,
             locked,
-        } = if is_long {
-            let occupied = self.shared.occupation.begin().await;
-            let shared = Arc::clone(&self.shared);
-            elsewhere(async move {
-                quorate_base::fail_point!("long-read");
-                look(&shared, now, looked_at, Some(occupied))
-            })
-            .await
-        } else {
-            look(&self.shared, now, looked_at, None)
-        };
+        } = self.shared.look(looked_at, is_long, look).await;
+        // The state is unlocked again before the answers are sent, because other tasks need it.
+        for (answer, seen) in answers {
+            answer.send(Ok(seen));
+        }
         self.locked.send_if_modified(|told| {
             let is_news = told.any != locked.any || !told.claims.is_empty();
             *told = locked;
@@ -270,55 +262,47 @@ impl Reader {
 
 /// What remains after [`look`].
 struct Looked {
+    answers: Vec<(Waiter<Seen>, Seen)>,
     waiting: Vec<Waiting>,
     expired: bool,
     locked: LockedReads,
 }
 
 /// Answers the reads that the current state can answer.
-fn look(shared: &Shared, now: Millis, looked_at: Vec<Waiting>, occupied: Option<Occupied>) -> Looked {
+fn look(machine: &Machine, applied: u64, now: Millis, looked_at: Vec<Waiting>) -> Looked {
     let (mut waiting, mut answers) = (Vec::new(), Vec::with_capacity(looked_at.len()));
     let (mut expired, mut locked) = (false, LockedReads::default());
-    shared.with(|state| {
-        let applied = state.applied.map_or(0, |id| id.index);
-        state
-            .machine
-            .warm_for(looked_at.iter().map(|waiting| &waiting.query.read));
-        for Waiting {
-            query,
-            asked,
-            mut claimant,
-        } in looked_at
-        {
-            if query.answer.is_closed() {
-                continue;
-            }
-            let (asked, now) = asked.unwrap_or((applied, now));
-            let outcome = state.machine.read(&query.read, now, asked);
-            if let ReadOutcome::Ready(seen) = outcome {
-                answers.push((query.answer, seen));
-                continue;
-            }
-            expired |= outcome == ReadOutcome::Expired;
-            if outcome == ReadOutcome::Locked {
-                locked.any = true;
-                claimant = claimant.or_else(|| Claimant::of(&query.read, applied));
-            }
-            let claim = claimant.as_mut().and_then(|it| it.claim(&state.machine, applied));
-            locked.claims.extend(claim);
-            waiting.push(Waiting {
-                query,
-                asked: Some((asked, now)),
-                claimant,
-            });
+    machine.warm_for(looked_at.iter().map(|waiting| &waiting.query.read));
+    for Waiting {
+        query,
+        asked,
+        mut claimant,
+    } in looked_at
+    {
+        if query.answer.is_closed() {
+            continue;
         }
-    });
-    drop(occupied);
-    // The state is unlocked again before the answers are sent, because other tasks need it.
-    for (answer, seen) in answers {
-        answer.send(Ok(seen));
+        let (asked, now) = asked.unwrap_or((applied, now));
+        let outcome = machine.read(&query.read, now, asked);
+        if let ReadOutcome::Ready(seen) = outcome {
+            answers.push((query.answer, seen));
+            continue;
+        }
+        expired |= outcome == ReadOutcome::Expired;
+        if outcome == ReadOutcome::Locked {
+            locked.any = true;
+            claimant = claimant.or_else(|| Claimant::of(&query.read, applied));
+        }
+        let claim = claimant.as_mut().and_then(|it| it.claim(machine, applied));
+        locked.claims.extend(claim);
+        waiting.push(Waiting {
+            query,
+            asked: Some((asked, now)),
+            claimant,
+        });
     }
     Looked {
+        answers,
         waiting,
         expired,
         locked,

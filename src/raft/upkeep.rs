@@ -9,7 +9,6 @@ use super::LogId;
 use super::group::Group;
 use super::links::network::payload_bytes;
 use super::links::wire::Call;
-use super::occupation::Occupied;
 use super::state::pace::Copying;
 use quorate_base::NodeId;
 use quorate_base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
@@ -59,23 +58,6 @@ impl Group {
     #[must_use]
     pub fn is_asleep(&self) -> bool {
         self.inner.hibernation.is_asleep()
-    }
-
-    /// Whether another thread holds the state's lock for long, because it applies or reads very many keys. Methods that need the state,
-    /// such as [`Group::peek`], block the calling thread until then.
-    #[must_use]
-    pub fn is_occupied(&self) -> bool {
-        self.inner.shared.occupation.is_on()
-    }
-
-    /// Marks the state as occupied by the caller, who will use it from another thread.
-    pub async fn occupy(&self) -> Occupied {
-        self.inner.shared.occupation.begin().await
-    }
-
-    /// Waits until the state is not occupied: see [`Group::is_occupied`].
-    pub async fn wait_until_free(&self) {
-        self.inner.shared.occupation.over().await;
     }
 
     /// Whether a snapshot of this replica is being written.
@@ -212,7 +194,6 @@ impl Group {
 
     /// Stops the replica for good, because its state is wrong.
     pub async fn fail(&self, why: String) {
-        self.wait_until_free().await;
         self.inner.shared.with(|state| {
             state.digests.failure.get_or_insert(why);
         });
@@ -229,9 +210,6 @@ impl Group {
     /// follower that has just received a snapshot could need another one at once, again and again. For a learner that is being sent one,
     /// the leader keeps all of the log behind it.
     pub async fn purge_behind_snapshot(&self, keep_bytes: usize, linked: &[NodeId]) {
-        if self.is_occupied() {
-            return;
-        }
         let (sent, snapshot_bytes) = self
             .inner
             .shared
@@ -274,10 +252,7 @@ impl Group {
     /// Why the replica has stopped. `None` if it is running.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        // If the state is occupied, the next call tells.
-        if !self.is_occupied()
-            && let Some(why) = self.inner.shared.with(|state| state.digests.failure.clone())
-        {
+        if let Some(why) = self.inner.shared.with(|state| state.digests.failure.clone()) {
             return Some(format!("{}: {why}", self.inner.id));
         }
         let metrics = self.inner.raft.metrics();

@@ -1,4 +1,4 @@
-//! `redis.call` and `redis.pcall`: run a script's commands on its overlay. Commands that scripts may not use are listed here.
+//! `redis.call` and `redis.pcall`: run a script's commands on its overlay.
 
 use std::collections::BTreeSet;
 
@@ -9,69 +9,17 @@ use super::convert::arguments;
 use super::{Left, Ran, RunContext};
 use quorate_base::Reply;
 use quorate_base::limits::TXN_BYTES_MAX;
-use quorate_machine::commands::{self, Eval, Flag, Guard, Spec, Where, has_block_option, with_keys};
+use quorate_machine::commands::{self, Eval, Guard, Spec, Tag, Where, has_block_option, with_keys};
+use quorate_machine::gateway_commands::{InScripts, in_scripts};
 use quorate_machine::overlay::Overlay;
 use quorate_machine::{ChannelMessage, FunctionFlag};
-
-/// Commands of the gateway that scripts may not use.
-const NOT_FOR_SCRIPTS: &[&str] = &[
-    "acl",
-    "auth",
-    "bgrewriteaof",
-    "bgsave",
-    "client",
-    "cluster",
-    "config",
-    "debug",
-    "discard",
-    "exec",
-    "failover",
-    "feed",
-    "function",
-    "hello",
-    "latency",
-    "module",
-    "monitor",
-    "multi",
-    "psubscribe",
-    "psync",
-    "punsubscribe",
-    "quit",
-    "quorate",
-    "replconf",
-    "replicaof",
-    "reset",
-    "role",
-    "save",
-    "script",
-    "sentinel",
-    "shutdown",
-    "slaveof",
-    "ssubscribe",
-    "subscribe",
-    "sunsubscribe",
-    "sync",
-    "txn",
-    "unsubscribe",
-    "unwatch",
-    "wait",
-    "waitaof",
-    "watch",
-];
-/// Commands of the gateway that scripts may use. [`Calls::own`] executes them.
-const FOR_SCRIPTS: &[&str] = &["echo", "ping", "publish", "select", "spublish", "time"];
-/// Commands about the server that scripts may use. [`Outside::ask_server`](super::Outside::ask_server) answers them.
-const ABOUT_SERVER: &[&str] = &[
-    "command", "info", "lastsave", "lolwut", "memory", "pubsub", "slowlog",
-];
 
 const WRITES_TOO_MUCH: &str = "a script may write and publish 75497472 bytes at the most";
 const _: () = assert!(TXN_BYTES_MAX == 75_497_472);
 
 /// True if a command has this name, whether scripts may use it or not.
 pub(crate) fn knows(name: &[u8]) -> bool {
-    let mut own = NOT_FOR_SCRIPTS.iter().chain(FOR_SCRIPTS).chain(ABOUT_SERVER);
-    commands::find(name).is_some() || own.any(|own| own.as_bytes().eq_ignore_ascii_case(name))
+    commands::find(name).is_some() || in_scripts(name) != InScripts::Unknown
 }
 
 /// Which writes of a script Redis refuses when memory is full.
@@ -182,12 +130,12 @@ impl<'a, 'b> Calls<'a, 'b> {
             Reply::Error(why) if why.starts_with("ERR unknown subcommand") => unknown_command(),
             _ => wrong_arity(),
         })?;
-        if never_in_scripts(spec) {
+        if spec.tags.contains(&Tag::NoScript) {
             return Err(not_allowed());
         }
         self.permit(request)?;
         // Even if it wouldn't write anything with these arguments.
-        if self.read_only && spec.flag == Flag::Write {
+        if self.read_only && spec.may_write() {
             return Err(read_only());
         }
         if has_block_option(spec, args) {
@@ -203,7 +151,7 @@ impl<'a, 'b> Calls<'a, 'b> {
     }
 
     fn perform(&mut self, spec: &'static Spec, args: &[Bytes]) -> Result<Reply, Reply> {
-        if !self.view.rules().allow_command(spec.name) {
+        if self.view.rules() < spec.since {
             return Err(Reply::err(format!("ERR {}", quorate_machine::NOT_FINAL)));
         }
         let mut command = commands::parse_plain_in(spec, args, self.at)?;
@@ -284,9 +232,11 @@ impl<'a, 'b> Calls<'a, 'b> {
     /// Runs a command of the gateway: one that doesn't access keys.
     fn own(&mut self, request: &[Bytes]) -> Result<Reply, Reply> {
         let (name, args) = (request[0].to_ascii_lowercase(), &request[1..]);
-        let is_among = |names: &[&str]| names.iter().any(|own| own.as_bytes() == name);
-        if is_among(FOR_SCRIPTS) || is_among(ABOUT_SERVER) {
-            self.permit(request)?;
+        let declared = in_scripts(&name);
+        match declared {
+            InScripts::BuiltIn | InScripts::PassedOn => self.permit(request)?,
+            InScripts::Forbidden => return Err(not_allowed()),
+            InScripts::Unknown => return Err(unknown_command()),
         }
         match (name.as_slice(), args) {
             (b"ping", []) => Ok(Reply::Simple("PONG".into())),
@@ -307,8 +257,8 @@ impl<'a, 'b> Calls<'a, 'b> {
                 self.no_database = false;
                 Ok(Reply::ok())
             }
-            _ if is_among(FOR_SCRIPTS) => Err(wrong_arity()),
-            _ if is_among(ABOUT_SERVER) => {
+            _ if declared == InScripts::BuiltIn => Err(wrong_arity()),
+            _ => {
                 let request = [&[name.clone().into()], args].concat();
                 match self.around.outside.ask_server(request) {
                     Reply::Error(why) if why.starts_with("ERR unknown subcommand") => Err(unknown_command()),
@@ -316,17 +266,8 @@ impl<'a, 'b> Calls<'a, 'b> {
                     reply => Ok(reply),
                 }
             }
-            _ if is_among(NOT_FOR_SCRIPTS) => Err(not_allowed()),
-            _ => Err(unknown_command()),
         }
     }
-}
-
-/// True for commands that no script may use. As in Redis, these are the blocking ones, except `BLMPOP` and `BZMPOP`, which don't wait in a
-/// script, and those on streams, which are refused only with `BLOCK`. A script can't run other scripts either.
-fn never_in_scripts(spec: &Spec) -> bool {
-    let waits = spec.waiting().is_some() && spec.group != "stream" && !spec.name.ends_with("mpop");
-    waits || spec.group == "scripting"
 }
 
 fn not_allowed() -> Reply {

@@ -13,7 +13,6 @@ mod calls;
 mod convert;
 mod engine;
 mod globals;
-#[cfg(test)]
 mod hash_tests;
 mod json;
 mod library;
@@ -38,11 +37,12 @@ pub use library::load;
 pub use random::Random;
 pub use shebang::library_name;
 
+use quorate_base::limits::LONG_WORK_ITEMS;
 use quorate_base::{Micros, Reply};
 use quorate_machine::commands::{Eval, choose_random_key};
 use quorate_machine::key_table::KeySet;
 use quorate_machine::overlay::Overlay;
-use quorate_machine::{ChannelMessage, Command, Effects, Held, Libraries, Touches};
+use quorate_machine::{ChannelMessage, Command, Effects, Held, Libraries, Room, Touches};
 
 /// The name of a script: its SHA-1 in hex.
 #[must_use]
@@ -92,6 +92,8 @@ pub struct RunContext<'a> {
     pub effects: RefCell<Effects>,
     /// Whether Redis would refuse the transaction if memory were full.
     pub needs_memory: Cell<bool>,
+    /// The memory that its commands may claim.
+    pub room: Room,
 }
 
 impl RunContext<'_> {
@@ -144,6 +146,8 @@ pub enum Left {
     NeedsAll,
     /// It has written something, and then met a limit that Redis doesn't have. Tells which.
     Limit(&'static str),
+    /// Its results don't fit into [`RunContext::room`].
+    Memory,
 }
 
 /// Runs a script or a function on `view`, which has the values of all [`RunContext::known`] keys and takes the writes.
@@ -172,6 +176,13 @@ fn perform(command: &Command, view: &mut Overlay<'_>, around: &RunContext<'_>) -
     if let Err(left) = around.prepare(command, view) {
         return Ran::Left(left);
     }
+    if around.budget.is_brief() && view.work_of(command) > LONG_WORK_ITEMS {
+        return Ran::Left(Left::Slow);
+    }
+    view.room = around.room;
+    if !around.needs_memory.get() {
+        view.room.soft = u64::MAX;
+    }
     let mut command = Cow::Borrowed(command);
     if matches!(command.plain(), Command::Scan(_))
         && let Command::Scan(scan) = command.to_mut().plain_mut()
@@ -179,6 +190,9 @@ fn perform(command: &Command, view: &mut Overlay<'_>, around: &RunContext<'_>) -
         scan.cover(around.outside.first_shards());
     }
     let reply = command.run(view);
+    if view.is_out_of_room() {
+        return Ran::Left(Left::Memory);
+    }
     around.effects.borrow_mut().note(&command, &reply, view);
     let reply = match command.plain() {
         Command::RandomKey => choose_random_key(vec![reply]),

@@ -7,6 +7,7 @@
 //!    store-copy/     the same in plain files, from which a damaged store is rebuilt
 //!    journal/        logs and votes of all groups on this node, in preallocated segments
 //!    watermark       number of the newest acknowledged journal frame
+//!    progress        how far each replica has applied its log, and on which entry the node has died
 //!    start-reserve   disk space reserved for a start on a full disk
 //!    snapshots/      one sled database per snapshot; the journal names each group's current one
 //!    damaged/        the files that the node has set aside last, if it has found them damaged
@@ -39,6 +40,7 @@ mod lock;
 mod memory_tests;
 mod mirror;
 mod needs;
+mod progress;
 mod records;
 #[cfg(test)]
 mod removal_tests;
@@ -60,6 +62,7 @@ pub use identity::{Identity, IdentityError};
 pub use journal::{Done, Journal, StartFlusher, Synced, Tell, flusher_thread};
 pub use lock::DirectoryLock;
 pub use mirror::{GroupLog, Stretch};
+pub use progress::{EntryId, ProgressFile, ProgressNote};
 pub use segments::JournalFigures;
 pub use shelf::Claim;
 pub use snapshots::{SnapshotReader, SnapshotWriter, Snapshots};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use quorate_base::limits::WORK_BYTES_MAX;
 use quorate_base::{Error, Mutant, Reply, Result, mutant};
-use quorate_machine::commands::{Call, ScanCommand, choose_random_key};
+use quorate_machine::commands::{Call, Join, ScanCommand, choose_random_key};
 use quorate_machine::{Command, Condition, Touches};
 
 /// One shard's part of a plan.
@@ -262,13 +262,12 @@ impl Plan {
             .into_iter()
             .flat_map(|(shard, places)| places.into_iter().map(move |at| (at, shard)));
         let shards: BTreeMap<usize, u16> = places.collect();
-        let shares = call
-            .shares(shards.len())?
-            .map(|(at, share)| (shards[&at], self.push(shards[&at], share)));
-        let gather = match call.parts().0 {
-            "json.mget" => Gather::Concat,
-            "json.mset" => Gather::Ok,
-            _ => Gather::Keyed,
+        let (shares, join) = call.shares()?;
+        let shares = shares.map(|(at, share)| (shards[&at], self.push(shards[&at], share)));
+        let gather = match join {
+            Join::Concat => Gather::Concat,
+            Join::Ok => Gather::Ok,
+            Join::Keyed => Gather::Keyed,
         };
         Some(gather(shares.collect()))
     }

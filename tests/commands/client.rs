@@ -1,7 +1,7 @@
 //! The Rust client knows every command.
 
 use quorate::client::COMMANDS as METHODS;
-use quorate::machine::commands::{COMMANDS, Flag};
+use quorate::machine::commands::{COMMANDS, Tag, find};
 
 /// Commands without a method of their own: `Client::lock` sends those of locks, and only servers send the last one.
 const OTHERS: &[&str] = &[
@@ -23,10 +23,10 @@ fn the_rust_client_has_a_method_for_each_data_command() {
             .iter()
             .copied()
             .flatten()
-            .filter(|(_, command)| *command == name);
+            .filter(|(_, command, _)| *command == name);
         match methods.next() {
-            Some((kind, _)) => {
-                let is_write = spec.flag == Flag::Write;
+            Some((kind, ..)) => {
+                let is_write = spec.may_write();
                 assert_eq!(
                     kind.ends_with("write"),
                     is_write,
@@ -38,4 +38,28 @@ fn the_rust_client_has_a_method_for_each_data_command() {
         }
     }
     assert!(missing.is_empty(), "the client lacks {missing:?}");
+}
+
+#[test]
+fn the_rust_client_caches_only_reads_whose_replies_depend_on_nothing_but_their_keys() {
+    for (_, name, _) in METHODS
+        .iter()
+        .copied()
+        .flatten()
+        .filter(|(.., is_cached)| *is_cached)
+    {
+        let spec = find(name.as_bytes()).expect("a data command");
+        assert!(
+            !spec.may_write() && spec.waiting().is_none(),
+            "{name} writes or blocks"
+        );
+        assert!(
+            !spec.has_patterns() && spec.group != "scripting",
+            "{name} may read other keys"
+        );
+        assert!(
+            !spec.tags.contains(&Tag::Tip("nondeterministic_output")),
+            "{name} has varying replies"
+        );
+    }
 }

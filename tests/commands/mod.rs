@@ -1,4 +1,4 @@
-//! Generates `docs/commands.md` from the command table, and fails if the page is out of date. To write it anew, run
+//! Generates `docs/commands.md` from the commands' declarations, and fails if the page is out of date. To write it anew, run
 //! `QUORATE_WRITE_DOCS=1 cargo test --test server commands`.
 
 #![allow(clippy::disallowed_methods)] // Clocks: this is no simulation.
@@ -11,86 +11,41 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::Path;
 
-use bytes::Bytes;
 use quorate::gateway::catalogue::errors::MISSING;
 use quorate::gateway::catalogue::table::{self, GATEWAY_COMMANDS};
-use quorate::machine::commands::{COMMANDS, Movable, Spec, find, parse};
-use quorate::machine::{Command, Touches};
-use quorate::txn::Plan;
+use quorate::machine::commands::{Across, COMMANDS, Spec, find};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/commands.md");
 
-/// An example of the command, with two keys if it can have several.
-fn sample(spec: &'static Spec) -> Command {
-    let mut args: Vec<&str> = match (spec.keys, spec.movable) {
-        ((1, 1, _), Some(Movable::Counted(_))) => vec!["k1", "1", "k2"],
-        (_, Some(Movable::Counted(1))) => vec!["0", "2", "k1", "k2"],
-        (_, Some(Movable::Counted(_))) => vec!["2", "k1", "k2"],
-        (_, Some(Movable::CountedPairs)) => vec!["2", "k1", "1", "k2", "1"],
-        ((1, -2, 1), _) => vec!["k1", "k2", "0"],
-        ((1, 2 | -1, 1), _) => vec!["k1", "k2"],
-        ((1, -1, 2), _) => vec!["k1", "1", "k2", "1"],
-        ((1, -1, 3), _) => vec!["k1", "0", "1", "k2", "0", "1"],
-        ((1, ..), _) => vec!["k1"],
-        _ => vec![],
-    };
-    let least = usize::try_from(spec.arity.abs() - 1).expect("a number of arguments");
-    // Commands whose arguments are parsed need valid ones after their keys.
-    args.extend(match spec.name {
-        "lmove" => &["LEFT", "LEFT"][..],
-        "blmove" => &["LEFT", "LEFT", "0"],
-        "lmpop" | "blmpop" => &["LEFT"],
-        "zmpop" | "bzmpop" => &["MIN"],
-        "brpoplpush" => &["0"],
-        "xread" => &["STREAMS", "k1", "k2", "0", "0"],
-        "xreadgroup" => &["GROUP", "g", "c", "STREAMS", "k1", "k2", ">", ">"],
-        "xgroup" => &["DESTROY", "k1", "g"],
-        "xinfo" => &["STREAM", "k1"],
-        "json.debug" => &["MEMORY", "k1"],
-        "object" => &["ENCODING", "k1"],
-        "bitop" => &["AND", "k1", "k2"],
-        "xadd" => &["*", "f", "v"],
-        _ => &[],
-    });
-    args.resize(args.len().max(least), "1");
-    let args: Vec<Bytes> = args
-        .into_iter()
-        .map(|arg| Bytes::copy_from_slice(arg.as_bytes()))
-        .collect();
-    parse(spec, &args).unwrap_or_else(|reply| unreachable!("{}: {reply:?}", spec.name))
-}
-
 /// The page's column on how the command runs if its keys lie on several shards.
-fn over_shards(command: &Command) -> &'static str {
-    let keys = match command.touches() {
-        Touches::Keys(keys) => keys.len(),
-        Touches::Shard(_) => return "one shard after another, as the cursor says",
-        Touches::Everything => return "on all shards at one moment",
-    };
-    if matches!(command, Command::Eval(_)) {
-        return "reads its keys, runs at the gateway, commits if nothing has changed";
-    }
-    let shard_of = |key: &[u8]| u16::from(key == b"k2");
-    if keys < 2 {
-        "one shard"
-    } else if Plan::new(std::slice::from_ref(command), &[], 2, &shard_of).is_some() {
-        "each shard does its part, in one transaction"
-    } else if command.split().is_some() {
-        "finds the elements, then takes or moves them if nothing has changed"
-    } else {
-        "reads all values, computes at the gateway, commits if nothing has changed"
+fn over_shards(spec: &Spec) -> &'static str {
+    match spec.across {
+        Across::OneKey => "one shard",
+        Across::AllKeys if spec.name == "scan" => "one shard after another, as the cursor says",
+        Across::AllKeys => "on all shards at one moment",
+        Across::ByShard | Across::ByKey(..) => "each shard does its part, in one transaction",
+        Across::Elements(_) => "finds the elements, then takes or moves them if nothing has changed",
+        Across::WholeValues if spec.group == "scripting" => {
+            "reads its keys, runs at the gateway, commits if nothing has changed"
+        }
+        Across::WholeValues => {
+            "**moves values:** reads them, computes at the gateway, commits if nothing has changed"
+        }
     }
 }
 
 fn page() -> String {
     let mut page = String::from(
         "# Commands\n\n\
-         Generated from the command table by `QUORATE_WRITE_DOCS=1 cargo test --test server commands`. Commands behave as in Redis 7.0, and \
+         Generated from the commands' declarations by `QUORATE_WRITE_DOCS=1 cargo test --test server commands`. Commands behave as in Redis 7.0, and \
          their keys may lie on any shards; `tests/differential` compares the two. Commands and options that came later behave as in Redis \
          8.8, or as in Valkey 9.2 if only that has them.\n\n\
          Arity counts the command's name; a negative arity is a minimum. A write on one shard takes one round of its Raft group, a write \
          over several shards one round of all groups that take part. Reads add nothing to the log. Commands that read first, as the \
-         tables say, take that much longer.\n",
+         tables say, take that much longer.\n\n\
+         On one shard, a command has the complexity that it has in Redis. A command that **moves values** over shards also costs as much as \
+         its result is large, and its sources too if the gateway has no replica of their shards. So `RENAME` and `COPY` take time by the \
+         size of the value there. Give the keys the same hash tag to avoid that.\n",
     );
     let groups: BTreeSet<&str> = COMMANDS.iter().map(|spec| spec.group).collect();
     for group in groups {
@@ -99,9 +54,8 @@ fn page() -> String {
             "\n## {group}\n\n| command | arity | kind | over several shards | what it does |\n|---|---|---|---|---|\n"
         );
         for spec in COMMANDS.iter().filter(|spec| spec.group == group) {
-            let command = sample(spec);
-            let kind = if command.is_write() { "write" } else { "read" };
-            let (name, over) = (spec.name.to_uppercase(), over_shards(&command));
+            let kind = if spec.may_write() { "write" } else { "read" };
+            let (name, over) = (spec.name.to_uppercase(), over_shards(spec));
             let _ = writeln!(
                 page,
                 "| `{name}` | {} | {kind} | {over} | {} |",
@@ -117,7 +71,7 @@ fn page() -> String {
             page,
             "| `{}` | {} | {} |",
             own.name.to_uppercase(),
-            own.arity,
+            own.usage.arity,
             own.summary
         );
     }

@@ -37,8 +37,11 @@ fn newer_commands_and_options_are_described_or_listed_as_missing() {
         if missing.contains(&&*spaced) || missing.contains(&container) || name == UNDESCRIBED {
             continue;
         }
-        gaps.extend(facts::find(name).is_none().then_some(spaced));
-        let fields = docs::fields(name);
+        let Some(fact) = facts::find(name.as_bytes()) else {
+            gaps.push(spaced);
+            continue;
+        };
+        let fields = docs::fields(fact);
         let is_described = |option: &str| fields.iter().any(|(_, value)| has_token(value, option));
         let is_listed = |option: &str| {
             let mut listed = MISSING_OPTIONS.iter().filter(|(command, ..)| *command == name);

@@ -1,15 +1,7 @@
 #!/usr/bin/env python3
-"""Writes src/gateway/catalogue/facts.txt and docs.txt: what redis-server 7.0 replies to COMMAND and COMMAND DOCS. With `--check` it only
-compares.
+"""Writes src/gateway/catalogue/docs.txt: what redis-server 7.0 replies to COMMAND DOCS. With `--check` it only compares.
 
-Each line of facts.txt is a command or, as `name|sub`, a subcommand. `-` means none:
-
-    name  since  group  arity  first,last,step  flags  ACL categories  tips  key specs
-
-A key spec is `flags:begin:find`. begin: `iN` (the N-th word), `kWORD,N` (after WORD, searched from the N-th word on), `u` (unknown);
-find: `rLAST,STEP,LIMIT`, `nAT,FIRST,STEP` (a number of keys), `u`.
-
-docs.txt has a paragraph for each command or subcommand that has more: its name, and a line for each field of COMMAND DOCS. A field
+docs.txt has a paragraph for each command or, as `name|sub`, subcommand: its name, and a line for each field of COMMAND DOCS. A field
 `history` is one change, `VERSION what`. Commands have no `summary`, because Quorate has its own; subcommands have.
 
 Arguments are separated by a space. Each is `name,type` and these marks, in this order:
@@ -17,7 +9,9 @@ Arguments are separated by a space. Each is `name,type` and these marks, in this
     ,#N        its key spec        ,+V   since version V         ,?  optional   ,&  each repetition begins with the token
     ,=TOKEN    its token           ,-V   deprecated since V      ,*  multiple   (ARGUMENTS)  what it consists of
 
-tests/commands compares both files with a server.
+The `docs` of a command's declaration are such lines, too. They replace the recorded fields of the same names.
+
+tests/command_info.rs compares the replies with those of a server.
 """
 
 import pathlib
@@ -27,7 +21,7 @@ import tempfile
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
 from record import TIMEOUT_SECONDS, Connection, List, Map, Text, check_version, start_server
 
-CATALOGUE = pathlib.Path(__file__).resolve().parents[2] / "src/gateway/catalogue"
+DOCS = pathlib.Path(__file__).resolve().parents[2] / "src/gateway/catalogue/docs.txt"
 MARKS = {"key_spec_index": "#", "token": "=", "since": "+", "deprecated_since": "-"}
 FLAGS = {"optional": "?", "multiple": "*", "multiple_token": "&"}
 
@@ -43,43 +37,6 @@ def plain(reply):
         text = reply.text.removeprefix("(simple) ")
         return text.strip('"')
     return reply
-
-
-def joined(items, mark=","):
-    return mark.join(str(item) for item in items) or "-"
-
-
-def key_spec(spec):
-    begin, find = spec["begin_search"], spec["find_keys"]
-    begin = {
-        "index": lambda s: f"i{s['index']}",
-        "keyword": lambda s: f"k{s['keyword']},{s['startfrom']}",
-        "unknown": lambda s: "u",
-    }[begin["type"]](begin["spec"])
-    find = {
-        "range": lambda s: f"r{s['lastkey']},{s['keystep']},{s['limit']}",
-        "keynum": lambda s: f"n{s['keynumidx']},{s['firstkey']},{s['keystep']}",
-        "unknown": lambda s: "u",
-    }[find["type"]](find["spec"])
-    return f"{joined(spec['flags'])}:{begin}:{find}"
-
-
-def lines(rows, docs):
-    for row in sorted(rows, key=lambda row: row[0]):
-        name, arity, flags, first, last, step, categories, tips, specs, subs = row
-        about = docs[name]
-        yield " ".join([
-            name,
-            about["since"],
-            about["group"],
-            str(arity),
-            f"{first},{last},{step}",
-            joined(flags),
-            joined(category.removeprefix("@") for category in categories),
-            joined(tips),
-            joined(map(key_spec, specs), ";"),
-        ])
-        yield from lines(subs, about.get("subcommands", {}))
 
 
 def argument(about):
@@ -124,21 +81,16 @@ def main():
         try:
             check_version(port)
             connection = Connection(port, 3)
-            rows = plain(connection.call([b"COMMAND"]))
             docs = plain(connection.call([b"COMMAND", b"DOCS"]))
         finally:
             server.terminate()
             server.wait(timeout=TIMEOUT_SECONDS)
     # The licence of Redis's texts, at the top, stays.
-    licence = (CATALOGUE / "docs.txt").read_text().split("\n\n")[0] + "\n"
-    texts = {
-        "facts.txt": "\n".join(lines(rows, docs)) + "\n",
-        "docs.txt": "\n".join([licence, *(text for _, text in sorted(paragraphs(docs)))]),
-    }
+    licence = DOCS.read_text().split("\n\n")[0] + "\n"
+    text = "\n".join([licence, *(text for _, text in sorted(paragraphs(docs)))])
     if "--check" in sys.argv:
-        sys.exit(any((CATALOGUE / name).read_text() != text for name, text in texts.items()))
-    for name, text in texts.items():
-        (CATALOGUE / name).write_text(text)
+        sys.exit(DOCS.read_text() != text)
+    DOCS.write_text(text)
 
 
 main()

@@ -7,6 +7,7 @@
 mod collections;
 mod compact;
 mod coordinator;
+mod costs;
 mod digest;
 mod direct;
 mod entries;

@@ -66,3 +66,21 @@ fn newer_options_are_refused_as_by_the_last_release_until_an_upgrade_is_final() 
         assert!(is_refused, "{commands}: {reply}");
     }
 }
+
+#[test]
+fn options_of_hash_commands_may_follow_the_fields() {
+    for (given, meant) in [
+        ("HEXPIRE h 9 FIELDS 2 nx f NX", "HEXPIRE h 9 NX FIELDS 2 nx f"),
+        (
+            "HGETEX fields FIELDS 1 f PERSIST",
+            "HGETEX fields PERSIST FIELDS 1 f",
+        ),
+        (
+            "HSETEX h FNX FIELDS 1 fields ex EX 9",
+            "HSETEX h FNX EX 9 FIELDS 1 fields ex",
+        ),
+    ] {
+        let [given, meant] = [given, meant].map(test_support::talk::commands_of);
+        assert_eq!(given, meant);
+    }
+}

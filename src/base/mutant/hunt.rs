@@ -3,6 +3,10 @@
 /// The simulation that has to find a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hunt {
+    /// `tests/machine/costs.rs`: random log entries with little room, some of them on forks of the state.
+    Costs,
+    /// `tests/cluster/halting/agreement.rs`.
+    Skips,
     /// `tests/txn_sim`: the deterministic layers, with logs that never fail.
     Logs,
     /// `tests/txn_sim`, in the runs with schedulers.

@@ -1,5 +1,6 @@
-//! `quorate nodes`, `plan`, `replicas` and `shards`: they ask any node for a list, or send it a change.
+//! `quorate nodes`, `plan`, `replicas`, `shards` and `halted`: they ask any node for a list, or send it a change.
 
+pub mod halted;
 pub mod nodes;
 pub mod plan;
 pub mod replicas;

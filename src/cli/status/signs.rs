@@ -6,6 +6,7 @@ use quorate::cluster::{Fault, FullGroup, LostGroup, Signs};
 use serde_json::Value;
 
 use super::{Answers, groups, leaderless};
+use crate::cli::reply::cell;
 
 /// What may be wrong with the cluster. Nodes that don't answer have no other name than their addresses.
 pub fn signs(answers: &Answers) -> Signs {
@@ -36,6 +37,14 @@ pub fn signs(answers: &Answers) -> Signs {
     }
 }
 
+/// Whether a node that answers has a replica that doesn't run.
+pub fn lacks_replicas(signs: &Signs) -> bool {
+    signs
+        .faults
+        .iter()
+        .any(|(_, fault)| matches!(fault, Fault::Halted(_) | Fault::Replaying(_)))
+}
+
 /// Number of the cluster's groups. A node lists those with a replica there, all shards, and the groups that it can't use.
 fn count(answers: &Answers, lost: &[LostGroup]) -> usize {
     let mut names: BTreeSet<String> = groups(answers).into_keys().collect();
@@ -49,6 +58,9 @@ fn count(answers: &Answers, lost: &[LostGroup]) -> usize {
 
 fn of_node(status: &Value) -> Vec<Fault> {
     let mut faults = Vec::new();
+    let sentences = |name: &str| status[name].as_array().into_iter().flatten().map(cell);
+    faults.extend(sentences("halted").map(Fault::Halted));
+    faults.extend(sentences("replaying").map(Fault::Replaying));
     if status["disk"]["refuses"] == true {
         faults.push(Fault::DiskFull);
     }

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use crate::base::Result;
 use crate::client::{Client, FromReply, Reads, Request, ToArgs, Transaction, blocking};
 
-pub(super) const NAMES: &[(&str, &str)] = &[
-    ("read", "GET"),
-    ("read", "MGET"),
-    ("write", "SET"),
-    ("write", "MSET"),
-    ("write", "DEL"),
-    ("read", "EXISTS"),
-    ("write", "PEXPIRE"),
+pub(super) const NAMES: &[(&str, &str, bool)] = &[
+    ("read", "GET", true),
+    ("read", "MGET", false),
+    ("write", "SET", false),
+    ("write", "MSET", false),
+    ("write", "DEL", false),
+    ("read", "EXISTS", true),
+    ("write", "PEXPIRE", false),
 ];
 
 /// Milliseconds for an expiry, which must not be zero.

@@ -8,23 +8,23 @@ commands! {
     /// Sets a field only if it doesn't exist. Returns whether it did so.
     write hsetnx(key, field, value) -> bool { "HSETNX" .key(key).arg(field).arg(value) }
     /// The value of a field.
-    read hget<R>(key, field) -> R { "HGET" .key(key).arg(field) }
+    read hget<R>(key, field) -> R { "HGET" .key(key).arg(field) } [cached]
     /// The values of several fields, in their order.
-    read hmget<R>(key, fields) -> R { "HMGET" .key(key).arg(fields) }
+    read hmget<R>(key, fields) -> R { "HMGET" .key(key).arg(fields) } [cached]
     /// Deletes fields, and returns how many there were.
     write hdel(key, fields) -> i64 { "HDEL" .key(key).arg(fields) }
     /// The number of fields.
-    read hlen(key) -> i64 { "HLEN" .key(key) }
+    read hlen(key) -> i64 { "HLEN" .key(key) } [cached]
     /// The length of a field's value.
-    read hstrlen(key, field) -> i64 { "HSTRLEN" .key(key).arg(field) }
+    read hstrlen(key, field) -> i64 { "HSTRLEN" .key(key).arg(field) } [cached]
     /// Whether a field exists.
-    read hexists(key, field) -> bool { "HEXISTS" .key(key).arg(field) }
+    read hexists(key, field) -> bool { "HEXISTS" .key(key).arg(field) } [cached]
     /// All fields and values, as a map or a `Vec` of pairs.
-    read hgetall<R>(key) -> R { "HGETALL" .key(key) }
+    read hgetall<R>(key) -> R { "HGETALL" .key(key) } [cached]
     /// All fields.
-    read hkeys<R>(key) -> R { "HKEYS" .key(key) }
+    read hkeys<R>(key) -> R { "HKEYS" .key(key) } [cached]
     /// All values.
-    read hvals<R>(key) -> R { "HVALS" .key(key) }
+    read hvals<R>(key) -> R { "HVALS" .key(key) } [cached]
     /// Adds to an integer, and returns the sum.
     write hincrby(key, field, by) -> i64 { "HINCRBY" .key(key).arg(field).arg(by) }
     /// Adds to a number, and returns the sum.

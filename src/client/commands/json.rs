@@ -14,9 +14,9 @@ commands! {
     write json_merge(key, path, patch) -> bool { "JSON.MERGE" .key(key).arg(path).arg(patch) }
     /// Reads `Json<T>` at a path such as `.` or `.name`, or `Json<Vec<T>>` at one that begins with `$`. Use an `Option` if the key may
     /// be absent. Several paths give an object with the paths as its keys.
-    read json_get<R>(key, paths) -> R { "JSON.GET" .key(key).arg(paths) }
+    read json_get<R>(key, paths) -> R { "JSON.GET" .key(key).arg(paths) } [cached]
     /// As `json_get` with one path, for several keys at one moment.
-    read json_mget<R>(keys, path) -> R { "JSON.MGET" .key(keys).arg(path) }
+    read json_mget<R>(keys, path) -> R { "JSON.MGET" .key(keys).arg(path) } [cached]
     /// Removes values, and returns how many. If that empties the document, its key is removed.
     write json_del(key, path) -> i64 { "JSON.DEL" .key(key).arg(path) }
     /// Another name for `json_del`.

@@ -6,7 +6,7 @@ commands! {
     /// How many of the keys exist. Eviction counts them as used.
     read touch(keys) -> i64 { "TOUCH" .key(keys) }
     /// What a key holds: `string`, `hash`, `none` and so on.
-    read type_of(key) -> String { "TYPE" .key(key) }
+    read type_of(key) -> String { "TYPE" .key(key) } [cached]
     /// Makes a key expire after some seconds. `options`: `"NX"`, `"XX"`, `"GT"`, `"LT"`, or `()`. Returns whether it did so.
     write expire_seconds(key, seconds, options) -> bool { "EXPIRE" .key(key).arg(seconds).arg(options) }
     /// As `expire_seconds`, in milliseconds.

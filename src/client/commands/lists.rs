@@ -14,11 +14,11 @@ commands! {
     /// Takes the last element, or several with a `count`; `()` for one.
     write rpop<R>(key, count) -> R { "RPOP" .key(key).arg(count) }
     /// The length.
-    read llen(key) -> i64 { "LLEN" .key(key) }
+    read llen(key) -> i64 { "LLEN" .key(key) } [cached]
     /// The element at an index. Those below 0 count from the end.
-    read lindex<R>(key, index) -> R { "LINDEX" .key(key).arg(index) }
+    read lindex<R>(key, index) -> R { "LINDEX" .key(key).arg(index) } [cached]
     /// The elements from `start` to `stop`: 0 and -1 for all.
-    read lrange<R>(key, start, stop) -> R { "LRANGE" .key(key).arg(start).arg(stop) }
+    read lrange<R>(key, start, stop) -> R { "LRANGE" .key(key).arg(start).arg(stop) } [cached]
     /// Removes all elements but those from `start` to `stop`.
     write ltrim(key, start, stop) -> () { "LTRIM" .key(key).arg(start).arg(stop) }
     /// Replaces the element at an index.
@@ -28,7 +28,7 @@ commands! {
     /// Removes `count` elements that are equal to this one (0: all, below 0: from the end), and returns how many there were.
     write lrem(key, count, element) -> i64 { "LREM" .key(key).arg(count).arg(element) }
     /// The index of an element, with options such as `("COUNT", 0)`.
-    read lpos<R>(key, element, options) -> R { "LPOS" .key(key).arg(element).arg(options) }
+    read lpos<R>(key, element, options) -> R { "LPOS" .key(key).arg(element).arg(options) } [cached]
     /// Takes an element from the `LEFT` or `RIGHT` of a list, adds it to a side of another one, and returns it.
     write lmove<R>(source, destination, from, to) -> R {
         "LMOVE" .key(source).key(destination).arg(from).arg(to)

@@ -1,13 +1,14 @@
 //! The commands as methods. Each is described once, with the way to build its request, and becomes a method of every type that can send it.
+//! `[cached]` marks those whose replies depend only on what their key holds, so that the client's cache may keep them.
 
 macro_rules! commands {
     // What all clients have.
     ($(
         $(#[$doc:meta])*
-        $kind:ident $name:ident $(<$reply:ident>)? ($($arg:ident),*) -> $out:ty { $word:literal $($chain:tt)* }
+        $kind:ident $name:ident $(<$reply:ident>)? ($($arg:ident),*) -> $out:ty { $word:literal $($chain:tt)* } $([$mark:ident])?
     )*) => {
         commands! { @clients $(
-            $(#[$doc])* $kind $name $(<$reply>)? ($($arg),*) -> $out { $word $($chain)* }
+            $(#[$doc])* $kind $name $(<$reply>)? ($($arg),*) -> $out { $word $($chain)* } $([$mark])?
         )* }
 
         /// Commands on keys, as part of a transaction.
@@ -28,7 +29,7 @@ macro_rules! commands {
 
     (@clients $(
         $(#[$doc:meta])*
-        $kind:ident $name:ident $(<$reply:ident>)? ($($arg:ident),*) -> $out:ty { $word:literal $($chain:tt)* }
+        $kind:ident $name:ident $(<$reply:ident>)? ($($arg:ident),*) -> $out:ty { $word:literal $($chain:tt)* } $([$mark:ident])?
     )*) => {
         impl crate::client::Client {
             $(
@@ -52,9 +53,12 @@ macro_rules! commands {
             )*
         }
 
-        /// Kinds and names.
-        pub(super) const NAMES: &[(&str, &str)] = &[$((stringify!($kind), $word)),*];
+        /// Kinds, names, and whether replies may be cached.
+        pub(super) const NAMES: &[(&str, &str, bool)] = &[$((stringify!($kind), $word, commands!(@is $($mark)?))),*];
     };
+
+    (@is cached) => { true };
+    (@is) => { false };
 
     (@transaction read [$(#[$doc:meta])*] $name:ident [$($reply:ident)?] ($($arg:ident),*) [$out:ty] [$word:literal $($chain:tt)*]) => {
         $(#[$doc])*
@@ -110,9 +114,9 @@ mod streams;
 mod strings;
 mod zsets;
 
-/// Kinds and names of all commands that have a method. The tests compare them with those of the server.
+/// Kinds and names of all commands that have a method, and whether replies may be cached. The tests compare them with the server's.
 #[doc(hidden)]
-pub const COMMANDS: &[&[(&str, &str)]] = &[
+pub const COMMANDS: &[&[(&str, &str, bool)]] = &[
     bits::NAMES,
     common::NAMES,
     geo::NAMES,

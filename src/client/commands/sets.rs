@@ -8,13 +8,13 @@ commands! {
     /// Moves a member to another set. Returns whether it was there.
     write smove(source, destination, member) -> bool { "SMOVE" .key(source).key(destination).arg(member) }
     /// Whether a member belongs to the set.
-    read sismember(key, member) -> bool { "SISMEMBER" .key(key).arg(member) }
+    read sismember(key, member) -> bool { "SISMEMBER" .key(key).arg(member) } [cached]
     /// Whether members belong to the set, in their order.
-    read smismember(key, members) -> Vec<bool> { "SMISMEMBER" .key(key).arg(members) }
+    read smismember(key, members) -> Vec<bool> { "SMISMEMBER" .key(key).arg(members) } [cached]
     /// The number of members.
-    read scard(key) -> i64 { "SCARD" .key(key) }
+    read scard(key) -> i64 { "SCARD" .key(key) } [cached]
     /// All members.
-    read smembers<R>(key) -> R { "SMEMBERS" .key(key) }
+    read smembers<R>(key) -> R { "SMEMBERS" .key(key) } [cached]
     /// Takes a random member, or several with a `count`; `()` for one.
     write spop<R>(key, count) -> R { "SPOP" .key(key).arg(count) }
     /// A random member, or several with a `count`; `()` for one.

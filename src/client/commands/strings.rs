@@ -20,7 +20,7 @@ commands! {
     /// Appends to a string, and returns its length.
     write append(key, value) -> i64 { "APPEND" .key(key).arg(value) }
     /// The length of a string.
-    read strlen(key) -> i64 { "STRLEN" .key(key) }
+    read strlen(key) -> i64 { "STRLEN" .key(key) } [cached]
     /// Adds 1 to an integer, and returns the sum.
     write incr(key) -> i64 { "INCR" .key(key) }
     /// Adds to an integer, and returns the sum.
@@ -34,7 +34,7 @@ commands! {
     /// Takes from an integer, and returns the rest.
     write decrby(key, by) -> i64 { "DECRBY" .key(key).arg(by) }
     /// A part of a string. Places below 0 count from the end.
-    read getrange<R>(key, start, end) -> R { "GETRANGE" .key(key).arg(start).arg(end) }
+    read getrange<R>(key, start, end) -> R { "GETRANGE" .key(key).arg(start).arg(end) } [cached]
     /// As `getrange`, by its old name.
     read substr<R>(key, start, end) -> R { "SUBSTR" .key(key).arg(start).arg(end) }
     /// Overwrites a part of a string, and returns its length.

@@ -10,15 +10,15 @@ commands! {
     /// Removes members, and returns how many there were.
     write zrem(key, members) -> i64 { "ZREM" .key(key).arg(members) }
     /// The number of members.
-    read zcard(key) -> i64 { "ZCARD" .key(key) }
+    read zcard(key) -> i64 { "ZCARD" .key(key) } [cached]
     /// The score of a member.
-    read zscore(key, member) -> Option<f64> { "ZSCORE" .key(key).arg(member) }
+    read zscore(key, member) -> Option<f64> { "ZSCORE" .key(key).arg(member) } [cached]
     /// The scores of several members, in their order.
-    read zmscore(key, members) -> Vec<Option<f64>> { "ZMSCORE" .key(key).arg(members) }
+    read zmscore(key, members) -> Vec<Option<f64>> { "ZMSCORE" .key(key).arg(members) } [cached]
     /// How many members have lower scores.
-    read zrank(key, member) -> Option<i64> { "ZRANK" .key(key).arg(member) }
+    read zrank(key, member) -> Option<i64> { "ZRANK" .key(key).arg(member) } [cached]
     /// How many members have higher scores.
-    read zrevrank(key, member) -> Option<i64> { "ZREVRANK" .key(key).arg(member) }
+    read zrevrank(key, member) -> Option<i64> { "ZREVRANK" .key(key).arg(member) } [cached]
     /// Takes the members with the lowest scores: `Vec<(String, f64)>`.
     write zpopmin<R>(key, count) -> R { "ZPOPMIN" .key(key).arg(count) }
     /// Takes the members with the highest scores.
@@ -30,19 +30,19 @@ commands! {
     /// A page of members and scores, and the cursor of the next one, which is 0 at the end. Begin with 0.
     read zscan<R>(key, cursor, options) -> R { "ZSCAN" .key(key).arg(cursor).arg(options) }
     /// The members between two ranks: 0 and -1 for all.
-    read zrange<R>(key, start, stop) -> R { "ZRANGE" .key(key).arg(start).arg(stop) }
+    read zrange<R>(key, start, stop) -> R { "ZRANGE" .key(key).arg(start).arg(stop) } [cached]
     /// As `zrange`, with scores: `Vec<(String, f64)>`.
-    read zrange_withscores<R>(key, start, stop) -> R { "ZRANGE" .key(key).arg(start).arg(stop).arg("WITHSCORES") }
+    read zrange_withscores<R>(key, start, stop) -> R { "ZRANGE" .key(key).arg(start).arg(stop).arg("WITHSCORES") } [cached]
     /// As `zrange`, with options such as `("BYSCORE", "REV", "LIMIT", 0, 10)`.
-    read zrange_with<R>(key, start, stop, options) -> R { "ZRANGE" .key(key).arg(start).arg(stop).arg(options) }
+    read zrange_with<R>(key, start, stop, options) -> R { "ZRANGE" .key(key).arg(start).arg(stop).arg(options) } [cached]
     /// Stores what `zrange_with` returns, and returns the number of members.
     write zrangestore(destination, source, start, stop, options) -> i64 {
         "ZRANGESTORE" .key(destination).key(source).arg(start).arg(stop).arg(options)
     }
     /// The members between two ranks, from the highest score on. `options`: `"WITHSCORES"`, or `()`.
-    read zrevrange<R>(key, start, stop, options) -> R { "ZREVRANGE" .key(key).arg(start).arg(stop).arg(options) }
+    read zrevrange<R>(key, start, stop, options) -> R { "ZREVRANGE" .key(key).arg(start).arg(stop).arg(options) } [cached]
     /// The members between two scores. `options`: `("WITHSCORES", "LIMIT", 0, 10)`, or `()`.
-    read zrangebyscore<R>(key, min, max, options) -> R { "ZRANGEBYSCORE" .key(key).arg(min).arg(max).arg(options) }
+    read zrangebyscore<R>(key, min, max, options) -> R { "ZRANGEBYSCORE" .key(key).arg(min).arg(max).arg(options) } [cached]
     /// The members between two scores, from the highest on.
     read zrevrangebyscore<R>(key, max, min, options) -> R {
         "ZREVRANGEBYSCORE" .key(key).arg(max).arg(min).arg(options)
@@ -52,7 +52,7 @@ commands! {
     /// The members between two names, from the last on.
     read zrevrangebylex<R>(key, max, min, options) -> R { "ZREVRANGEBYLEX" .key(key).arg(max).arg(min).arg(options) }
     /// How many members are between two scores.
-    read zcount(key, min, max) -> i64 { "ZCOUNT" .key(key).arg(min).arg(max) }
+    read zcount(key, min, max) -> i64 { "ZCOUNT" .key(key).arg(min).arg(max) } [cached]
     /// How many members are between two names.
     read zlexcount(key, min, max) -> i64 { "ZLEXCOUNT" .key(key).arg(min).arg(max) }
     /// Removes the members between two ranks, and returns how many there were.

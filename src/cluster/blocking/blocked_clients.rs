@@ -50,7 +50,6 @@ impl BlockedClients {
     pub(crate) async fn run(self, group: Group) {
         loop {
             group.written().await;
-            group.wait_until_free().await;
             let written = group.interest(|interest, _| interest.take_written());
             self.serve(&group, &written.unwrap_or_default());
         }

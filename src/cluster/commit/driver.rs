@@ -226,10 +226,8 @@ impl Driver {
             step(&mut self);
             return self;
         }
-        let occupied = self.group.occupy().await;
         let stepping = async move {
             step(&mut self);
-            drop(occupied);
             let leading = self.leading.as_ref();
             self.long
                 .retain(|&txn| leading.is_some_and(|leading| leading.coordinator.is_active(txn)));

@@ -30,10 +30,7 @@ pub(crate) async fn run(groups: Arc<Groups>, router: Router) {
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
-        let led = groups
-            .all()
-            .into_iter()
-            .filter(|group| group.is_leader() && !group.is_occupied());
+        let led = groups.all().into_iter().filter(quorate_raft::Group::is_leader);
         let questions: Vec<_> = led
             .flat_map(|group| {
                 let kept = group.peek(|machine| machine.as_shard().map(by_coordinator).unwrap_or_default());

@@ -40,8 +40,7 @@ impl Recovery {
             tick.tick().await;
             let now = Instant::now();
             let before = std::mem::take(&mut seen);
-            let looked_at = |group: &Group| group.is_leader() && !group.is_occupied();
-            for group in self.groups.all().into_iter().filter(looked_at) {
+            for group in self.groups.all().into_iter().filter(Group::is_leader) {
                 let overdue: Vec<Prepared> = group.peek(|machine| {
                     let prepared = machine
                         .as_shard()
@@ -70,7 +69,6 @@ pub(crate) fn recover<'a>(router: &'a Router, group: &'a Group, txn: TxnId) -> B
         if !group.is_leader() {
             return PeerReply::Failed(Failure::NotLeader(group.leader().0));
         }
-        group.wait_until_free().await;
         let prepared: Vec<Prepared> = group.peek(|machine| {
             let shard = machine.as_shard().into_iter();
             let prepared = shard.flat_map(quorate_machine::Shard::prepared);

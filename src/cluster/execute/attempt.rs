@@ -187,6 +187,7 @@ impl Node {
             Done::Waits => Tried::Skipped,
             Done::Left(Left::NeedsAll) => Tried::NeedsAll,
             Done::Left(Left::Limit(why)) if job.is_alone => failed(why),
+            Done::Left(Left::Memory) if job.is_alone => Tried::Failed(Error::OutOfMemory),
             Done::Left(_) => Tried::Unfinished,
             Done::Killed => {
                 let ms = self.settings().script_time_limit().as_millis();

@@ -108,7 +108,7 @@ impl Node {
 
 /// The chores of a group to start now, with their commands. Lowers `wait_ms` to the time until the next one.
 fn due(group: &Group, busy: &mut Busy, wait_ms: &mut u64) -> Vec<(Chore, Vec<Command>)> {
-    if !group.is_leader() || group.is_occupied() {
+    if !group.is_leader() {
         return Vec::new();
     }
     let (now, running) = (group.now(), busy.running.entry(group.id()).or_default());

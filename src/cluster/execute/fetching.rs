@@ -68,10 +68,7 @@ impl Node {
         placed.sort_by_key(|(shard, _)| *shard);
         let of_shard = |placed: &[(u16, &Bytes)]| {
             let (shard, mut keys) = (placed[0].0, Vec::new());
-            // Looking at an occupied state blocks the thread.
-            let group = self
-                .group(GroupId::Shard(shard))
-                .filter(|group| !group.is_occupied());
+            let group = self.group(GroupId::Shard(shard));
             for &(_, key) in placed {
                 match self.recent(group.as_ref(), key, fresh) {
                     Some(recent) => drop(fetched.insert(key.clone(), recent)),

@@ -39,9 +39,7 @@ impl Node {
         let told = self.execution().settled(shard, epoch);
         let replica = self.group(GroupId::Shard(shard));
         let settled = |machine: &Machine| machine.as_shard().map(Shard::settled);
-        let here = replica
-            .filter(|group| !group.is_occupied())
-            .and_then(|group| group.peek(settled));
+        let here = replica.and_then(|group| group.peek(settled));
         told.max(here).unwrap_or(0)
     }
 

@@ -80,10 +80,7 @@ impl Node {
 
     /// A replica that follows later rules has applied all entries of the first release, so it knows without asking its leader.
     fn may_have_old_record(&self, shard: u16, id: RequestId) -> bool {
-        let Some(group) = self
-            .group(GroupId::Shard(shard))
-            .filter(|group| !group.is_occupied())
-        else {
+        let Some(group) = self.group(GroupId::Shard(shard)) else {
             return true;
         };
         let now = group.now();

@@ -25,7 +25,7 @@ use quorate_base::{Error, Events, Millis, Reply, Result};
 use quorate_machine::key_table::KeySet;
 use quorate_machine::keyspace::Keyspace;
 use quorate_machine::overlay::Overlay;
-use quorate_machine::{ChannelMessage, Command, Condition, Libraries, Peaks, Publication, Rules};
+use quorate_machine::{ChannelMessage, Command, Condition, Libraries, Peaks, Publication, Room, Rules};
 use quorate_script::{Budget, Left, Random, RunContext};
 use quorate_txn::{Scratch, Used};
 
@@ -115,6 +115,7 @@ pub(super) struct Run {
     events: Option<Events>,
     /// Whether scripts may write beyond the memory limit as far as Redis lets them.
     may_exceed_memory: bool,
+    room: Room,
     /// Whether others wait for the end, so that no transaction may take long.
     shared: bool,
     /// The setting `lua-time-limit`.
@@ -140,6 +141,7 @@ impl Node {
             libraries,
             events: self.settings().selected_events(),
             may_exceed_memory: !self.node_state().memory.is_limited_by_machine(),
+            room: self.node_state().memory.room_on(&[]),
             shared,
             time_limit: self.settings().script_time_limit(),
             databases: self.databases(),
@@ -302,6 +304,7 @@ impl Run {
                 random: Cell::new(Random::at(task.seed)),
                 effects: RefCell::default(),
                 needs_memory: Cell::default(),
+                room: self.room,
             };
             let ran = run_one(task, &around, values, scratch, peaks, last_start);
             // One that had to leave has nothing left of its budget.
@@ -348,13 +351,14 @@ fn run_one(
     peaks: &mut Peaks,
     last_start: Instant,
 ) -> Done {
-    let (mut left, mut count) = (None, 0);
+    let (mut left, mut count, has_room) = (None, 0, Cell::new(true));
     let execute = |command: &Command, view: &mut Overlay<'_>| {
         let ran = match command {
             Command::Eval(eval) => quorate_script::run(eval, view, around),
             command => quorate_script::run_command(command, view, around),
         };
         values.end_script();
+        has_room.set(!view.has_used_up_room());
         count += 1;
         if task.is_pipeline || count == task.commands.len() {
             peaks.note(view);
@@ -373,7 +377,7 @@ fn run_one(
             }
         }
     };
-    let may_begin = |at| at == 0 || !task.is_pipeline || Instant::now() <= last_start;
+    let may_begin = |at| at == 0 || !task.is_pipeline || has_room.get() && Instant::now() <= last_start;
     let commands = task
         .commands
         .iter()

@@ -40,7 +40,7 @@ impl Node {
             clocks.of(leader)?
         };
         match self.group(shard) {
-            Some(group) => (!group.is_occupied()).then(|| group.now_by(clock)),
+            Some(group) => Some(group.now_by(clock)),
             None => Some(clock.max(self.execution().far_time())),
         }
     }

@@ -2,6 +2,7 @@
 //! find are read on the way ([`Outside`]).
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -242,10 +243,16 @@ impl Outside for Values {
         }
         let mut ready = self.ready.borrow_mut();
         let mut all = Vec::with_capacity(keys.len());
+        let mut first_places: BTreeMap<&Bytes, usize> = BTreeMap::new();
         for key in keys {
             // A key that is named twice has no condition of its own the second time.
             let Some((held, condition)) = ready.remove(key).map(|one| self.with_expiry(key, one)) else {
-                let again = keys.iter().position(|other| other == key)?;
+                if first_places.is_empty() {
+                    for (at, key) in keys.iter().enumerate() {
+                        first_places.entry(key).or_insert(at);
+                    }
+                }
+                let again = *first_places.get(key)?;
                 all.push(all.get(again).cloned()?);
                 continue;
             };

@@ -76,7 +76,6 @@ impl Node {
             match self.group(GroupId::Shard(shard)) {
                 Some(group) => {
                     caught_up(&group, version, deadline).await?;
-                    group.wait_until_free().await;
                     let version = group.peek(|machine| {
                         let shard = machine.as_shard()?;
                         whole.add_shard(shard.keyspace());

@@ -19,13 +19,13 @@ use quorate_raft::Group;
 const LOOK: Duration = Duration::from_millis(200);
 const SWEEP: Duration = Duration::from_secs(2);
 
-/// The feeds that `choose` finds in a shard which is led here. `None`: its state can't be looked at now.
-fn led(group: &Group, choose: impl FnOnce(&Shard) -> Vec<Filter>) -> Option<Vec<Filter>> {
+/// The feeds that `choose` finds in a shard which is led here.
+fn led(group: &Group, choose: impl FnOnce(&Shard) -> Vec<Filter>) -> Vec<Filter> {
     if !group.is_leader() {
-        return Some(Vec::new());
+        return Vec::new();
     }
     let look = |machine: &Machine| machine.as_shard().map(choose).unwrap_or_default();
-    (!group.is_occupied()).then(|| group.peek(look))
+    group.peek(look)
 }
 
 fn to_merge(shard: &Shard) -> Vec<Filter> {
@@ -46,14 +46,7 @@ impl Node {
         while !self.inner.stopping.load(Ordering::Relaxed) {
             let mut before = std::mem::take(&mut mergers);
             for group in self.local_groups() {
-                let Some(filters) = led(&group, to_merge) else {
-                    let (its, others): (BTreeMap<_, _>, _) =
-                        before.into_iter().partition(|((of, _), _)| *of == group.id());
-                    mergers.extend(its);
-                    before = others;
-                    continue;
-                };
-                for filter in filters {
+                for filter in led(&group, to_merge) {
                     let place = (group.id(), filter.id);
                     let running = before.remove(&place).filter(|task| !task.is_finished());
                     let start = || quorate_host::spawn(merging::run(self.clone(), filter));
@@ -78,7 +71,7 @@ impl Node {
     async fn sweep_feeds_once(&self) -> Result<()> {
         let mut queues: BTreeMap<u64, (Filter, Vec<GroupId>)> = BTreeMap::new();
         for group in self.local_groups() {
-            for filter in led(&group, captured_for).unwrap_or_default() {
+            for filter in led(&group, captured_for) {
                 let (_, groups) = queues.entry(filter.id).or_insert((filter, Vec::new()));
                 groups.push(group.id());
             }

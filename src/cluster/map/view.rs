@@ -185,7 +185,6 @@ pub(super) async fn last_map(node: &Node) -> Result<Box<ClusterMap>> {
         Ok(map) => return Ok(map),
         Err(error) => error,
     };
-    node.wait_until_free().await;
     let copy = node
         .group(HOME)
         .and_then(|replica| replica.peek(|machine| machine.as_coordinator()?.map().cloned()));

@@ -174,7 +174,7 @@ impl Evictor {
         let is_there = |id| node == inner.me || inner.map.replicas(id).contains(&node);
         groups.retain(|group| !self.stuck.contains_key(&group.id()) && is_there(group.id()));
         let (policy, seed) = (inner.settings.maxmemory_policy(), random_u64());
-        let (mut sample, most) = self.sample(&groups, need, policy, seed).await;
+        let (mut sample, most) = self.sample(&groups, need, policy, seed);
         let count = self.select(&mut sample, (need, most), policy, seed).await;
         let mut chosen: BTreeMap<GroupId, Vec<(Bytes, u64)>> = BTreeMap::new();
         for Sampled { group, candidate, .. } in sample.into_iter().take(count) {
@@ -198,17 +198,10 @@ impl Evictor {
     }
 
     /// Samples each shard in proportion to its keys. Also returns how many keys of the sample may be evicted.
-    async fn sample(
-        &mut self,
-        groups: &[Group],
-        need: u64,
-        policy: Policy,
-        seed: u64,
-    ) -> (Vec<Sampled>, usize) {
+    fn sample(&mut self, groups: &[Group], need: u64, policy: Policy, seed: u64) -> (Vec<Sampled>, usize) {
         let inner = &self.memory.inner;
         let mut lengths = Vec::new();
         for group in groups {
-            group.wait_until_free().await;
             lengths.push(group.peek(|machine| machine.as_shard().map_or(0, |shard| shard.keyspace().len())));
         }
         let keys = lengths.iter().sum::<usize>().max(1);
@@ -219,7 +212,6 @@ impl Evictor {
             .clamp(SAMPLE_KEYS_MIN, EVICT_SAMPLE_KEYS_MAX);
         let mut sample = Vec::new();
         for (group, len) in groups.iter().zip(lengths) {
-            group.wait_until_free().await;
             let walk = self.walks.entry(group.id()).or_default();
             let most = (size * len).div_ceil(keys).max(SHARD_SAMPLE_KEYS_MIN);
             let found = group.peek(|machine| {
@@ -323,7 +315,7 @@ async fn evict(router: &Router, group: GroupId, keys: Vec<(Bytes, u64)>) -> bool
             .any(|(key, chosen)| version(key) != Some(*chosen))
     };
     while let Some(replica) = router.group(group)
-        && (replica.is_occupied() || !replica.peek(is_applied))
+        && !replica.peek(is_applied)
     {
         if Instant::now() >= deadline {
             return false;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -26,6 +26,9 @@ const HEARD_LASTS: Duration = Duration::from_secs(1);
 const SETTLES_IN: Duration = Duration::from_millis(500);
 /// A node reports when less than a tenth of its limit is free, or less than this.
 const TELLS_FROM_BYTES: u64 = 1 << 20;
+/// With less room than this on its machine, it reports at every few of its ten looks a second.
+const SMALL_BYTES: u64 = 2 << 30;
+const SMALL_EVERY: u32 = 5;
 
 impl Fullness {
     pub fn is_near(&self) -> bool {
@@ -86,6 +89,7 @@ pub(crate) struct Fullnesses {
     acting: Arc<RwLock<()>>,
     /// The log says that `maxmemory` is reached, and not yet that there is room again.
     told: Arc<AtomicBool>,
+    looks: Arc<AtomicU32>,
 }
 
 /// What the log has to say about `maxmemory`: that it is reached (true), or that there is room again. Not at once, or it would say so with
@@ -108,11 +112,16 @@ impl Fullnesses {
             heard: Arc::default(),
             acting: Arc::default(),
             told: Arc::default(),
+            looks: Arc::default(),
         }
     }
 
     /// The tighter of this node's limits: `maxmemory`, or the machine's memory.
     pub(crate) fn mine(&self) -> Option<Fullness> {
+        self.own().max_by_key(Fullness::share)
+    }
+
+    pub(super) fn own(&self) -> impl Iterator<Item = Fullness> {
         let used = self.used.get();
         let maxmemory = Some(self.settings.maxmemory()).filter(|limit| *limit > 0);
         let limits = [
@@ -120,12 +129,11 @@ impl Fullnesses {
             self.guard.bound().map(|limit| (limit, true)),
         ];
         let all = limits.into_iter().flatten();
-        let all = all.map(|(limit, by_machine)| Fullness {
+        all.map(move |(limit, by_machine)| Fullness {
             used,
             limit,
             by_machine,
-        });
-        all.max_by_key(Fullness::share)
+        })
     }
 
     /// The fullest of these nodes. `None`: there is no limit.
@@ -134,13 +142,18 @@ impl Fullnesses {
         all.max_by_key(Fullness::share)
     }
 
-    /// The fullest of these nodes, without this one. `None`: none is near its limit.
+    /// The fullest of these nodes, without this one. `None`: none has reported a limit.
     pub(crate) fn tightest_other<'a>(&self, members: impl Iterator<Item = &'a NodeId>) -> Option<Fullness> {
+        self.of_others(members).into_iter().max_by_key(Fullness::share)
+    }
+
+    /// The limits that these nodes have reported.
+    pub(super) fn of_others<'a>(&self, members: impl Iterator<Item = &'a NodeId>) -> Vec<Fullness> {
         let here = self.used.get();
         let heard = self.heard.lock();
         let others = members.filter_map(|node| heard.get(node));
         let others = others.filter(|heard| heard.at.elapsed() < HEARD_LASTS && heard.report.limit > 0);
-        others.map(|heard| heard.by_now(here)).max_by_key(Fullness::share)
+        others.map(|heard| heard.by_now(here)).collect()
     }
 
     /// Takes in a report of another node.
@@ -194,9 +207,21 @@ impl Fullnesses {
         }
     }
 
+    /// Whether one result could fill this machine, and a report of that is due. Leaders on larger machines have to know.
+    fn is_small(&self, mine: Fullness) -> bool {
+        mine.by_machine
+            && mine.limit.saturating_sub(mine.used) < SMALL_BYTES
+            && self
+                .looks
+                .fetch_add(1, Ordering::Relaxed)
+                .is_multiple_of(SMALL_EVERY)
+    }
+
     /// Reports to these nodes if this one is nearly full. To be called often.
     pub(crate) fn warn(&self, nodes: &[NodeId], me: NodeId, router: &Router) {
-        if self.mine().is_some_and(|mine| mine.is_near())
+        if self
+            .mine()
+            .is_some_and(|mine| mine.is_near() || self.is_small(mine))
             && let Some(acting) = self.act()
         {
             let (fullnesses, nodes, router) = (self.clone(), nodes.to_vec(), router.clone());

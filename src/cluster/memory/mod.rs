@@ -12,6 +12,7 @@ mod admission;
 mod evictor;
 mod fullness;
 mod guard;
+mod room;
 mod uses;
 
 use std::collections::BTreeMap;
@@ -166,13 +167,11 @@ impl Memory {
         shards.all(|group| !matches!(group, GroupId::Shard(_)) || map.replicas(group).contains(&node))
     }
 
-    /// Whether the policy allows to evict a key of these shards. One whose state is occupied may have such a key.
+    /// Whether the policy allows to evict a key of these shards.
     fn can_evict(&self, groups: &[Group]) -> bool {
         let policy = self.inner.settings.maxmemory_policy();
         let expires = |shard: &Shard| shard.keyspace().has_expiries();
-        let has_such = |group: &Group| {
-            group.is_occupied() || group.peek(|machine| machine.as_shard().is_some_and(expires))
-        };
+        let has_such = |group: &Group| group.peek(|machine| machine.as_shard().is_some_and(expires));
         policy != Policy::NoEviction && (!policy.only_volatile() || groups.iter().any(has_such))
     }
 

@@ -71,7 +71,7 @@ impl Memory {
     pub(super) async fn report_reads(self, router: Router) {
         loop {
             tokio::time::sleep(REPORT_EVERY).await;
-            let groups = router.groups().into_iter().filter(|group| !group.is_occupied());
+            let groups = router.groups().into_iter();
             let reports = groups.filter_map(|group| {
                 let reads = group.access(Access::take_unreported)?;
                 let is_due = !reads.is_empty() && group.peek(Machine::rules) >= Rules::SHARED_USES;

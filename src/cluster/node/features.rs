@@ -20,6 +20,7 @@ use crate::settings::Settings;
 use crate::tracking::{Inbox, Placed, Tracking, TrackingOptions};
 use quorate_base::{GroupId, NodeId};
 use quorate_host::tls::Credentials;
+use quorate_machine::commands::Spec;
 use quorate_machine::commands::Waits;
 use quorate_machine::{ChannelMessage, Rules, Shard};
 use quorate_raft::Group;
@@ -100,8 +101,8 @@ impl Node {
 
     /// Whether all groups know a data command. Those of a new release have to wait until the upgrade is final.
     #[must_use]
-    pub fn knows_command(&self, name: &str) -> bool {
-        self.agreed_rules().allow_command(name)
+    pub fn knows_command(&self, spec: &Spec) -> bool {
+        self.agreed_rules() >= spec.since
     }
 
     /// Whether transactions may contain [`Command::Publish`](quorate_machine::Command::Publish). They may once an upgrade is final.

@@ -147,11 +147,6 @@ impl Node {
         self.inner.groups.all()
     }
 
-    /// Waits until no replica's state here is occupied, so that reading them next does not block the thread.
-    pub async fn wait_until_free(&self) {
-        self.inner.groups.wait_until_free().await;
-    }
-
     /// All groups of the cluster, coordinators first. Without those that are new and have had no leader yet.
     #[must_use]
     pub fn all_groups(&self) -> Vec<GroupId> {

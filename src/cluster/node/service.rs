@@ -65,6 +65,11 @@ impl Service for NodeState {
                 router.hear_of_disk(node, level);
                 done(PeerReply::Set)
             }
+            PeerRequest::Absences(node, all) => {
+                router.hear_of_absences(node, all);
+                done(PeerReply::Set)
+            }
+            PeerRequest::Entry(request) => Box::pin(router.answer_about_entry(id, request)),
             PeerRequest::NewUsers(users) => Box::pin(async move {
                 let version = users.version();
                 self.users.learn(users);
@@ -213,9 +218,8 @@ impl NodeState {
             let bytes = group.peek(|machine| machine.as_shard().map(Shard::bytes));
             Some((group.id(), bytes?))
         };
-        // To look at a state that is occupied would block the thread.
         let led = groups.iter().filter(is_led_here);
-        let sizes = led.filter(|group| !group.is_occupied()).filter_map(size);
+        let sizes = led.filter_map(size);
         let unlinked = router.missing().into_iter();
         let unlinked = unlinked.map(|peer| (peer.node, millis(self.memory.unlinked_for(peer.node))));
         About {
@@ -338,7 +342,6 @@ async fn members(group: &Group) -> Result<PeerReply, GroupError> {
 /// The slots of a shard, after a quorum has confirmed its leader here.
 async fn slots(group: &Group, progress: String) -> Result<PeerReply, GroupError> {
     group.confirmed_index().await?;
-    group.wait_until_free().await;
     let slots = group.peek(|machine| machine.as_shard().map(|shard| shard.slots().clone()));
     Ok(PeerReply::Slots(Box::new(slots.unwrap_or_default()), progress))
 }
@@ -346,7 +349,6 @@ async fn slots(group: &Group, progress: String) -> Result<PeerReply, GroupError>
 /// What a shard has, after a quorum has confirmed its leader here. Another thread walks over the keys, in a copy.
 async fn holdings(group: Group) -> Result<PeerReply, GroupError> {
     group.confirmed_index().await?;
-    group.wait_until_free().await;
     let walk = group.peek(|machine| machine.as_shard().map(Shard::holdings));
     let walk = move || Ok(walk.map(|walk| walk()).unwrap_or_default());
     let found = background("quorate-slots", Urgency::Lower, walk).await;
@@ -360,7 +362,6 @@ async fn captured(group: Group, feed: u64, from: u64) -> PeerReply {
     let mut is_last = false;
     loop {
         applied.mark_unchanged();
-        group.wait_until_free().await;
         if !group.is_leader() {
             return PeerReply::Failed(Failure::NotLeader(group.leader().0));
         }

@@ -69,7 +69,7 @@ impl NodeState {
         let mut links = router.watch_links();
         loop {
             let stored = |machine: &Machine| machine.as_coordinator().map(Coordinator::settings).cloned();
-            let home = router.group(HOME).filter(|home| !home.is_occupied());
+            let home = router.group(HOME);
             if let Some(stored) = home.and_then(|home| home.peek(stored)) {
                 self.learn_settings(&stored, &router);
             }

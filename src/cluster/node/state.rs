@@ -1,9 +1,11 @@
 //! The state of a node that is only in its memory: settings, subscriptions, wait queues, scripts and statistics. It
 //! is lost when the process ends, and nothing durable depends on it.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -25,7 +27,7 @@ use crate::tracking::{Sources, Tracking};
 use crate::upkeep::coverage::Coverage;
 use crate::upkeep::leader_watch::LeaderWatch;
 use crate::upkeep::moving::Progress;
-use quorate_base::{Millis, NodeId, Reply};
+use quorate_base::{GroupId, Millis, NodeId, Reply};
 use quorate_config::Config;
 use quorate_host::tls::Credentials;
 use quorate_host::{BoxFuture, LookAtMemory};
@@ -92,6 +94,8 @@ pub(crate) struct NodeState {
     pub coverage: Coverage,
     /// What the repair after `quorate recover` waits for. `None`: there is none under way.
     pub repair: Arc<watch::Sender<Option<String>>>,
+    /// The groups whose replicas here have not started yet (`start/late.rs`).
+    pub late: Arc<Mutex<BTreeSet<GroupId>>>,
     /// Copies of shards, for backups.
     pub copies: Copies,
     /// The node's certificate, if it has one. Set soon after the start.
@@ -140,6 +144,7 @@ impl NodeState {
             users,
             coverage: Coverage::default(),
             repair: Arc::default(),
+            late: Arc::default(),
             copies: Copies::default(),
             certificate: Arc::default(),
         }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::time::Instant;
 
 use super::failpoints::Step;
 use super::messages::{Envelope, Failure, PeerReply, PeerRequest};
@@ -49,14 +48,7 @@ impl Router {
             }
             (PeerRequest::Read(read), Some(group)) => reply_of(group.read(read).await.map(PeerReply::Seen)),
             (PeerRequest::Propose(_) | PeerRequest::Read(_), None) => self.not_here(id),
-            (mut request, _) => {
-                if request.looks_at_state() {
-                    let arrived = Instant::now();
-                    self.wait_until_free().await;
-                    request.add_wait(arrived.elapsed());
-                }
-                self.inner.service.answer(self, id, request).await
-            }
+            (request, _) => self.inner.service.answer(self, id, request).await,
         }
     }
 

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::absences::{Absence, EntryReply, EntryRequest};
 use super::payloads::About;
 use super::payloads::LogEnd;
 use super::payloads::MemoryRequest;
@@ -170,6 +170,10 @@ pub enum PeerRequest {
     },
     /// Any node: how busy it was in so many of the last steps.
     Traffic(usize),
+    /// Any node: all replicas of another node that are out of service.
+    Absences(NodeId, Vec<Absence>),
+    /// Any node: skip or retry a log entry at which replicas are halted.
+    Entry(EntryRequest),
 }
 
 /// Whether a setting or its value came with wire version 18.
@@ -192,15 +196,6 @@ impl PeerRequest {
                     .iter_mut()
                     .for_each(Command::detach);
             }
-        }
-    }
-
-    /// Adds the time for which this node couldn't answer yet to the time that a client has waited. Otherwise all clients that come
-    /// meanwhile would join the wait queue as if they had come at the same moment.
-    pub(crate) fn add_wait(&mut self, time: Duration) {
-        if let PeerRequest::Wait { waited_us, .. } = self {
-            let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-            *waited_us = waited_us.saturating_add(us);
         }
     }
 
@@ -289,27 +284,8 @@ impl PeerRequest {
             | PeerRequest::SlowSteps { .. }
             | PeerRequest::SlotLoads => 16,
             PeerRequest::Time | PeerRequest::Home => 17,
+            PeerRequest::Absences(..) | PeerRequest::Entry(_) => 19,
         }
-    }
-
-    /// Whether the answer reads a replica's state directly, not through its log or its queue of reads.
-    #[must_use]
-    pub(crate) fn looks_at_state(&self) -> bool {
-        matches!(
-            self,
-            PeerRequest::Digest(_)
-                | PeerRequest::Inspect(_)
-                | PeerRequest::Leave(_)
-                | PeerRequest::Load
-                | PeerRequest::Memory(_)
-                | PeerRequest::Release
-                | PeerRequest::Size
-                | PeerRequest::SlotLoads
-                | PeerRequest::Slots
-                | PeerRequest::Time
-                | PeerRequest::Track(_)
-                | PeerRequest::Wait { .. }
-        )
     }
 
     /// Approximate size of the payload, in bytes.
@@ -396,6 +372,7 @@ pub enum PeerReply {
         has_slow_disk: bool,
     },
     Traffic(Vec<TrafficPoint>),
+    Entry(EntryReply),
 }
 
 impl PeerReply {
@@ -486,7 +463,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 24] = [
+        let cases: [(PeerRequest, &[u8]); 26] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -511,33 +488,12 @@ mod tests {
             (PeerRequest::Holdings, &[1, 3, 41]),
             (PeerRequest::PulseWithLoad, &[1, 3, 44]),
             (PeerRequest::Traffic(9), &[1, 3, 46, 9]),
+            (PeerRequest::Absences(2, Vec::new()), &[1, 3, 47, 2, 0]),
+            (PeerRequest::Entry(EntryRequest::Find(9)), &[1, 3, 48, 0, 9]),
         ];
         for (ask, bytes) in cases {
             assert_eq!(of(ask), bytes);
         }
-    }
-
-    #[test]
-    fn a_client_has_also_waited_while_the_leader_could_not_answer() {
-        let waiter = WaiterId {
-            node: 1,
-            boot: 7,
-            number: 1,
-        };
-        let mut ask = PeerRequest::Wait {
-            waiter,
-            keys: Vec::new(),
-            waited_us: 5_000,
-            anew: true,
-        };
-        ask.add_wait(Duration::from_millis(30));
-        assert!(matches!(
-            ask,
-            PeerRequest::Wait {
-                waited_us: 35_000,
-                ..
-            }
-        ));
     }
 
     #[test]

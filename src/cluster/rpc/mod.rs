@@ -1,6 +1,7 @@
 //! Requests between nodes: their types, the router that finds a group's leader, and the answers of this node.
 //! Imports nothing else of `cluster` but the settings.
 
+pub(crate) mod absences;
 pub mod caller;
 pub(crate) mod disks;
 pub(crate) mod errors;

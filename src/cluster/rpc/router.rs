@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::absences::Absences;
 use super::caller::{self, ABANDONED};
 use super::incoming::Service;
 use super::known_map::KnownMap;
@@ -79,6 +80,7 @@ pub(super) struct Inner {
     /// The node that has answered last, by the group's number.
     hints: Stripes<BTreeMap<GroupId, NodeId>>,
     pub(super) writers: Writers,
+    pub(super) absences: Absences,
     stalls: Stalls,
     abandoned: Count,
     pub(super) service: Arc<dyn Service>,
@@ -107,6 +109,7 @@ impl Router {
                 map,
                 hints,
                 writers: Writers::default(),
+                absences: Absences::default(),
                 stalls: Stalls::new(),
                 abandoned: Count::default(),
                 service,
@@ -224,8 +227,8 @@ impl Router {
                     None
                 }
             };
-            if Instant::now() >= deadline {
-                return Err(RouteError::after(open, format!("{group}: {last}")));
+            if let Some(why) = self.gives_up(group, deadline, &last).await {
+                return Err(RouteError::after(open, why));
             }
             match hint {
                 Some(node) if node != target => target = node,
@@ -364,11 +367,6 @@ impl Router {
 
     pub fn groups(&self) -> Vec<Group> {
         self.inner.groups.all()
-    }
-
-    /// Waits until no replica's state here is occupied.
-    pub async fn wait_until_free(&self) {
-        self.inner.groups.wait_until_free().await;
     }
 
     pub fn linked(&self) -> Vec<NodeId> {

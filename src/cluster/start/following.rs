@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::late::Started;
 use super::replicas::Replicas;
 use crate::joining::newcomer::JoinError;
 use crate::joining::remembered::{keep_map, keep_settings, keep_users};
@@ -17,7 +18,7 @@ use crate::upkeep::rules::HOME;
 use quorate_base::{GroupId, NodeId};
 use quorate_machine::map::ClusterMap;
 use quorate_machine::{Coordinator, Machine, Read, Seen};
-use quorate_raft::{Group, delete_replica};
+use quorate_raft::delete_replica;
 use quorate_storage::{GroupLog, Store};
 
 const EVERY: Duration = Duration::from_millis(100);
@@ -65,7 +66,7 @@ impl Following {
     async fn learn(&self) {
         let (router, known) = (&self.replicas.router, self.replicas.router.map());
         let epoch = known.get().epoch;
-        if let Some(group) = router.group(HOME).filter(|group| !group.is_occupied()) {
+        if let Some(group) = router.group(HOME) {
             let newer = |machine: &Machine| {
                 let map = machine.as_coordinator().and_then(Coordinator::map);
                 map.filter(|map| map.epoch > epoch).cloned()
@@ -140,31 +141,28 @@ impl Following {
 
     /// Starts a replica unless it runs. `members`: those of a new group. Without any, the replica waits for the group's leader.
     async fn has(&self, id: GroupId, members: BTreeSet<NodeId>) -> bool {
+        // In this order: a replica is among the groups before it stops being late.
+        if self.replicas.is_late(id) {
+            return false;
+        }
         if self.replicas.groups.get(id).is_some() {
             return true;
         }
         match self.replicas.start(id, members).await {
-            Ok(group) => {
+            Ok(Started::Late(late)) => {
+                self.replicas.serve_later(late, self.fatal.clone());
+                false
+            }
+            Ok(Started::Now(group)) => {
                 tracing::info!(group = %id, "starting a new replica on this node");
                 self.replicas.serve(group.clone());
-                self.let_vote(group);
+                self.replicas.let_vote(group);
                 true
             }
             Err(e) => {
                 tracing::error!(group = %id, "a new replica cannot start yet: {e}");
                 false
             }
-        }
-    }
-
-    /// Lets a new replica stand for election once the node may grant votes. As long as it is a learner, that has no effect.
-    fn let_vote(&self, group: Group) {
-        let groups = Arc::clone(&self.replicas.groups);
-        if !groups.is_refilling() {
-            quorate_host::spawn(async move {
-                groups.lease_over().await;
-                group.may_elect();
-            });
         }
     }
 
@@ -207,8 +205,10 @@ impl Following {
                 continue;
             };
             if !map.replicas(group).contains(&self.replicas.node) {
-                done &=
-                    self.is_released(group).await && delete_replica(group, journal, snapshots).await.is_ok();
+                let is_in_use = self.replicas.is_late(group) || self.replicas.groups.get(group).is_some();
+                done &= !is_in_use
+                    && self.is_released(group).await
+                    && delete_replica(group, journal, snapshots).await.is_ok();
             }
         }
         done

@@ -4,7 +4,9 @@ mod announcing;
 mod damage;
 pub(crate) mod env;
 mod following;
+mod halting;
 mod join;
+mod late;
 mod opened;
 mod repair;
 mod replicas;
@@ -24,6 +26,7 @@ use tokio::time::{Instant, timeout};
 use self::announcing::{Announcing, Answer};
 use self::env::Env;
 use self::following::removal;
+use self::late::{Late, Started};
 use self::opened::Opened;
 use self::replicas::Replicas;
 use crate::joining::host::Callers;
@@ -41,6 +44,7 @@ use quorate_host::BoxFuture;
 use quorate_host::{Listener, Network, Uptime, random_u64};
 use quorate_machine::Rules;
 use quorate_machine::map::ClusterMap;
+use quorate_raft::halting::Gates;
 use quorate_raft::{Clocks, ClusterData, Confirmer, Groups, LinkOptions, Links};
 use quorate_ring::Ring;
 use quorate_storage::archive::{Archive, ArchiveOptions};
@@ -261,13 +265,13 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
             stopping: Arc::default(),
         }),
     };
-    let replicas = start_groups(&node, &journal, &snapshots, env.uptime).await?;
+    let (replicas, late) = start_groups(&node, &store, &journal, &snapshots, env.uptime).await?;
     drop(verified);
     watch_disk(&node, journal);
     tasks::measure_load(&node, env.busy_time);
     tasks::follow_map(&node, &replicas, &store, &fatal_tx, announcing, answer);
     tasks::change_map_after(&node, pending, store.clone());
-    tasks::start_tasks(&node, &replicas, store, fatal_tx);
+    tasks::start_tasks(&node, &replicas, late, store, fatal_tx);
     Ok(node)
 }
 
@@ -284,15 +288,20 @@ fn watch_disk(node: &Node, journal: Journal) {
     quorate_host::spawn(disk.run());
 }
 
-/// Starts the replicas that the cluster map has on this node.
+/// Starts the replicas that the cluster map has on this node, and returns those that it doesn't wait for.
 async fn start_groups(
     node: &Node,
+    store: &Store,
     journal: &Journal,
     snapshots: &Snapshots,
     uptime: Uptime,
-) -> Result<Replicas, StartError> {
+) -> Result<(Replicas, Vec<Late>), StartError> {
     let inner = &node.inner;
     let time_limit = Duration::from_millis(inner.config.timeouts.election_max_ms);
+    let gates = (!quorate_host::is_simulated())
+        .then(|| Gates::open(store))
+        .transpose();
+    let gates = gates.map_err(|e| StartError::Storage(format!("the notes on log entries: {e}")))?;
     let replicas = Replicas {
         node: inner.id,
         boot: inner.boot,
@@ -308,6 +317,7 @@ async fn start_groups(
         confirmer: Confirmer::start(inner.links.clone(), time_limit),
         gathering: Arc::default(),
         archive: start_archive(node)?,
+        gates: gates.map(Arc::new),
     };
     let (map, founding) = (inner.router.map().get(), inner.config.groups());
     let starting = map.groups_of(inner.id).into_iter().map(|group| {
@@ -318,11 +328,14 @@ async fn start_groups(
         let members = voters.into_iter().flatten().copied().collect();
         replicas.start(group, members)
     });
+    let mut late = Vec::new();
     for started in join_all(starting).await {
-        started.map_err(StartError::Raft)?;
+        if let Started::Late(replica) = started.map_err(StartError::Raft)? {
+            late.push(replica);
+        }
     }
     failpoints::loading().await;
-    Ok(replicas)
+    Ok((replicas, late))
 }
 
 /// Starts the node's archive, if it is to have one.
@@ -350,14 +363,17 @@ fn start_archive(node: &Node) -> Result<Option<Archive>, StartError> {
 /// Waits until the leaders of all groups with a replica here have confirmed their leadership, and the replicas have caught up with
 /// them. The leaders that a restarted node finds on its disk may have been replaced. New groups may still have none.
 pub async fn caught_up(node: &Node) {
+    late::started(node).await;
     let (mut groups, formed) = (node.local_groups(), node.all_groups());
     groups.retain(|group| formed.contains(&group.id()));
-    join_all(
-        groups
-            .iter()
-            .map(|group| join::catch_up(group, &node.inner.router)),
-    )
-    .await;
+    let each = groups.iter().map(|group| async move {
+        tokio::select! {
+            biased;
+            () = join::catch_up(group, &node.inner.router) => {}
+            () = late::blocked(node, group.id()) => {}
+        }
+    });
+    join_all(each).await;
     if !node.is_refilling() {
         node.inner.links.settle(join::SETTLES).await;
     }

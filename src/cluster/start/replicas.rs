@@ -11,6 +11,7 @@ use crate::rpc::router::Router;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_config::Config;
 use quorate_host::{Clock, Uptime};
+use quorate_raft::halting::{Gate, Gates};
 use quorate_raft::{
     Confirmer, Gathering, Group, GroupOptions, Groups, HibernationOptions, LeaseOptions, Links,
 };
@@ -34,15 +35,18 @@ pub(crate) struct Replicas {
     pub confirmer: Confirmer,
     pub gathering: Arc<Gathering>,
     pub archive: Option<Archive>,
+    /// `None` in simulations, whose crashes say nothing about entries.
+    pub gates: Option<Arc<Gates>>,
 }
 
 impl Replicas {
-    /// Starts a replica with what the disk has of it. `members` are those of a group that is new; without any, the replica waits until the
-    /// group's leader adds it.
-    ///
-    /// # Errors
-    /// The stored data can't be read.
-    pub(crate) async fn start(&self, group: GroupId, members: BTreeSet<NodeId>) -> Result<Group, String> {
+    /// Loads a replica's snapshot, replays its log, and starts its Raft.
+    pub(super) async fn load(
+        &self,
+        group: GroupId,
+        members: BTreeSet<NodeId>,
+        gate: Arc<Gate>,
+    ) -> Result<Group, String> {
         let (timeouts, settings) = (&self.config.timeouts, self.node_state.settings.clone());
         let options = GroupOptions {
             node: self.node,
@@ -68,12 +72,11 @@ impl Replicas {
             figures: self.groups.figures().clone(),
             boot: self.boot,
             archive: self.archive.clone(),
+            gate,
         };
         let (journal, snapshots) = (self.journal.clone(), self.snapshots.clone());
         let confirmer = self.confirmer.clone();
-        let started = Group::start(group, options, journal, snapshots, self.links.clone(), confirmer).await?;
-        self.groups.insert(&started);
-        Ok(started)
+        Group::start(group, options, journal, snapshots, self.links.clone(), confirmer).await
     }
 
     /// Whether this node may have lost a vote in the group. That is also so if the replica only moves here: it may have been here before,
@@ -97,6 +100,17 @@ impl Replicas {
         let preferred = move |group: &Group| map.replicas(group.id()).first() == Some(&me);
         let timeout = Duration::from_millis(self.config.timeouts.election_max_ms * 5);
         join::form(Arc::clone(&self.groups), preferred, timeout)
+    }
+
+    /// Lets a new replica stand for election once the node may grant votes. As long as it is a learner, that has no effect.
+    pub(crate) fn let_vote(&self, group: Group) {
+        let groups = Arc::clone(&self.groups);
+        if !groups.is_refilling() {
+            quorate_host::spawn(async move {
+                groups.lease_over().await;
+                group.may_elect();
+            });
+        }
     }
 
     /// Starts the tasks that serve a replica.

@@ -8,10 +8,11 @@ use tokio::time::timeout;
 
 use super::announcing::{Announcing, Answer};
 use super::following::Following;
+use super::late::Late;
 use super::repair::Repairing;
 use super::replicas::Replicas;
 use super::salvage::Pending;
-use super::{MAP, join};
+use super::{MAP, halting, join};
 use crate::commit::forgetting;
 use crate::commit::recovery::Recovery;
 use crate::joining::host;
@@ -119,14 +120,13 @@ fn start_moving(node: &Node) {
 pub(super) fn start_tasks(
     node: &Node,
     replicas: &Replicas,
+    late: Vec<Late>,
     store: Store,
     fatal: watch::Sender<Option<String>>,
 ) {
     let inner = &node.inner;
     let (groups, router) = (&inner.groups, &inner.router);
-    for group in groups.all() {
-        replicas.serve(group);
-    }
+    serve_replicas(replicas, late, &fatal);
     inner.node_state.run(router);
     let answering = router.clone();
     groups.set_service(Arc::new(move |from, message, responder| {
@@ -185,6 +185,16 @@ pub(super) fn start_tasks(
     quorate_host::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
     start_housekeeping(node, fatal);
     start_checks(node);
+}
+
+fn serve_replicas(replicas: &Replicas, late: Vec<Late>, fatal: &watch::Sender<Option<String>>) {
+    for group in replicas.groups.all() {
+        replicas.serve(group);
+    }
+    for late in late {
+        replicas.serve_later(late, fatal.clone());
+    }
+    halting::start(replicas);
 }
 
 fn start_executing(node: &Node) {

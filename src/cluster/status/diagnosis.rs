@@ -16,6 +16,8 @@ const DAY_S: i64 = 86_400;
 const SOON_S: i64 = 14 * DAY_S;
 /// So many waiting replies are reported: twice the largest value, which a client needs a moment to read.
 const UNREAD_MIB: u64 = 128;
+/// What to do about a halted replica.
+const RESUME: &str = "`quorate halted` shows the entry, and retries or skips it. See \"A replica is halted\" in docs/runbook.md.";
 /// What to do about a certificate.
 const RENEW: &str = "Run `quorate certificate node-ID --hosts HOST` where the CA key tls/authority.key is, and replace the node's files, \
                      readable by its user. No restart is needed.";
@@ -54,6 +56,8 @@ pub struct FullGroup {
 /// What may be wrong with a node. The worst comes first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
+    /// One of its replicas is halted at a log entry, as this sentence says.
+    Halted(String),
     /// Writes are refused, because no keys may be evicted. One such node is enough: a shard follows the tightest limit among its nodes.
     MemoryFull,
     DiskFull,
@@ -62,6 +66,8 @@ pub enum Fault {
     Silent(String),
     /// It is starting, and waits for this.
     Starting(String),
+    /// One of its replicas is still replaying its log, as this sentence says.
+    Replaying(String),
     /// Its clock is ahead by so many seconds (negative: behind).
     ClockOff(i64),
     /// It has lost its data, and gets it from the others.
@@ -148,7 +154,13 @@ pub struct Problem {
 pub fn problems(signs: &Signs) -> Vec<Problem> {
     let mut faults: Vec<_> = signs.faults.iter().collect();
     faults.sort_by(|(_, one), (_, other)| one.cmp(other));
-    let faults = faults.into_iter().map(|(node, fault)| fault.at(node));
+    // Halted replicas come before the outages, which they may explain.
+    let halted = faults.partition_point(|(_, fault)| matches!(fault, Fault::Halted(_)));
+    let mut faults = faults.into_iter().map(|(node, fault)| fault.at(node));
+    let mut halted: Vec<Problem> = faults.by_ref().take(halted).collect();
+    for problem in halted.iter_mut().filter(|_| !signs.lost.is_empty()) {
+        problem.severity = Severity::Outage;
+    }
     let is_intact = |node: &&NodeId| !signs.faults.contains(&(format!("node {node}"), Fault::Refilling));
     let (lost, emptied): (Vec<_>, Vec<_>) = signs.lost.iter().cloned().partition(|group| {
         group.replicas.is_empty()
@@ -162,7 +174,9 @@ pub fn problems(signs: &Signs) -> Vec<Problem> {
         what: format!("No node archives {}, so point-in-time restore is not possible", listed(&signs.unarchived)),
         look: "Set `dir` under [archive] on all nodes, and do a rolling restart. If it is already set, check their logs for errors on that disk.".into(),
     });
-    outages
+    halted
+        .into_iter()
+        .chain(outages)
         .chain(refusal(&signs.unwritable))
         .chain(faults)
         .chain(unarchived)
@@ -270,6 +284,8 @@ fn refusal(unwritable: &[FullGroup]) -> Option<Problem> {
 /// What is wrong, and what to do.
 fn in_words(node: &str, fault: &Fault) -> (String, &'static str) {
     match fault {
+        Fault::Halted(what) => (what.clone(), RESUME),
+        Fault::Replaying(what) => (what.clone(), "Wait, and stop no other node meanwhile."),
         Fault::DiskFull => (
             format!("The disk of {node} is full, and the node refuses writes"),
             "Free space on that disk, or enlarge it. The node resumes automatically.",

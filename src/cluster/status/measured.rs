@@ -98,7 +98,7 @@ pub fn take_longest(node: &Node) -> (Duration, Duration) {
     (sync.unwrap_or_default(), commit)
 }
 
-/// The replicas on this node. Wait with [`Node::wait_until_free`] first.
+/// The replicas on this node.
 #[must_use]
 pub fn replica_figures(node: &Node) -> Vec<ReplicaFigures> {
     let shard = |machine: &Machine| {

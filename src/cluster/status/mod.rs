@@ -2,6 +2,7 @@
 
 pub(crate) mod diagnosis;
 pub(crate) mod figures;
+mod halted;
 pub(crate) mod measured;
 pub(crate) mod readiness;
 pub(crate) mod slow;
@@ -16,6 +17,7 @@ use serde::Serialize;
 
 use self::diagnosis::{FullGroup, LostGroup};
 pub use self::figures::{replicated, save, saved, sizes, tallies};
+pub use self::halted::{halted, retry_entry, skip_entry};
 pub use self::measured::{log_figures, moves, outcomes, replica_figures, sent_home, take_longest};
 pub use self::readiness::{lacks_nodes, readiness};
 pub use self::slow::slow_steps;
@@ -60,6 +62,9 @@ pub struct NodeStatus {
     pub ignored_passwords: Vec<String>,
     /// Groups that this node can't use.
     pub lost: Vec<LostGroup>,
+    /// A sentence on each replica here that is halted at a log entry, and on each that is still replaying its log.
+    pub halted: Vec<String>,
+    pub replaying: Vec<String>,
     /// Groups that refuse writes because of full disks.
     pub unwritable: Vec<FullGroup>,
     pub slow: Slowness,
@@ -152,6 +157,8 @@ pub fn of_node(node: &Node) -> NodeStatus {
         certificate_expires_s: node.node_state().certificate_expires_s(),
         ignored_passwords: node.users().ignored_passwords(),
         lost: lost(node),
+        halted: own_absences(node, true),
+        replaying: own_absences(node, false),
         unwritable: unwritable(node),
         slow: node
             .node_state()
@@ -165,12 +172,21 @@ pub fn of_node(node: &Node) -> NodeStatus {
     }
 }
 
-/// How many more nodes may fail before some group loses its quorum. Nodes that are not linked or are being refilled count as failed.
+fn own_absences(node: &Node, halted: bool) -> Vec<String> {
+    let all = node.router().absences().into_iter();
+    let own = all.filter(|one| one.node == node.id() && one.halt.is_some() == halted);
+    own.map(|one| one.to_string()).collect()
+}
+
+/// How many more nodes may fail before some group loses its quorum. Nodes count as failed if they are not linked, are being refilled, or
+/// have a replica that is out of service.
 #[must_use]
 pub fn survives(node: &Node, map: &ClusterMap) -> usize {
     let (linked, hellos) = (node.connected(), node.inner.links.hellos());
+    let absences = node.router().absences();
     let hellos = hellos.borrow();
     map.survives(|id| match hellos.get(&id) {
+        _ if absences.iter().any(|one| one.node == id) => false,
         _ if id == node.id() => !node.is_refilling(),
         peer => linked.contains(&id) && peer.is_some_and(|peer| peer.formed),
     })
@@ -271,11 +287,8 @@ fn may_evict(node: &Node) -> bool {
             .as_shard()
             .is_some_and(|shard| shard.keyspace().has_expiries())
     };
-    // Health checks must not wait for a replica that is occupied, so such a one is taken to have keys that expire.
     let groups = node.local_groups();
-    groups
-        .iter()
-        .any(|group| group.is_occupied() || group.peek(expires))
+    groups.iter().any(|group| group.peek(expires))
 }
 
 /// The groups with a leader that refuse writes: without the full disks, no majority is left.

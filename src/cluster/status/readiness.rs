@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::memory_refuses_writes;
 use crate::node::Node;
+use crate::rpc::absences::Absence;
 use crate::upkeep::leader_watch::clock_is_off;
 use crate::upkeep::outage::names;
 use quorate_base::{GroupId, NodeId};
@@ -21,6 +22,8 @@ pub struct Readiness {
     /// All groups of the cluster.
     pub groups: usize,
     pub missing: Vec<Missing>,
+    /// Replicas of any node that are halted, or still replaying their logs.
+    pub absences: Vec<Absence>,
     /// How many milliseconds this node's clock is ahead of the others (negative: behind), if it is too wrong
     /// for the node to lead.
     pub clock_off: Option<i64>,
@@ -48,6 +51,9 @@ impl Readiness {
 impl fmt::Display for Readiness {
     /// One line for each problem.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.absences
+            .iter()
+            .try_for_each(|absence| writeln!(f, "{absence}"))?;
         if !self.lost.is_empty() {
             let (lost, all) = (self.lost.len(), self.groups);
             writeln!(
@@ -105,6 +111,7 @@ pub fn readiness(node: &Node) -> Readiness {
         lost,
         groups: all.len(),
         missing: node.missing(),
+        absences: node.router().absences(),
         clock_off: node.clock_off(),
         full_disks: node.router().full_disks(),
         full_memory: memory_refuses_writes(node),

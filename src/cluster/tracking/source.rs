@@ -169,7 +169,6 @@ impl Sources {
             let Some((groups, changed)) = self.known(router, id) else {
                 return TrackReply::Unknown;
             };
-            router.wait_until_free().await;
             let changes = take(router, id, &groups);
             if !changes.is_empty() || Instant::now() >= until {
                 return TrackReply::Changes(changes);
@@ -202,7 +201,6 @@ impl Sources {
         let confirmed = join_all(wanted.iter().map(|group| is_current(router, group))).await;
         let unsure = wanted.iter().zip(confirmed).filter(|(_, sure)| !sure);
         let unsure = unsure.map(|(group, _)| group.id()).collect();
-        router.wait_until_free().await;
         TrackReply::Confirmed {
             changes: take(router, id, &groups),
             unsure,

@@ -40,7 +40,7 @@ pub(crate) async fn run(archive: Archive, router: Router, stopping: Arc<AtomicBo
 async fn write_states(router: &Router) {
     for group in router.groups() {
         // Each state that is written may keep old values in memory, so only one is at a time.
-        if !group.is_occupied() && !router.groups().iter().any(Group::writes_snapshot) {
+        if !router.groups().iter().any(Group::writes_snapshot) {
             group.archive_state().await;
         }
     }

@@ -25,7 +25,6 @@ const ANSWER: Duration = Duration::from_secs(1);
 /// Runs until the replica of the first coordinator here has a map. Returns at once if there is no replica.
 pub(crate) async fn run(config: Arc<Config>, router: Router) {
     while let Some(group) = router.group(HOME) {
-        group.wait_until_free().await;
         if group.peek(in_map).is_some() {
             return;
         }

@@ -93,7 +93,6 @@ impl Digests {
         let mut watched: BTreeMap<GroupId, Watched> = BTreeMap::new();
         while !self.stopping.load(Ordering::Relaxed) {
             tick.tick().await;
-            self.groups.wait_until_free().await;
             let groups = self.groups.all();
             for group in &groups {
                 self.ask_for_digests(group, watched.entry(group.id()).or_default());

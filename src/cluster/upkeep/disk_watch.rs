@@ -51,7 +51,6 @@ impl DiskWatch {
                     continue;
                 }
             };
-            self.groups.wait_until_free().await;
             let away = self.links.missing().iter().map(|missing| missing.node).collect();
             self.groups.room().set_away(away);
             let snapshot = snapshots_need(&self.groups.all());

@@ -23,7 +23,6 @@ pub(crate) struct Sizes {
 }
 
 impl Sizes {
-    /// Blocks while a group is occupied.
     pub(crate) fn of(groups: &[Group]) -> Sizes {
         let keys = |group: &Group| group.peek(|machine| machine.as_shard().map_or(0, Shard::bytes));
         Sizes {

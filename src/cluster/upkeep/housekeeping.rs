@@ -78,19 +78,11 @@ impl Housekeeping {
             let here = |node| node == self.me || linked.contains(&node);
             self.blocked_clients.tidy(&self.groups, here);
             self.sources.tidy(&self.router);
-            let free: Vec<Group> = groups
-                .iter()
-                .filter(|group| !group.is_occupied())
-                .cloned()
-                .collect();
-            self.memory.tend(&free, &linked, self.me, &self.router);
+            self.memory.tend(&groups, &linked, self.me, &self.router);
             for group in &groups {
                 leaders.see(group.id(), group.is_leader(), Instant::now());
-                // Before the check below: this sends the heartbeats of sleeping leaders.
+                // This sends the heartbeats of sleeping leaders.
                 group.tick().await;
-                if group.is_occupied() {
-                    continue;
-                }
                 self.let_time_pass(group);
                 let kept = self.kept(group, &linked);
                 // If the disk is nearly full, no log is kept for followers.
@@ -162,9 +154,7 @@ impl Housekeeping {
     /// Starts the snapshot that is most overdue, unless one is being written. Groups with equal load would otherwise
     /// all write theirs at the same time.
     fn cut_snapshot(&self, groups: &[Group], cut: &mut BTreeMap<GroupId, Instant>, filling: &mut Filling) {
-        if groups.iter().any(Group::is_occupied)
-            || filling.delays_snapshots(Instant::now(), Sizes::of(groups), self.groups.room().own())
-        {
+        if filling.delays_snapshots(Instant::now(), Sizes::of(groups), self.groups.room().own()) {
             return;
         }
         let recent = |id| cut.get(&id).is_some_and(|at| at.elapsed() < TICK * 5);
@@ -256,7 +246,8 @@ impl Housekeeping {
             return;
         };
         let room = self.groups.room();
-        let with_room = |node: &&NodeId| there.contains(node) && room.may_lead(**node);
+        let runs = |node: NodeId| there.contains(&node) && !self.router.is_absent(node, group.id());
+        let with_room = |node: &&NodeId| runs(**node) && room.may_lead(**node);
         // This node's disk is full. Any replica with space is a better leader, if a majority has space.
         if !room.may_lead(self.me) && 2 * replicas.iter().filter(with_room).count() > replicas.len() {
             if let Some(&to) = replicas.iter().find(with_room)
@@ -306,9 +297,6 @@ fn may_lead(linked: &[NodeId], before: &[NodeId], hellos: &BTreeMap<NodeId, Peer
 /// Whether this node leads the group and should log expired keys or overdue requests. `active`: expired keys are
 /// removed even if nobody reads them.
 fn is_due(group: &Group, active: bool) -> bool {
-    if group.is_occupied() {
-        return false;
-    }
     let now = group.now();
     let due = |machine: &Machine| {
         let shard = machine.as_shard()?;

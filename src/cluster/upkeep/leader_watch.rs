@@ -121,7 +121,8 @@ impl LeaderWatch {
 
     /// The members that can lead a group which has to leave this node. Slow ones count only if there are no others.
     pub(crate) fn successors(&self, group: &Group, router: &Router, heartbeat: Duration) -> BTreeSet<NodeId> {
-        let all = &group.members() & &router.electable();
+        let mut all = &group.members() & &router.electable();
+        all.retain(|&node| !router.is_absent(node, group.id()));
         let is_slow = |&node: &NodeId| self.is_too_slow_to_lead(node, heartbeat);
         let (slow, fast): (BTreeSet<_>, _) = all.into_iter().partition(is_slow);
         if fast.is_empty() { slow } else { fast }
@@ -275,7 +276,7 @@ impl LeaderWatch {
         // A new leader may have to apply what the one before it has acknowledged. A read waits for that, but would wake a sleeping group.
         let is_newest = home.settled().is_some()
             || matches!(timeout(ANSWER, home.read(Read::Users(u64::MAX))).await, Ok(Ok(_)));
-        if !is_newest || home.is_occupied() {
+        if !is_newest {
             return;
         }
         let users = |machine: &Machine| machine.as_coordinator().map(Coordinator::users).cloned();

@@ -130,7 +130,7 @@ impl Moving {
         }
         if map.fresh.contains(&id) {
             // Slots can move to it when it follows the rules, and then its members can change.
-            if !group.is_occupied() && group.peek(Machine::rules) >= Rules::from(map.version) {
+            if group.peek(Machine::rules) >= Rules::from(map.version) {
                 self.report(MapChange::Formed(id)).await;
             }
             return;

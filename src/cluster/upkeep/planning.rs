@@ -49,8 +49,7 @@ impl Planning {
         let (mut watch, mut maps) = (None, self.router.map().watch());
         while !self.stopping.load(Ordering::Relaxed) {
             match self.router.group(HOME).filter(Group::is_leader) {
-                Some(group) if !group.is_occupied() => self.look(&group, &mut watch).await,
-                Some(_) => {}
+                Some(group) => self.look(&group, &mut watch).await,
                 None => watch = None,
             }
             // When a move has ended, the next one can begin.

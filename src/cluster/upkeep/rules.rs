@@ -53,7 +53,7 @@ impl Agreed {
 
     fn are_followed_by(&self, groups: &[Group]) -> bool {
         let rules = self.get();
-        let follows = |group: &Group| !group.is_occupied() && group.peek(Machine::rules) >= rules;
+        let follows = |group: &Group| group.peek(Machine::rules) >= rules;
         rules > Rules::FIRST && groups.iter().all(follows)
     }
 }
@@ -80,7 +80,7 @@ impl Raising {
         }
     }
 
-    /// Looks at a replica whose state isn't occupied. To be called a few times a second.
+    /// Looks at a replica. To be called a few times a second.
     pub(crate) fn look(&mut self, group: &Group) {
         if group.id() == HOME
             && let Some(rules) = group.peek(in_map)

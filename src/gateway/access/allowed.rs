@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::index::{CATEGORIES, Entry, entries};
+use crate::catalogue::facts::{self, CATEGORIES, Fact};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Allowed {
-    /// For each entry of the index, whether it is allowed.
+    /// For each of [`facts::all`], whether it is allowed.
     each: Vec<bool>,
     /// Whether commands that come with later releases are allowed, too.
     future: bool,
@@ -21,7 +21,7 @@ impl Allowed {
     #[must_use]
     pub(crate) fn all(allow: bool) -> Allowed {
         Allowed {
-            each: vec![allow; entries().len()],
+            each: vec![allow; facts::all().len()],
             future: allow,
             first_args: BTreeMap::new(),
         }
@@ -34,13 +34,13 @@ impl Allowed {
     }
 
     #[must_use]
-    pub(crate) fn has(&self, entry: &Entry) -> bool {
+    pub(crate) fn has(&self, entry: &Fact) -> bool {
         self.each[entry.place]
     }
 
     /// Whether a request that calls this command is allowed.
     #[must_use]
-    pub(crate) fn allows(&self, entry: &Entry, request: &[Bytes]) -> bool {
+    pub(crate) fn allows(&self, entry: &Fact, request: &[Bytes]) -> bool {
         let with_arg = self.first_args.get(&entry.place).zip(request.get(1));
         let is_listed =
             |(listed, given): (&Vec<Bytes>, &Bytes)| listed.iter().any(|arg| arg.eq_ignore_ascii_case(given));
@@ -48,7 +48,7 @@ impl Allowed {
     }
 
     /// Allows or forbids a command with all its subcommands.
-    pub(crate) fn set(&mut self, entry: &Entry, allow: bool) {
+    pub(crate) fn set(&mut self, entry: &Fact, allow: bool) {
         self.each[entry.place] = allow;
         self.each[entry.subcommands.clone()].fill(allow);
         self.first_args.remove(&entry.place);
@@ -56,13 +56,13 @@ impl Allowed {
 
     /// Allows or forbids the commands of a category.
     pub(crate) fn set_category(&mut self, category: usize, allow: bool) {
-        for entry in entries().iter().filter(|entry| entry.is_in(category)) {
+        for entry in facts::all().iter().filter(|entry| entry.is_in(category)) {
             self.set(entry, allow);
         }
     }
 
     /// Allows a command with this first argument.
-    pub(crate) fn add_first_arg(&mut self, entry: &Entry, arg: &[u8]) {
+    pub(crate) fn add_first_arg(&mut self, entry: &Fact, arg: &[u8]) {
         let listed = self.first_args.entry(entry.place).or_default();
         if !listed.iter().any(|other| other.eq_ignore_ascii_case(arg)) {
             listed.push(Bytes::copy_from_slice(arg));
@@ -85,7 +85,7 @@ impl Allowed {
             used.push(category);
             rules.push(format!("{}@{}", sign(adds), CATEGORIES[category]).into());
         }
-        for entry in entries() {
+        for entry in facts::all() {
             let allowed = self.has(entry);
             if given.has(entry) != allowed {
                 given.set(entry, allowed);
@@ -107,7 +107,7 @@ impl Allowed {
             if !adds && CATEGORIES[category] == "json" {
                 continue;
             }
-            let inside = entries().iter().filter(|entry| entry.is_in(category));
+            let inside = facts::all().iter().filter(|entry| entry.is_in(category));
             let (mut same, mut different) = (0, 0);
             for entry in inside {
                 if self.has(entry) == adds {

@@ -5,12 +5,13 @@ use std::cell::OnceCell;
 
 use bytes::Bytes;
 
-use super::index::{self, Entry};
 use super::selector::{Access, Selector};
 use super::user::User;
-use crate::catalogue::command::places;
-use quorate_machine::commands::{self, key_places};
+use crate::catalogue::facts::{self, Fact};
+use crate::catalogue::keys::{has_flag, places};
+use quorate_machine::commands::{self, Begin, Keys, Spec, key_places};
 use quorate_machine::feed::Options;
+use quorate_machine::gateway_commands::{Effect, Tag};
 use quorate_machine::rdb;
 
 /// Why a user may not run a request.
@@ -28,9 +29,6 @@ pub(crate) enum Denied {
 /// Options by which a write tells what the key holds. Redis 7.0 has none of them.
 const COMPARE: &[&str] = &["ifeq", "ifne", "ifdeq", "ifdne"];
 
-/// The position of the destination in `XDEADLETTER key group TO destination …`.
-const DESTINATION: usize = 4;
-
 /// A refusal by one selector. Of several, the largest is reported, as in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Refusal {
@@ -42,7 +40,7 @@ enum Refusal {
 
 /// A request, taken apart as far as selectors need it.
 struct Called<'a> {
-    entry: &'static Entry,
+    entry: &'static Fact,
     /// With the name of a subcommand as a word of its own.
     request: Cow<'a, [Bytes]>,
     /// Positions of its keys, and what the command does with each. Most users may use all keys, and need them not.
@@ -61,7 +59,7 @@ impl<'a> Called<'a> {
             }
         };
         Some(Called {
-            entry: index::called(&request)?,
+            entry: facts::called(&request)?,
             request,
             keys: OnceCell::new(),
         })
@@ -71,40 +69,46 @@ impl<'a> Called<'a> {
         self.keys.get_or_init(|| self.find_keys())
     }
 
-    /// The keys that the command will use, as its own table says. Redis's metadata tells what it does with them; without that, it counts as
-    /// reading and writing them.
+    /// The keys that the command will use. Its key specs tell what it does with them; a key that they miss counts as read and written.
     fn find_keys(&self) -> Vec<(usize, Access)> {
-        let described = self.entry.fact.map(|fact| places(fact, &self.request));
-        let described = described.and_then(Result::ok).unwrap_or_default();
+        let mut described = self.entry.keys(&self.request).unwrap_or_default();
         let compares = self.compares();
-        let access = |flags: &[&str]| Access {
-            reads: compares || flags.contains(&"access"),
-            writes: ["insert", "delete", "update"]
-                .iter()
-                .any(|flag| flags.contains(flag)),
+        let access = |flags: &str| Access {
+            reads: compares || has_flag(flags, "access"),
+            writes: flags
+                .split(' ')
+                .any(|flag| matches!(flag, "insert" | "delete" | "update")),
         };
-        let described = described.into_iter().map(|(at, flags)| (at, access(&flags)));
-        let by_name = commands::find(&self.request[0]).map(|spec| (spec, 1));
-        let by_subcommand = || commands::find(self.entry.name.as_bytes()).map(|spec| (spec, 2));
-        let Some((spec, before)) = by_name.or_else(by_subcommand) else {
-            return described.collect();
+        let Some(spec) = self.entry.data else {
+            return described
+                .into_iter()
+                .map(|(at, flags)| (at, access(flags)))
+                .collect();
         };
-        let described: Vec<(usize, Access)> = described.collect();
+        described.sort_by_key(|(at, _)| *at);
+        let before = 1 + usize::from(spec.name.contains('|'));
         let used = key_places(spec, self.request.get(before..).unwrap_or_default());
         let of = |place: usize| {
             let at = place + before;
-            let known = described.iter().find(|(other, _)| *other == at);
-            (at, known.map_or(Access::BOTH, |(_, access)| *access))
+            match described.get(described.partition_point(|(other, _)| *other < at)) {
+                Some(&(other, flags)) if other == at => (at, access(flags)),
+                _ => (at, Access::BOTH),
+            }
         };
-        // It only stores the name of the stream for dead letters, but whoever does that can have entries added there.
-        let names_later_key = spec.name == "xdeadletter" && self.request.len() > DESTINATION;
-        let later = names_later_key.then(|| (DESTINATION, access(&["insert"])));
-        used.into_iter().map(of).chain(later).collect()
+        let mut keys: Vec<(usize, Access)> = used.into_iter().map(of).collect();
+        // It only stores these names, but whoever names a stream for dead letters can have entries added there.
+        if let Keys::At(specs) = spec.keys {
+            for stored in specs.iter().filter(|key| matches!(key.begin, Begin::Keyword(..))) {
+                let found = places(stored, &self.request).unwrap_or_default();
+                keys.extend(found.into_iter().map(|at| (at, access(stored.flags))));
+            }
+        }
+        keys
     }
 
     /// The position of a key that is restored from a payload with dead letters, which may name any key.
     fn restores_dead_letters(&self) -> Option<usize> {
-        if !matches!(self.entry.name, "restore" | "restore-asking" | "mrestore") {
+        if !self.entry.data?.tags.contains(&commands::Tag::Restores) {
             return None;
         }
         let mut keys = self.keys().iter().map(|(at, _)| *at);
@@ -120,17 +124,18 @@ impl<'a> Called<'a> {
         let options = self
             .request
             .get(3..)
-            .filter(|_| self.entry.name == "feed|create")?;
+            .filter(|_| self.entry.has(Tag::CreatesFeed))?;
         (!selector.reads_prefixes(&Options::parse(options).ok()?.prefixes)).then_some(2)
     }
 
     /// Whether the reply to this write depends on the value of its key: `SET key value IFEQ guess`, `DELEX key IFEQ guess`.
     fn compares(&self) -> bool {
-        let options = match self.entry.name {
-            "set" => 3,
-            "delex" => 2,
-            _ => return false,
-        };
+        let tags = self.entry.data.map(|spec| spec.tags).unwrap_or_default();
+        let options = tags.iter().find_map(|tag| match tag {
+            commands::Tag::ComparesFrom(at) => Some(*at),
+            _ => None,
+        });
+        let Some(options) = options else { return false };
         let mut words = self.request.iter().skip(options);
         words.any(|word| {
             COMPARE
@@ -142,11 +147,13 @@ impl<'a> Called<'a> {
     /// Positions of its channels, and whether they are patterns. Everyone may unsubscribe.
     fn channels(&self) -> (std::ops::Range<usize>, bool) {
         let count = self.request.len();
-        match self.entry.name {
-            "subscribe" | "ssubscribe" => (1..count, false),
-            "psubscribe" => (1..count, true),
-            "publish" | "spublish" => (1..count.min(2), false),
-            _ => (0..0, false),
+        let are_patterns = self.entry.has(Tag::SubscribesToPatterns);
+        if are_patterns || self.entry.has(Tag::Subscribes) {
+            (1..count, are_patterns)
+        } else if self.entry.own.is_some_and(|own| own.effect == Effect::Publishes) {
+            (1..count.min(2), false)
+        } else {
+            (0..0, false)
         }
     }
 
@@ -174,7 +181,7 @@ impl<'a> Called<'a> {
 
     /// The option of `SORT` that makes it read keys which it doesn't name.
     fn reads_other_keys(&self) -> Option<&'static str> {
-        if !matches!(self.entry.name, "sort" | "sort_ro") {
+        if !self.entry.data.is_some_and(Spec::has_patterns) {
             return None;
         }
         let mut at = 2;
@@ -208,7 +215,6 @@ impl User {
     /// # Errors
     /// Why not.
     pub(crate) fn check(&self, request: &[Bytes]) -> Result<(), Denied> {
-        // A unit test makes sure that the index has all commands.
         let called = Called::of(request).ok_or(Denied::Command("unknown"))?;
         let mut worst = Refusal::Command;
         for selector in &self.selectors {

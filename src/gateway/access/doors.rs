@@ -9,11 +9,12 @@ use parking_lot::Mutex;
 use super::accounts::{Accounts, Login};
 use super::attempts::Attempts;
 use super::check::Denied;
-use super::index::{self, Entry};
 use super::limits::{Limited, Limits, Usages};
 use super::refusals::{Context, Refusal, Refusals, kept};
+use crate::catalogue::facts::{self, Fact};
 use quorate_base::Reply;
 use quorate_cluster::KnownUsers;
+use quorate_machine::gateway_commands::{CutOff, Tag};
 
 const UNSURE: &str = "CLUSTERDOWN this node is cut off from the cluster and cannot confirm that its ACL users are current. The command was not executed";
 
@@ -121,25 +122,15 @@ impl Refused {
     }
 }
 
-/// Whether a request only asks how the nodes are, which operators must know also when a majority is lost. Its reply has no data of clients
-/// while the users may be outdated.
-fn tells_state(request: &[Bytes]) -> bool {
-    index::called(request).is_some_and(|entry| match entry.name {
-        "info" | "quorate|nodes" | "quorate|plan" | "quorate|slowlog" | "quorate|status" | "txn|list" => true,
-        // With arguments, it changes them.
-        "quorate|shards" | "quorate|replicas" => request.len() == 2,
-        _ => false,
+/// Whether a node answers a request while its users may be outdated.
+fn is_answered_when_cut_off(request: &[Bytes], known: &KnownUsers) -> bool {
+    let own = facts::called(request).and_then(|fact| fact.own);
+    own.is_some_and(|own| match own.cut_off {
+        CutOff::Refuses => false,
+        CutOff::Answers => true,
+        CutOff::AnswersWithoutArguments => request.len() == 2,
+        CutOff::AnswersWithoutUsers => !known.are_set(),
     })
-}
-
-/// Whether a request neither shows data of clients nor changes more than its own connection. A node that knows of no users answers these
-/// while it is cut off, so that clients can connect, check its health and find other nodes.
-fn is_harmless(request: &[Bytes]) -> bool {
-    const NAMES: &str = "asking client|getname client|id client|info client|reply client|setinfo client|setname cluster|info \
-                         cluster|keyslot cluster|myid cluster|nodes cluster|shards cluster|slots command command|count command|docs \
-                         command|info config|get discard echo ping punsubscribe quorate|pipeline quorate|routes readonly readwrite role \
-                         select sunsubscribe time unsubscribe unwatch";
-    index::called(request).is_some_and(|entry| NAMES.split(' ').any(|name| name == entry.name))
 }
 
 pub(crate) struct Doors {
@@ -186,17 +177,10 @@ impl Doors {
         if login.version() < known.version() && !login.follow(&self.accounts(known)) {
             return Err(Refused::Gone);
         }
-        let is_login = || index::called(request).is_some_and(Entry::is_for_strangers);
-        // Clients log in to ask for another node, and give up if they get an error.
-        let leads_away = || {
-            is_login()
-                || request
-                    .first()
-                    .is_some_and(|name| name.eq_ignore_ascii_case(b"sentinel"))
-        };
+        let is_login = || facts::called(request).is_some_and(Fact::is_for_strangers);
         if is_sure {
             login.confirm();
-        } else if !(leads_away() || tells_state(request) || !known.are_set() && is_harmless(request)) {
+        } else if !is_answered_when_cut_off(request, known) {
             return Err(Refused::Unsure);
         }
         if login.is_stranger && !is_login() {
@@ -226,10 +210,8 @@ impl Doors {
         }
         // A client must always be able to log in as another user. If `MULTI` or `QUORATE ONCE` were refused, the commands that were sent
         // with it could still run: one by one, or without their number. The command inside `QUORATE CALL` is counted itself.
-        let is_free = |entry: &Entry| {
-            entry.is_for_strangers() || matches!(entry.name, "multi" | "quorate|once" | "quorate|call")
-        };
-        if index::called(request).is_some_and(is_free) {
+        let is_free = |entry: &Fact| entry.is_for_strangers() || entry.has(Tag::Unlimited);
+        if facts::called(request).is_some_and(is_free) {
             return Ok(());
         }
         self.usages.count(login).map_err(Refused::Limited)

@@ -6,7 +6,6 @@
 //!
 //! | module | what is there |
 //! |---|---|
-//! | `index` | the commands that rules can name, and their categories |
 //! | `allowed` | a set of commands, and its shortest description |
 //! | `selector`, `user` | what rules do |
 //! | `check` | whether a user may run a request |
@@ -27,7 +26,6 @@ pub(crate) mod check;
 pub(crate) mod configured;
 pub(crate) mod doors;
 pub(crate) mod file;
-pub(crate) mod index;
 pub(crate) mod limits;
 pub(crate) mod refusals;
 pub(crate) mod selector;

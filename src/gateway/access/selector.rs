@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::allowed::Allowed;
-use super::index::{self, CATEGORIES};
+use crate::catalogue::facts::{self, CATEGORIES};
 use quorate_base::database::name_of;
 use quorate_machine::glob::matches;
 
@@ -167,7 +167,7 @@ impl Selector {
                 [sign @ (b'+' | b'-'), b'@', name @ ..] => self.set_category(name, *sign == b'+'),
                 [b'+', name @ ..] => self.allow(name),
                 [b'-', name @ ..] => {
-                    let entry = index::find(name).ok_or(RuleError::Unknown)?;
+                    let entry = facts::find(name).ok_or(RuleError::Unknown)?;
                     self.commands.set(entry, false);
                     Ok(())
                 }
@@ -238,12 +238,12 @@ impl Selector {
     /// `+command`, `+command|subcommand`, `+command|argument`.
     fn allow(&mut self, name: &[u8]) -> Result<(), RuleError> {
         let Some(bar) = name.iter().rposition(|&byte| byte == b'|') else {
-            let entry = index::find(name).ok_or(RuleError::Unknown)?;
+            let entry = facts::find(name).ok_or(RuleError::Unknown)?;
             self.commands.set(entry, true);
             return Ok(());
         };
         let (command, arg) = (&name[..bar], &name[bar + 1..]);
-        let command = index::find(command).ok_or(RuleError::Unknown)?;
+        let command = facts::find(command).ok_or(RuleError::Unknown)?;
         if command.is_subcommand() {
             return Err(RuleError::ArgOfSubcommand);
         }
@@ -253,7 +253,7 @@ impl Selector {
         if command.subcommands.is_empty() {
             self.commands.add_first_arg(command, arg);
         } else {
-            let entry = index::find(name).ok_or(RuleError::Unknown)?;
+            let entry = facts::find(name).ok_or(RuleError::Unknown)?;
             self.commands.set(entry, true);
         }
         Ok(())

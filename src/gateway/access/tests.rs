@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::accounts::{Account, Accounts};
 use super::check::Denied;
 use super::file;
-use super::index::{CATEGORIES, entries};
 use super::user::{User, hashed};
+use crate::catalogue::facts::CATEGORIES;
 
 fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| word.to_owned().into()).collect()
@@ -364,15 +364,6 @@ fn a_file_of_the_first_users_is_the_line_of_default() {
     assert_eq!(lines, ["user default on nopass ~* &* +@all"]);
     assert_eq!(file::text_of(&accounts), b"user default on nopass ~* &* +@all\n");
     assert!(!accounts.ask_for_login());
-}
-
-#[test]
-fn subcommands_follow_their_command() {
-    for entry in entries() {
-        for sub in &entries()[entry.subcommands.clone()] {
-            assert!(sub.name.starts_with(&format!("{}|", entry.name)), "{}", sub.name);
-        }
-    }
 }
 
 #[test]

@@ -6,148 +6,80 @@ use bytes::Bytes;
 
 use super::docs::{self, words};
 use super::errors;
-use super::facts::{self, Begin, Fact, Find, KeySpec, Nowhere};
-use super::table::{GATEWAY_COMMANDS, find, fits};
+use super::facts::{self, CATEGORIES, Fact};
+use super::keys::{is_of_channels, range};
+use super::table::fits;
 use quorate_base::Reply;
 use quorate_base::limits::COMMAND_NAMES_MAX;
-use quorate_machine::commands::{COMMANDS, Flag, find as find_spec};
+use quorate_machine::commands::{self, Begin, Find, KeySpec};
+use quorate_machine::gateway_commands::{Flag, Listed};
 use quorate_machine::glob;
 
-/// `since` in `COMMAND DOCS`, for commands that Redis doesn't have.
-const OWN_SINCE: &str = concat!("quorate ", env!("CARGO_PKG_VERSION"));
-
-/// Subcommands of Redis that Quorate doesn't support, though it supports others of the same command.
-pub const ABSENT: &[&str] = &["config|rewrite"];
-
-/// A command or subcommand that Quorate supports.
-struct Entry {
-    name: &'static str,
-    arity: i64,
-    summary: Option<&'static str>,
-    group: &'static str,
-    /// Whether a data command reads or writes. Only used for commands that Redis doesn't have.
-    flag: Option<Flag>,
-    /// Redis's metadata, if Redis has the command.
-    fact: Option<&'static Fact>,
+/// All listed commands, each followed by its subcommands.
+fn entries_and_subcommands() -> impl Iterator<Item = &'static Fact> {
+    facts::all().iter().filter(|fact| fact.is_listed())
 }
 
-fn entries() -> impl Iterator<Item = Entry> {
-    // Subcommands with their own entries, such as `memory|usage`, are shown below their command.
-    let whole = COMMANDS.iter().filter(|spec| !spec.name.contains('|'));
-    let data = whole.map(|spec| Entry {
-        name: spec.name,
-        arity: spec.arity,
-        summary: Some(spec.summary),
-        group: spec.group,
-        flag: Some(spec.flag),
-        fact: facts::find(spec.name),
-    });
-    let own = GATEWAY_COMMANDS.iter().map(|own| {
-        let fact = facts::find(own.name);
-        Entry {
-            name: own.name,
-            arity: own.arity,
-            summary: Some(own.summary),
-            group: fact.map_or("server", |fact| fact.group),
-            flag: None,
-            fact,
-        }
-    });
-    data.chain(own)
+fn entries() -> impl Iterator<Item = &'static Fact> {
+    entries_and_subcommands().filter(|fact| !fact.is_subcommand())
 }
 
-fn subcommands(name: &str) -> impl Iterator<Item = Entry> {
-    let here = facts::subcommands(name).filter(|fact| !ABSENT.contains(&fact.name));
-    here.map(|fact| Entry {
-        name: fact.name,
-        arity: fact.arity,
-        summary: None,
-        group: fact.group,
-        flag: None,
-        fact: Some(fact),
-    })
-}
-
-/// All commands, each followed by its subcommands.
-fn entries_and_subcommands() -> impl Iterator<Item = Entry> {
-    entries().flat_map(|entry| {
-        let subs: Vec<Entry> = subcommands(entry.name).collect();
-        std::iter::once(entry).chain(subs)
-    })
+fn subcommands(command: &Fact) -> impl Iterator<Item = &'static Fact> {
+    let all = &facts::all()[command.subcommands.clone()];
+    all.iter().filter(|fact| fact.is_listed())
 }
 
 /// The names of the commands and subcommands in a category of access lists.
 #[must_use]
 pub(crate) fn in_category(category: &str) -> Vec<&'static str> {
-    let inside = entries_and_subcommands().filter(|entry| entry.categories().contains(&category));
+    let category = CATEGORIES.iter().position(|known| *known == category);
+    let inside = entries_and_subcommands().filter(|entry| category.is_some_and(|at| entry.is_in(at)));
     inside.map(|entry| entry.name).collect()
 }
 
-/// Finds a command by its name, or a subcommand by a name such as `client|id`.
-fn entry(name: &[u8]) -> Option<Entry> {
-    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
-    match name.split_once('|') {
-        Some((command, _)) => {
-            entry(command.as_bytes())?;
-            subcommands(command).find(|entry| entry.name == name)
-        }
-        None => entries().find(|entry| entry.name == name),
-    }
+/// Finds a listed command by its name, or a subcommand by a name such as `client|id`.
+fn entry(name: &[u8]) -> Option<&'static Fact> {
+    facts::find(name).filter(|fact| fact.is_listed())
 }
 
 fn map<const N: usize>(pairs: [(&'static str, Reply); N]) -> Reply {
     Reply::Map(pairs.map(|(key, value)| (Reply::bulk(key), value)).into())
 }
 
-impl Entry {
-    fn flags(&self) -> Vec<&'static str> {
-        match (self.fact, self.flag) {
-            (Some(fact), _) => fact.flags.clone(),
-            (None, Some(Flag::Write)) => vec!["write"],
-            (None, Some(Flag::ReadOnly)) => vec!["readonly"],
-            (None, None) => vec!["noscript", "loading", "stale"],
-        }
-    }
-
-    fn categories(&self) -> Vec<&'static str> {
-        match (self.fact, self.flag) {
-            (Some(fact), _) => fact.categories.clone(),
-            (None, Some(Flag::Write)) => vec!["write", "slow"],
-            (None, Some(Flag::ReadOnly)) => vec!["read", "slow"],
-            (None, None) => vec!["slow"],
-        }
+impl Fact {
+    fn is_listed(&self) -> bool {
+        matches!(self.listed, Listed::Since(_))
     }
 
     /// The format of `COMMAND INFO`.
     fn row(&self) -> Reply {
-        let categories = self.categories().into_iter();
-        let categories = categories.map(|category| Reply::Simple(format!("@{category}").into()));
-        let tips = self.fact.map_or(&[][..], |fact| &fact.tips);
-        let specs = self.fact.map_or(&[][..], |fact| &fact.specs);
-        let (first, last, step) = self.fact.map_or((0, 0, 0), |fact| fact.keys);
+        let categories = CATEGORIES.iter().enumerate().filter(|(at, _)| self.is_in(*at));
+        let categories = categories.map(|(_, category)| Reply::Simple(format!("@{category}").into()));
+        let (first, last, step) = range(&self.specs);
         Reply::Array(vec![
             Reply::bulk(self.name),
             Reply::Int(self.arity),
-            words(&self.flags()),
+            words(self.flags.iter().copied().map(Flag::name)),
             Reply::Int(first),
             Reply::Int(last),
             Reply::Int(step),
             Reply::Set(categories.collect()),
-            Reply::Set(tips.iter().map(|tip| Reply::bulk(*tip)).collect()),
-            Reply::Set(specs.iter().map(key_spec).collect()),
-            Reply::Set(subcommands(self.name).map(|sub| sub.row()).collect()),
+            Reply::Set(self.tips.iter().map(|tip| Reply::bulk(*tip)).collect()),
+            Reply::Set(self.specs.iter().map(key_spec).collect()),
+            Reply::Set(subcommands(self).map(Fact::row).collect()),
         ])
     }
 
     /// The format of `COMMAND DOCS`.
-    fn docs(&self) -> (Reply, Reply) {
-        let since = self.fact.map_or(OWN_SINCE, |fact| fact.since);
-        let summary = self.summary.or_else(|| docs::summary(self.name));
+    fn documented(&self) -> (Reply, Reply) {
+        let summary = self.summary.or_else(|| docs::summary(self));
         let mut pairs = Vec::from_iter(summary.map(|summary| ("summary", Reply::bulk(summary))));
-        pairs.push(("since", Reply::bulk(since)));
+        if let Listed::Since(version) = self.listed {
+            pairs.push(("since", Reply::bulk(version)));
+        }
         pairs.push(("group", Reply::bulk(self.group)));
-        pairs.extend(docs::fields(self.name));
-        let subs: Vec<_> = subcommands(self.name).map(|sub| sub.docs()).collect();
+        pairs.extend(docs::fields(self));
+        let subs: Vec<_> = subcommands(self).map(Fact::documented).collect();
         if !subs.is_empty() {
             pairs.push(("subcommands", Reply::Map(subs)));
         }
@@ -186,7 +118,7 @@ fn key_spec(spec: &KeySpec) -> Reply {
         Find::Unknown => typed("unknown", map([])),
     };
     map([
-        ("flags", words(&spec.flags)),
+        ("flags", words(spec.flags.split(' '))),
         ("begin_search", begin),
         ("find_keys", find),
     ])
@@ -195,12 +127,12 @@ fn key_spec(spec: &KeySpec) -> Reply {
 /// `COMMAND` and its subcommands.
 #[must_use]
 pub fn command(args: &[Bytes]) -> Reply {
-    let all = || Reply::Array(entries().map(|entry| entry.row()).collect());
+    let all = || Reply::Array(entries().map(Fact::row).collect());
     let Some((given, rest)) = args.split_first() else {
         return all();
     };
     let sub = String::from_utf8_lossy(given).to_ascii_lowercase();
-    let Some(fact) = facts::find(&format!("command|{sub}")) else {
+    let Some(fact) = facts::find(format!("command|{sub}").as_bytes()) else {
         let given = String::from_utf8_lossy(given);
         return Reply::err(format!("ERR unknown subcommand '{given}'. Try COMMAND HELP."));
     };
@@ -222,20 +154,20 @@ pub fn command(args: &[Bytes]) -> Reply {
         "list" => list(rest),
         "info" if rest.is_empty() => all(),
         "info" => {
-            let row = |name: &Bytes| entry(name).map_or(Reply::Nil, |entry| entry.row());
+            let row = |name: &Bytes| entry(name).map_or(Reply::Nil, Fact::row);
             Reply::Array(rest.iter().map(row).collect())
         }
-        "docs" if rest.is_empty() => Reply::Map(entries().map(|entry| entry.docs()).collect()),
+        "docs" if rest.is_empty() => Reply::Map(entries().map(Fact::documented).collect()),
         "docs" => {
             // Once each, since it is a map: so the reply is never much longer than that for all commands.
             let mut seen = BTreeSet::new();
             let known = rest.iter().filter_map(|name| entry(name));
             let known = known.filter(|entry| seen.insert(entry.name));
-            Reply::Map(known.map(|entry| entry.docs()).collect())
+            Reply::Map(known.map(Fact::documented).collect())
         }
         "getkeys" => keys(rest, |key, _| Reply::Bulk(key.clone())),
         "getkeysandflags" => keys(rest, |key, flags| {
-            Reply::Array(vec![Reply::Bulk(key.clone()), words(flags)])
+            Reply::Array(vec![Reply::Bulk(key.clone()), words(flags.split(' '))])
         }),
         _ => help(),
     }
@@ -254,7 +186,8 @@ pub(crate) fn help_on(name: &str) -> Reply {
         "{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         name.to_ascii_uppercase()
     );
-    let subs = subcommands(name).filter_map(|sub| sub.name.split_once('|'));
+    let subs = entry(name.as_bytes()).into_iter().flat_map(subcommands);
+    let subs = subs.filter_map(|sub| sub.name.split_once('|'));
     let lines = std::iter::once(title).chain(subs.map(|(_, sub)| sub.to_ascii_uppercase()));
     Reply::Array(lines.map(|line| Reply::Simple(line.into())).collect())
 }
@@ -319,24 +252,21 @@ pub(crate) fn dry_run(request: &[Bytes]) -> Reply {
 }
 
 /// `COMMAND GETKEYS` and `GETKEYSANDFLAGS`. `shown` formats a key.
-fn keys(args: &[Bytes], shown: impl Fn(&Bytes, &[&'static str]) -> Reply) -> Reply {
+fn keys(args: &[Bytes], shown: impl Fn(&Bytes, &'static str) -> Reply) -> Reply {
     let Some(entry) = called(args) else {
         return Reply::err("ERR Invalid command specified");
     };
-    let Some(fact) = entry
-        .fact
-        .filter(|fact| !fact.specs.iter().all(KeySpec::is_of_channels))
-    else {
+    if entry.specs.iter().all(is_of_channels) {
         return Reply::err("ERR The command has no key arguments");
-    };
+    }
     if !fits(entry.arity, args.len() - 1) {
         return Reply::err("ERR Invalid number of arguments specified for command");
     }
-    match places(fact, args) {
-        Ok(found) if !found.is_empty() || fact.flags.contains(&"no_mandatory_keys") => {
+    match entry.keys(args) {
+        Ok(found) if !found.is_empty() || entry.flags.contains(&Flag::NoMandatoryKeys) => {
             let keys = found
                 .iter()
-                .filter_map(|(at, flags)| Some(shown(args.get(*at)?, flags)));
+                .filter_map(|&(at, flags)| Some(shown(args.get(at)?, flags)));
             Reply::Array(keys.collect())
         }
         _ => Reply::err("ERR Invalid arguments specified for command"),
@@ -344,73 +274,15 @@ fn keys(args: &[Bytes], shown: impl Fn(&Bytes, &[&'static str]) -> Reply) -> Rep
 }
 
 /// The command or subcommand that a request calls. Without a subcommand's name it is the command that has them.
-fn called(args: &[Bytes]) -> Option<Entry> {
+fn called(args: &[Bytes]) -> Option<&'static Fact> {
     let (name, rest) = args.split_first()?;
-    let command = match find_spec(name) {
-        Some(spec) => entry(spec.name.as_bytes()),
-        None => find(name).and_then(|own| entry(own.name.as_bytes())),
-    }?;
-    if facts::subcommands(command.name).next().is_none() {
-        return Some(command);
-    }
+    let command = entry(name).filter(|fact| !fact.is_subcommand() || commands::find(name).is_some())?;
     match rest.first() {
-        Some(sub) => entry(&[command.name.as_bytes(), b"|", sub].concat()),
-        None => Some(command),
-    }
-}
-
-pub type KeyPosition = (usize, Vec<&'static str>);
-
-/// The positions of a command's keys, with the flags of each.
-///
-/// # Errors
-/// The arguments are invalid.
-pub fn places(fact: &Fact, args: &[Bytes]) -> Result<Vec<KeyPosition>, Nowhere> {
-    let word = |at: usize, word: &str| {
-        args.get(at)
-            .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
-    };
-    let any = |words: &[&str]| (2..args.len()).any(|at| words.iter().any(|it| word(at, it)));
-    // The flags of these depend on the arguments. In `SORT`, the word `STORE` may also be the argument of another option.
-    match fact.name {
-        "set" if (3..args.len()).any(|at| word(at, "get")) => {
-            return Ok(vec![(1, vec!["RW", "access", "update"])]);
+        Some(sub) if subcommands(command).next().is_some() => {
+            command.subcommand(sub).filter(|fact| fact.is_listed())
         }
-        "set" => return Ok(vec![(1, vec!["OW", "update"])]),
-        "bitfield" if any(&["set", "incrby"]) => return Ok(vec![(1, vec!["RW", "access", "update"])]),
-        "bitfield" => return Ok(vec![(1, vec!["RO", "access"])]),
-        "sort" => {
-            let stored = sort_store(args).map(|at| (at, vec!["OW", "update"]));
-            return Ok([(1, vec!["RO", "access"])].into_iter().chain(stored).collect());
-        }
-        _ => {}
+        _ => Some(command),
     }
-    let mut all = Vec::new();
-    for spec in fact.specs.iter().filter(|spec| !spec.is_of_channels()) {
-        match spec.places(args) {
-            Ok(places) => all.extend(places.into_iter().map(|at| (at, spec.flags.clone()))),
-            Err(Nowhere::NotHere) => {}
-            Err(Nowhere::Invalid) => return Err(Nowhere::Invalid),
-        }
-    }
-    Ok(all)
-}
-
-/// The position of `SORT`'s destination: after the last `STORE` that isn't the argument of another option.
-fn sort_store(args: &[Bytes]) -> Option<usize> {
-    let (mut at, mut found) = (2, None);
-    while let Some(word) = args.get(at) {
-        at += match word.to_ascii_lowercase().as_slice() {
-            b"limit" => 3,
-            b"get" | b"by" => 2,
-            b"store" if at + 1 < args.len() => {
-                found = Some(at + 1);
-                1
-            }
-            _ => 1,
-        };
-    }
-    found
 }
 
 #[cfg(test)]

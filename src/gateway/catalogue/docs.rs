@@ -1,46 +1,44 @@
 //! The fields of `COMMAND DOCS` besides summary, version and group: complexity, history, arguments. `docs.txt` has them for all commands of
-//! Redis 7.0, and `own_docs.txt` for others. `tests/golden/facts.py` records the first and describes the format.
+//! Redis 7.0, and declarations have those that differ. `tests/golden/facts.py` records the file and describes the format.
 //!
 //! A paragraph is parsed each time it is asked for. So little memory is in use: an index of the names, once there has been a `COMMAND DOCS`.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use super::facts::Fact;
 use quorate_base::Reply;
 
-/// Each command's paragraph in `own_docs.txt`, and that in `docs.txt`.
-static PARAGRAPHS: LazyLock<[BTreeMap<&str, &str>; 2]> = LazyLock::new(|| {
-    [include_str!("own_docs.txt"), include_str!("docs.txt")].map(|file| {
-        let named = file
-            .split("\n\n")
-            .filter_map(|paragraph| paragraph.split_once('\n'));
-        named.filter(|(name, _)| !name.starts_with('#')).collect()
-    })
+/// Each command's paragraph in `docs.txt`.
+static PARAGRAPHS: LazyLock<BTreeMap<&str, &str>> = LazyLock::new(|| {
+    let paragraphs = include_str!("docs.txt").split("\n\n");
+    let named = paragraphs.filter_map(|paragraph| paragraph.split_once('\n'));
+    named.filter(|(name, _)| !name.starts_with('#')).collect()
 });
 
-/// The values of a field, in their order, from the first file that has any.
-fn values(name: &str, field: &str) -> Vec<&'static str> {
-    let in_file = |file: &BTreeMap<&str, &'static str>| -> Vec<&'static str> {
-        let lines = file.get(name).copied().unwrap_or_default().lines();
-        let fields = lines.filter_map(|line| line.split_once(' '));
+/// The values of a field, in their order: the declared ones, or else those of Redis.
+fn values(fact: &Fact, field: &str) -> Vec<&'static str> {
+    let in_paragraph = |paragraph: &'static str| -> Vec<&'static str> {
+        let fields = paragraph.lines().filter_map(|line| line.split_once(' '));
         let wanted = fields.filter(|(known, _)| *known == field);
         wanted.map(|(_, value)| value).collect()
     };
-    let mut found = PARAGRAPHS.iter().map(in_file);
+    let recorded = PARAGRAPHS.get(fact.name).copied().unwrap_or_default();
+    let mut found = [fact.docs, recorded].into_iter().map(in_paragraph);
     found.find(|values| !values.is_empty()).unwrap_or_default()
 }
 
-/// What a subcommand does. Commands have their summaries in the command tables.
+/// What a subcommand does. Commands have their summaries in their declarations.
 #[must_use]
-pub fn summary(name: &str) -> Option<&'static str> {
-    values(name, "summary").first().copied()
+pub fn summary(fact: &Fact) -> Option<&'static str> {
+    values(fact, "summary").first().copied()
 }
 
 /// A command's further fields in Redis's order.
 #[must_use]
-pub fn fields(name: &str) -> Vec<(&'static str, Reply)> {
-    let text = |field: &str| values(name, field).first().copied();
-    let changes = values(name, "history").into_iter().map(|line| {
+pub fn fields(fact: &Fact) -> Vec<(&'static str, Reply)> {
+    let text = |field: &str| values(fact, field).first().copied();
+    let changes = values(fact, "history").into_iter().map(|line| {
         let (version, what) = line.split_once(' ').unwrap_or((line, ""));
         Reply::Array(vec![Reply::bulk(version), Reply::bulk(what)])
     });
@@ -50,7 +48,7 @@ pub fn fields(name: &str) -> Vec<(&'static str, Reply)> {
     } else {
         Some(Reply::Set(changes))
     };
-    let flags = |flags: &'static str| words(&flags.split(',').collect::<Vec<_>>());
+    let flags = |flags: &'static str| words(flags.split(','));
     let fields = [
         ("complexity", text("complexity").map(Reply::bulk)),
         ("doc_flags", text("doc_flags").map(flags)),
@@ -70,8 +68,8 @@ pub fn fields(name: &str) -> Vec<(&'static str, Reply)> {
 
 /// A set of flags.
 #[must_use]
-pub fn words(words: &[&'static str]) -> Reply {
-    Reply::Set(words.iter().map(|word| Reply::Simple((*word).into())).collect())
+pub fn words(words: impl IntoIterator<Item = &'static str>) -> Reply {
+    Reply::Set(words.into_iter().map(|word| Reply::Simple(word.into())).collect())
 }
 
 /// Parses a list of arguments, and removes it from `text` with the parenthesis that ends it.
@@ -117,7 +115,7 @@ fn argument(about: &'static str, parts: Option<Reply>) -> Reply {
         }
     }
     if !flags.is_empty() {
-        fields.push(("flags", words(&flags)));
+        fields.push(("flags", words(flags)));
     }
     fields.extend(parts.map(|parts| ("arguments", parts)));
     let fields = fields.into_iter();
@@ -127,6 +125,7 @@ fn argument(about: &'static str, parts: Option<Reply>) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::catalogue::facts::find;
 
     fn pair(name: &'static str, value: Reply) -> (Reply, Reply) {
         (Reply::bulk(name), value)
@@ -148,7 +147,7 @@ mod tests {
         let b = vec![
             pair("token", Reply::bulk("B")),
             pair("since", Reply::bulk("6.2.0")),
-            pair("flags", words(&["optional", "multiple"])),
+            pair("flags", words(["optional", "multiple"])),
             pair("arguments", Reply::Array(vec![c, d])),
         ];
         let expected = vec![
@@ -162,8 +161,12 @@ mod tests {
 
     #[test]
     fn fields_have_the_order_of_redis() {
-        let names =
-            |name: &str| -> Vec<&'static str> { fields(name).into_iter().map(|(field, _)| field).collect() };
+        let names = |name: &str| -> Vec<&'static str> {
+            fields(find(name.as_bytes()).unwrap())
+                .into_iter()
+                .map(|(field, _)| field)
+                .collect()
+        };
         let all = [
             "complexity",
             "doc_flags",
@@ -173,7 +176,10 @@ mod tests {
             "arguments",
         ];
         assert_eq!(names("georadius"), all);
-        assert_eq!(names("nope"), [""; 0]);
-        assert_eq!(summary("acl|whoami").map(str::is_empty), Some(false));
+        assert_eq!(names("feed"), [""; 0]);
+        assert_eq!(
+            summary(find(b"acl|whoami").unwrap()).map(str::is_empty),
+            Some(false)
+        );
     }
 }

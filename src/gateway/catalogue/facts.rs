@@ -1,276 +1,335 @@
-//! Redis 7.0's metadata of its commands: version, flags, ACL categories, positions of keys. `facts.txt` has a line for each of Redis's
-//! commands, so it needs no change when Quorate gets one more of them. `tests/golden/facts.py` records it and describes its format.
-//!
-//! `newer.txt` has lines in the same format for commands that came later, in Redis or Valkey, for those that have got another arity, for
-//! `SENTINEL`, which a Redis server has only in its Sentinel mode, and for data commands that only Quorate has. Each new command needs one
-//! there: without it, `COMMAND GETKEYS` finds no keys.
+//! All commands and subcommands in one table, for `COMMAND` and access lists. It is derived from the declarations of the data commands
+//! ([`Spec`]) and of the gateway's own ([`Usage`]).
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use quorate_machine::commands::parse_i64;
+use super::keys::{self, KeyPosition, Nowhere};
+use quorate_base::Names;
+use quorate_machine::commands::{
+    self, AS_REDIS, Begin, COMMANDS, Category, KeySpec, Memory, Role, Spec, Subcommand,
+};
+use quorate_machine::gateway_commands::{Flag, GATEWAY_COMMANDS, LACKING, Listed, Subcommands, Tag, Usage};
 
-/// A command of Redis, or a subcommand (`name|sub`).
+/// The name of each [`Category`], in its order.
+pub(crate) const CATEGORIES: &[&str] = &[
+    "keyspace",
+    "read",
+    "write",
+    "set",
+    "sortedset",
+    "list",
+    "hash",
+    "string",
+    "bitmap",
+    "hyperloglog",
+    "geo",
+    "stream",
+    "pubsub",
+    "admin",
+    "fast",
+    "slow",
+    "blocking",
+    "dangerous",
+    "connection",
+    "transaction",
+    "scripting",
+    "json",
+];
+const _: () = assert!(CATEGORIES.len() == Category::Json as usize + 1);
+
+/// A command or subcommand.
 #[derive(Debug)]
 pub struct Fact {
+    /// A subcommand's has the command in front: `client|id`.
     pub name: &'static str,
-    pub since: &'static str,
-    pub group: &'static str,
+    /// Counts both names of a subcommand, as the positions in `specs` do.
     pub arity: i64,
-    /// First key, last key, step.
-    pub keys: (i64, i64, i64),
-    pub flags: Vec<&'static str>,
-    /// Categories of Redis's access lists.
-    pub categories: Vec<&'static str>,
-    pub tips: Vec<&'static str>,
-    pub specs: Vec<KeySpec>,
+    pub listed: Listed,
+    pub group: &'static str,
+    /// Subcommands have theirs among their docs.
+    pub(super) summary: Option<&'static str>,
+    pub(super) docs: &'static str,
+    pub(super) flags: Vec<Flag>,
+    pub(super) tips: Vec<&'static str>,
+    pub(super) specs: Vec<KeySpec>,
+    /// A bit for each of [`CATEGORIES`].
+    categories: u32,
+    /// The data command that runs it.
+    pub(crate) data: Option<&'static Spec>,
+    /// Its declaration, if the gateway answers it.
+    pub(crate) own: Option<&'static Usage>,
+    /// Its index in [`all`].
+    pub(crate) place: usize,
+    /// The places of its subcommands.
+    pub(crate) subcommands: Range<usize>,
 }
 
-/// Where to find some of a command's keys: `begin` gives the first, `find` the others.
-#[derive(Debug)]
-pub struct KeySpec {
-    pub flags: Vec<&'static str>,
-    pub begin: Begin,
-    pub find: Find,
+fn bit(category: Category) -> u32 {
+    1 << (category as u32)
 }
 
-#[derive(Debug)]
-pub enum Begin {
-    /// At this argument; the command's name is number 0.
-    Index(i64),
-    /// After this word. The search begins at this argument, or, if negative, that far from the end and goes backwards.
-    Keyword(&'static str, i64),
-    Unknown,
-}
-
-#[derive(Debug)]
-pub enum Find {
-    /// Every `step`th argument. If `last` isn't negative, it is the distance from the first key to the last one. Otherwise it counts from
-    /// the end of the arguments or, with a `limit` above 1, from the end of the first of that many equal parts of them.
-    Range {
-        last: i64,
-        step: i64,
-        limit: i64,
-    },
-    /// As many keys as the argument `at` says, beginning at `first`. Both are relative to the position that `begin` gives.
-    Counted {
-        at: i64,
-        first: i64,
-        step: i64,
-    },
-    Unknown,
-}
-
-const NEWER: &str = include_str!("newer.txt");
-
-static FACTS: LazyLock<BTreeMap<&str, Fact>> = LazyLock::new(|| {
-    // Of two lines for a command the later one counts.
-    let lines = include_str!("facts.txt").lines().chain(NEWER.lines());
-    lines.filter_map(fact).map(|fact| (fact.name, fact)).collect()
-});
-
-/// Finds a command by its name in lower case.
-#[must_use]
-pub fn find(name: &str) -> Option<&'static Fact> {
-    FACTS.get(name)
-}
-
-/// All commands and subcommands.
-pub fn all() -> impl Iterator<Item = &'static Fact> {
-    FACTS.values()
-}
-
-/// Whether the metadata isn't that of a Redis 7.0 server, but from `newer.txt`.
-#[must_use]
-pub fn is_newer(name: &str) -> bool {
-    NEWER.lines().any(|line| line.split(' ').next() == Some(name))
-}
-
-/// Whether a command has subcommands.
-pub(super) fn is_container(name: &str) -> bool {
-    matches!(
-        name,
-        "acl"
-            | "client"
-            | "cluster"
-            | "command"
-            | "config"
-            | "feed"
-            | "function"
-            | "json.debug"
-            | "latency"
-            | "memory"
-            | "module"
-            | "object"
-            | "pubsub"
-            | "script"
-            | "sentinel"
-            | "slowlog"
-            | "xgroup"
-            | "xinfo"
-    )
-}
-
-/// The command's name with its subcommand (`client|list`), if there is one.
-#[must_use]
-pub(crate) fn full_name(name: &'static str, args: &[Bytes]) -> &'static str {
-    let sub = args.first().filter(|_| is_container(name));
-    let whole = sub.map(|sub| format!("{name}|{}", String::from_utf8_lossy(sub).to_lowercase()));
-    whole
-        .and_then(|whole| find(&whole))
-        .map_or(name, |fact| fact.name)
-}
-
-/// A command's subcommands.
-pub fn subcommands(name: &str) -> impl Iterator<Item = &'static Fact> {
-    let prefix = format!("{name}|");
-    let from = FACTS.range::<str, _>((Bound::Included(name), Bound::Unbounded));
-    // Skips the command itself and names such as `client2`, which sort before `client|`.
-    let facts = from.map(|(_, fact)| fact).skip_while({
-        let prefix = prefix.clone();
-        move |fact| fact.name < &*prefix
-    });
-    facts.take_while(move |fact| fact.name.starts_with(&prefix))
-}
-
-fn fact(line: &'static str) -> Option<Fact> {
-    let parts: Vec<&str> = line.split(' ').collect();
-    let &[name, since, group, arity, keys, flags, categories, tips, specs] = &parts[..] else {
-        return None;
-    };
-    let [first, last, step] = numbers(keys)?;
-    Some(Fact {
-        name,
-        since,
-        group,
-        arity: number(arity)?,
-        keys: (first, last, step),
-        flags: list(flags, ','),
-        categories: list(categories, ','),
-        tips: list(tips, ','),
-        specs: list(specs, ';').into_iter().map(spec).collect::<Option<_>>()?,
-    })
-}
-
-fn list(text: &'static str, mark: char) -> Vec<&'static str> {
-    match text {
-        "-" => Vec::new(),
-        items => items.split(mark).collect(),
+impl Fact {
+    /// A name that only access lists know.
+    fn named(name: &'static str, acl: &[Category]) -> Fact {
+        Fact {
+            name,
+            arity: -1,
+            listed: Listed::Unlisted,
+            group: "",
+            summary: None,
+            docs: AS_REDIS,
+            flags: Vec::new(),
+            tips: Vec::new(),
+            specs: Vec::new(),
+            categories: acl.iter().fold(0, |all, category| all | bit(*category)),
+            data: None,
+            own: None,
+            place: 0,
+            subcommands: 0..0,
+        }
     }
-}
 
-fn number(text: &str) -> Option<i64> {
-    text.parse().ok()
-}
-
-fn numbers<const N: usize>(text: &str) -> Option<[i64; N]> {
-    let all: Vec<i64> = text.split(',').map(number).collect::<Option<_>>()?;
-    all.try_into().ok()
-}
-
-fn spec(text: &'static str) -> Option<KeySpec> {
-    let (flags, places) = text.split_once(':')?;
-    let (begin, find) = places.split_once(':')?;
-    let begin = match begin.split_at_checked(1)? {
-        ("i", at) => Begin::Index(number(at)?),
-        ("k", word) => {
-            let (word, from) = word.split_once(',')?;
-            Begin::Keyword(word, number(from)?)
+    fn of_own(usage: &'static Usage, group: &'static str, summary: Option<&'static str>) -> Fact {
+        let tips = usage.tags.iter().filter_map(|tag| match tag {
+            Tag::Tip(tip) => Some(*tip),
+            _ => None,
+        });
+        Fact {
+            arity: usage.arity,
+            listed: usage.listed,
+            group,
+            summary,
+            docs: usage.docs,
+            flags: usage.flags.to_vec(),
+            tips: tips.collect(),
+            specs: usage.keys.to_vec(),
+            own: Some(usage),
+            ..Fact::named(usage.name, usage.acl)
         }
-        _ => Begin::Unknown,
-    };
-    let find = match find.split_at_checked(1)? {
-        ("r", range) => {
-            let [last, step, limit] = numbers(range)?;
-            Find::Range { last, step, limit }
-        }
-        ("n", counted) => {
-            let [at, first, step] = numbers(counted)?;
-            Find::Counted { at, first, step }
-        }
-        _ => Find::Unknown,
-    };
-    Some(KeySpec {
-        flags: list(flags, ','),
-        begin,
-        find,
-    })
-}
+    }
 
-/// Why a key spec finds no keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Nowhere {
-    /// Its word is absent, or Redis doesn't describe the positions. Other key specs may find keys.
-    NotHere,
-    /// The arguments are invalid for the command.
-    Invalid,
-}
+    fn of_data(spec: &'static Spec) -> Fact {
+        let mut fact = Fact {
+            arity: spec.arity,
+            listed: Listed::Since(spec.version),
+            group: spec.group,
+            summary: Some(spec.summary),
+            docs: spec.docs,
+            data: Some(spec),
+            ..Fact::named(spec.name, spec.acl)
+        };
+        fact.add_tags(spec.tags);
+        if !spec.subcommands().is_empty() {
+            return fact;
+        }
+        fact.specs.extend_from_slice(spec.keys.specs());
+        if spec.acl.contains(&Category::Scripting) {
+            // The commands that the script calls are checked themselves.
+            fact.flags
+                .extend([Flag::Stale, Flag::SkipMonitor, Flag::NoMandatoryKeys]);
+            fact.flags.extend((!spec.may_write()).then_some(Flag::ReadOnly));
+        } else {
+            fact.add_access(spec.memory());
+        }
+        if spec.waiting().is_some() {
+            fact.categories |= bit(Category::Blocking);
+        }
+        if fact.is_subcommand() {
+            // Its declaration counts both names as one word.
+            fact.summary = None;
+            fact.arity += spec.arity.signum();
+            for key in &mut fact.specs {
+                if let Begin::Index(at) = &mut key.begin {
+                    *at += 1;
+                }
+            }
+        }
+        fact
+    }
 
-impl KeySpec {
-    /// Whether it finds channels, which aren't keys.
+    fn of_subcommand(spec: &'static Spec, sub: &Subcommand) -> Option<Fact> {
+        let mut fact = Fact {
+            arity: sub.arity,
+            listed: Listed::Since(sub.version),
+            group: spec.group,
+            docs: sub.docs,
+            specs: sub.keys.to_vec(),
+            data: Some(spec),
+            ..Fact::named(sub.name, sub.acl)
+        };
+        fact.add_tags(sub.tags);
+        match sub.role {
+            Role::Internal => return None,
+            Role::Help if sub.acl.contains(&Category::Json) => {}
+            Role::Help => fact.flags.extend([Flag::Loading, Flag::Stale]),
+            Role::Reads => fact.add_access(None),
+            Role::Writes(memory) => fact.add_access(Some(memory)),
+        }
+        Some(fact)
+    }
+
+    fn add_tags(&mut self, tags: &[commands::Tag]) {
+        for &tag in tags {
+            match tag {
+                commands::Tag::NoScript => self.flags.push(Flag::NoScript),
+                commands::Tag::Asking => self.flags.push(Flag::Asking),
+                commands::Tag::Tip(tip) => self.tips.push(tip),
+                _ => {}
+            }
+        }
+    }
+
+    /// `memory` is `None` for a read.
+    fn add_access(&mut self, memory: Option<Memory>) {
+        let (category, flags): (Category, &[Flag]) = match memory {
+            None => (Category::Read, &[Flag::ReadOnly]),
+            Some(Memory::Shrinks) => (Category::Write, &[Flag::Write]),
+            Some(Memory::Grows | Memory::Amplifies) => (Category::Write, &[Flag::Write, Flag::DenyOom]),
+        };
+        self.categories |= bit(category);
+        self.flags.extend_from_slice(flags);
+    }
+
+    /// Adds what follows from its categories and keys.
+    fn complete(&mut self) {
+        for (category, flag) in [
+            (Category::Json, Flag::Module),
+            (Category::PubSub, Flag::PubSub),
+            (Category::Blocking, Flag::Blocking),
+            (Category::Fast, Flag::Fast),
+        ] {
+            if self.is_in(category as usize) {
+                self.flags.push(flag);
+            }
+        }
+        if keys::are_movable(&self.specs) {
+            self.flags.push(Flag::MovableKeys);
+        }
+        self.flags.sort_unstable();
+        // The JSON module counts containers and their help as reads, too.
+        if self.flags.contains(&Flag::Module) && !self.flags.contains(&Flag::Write) {
+            self.categories |= bit(Category::Read);
+        }
+    }
+
+    /// `category` is an index of [`CATEGORIES`].
     #[must_use]
-    pub(crate) fn is_of_channels(&self) -> bool {
-        self.flags.contains(&"not_key")
+    pub(crate) fn is_in(&self, category: usize) -> bool {
+        (self.categories >> category) & 1 == 1
     }
 
-    /// The positions of the keys in `args`, which begins with the command's name.
+    #[must_use]
+    pub(crate) fn is_subcommand(&self) -> bool {
+        self.name.contains('|')
+    }
+
+    /// Whether clients may send it before they have authenticated.
+    #[must_use]
+    pub(crate) fn is_for_strangers(&self) -> bool {
+        self.flags.contains(&Flag::NoAuth)
+    }
+
+    /// Whether the gateway answers it, and its declaration has this tag.
+    #[must_use]
+    pub(crate) fn has(&self, tag: Tag) -> bool {
+        self.own.is_some_and(|own| own.tags.contains(&tag))
+    }
+
+    /// The positions of the keys in a request that calls it, with the flags of each.
     ///
     /// # Errors
-    /// No keys were found.
-    pub fn places(&self, args: &[Bytes]) -> Result<Vec<usize>, Nowhere> {
-        let count = i64::try_from(args.len()).unwrap_or(i64::MAX);
-        let begin = self.begin(args, count)?;
-        let (first, last, step) = match self.find {
-            Find::Unknown => return Err(Nowhere::NotHere),
-            Find::Range { last, step, .. } if last >= 0 => (begin, begin + last, step),
-            Find::Range {
-                last,
-                step,
-                limit: ..=1,
-            } => (begin, count + last, step),
-            Find::Range { last, step, limit } => (begin, begin + (count - begin) / limit + last, step),
-            Find::Counted { at, first, step } => {
-                let given = usize::try_from(begin + at).ok().and_then(|at| args.get(at));
-                let keys = given.and_then(|given| parse_i64(given)).filter(|keys| *keys >= 0);
-                let keys = keys.ok_or(Nowhere::Invalid)?;
-                let begin = begin + first;
-                (begin, begin.saturating_add((keys - 1).saturating_mul(step)), step)
-            }
-        };
-        if last >= count {
-            return Err(Nowhere::Invalid);
+    /// The arguments are invalid.
+    pub(crate) fn keys(&self, request: &[Bytes]) -> Result<Vec<KeyPosition>, Nowhere> {
+        let mut all = keys::described(&self.specs, request)?;
+        // No spec finds this destination, since a pattern may be the word `STORE`, too.
+        if self
+            .data
+            .is_some_and(|spec| spec.has_patterns() && spec.may_write())
+        {
+            all.extend(keys::sort_store(request).map(|at| (at, "OW update")));
         }
-        let step = usize::try_from(step).unwrap_or(1).max(1);
-        Ok((first..=last)
-            .step_by(step)
-            .filter_map(|at| usize::try_from(at).ok())
-            .collect())
+        Ok(all)
     }
 
-    fn begin(&self, args: &[Bytes], count: i64) -> Result<i64, Nowhere> {
-        let (word, from) = match self.begin {
-            Begin::Index(at) => return Ok(at),
-            Begin::Keyword(word, from) => (word, from),
-            Begin::Unknown => return Err(Nowhere::NotHere),
-        };
-        let start = if from > 0 { from } else { count + from };
-        let mut places: Vec<i64> = (1..count).collect();
-        if from > 0 {
-            places.retain(|at| *at >= start);
-        } else {
-            places.retain(|at| *at <= start);
-            places.reverse();
-        }
-        let is_word = |at: &i64| {
-            let arg = usize::try_from(*at).ok().and_then(|at| args.get(at));
-            arg.is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
-        };
-        let found = places.into_iter().find(is_word);
-        found.map(|at| at + 1).ok_or(Nowhere::NotHere)
+    /// Its subcommand of this name, in upper or lower case.
+    pub(super) fn subcommand(&self, name: &[u8]) -> Option<&'static Fact> {
+        all()[self.subcommands.clone()].iter().find(|sub| {
+            let own = sub.name.as_bytes().get(self.name.len() + 1..);
+            own.is_some_and(|own| own.eq_ignore_ascii_case(name))
+        })
     }
+}
+
+/// The names of the command and of the subcommand. The second is empty for a command.
+fn names(fact: &Fact) -> (&'static str, &'static str) {
+    fact.name.split_once('|').unwrap_or((fact.name, ""))
+}
+
+fn derived() -> Vec<Fact> {
+    let mut all: Vec<Fact> = LACKING
+        .iter()
+        .map(|&(name, acl, _)| Fact::named(name, acl))
+        .collect();
+    for spec in COMMANDS {
+        all.push(Fact::of_data(spec));
+        all.extend(
+            spec.subcommands()
+                .iter()
+                .filter_map(|sub| Fact::of_subcommand(spec, sub)),
+        );
+    }
+    for own in GATEWAY_COMMANDS {
+        all.push(Fact::of_own(&own.usage, own.group, Some(own.summary)));
+        if let Subcommands::Checked(subs) | Subcommands::Unchecked(subs) = own.subcommands {
+            all.extend(subs.iter().map(|sub| Fact::of_own(sub, own.group, None)));
+        }
+    }
+    all.sort_by_cached_key(names);
+    for (place, fact) in all.iter_mut().enumerate() {
+        fact.place = place;
+        fact.complete();
+    }
+    for family in all.chunk_by_mut(|one, next| names(one).0 == names(next).0) {
+        let (first, end) = (family[0].place + 1, family[0].place + family.len());
+        family[0].subcommands = first..end;
+    }
+    all
+}
+
+/// All commands in alphabetical order, each followed by its subcommands.
+#[must_use]
+pub fn all() -> &'static [Fact] {
+    static ALL: LazyLock<Vec<Fact>> = LazyLock::new(derived);
+    &ALL
+}
+
+/// Finds a command by its name, or a subcommand by a name such as `client|id`, in upper or lower case.
+#[must_use]
+pub fn find(name: &[u8]) -> Option<&'static Fact> {
+    static BY_NAME: LazyLock<Names<Fact>> = LazyLock::new(|| Names::of(all(), |fact| fact.name));
+    BY_NAME.find(name)
+}
+
+/// The command or subcommand that a request calls.
+#[must_use]
+pub(crate) fn called(request: &[Bytes]) -> Option<&'static Fact> {
+    let (name, args) = request.split_first()?;
+    let command = find(name)?;
+    let subcommand = args.first().and_then(|name| command.subcommand(name));
+    Some(subcommand.unwrap_or(command))
+}
+
+/// The name in `CLIENT LIST` of a command with these arguments, such as `client|list`.
+#[must_use]
+pub(super) fn full_name(name: &'static str, args: &[Bytes]) -> &'static str {
+    let sub = args
+        .first()
+        .and_then(|sub| find(name.as_bytes())?.subcommand(sub));
+    sub.filter(|sub| sub.listed != Listed::Hidden)
+        .map_or(name, |sub| sub.name)
 }
 
 #[cfg(test)]
@@ -278,20 +337,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_lines_are_parsed_and_subcommands_are_found() {
-        let older = include_str!("facts.txt").lines();
-        let added = NEWER.lines().filter(|line| {
-            let name = line.split(' ').next();
-            older.clone().all(|other| other.split(' ').next() != name)
-        });
-        assert!(NEWER.lines().all(|line| fact(line).is_some()));
-        assert_eq!(FACTS.len(), older.clone().count() + added.count());
-        let containers = FACTS.keys().filter_map(|name| name.split_once('|'));
-        for (name, sub) in containers {
-            assert!(find(name).is_some(), "{name}");
-            assert!(subcommands(name).any(|fact| fact.name.ends_with(sub)));
+    fn each_name_is_declared_once_with_a_category_and_below_its_command() {
+        for fact in all() {
+            let found = find(fact.name.to_uppercase().as_bytes()).unwrap();
+            assert_eq!(found.place, fact.place, "{} is declared twice", fact.name);
+            assert!(fact.categories > 0, "{} is in no category", fact.name);
+            assert!(
+                fact.flags.is_sorted_by(|one, next| one < next),
+                "{} declares a derived flag",
+                fact.name
+            );
+            let command = find(names(fact).0.as_bytes()).unwrap();
+            assert_eq!(command.subcommands.contains(&fact.place), fact.is_subcommand());
         }
-        assert_eq!(subcommands("xinfo").count(), 4);
-        assert_eq!(subcommands("get").count(), 0);
+        assert_eq!(find(b"xinfo").unwrap().subcommands.len(), 4);
+    }
+
+    #[test]
+    fn a_request_calls_a_subcommand_if_there_is_one() {
+        let called = |request: &str| {
+            let request: Vec<Bytes> = request.split(' ').map(|word| word.to_owned().into()).collect();
+            called(&request).map(|entry| entry.name)
+        };
+        for (request, name) in [
+            ("GET k", Some("get")),
+            ("Client ID", Some("client|id")),
+            ("CLIENT NOSUCH", Some("client")),
+            ("CLIENT", Some("client")),
+            ("QUORATE once 1 2 3", Some("quorate|once")),
+            ("MEMORY USAGE k", Some("memory|usage")),
+            ("NOSUCH", None),
+        ] {
+            assert_eq!(called(request), name, "{request}");
+        }
     }
 }

@@ -6,4 +6,5 @@ pub mod docs;
 pub mod errors;
 pub mod facts;
 pub mod help;
+pub(crate) mod keys;
 pub mod table;

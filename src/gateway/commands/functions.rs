@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::catalogue::errors::{arity, text};
+use crate::catalogue::{facts, table};
 use quorate_base::limits::{FUNCTIONS_BYTES_MAX, FUNCTIONS_RESTORE_MS_MAX};
 use quorate_base::{Error, Reply};
 use quorate_cluster::Node;
@@ -15,34 +16,20 @@ use quorate_machine::{Function, FunctionChange, Library, RestorePolicy, dumped_c
 /// The reply of a subcommand. An `Err` is also sent to the client.
 type Answer = Result<Reply, Reply>;
 
-/// Subcommands with their minimum and maximum number of arguments.
-const SUBCOMMANDS: &[(&str, usize, usize)] = &[
-    ("load", 1, usize::MAX),
-    ("delete", 1, 1),
-    ("list", 0, usize::MAX),
-    ("dump", 0, 0),
-    ("restore", 1, usize::MAX),
-    ("flush", 0, usize::MAX),
-    ("kill", 0, 0),
-    ("stats", 0, 0),
-    ("help", 0, 0),
-];
-
 /// `FUNCTION LOAD [REPLACE] code | DELETE name | LIST … | DUMP | RESTORE bytes [policy] | FLUSH [ASYNC|SYNC] | KILL | STATS | HELP`.
 ///
 /// Clients in cluster mode send a change to every master, and all of these share the libraries. So `is_repeated` makes a change succeed
 /// whose effect is there already.
 pub(crate) async fn function(node: &Node, args: &[Bytes], is_repeated: bool) -> Reply {
     let (sub, rest) = (text(&args[0].to_ascii_lowercase()), &args[1..]);
-    let known = SUBCOMMANDS.iter().find(|(name, ..)| *name == sub);
-    let Some(&(_, least, most)) = known else {
+    let Some(known) = facts::find(format!("function|{sub}").as_bytes()) else {
         return Reply::err(format!(
             "ERR unknown subcommand '{}'. Try FUNCTION HELP.",
             text(&args[0])
         ));
     };
-    if rest.len() < least || rest.len() > most {
-        return arity(&format!("function|{sub}"));
+    if !table::fits(known.arity, args.len()) {
+        return arity(known.name);
     }
     let done = match sub.as_str() {
         "load" => load(node, rest, is_repeated).await,
@@ -62,14 +49,6 @@ pub(crate) async fn function(node: &Node, args: &[Bytes], is_repeated: bool) -> 
         _ => Ok(help()),
     };
     done.unwrap_or_else(|refused| refused)
-}
-
-/// Whether a subcommand changes nothing.
-#[must_use]
-pub(crate) fn only_looks(args: &[Bytes]) -> bool {
-    let looks = ["list", "dump", "stats", "help"];
-    args.first()
-        .is_some_and(|sub| looks.iter().any(|name| sub.eq_ignore_ascii_case(name.as_bytes())))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]

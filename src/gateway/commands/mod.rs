@@ -8,6 +8,7 @@ pub(crate) mod config;
 pub(crate) mod export;
 pub(crate) mod feeds;
 pub(crate) mod functions;
+pub(crate) mod halted;
 pub(crate) mod hot_keys;
 pub(crate) mod info;
 pub(crate) mod memory;

@@ -15,7 +15,7 @@ pub(crate) struct Status {
     pub unread_replies: usize,
 }
 
-/// The state of this node. Wait until it is free (`Node::wait_until_free`) before.
+/// The state of this node.
 #[must_use]
 pub(crate) fn status(node: &Node, shared: &Shared) -> Status {
     Status {

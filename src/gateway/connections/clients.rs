@@ -18,11 +18,11 @@ use super::following::Following;
 use super::pause::Runs;
 use super::signal::Signal;
 use crate::access::accounts::{Account, Accounts, Login};
-use crate::catalogue::errors::{arity, text};
+use crate::catalogue::errors::text;
 use quorate_base::Reply;
 use quorate_base::resp::Protocol;
 use quorate_cluster::Inbox;
-use quorate_machine::commands::{parse_i64, shown};
+use quorate_machine::commands::parse_i64;
 
 /// The part of a connection that other tasks can access.
 #[derive(Debug)]
@@ -420,35 +420,5 @@ impl Clients {
                 client.id
             })
             .collect()
-    }
-}
-
-/// Checks the arguments of `CLIENT`: the subcommand, and how many there are.
-///
-/// # Errors
-/// The subcommand is unknown, or the number of arguments is wrong.
-pub(crate) fn check(args: &[Bytes]) -> Result<(), Reply> {
-    let sub = args
-        .first()
-        .map(|sub| sub.to_ascii_lowercase())
-        .unwrap_or_default();
-    let wanted = match sub.as_slice() {
-        b"id" | b"getname" | b"info" | b"getredir" | b"trackinginfo" | b"unpause" | b"help" => 1..=1,
-        b"setname" | b"no-evict" | b"reply" | b"caching" => 2..=2,
-        b"setinfo" => 3..=3,
-        b"unblock" | b"pause" => 2..=3,
-        b"list" => 1..=usize::MAX,
-        b"kill" | b"tracking" => 2..=usize::MAX,
-        _ => {
-            let sub = args.first().map(|sub| shown(sub)).unwrap_or_default();
-            return Err(Reply::err(format!(
-                "ERR unknown subcommand '{sub}'. Try CLIENT HELP."
-            )));
-        }
-    };
-    if wanted.contains(&args.len()) {
-        Ok(())
-    } else {
-        Err(arity(&format!("client|{}", text(&sub))))
     }
 }

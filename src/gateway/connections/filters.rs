@@ -1,5 +1,6 @@
 //! The filters of `CLIENT LIST` and `CLIENT KILL`: those of Redis 8, and those that only Valkey 9 has.
 
+use std::collections::BTreeSet;
 use std::mem::discriminant;
 
 use bytes::Bytes;
@@ -47,7 +48,7 @@ enum Kind {
 
 #[derive(Debug)]
 enum Filter {
-    Ids(Vec<u64>),
+    Ids(BTreeSet<u64>),
     Kind(Kind),
     Address(Bytes),
     LocalAddress(Bytes),
@@ -202,13 +203,13 @@ fn yes_or_no(values: &[Bytes]) -> Result<bool, Reply> {
     }
 }
 
-fn ids(values: &[Bytes], lists: bool) -> Result<Vec<u64>, Reply> {
+fn ids(values: &[Bytes], lists: bool) -> Result<BTreeSet<u64>, Reply> {
     let least = u64::from(!lists);
     let id = |value: &Bytes| {
         let id = parse_i64(value).and_then(|id| u64::try_from(id).ok());
         id.filter(|id| *id >= least)
     };
-    let all: Option<Vec<u64>> = values.iter().map(id).collect();
+    let all: Option<BTreeSet<u64>> = values.iter().map(id).collect();
     all.ok_or_else(|| {
         Reply::err(if lists {
             "ERR Invalid client ID"

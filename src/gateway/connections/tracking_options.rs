@@ -9,7 +9,7 @@ use super::clients::Clients;
 use crate::catalogue::errors::text;
 use quorate_base::Reply;
 use quorate_cluster::Inbox;
-use quorate_machine::commands::{Flag, find, parse_i64};
+use quorate_machine::commands::{find, parse_i64};
 use quorate_machine::{Command, Touches};
 
 /// The keys for which a client gets invalidation messages.
@@ -65,7 +65,7 @@ impl ToRemember {
             return;
         }
         let script = matches!(command, Command::Eval(_));
-        let reads = find(name.as_bytes()).is_some_and(|spec| spec.flag == Flag::ReadOnly);
+        let reads = find(name.as_bytes()).is_some_and(|spec| !spec.may_write());
         if (reads || script)
             && let Touches::Keys(keys) = command.touches()
         {
@@ -151,14 +151,30 @@ pub(crate) fn check(options: &Options, before: Option<&On>) -> Result<Mode, Repl
     Ok(modes.first().copied().unwrap_or_default())
 }
 
+/// The prefixes that begin with another one, or that another one begins with.
+fn overlapping(mut prefixes: Vec<&Bytes>) -> BTreeSet<&Bytes> {
+    prefixes.sort_unstable();
+    let (mut found, mut shortest) = (BTreeSet::new(), None::<&Bytes>);
+    for prefix in prefixes {
+        match shortest {
+            Some(shorter) if prefix.starts_with(shorter) => {
+                found.insert(shorter);
+                found.insert(prefix);
+            }
+            _ => shortest = Some(prefix),
+        }
+    }
+    found
+}
+
 /// Checks that none of a client's prefixes begins with another.
 fn check_prefixes(prefixes: &[Bytes], before: Option<&On>) -> Result<(), Reply> {
     let overlap = |a: &Bytes, b: &Bytes| a.starts_with(b) || b.starts_with(a);
-    for (at, prefix) in prefixes.iter().enumerate() {
-        let existing = before
-            .iter()
-            .flat_map(|before| &before.prefixes)
-            .map(|other| (other, "an existing"));
+    let existing = before.into_iter().flat_map(|before| &before.prefixes);
+    let suspects = overlapping(existing.clone().chain(prefixes).collect());
+    if let Some(at) = prefixes.iter().position(|prefix| suspects.contains(prefix)) {
+        let prefix = &prefixes[at];
+        let existing = existing.map(|other| (other, "an existing"));
         let provided = prefixes[at + 1..].iter().map(|other| (other, "another provided"));
         if let Some((other, which)) = existing.chain(provided).find(|(other, _)| overlap(other, prefix)) {
             return Err(error(&format!(

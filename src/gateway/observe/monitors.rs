@@ -15,12 +15,6 @@ use quorate_machine::commands;
 /// The channel that all monitoring clients listen to.
 const LINES: &[u8] = b"monitor";
 
-/// Requests that are not shown: those that may contain secrets, and administrative ones.
-const UNSEEN: &[&str] = &[
-    "auth", "hello", "monitor", "config", "debug", "slowlog", "latency", "save", "bgsave", "lastsave",
-    "shutdown", "role", "acl",
-];
-
 #[derive(Default)]
 pub(crate) struct Monitors {
     hub: PubSub,
@@ -52,14 +46,11 @@ impl Monitors {
 
     /// Sends a request to all monitoring clients.
     pub(crate) fn tell(&self, now: Millis, database: u16, address: &str, request: &[Bytes]) {
-        let unseen = |name: &Bytes| {
-            UNSEEN
-                .iter()
-                .any(|unseen| name.eq_ignore_ascii_case(unseen.as_bytes()))
-        };
         // An unknown command may contain a secret anywhere.
-        let known = |name: &Bytes| commands::find(name).is_some() || table::find(name).is_some();
-        if request.first().is_none_or(|name| unseen(name) || !known(name)) {
+        let is_shown = |name: &Bytes| {
+            commands::find(name).is_some() || table::find(name).is_some_and(|own| own.monitored)
+        };
+        if !request.first().is_some_and(is_shown) {
             return;
         }
         let mut line = format!("{}.{:03}000 [{database} {address}]", now / 1000, now % 1000);

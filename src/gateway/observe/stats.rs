@@ -13,8 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::families::Families;
-use crate::catalogue::facts;
-use crate::catalogue::table::{self, GATEWAY_COMMANDS, SUBCOMMANDS};
+use crate::catalogue::table::GATEWAY_COMMANDS;
 use quorate_base::Reply;
 use quorate_base::limits::{ERROR_KIND_BYTES_MAX, ERROR_KINDS_MAX};
 use quorate_host::Stripes;
@@ -41,14 +40,16 @@ impl StatsSlot {
     /// The place of a command that the gateway answers itself. Subcommands have their own places.
     #[must_use]
     pub(crate) fn of_own(name: &'static str, args: &[Bytes]) -> StatsSlot {
-        if let Some(at) = table::subcommand(name, args.first()) {
-            return StatsSlot((COMMANDS.len() + GATEWAY_COMMANDS.len() + at) as u16);
+        let mut at = COMMANDS.len();
+        for own in GATEWAY_COMMANDS {
+            if own.name == name {
+                let sub = args.first().and_then(|word| own.position(word));
+                at += sub.map_or(0, |sub| sub + 1);
+                break;
+            }
+            at += 1 + own.checked().len();
         }
-        let at = GATEWAY_COMMANDS
-            .iter()
-            .position(|own| own.name == name)
-            .unwrap_or(0);
-        StatsSlot((COMMANDS.len() + at) as u16)
+        StatsSlot(at as u16)
     }
 
     /// The place of a command without its subcommand.
@@ -57,21 +58,13 @@ impl StatsSlot {
         commands::find(name.as_bytes()).map_or_else(|| StatsSlot::of_own(name, &[]), StatsSlot::of)
     }
 
-    fn all() -> impl Iterator<Item = (usize, String)> {
-        let plain = COMMANDS.iter().map(|spec| spec.name);
-        let names = plain
-            .chain(GATEWAY_COMMANDS.iter().map(|own| own.name))
-            .map(str::to_owned);
-        let subs = SUBCOMMANDS.iter().map(|sub| format!("{}|{}", sub.of, sub.name));
-        names.chain(subs).enumerate()
-    }
-
-    /// The group of each command in Redis's documentation, in the order of [`StatsSlot::all`].
-    fn groups() -> impl Iterator<Item = &'static str> {
-        let own = GATEWAY_COMMANDS.iter().map(|own| own.name);
-        let own = own.chain(SUBCOMMANDS.iter().map(|sub| sub.of));
-        let data = COMMANDS.iter().map(|spec| spec.group);
-        data.chain(own.map(|name| facts::find(name).map_or("server", |fact| fact.group)))
+    /// For each place, the command's name and its group in Redis's documentation.
+    fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
+        let own = GATEWAY_COMMANDS.iter().flat_map(|own| {
+            let usages = std::iter::once(&own.usage).chain(own.checked());
+            usages.map(move |usage| (usage.name, own.group))
+        });
+        COMMANDS.iter().map(|spec| (spec.name, spec.group)).chain(own)
     }
 }
 
@@ -168,7 +161,7 @@ impl Stats {
     pub(crate) fn new() -> Stats {
         Stats {
             by_command: StatsSlot::all().map(|_| Calls::default()).collect(),
-            families: Families::new(StatsSlot::groups()),
+            families: Families::new(StatsSlot::all().map(|(_, group)| group)),
             ..Stats::default()
         }
     }
@@ -230,8 +223,8 @@ impl Stats {
     pub(crate) fn commands(&self) -> Vec<Shown> {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let all = StatsSlot::all().zip(&self.by_command);
-        let shown = all.map(|((_, name), of)| Shown {
-            name,
+        let shown = all.map(|((name, _), of)| Shown {
+            name: name.to_owned(),
             calls: load(&of.count),
             micros: load(&of.micros),
             rejected: load(&of.rejected),
@@ -243,7 +236,7 @@ impl Stats {
     /// Applies `look` to the latencies, in nanoseconds, of each command that has any.
     pub(crate) fn spreads<T>(&self, look: impl Fn(&Histogram<u32>) -> T) -> Vec<(String, T)> {
         let all = StatsSlot::all().zip(&self.by_command);
-        all.filter_map(|((_, name), of)| Some((name, look(&of.spread()?))))
+        all.filter_map(|((name, _), of)| Some((name.to_owned(), look(&of.spread()?))))
             .collect()
     }
 
@@ -309,9 +302,10 @@ mod tests {
 
     #[test]
     fn each_subcommand_has_counters_of_its_own() {
-        for sub in SUBCOMMANDS {
-            let own = StatsSlot::of_own(sub.of, &[Bytes::from_static(sub.name.as_bytes())]);
-            assert_ne!(own, StatsSlot::of_own(sub.of, &[]), "{} {}", sub.of, sub.name);
+        for (at, (name, _)) in StatsSlot::all().enumerate().skip(COMMANDS.len()) {
+            let (command, sub) = name.split_once('|').unwrap_or((name, ""));
+            let slot = StatsSlot::of_own(command, &[Bytes::from(sub)]);
+            assert_eq!(usize::from(slot.0), at, "{name}");
         }
     }
 
@@ -349,7 +343,6 @@ mod tests {
         for (at, spec) in COMMANDS.iter().enumerate() {
             assert_eq!(usize::from(StatsSlot::of(spec).0), at);
         }
-        assert_eq!(StatsSlot::groups().count(), StatsSlot::all().count());
         let sub = [Bytes::from_static(b"GET")];
         assert_ne!(
             StatsSlot::of_own("config", &sub),

@@ -65,13 +65,6 @@ impl Admin {
             .node()
             .ok_or_else(|| unavailable(&self.starting.waits_for()))
     }
-
-    /// The node, once a look at its groups' states blocks nobody.
-    async fn free_node(&self) -> Result<&Node, Unavailable> {
-        let node = self.node()?;
-        node.wait_until_free().await;
-        Ok(node)
-    }
 }
 
 /// The request of a Redis client that needs the same rights as a route. Health checks need none, nor does the way from `/` to
@@ -317,7 +310,7 @@ async fn caught_up(State(admin): State<Admin>) -> Result<String, Unavailable> {
 }
 
 async fn node_status(State(admin): State<Admin>) -> Result<axum::Json<Status>, Unavailable> {
-    let node = admin.free_node().await?;
+    let node = admin.node()?;
     Ok(axum::Json(status::status(node, &admin.shared)))
 }
 
@@ -344,7 +337,7 @@ fn json(reply: &Reply) -> Result<axum::Json<Value>, Unavailable> {
 }
 
 async fn metrics_page(State(admin): State<Admin>) -> Result<Response, Unavailable> {
-    let node = admin.free_node().await?;
+    let node = admin.node()?;
     let kind = [(header::CONTENT_TYPE, page::CONTENT_TYPE)];
     Ok((kind, metrics::page(node, &admin.shared)).into_response())
 }

@@ -15,7 +15,6 @@ const BEAT: Duration = Duration::from_secs(1);
 pub(crate) async fn run(node: Node, pulse: watch::Sender<u64>) {
     loop {
         for group in node.local_groups() {
-            group.wait_until_free().await;
             group.peek(|_| ());
         }
         pulse.send_modify(|beats| *beats += 1);

@@ -109,9 +109,10 @@ impl Starting {
         self.inner.has_caught_up.load(Ordering::Relaxed)
     }
 
-    /// Waits until the node is able to serve clients.
+    /// Waits until the node is able to serve clients, or needs an operator's command because replicas are halted.
     pub(crate) async fn ready(&self) {
-        while !self.node().is_some_and(|node| status::readiness(node).is_ready) {
+        let opens = |node: &Node| status::readiness(node).is_ready || !status::halted(node).is_empty();
+        while !self.node().is_some_and(opens) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }

@@ -11,7 +11,6 @@ use super::numbered::{self, WORDS};
 use super::requests::{SELECT, Session};
 use super::socket::Stop;
 use crate::burst::{self, Burst, Item, is_failure};
-use crate::catalogue::facts;
 use crate::catalogue::table::{self, GatewayCommand};
 use crate::commands::{cluster, object, scripts};
 use crate::connections::tracking_options::ToRemember;
@@ -95,7 +94,7 @@ impl Session {
             match kind {
                 Kind::Call => command = self.take_call(request, &mut burst).await.or(command),
                 Kind::Data(spec) | Kind::Access(spec) => {
-                    command = Some(facts::full_name(spec.name, &request[1..]));
+                    command = Some(table::data_name(spec, &request[1..]));
                     stop = self.take(spec, kind, request, &mut burst).await;
                 }
                 Kind::Select(own) => {
@@ -201,7 +200,7 @@ impl Session {
             return None;
         };
         let (place, args) = (StatsSlot::of(spec), &request[1..]);
-        let name = facts::full_name(spec.name, args);
+        let name = table::data_name(spec, args);
         let allowed = number.and_then(|number| {
             commands::check_arity(spec, args)?;
             self.check_rights(&request).map_err(|refused| refused.reply())?;

@@ -18,23 +18,14 @@ use tokio::time::Instant;
 
 use super::multi::{Multi, Queued};
 use super::requests::Session;
-use crate::access::index;
 use crate::burst;
-use crate::catalogue::table::PUBLISHES;
-use crate::commands::functions;
 use crate::connections::tracking_options::{On, ToRemember};
 use crate::observe::stats::StatsSlot;
 use quorate_base::{Error, Mutant, Reply, RequestId, mutant};
 use quorate_cluster::{Execution, Outcome, run_for_client};
-use quorate_machine::commands::CHECKS;
+use quorate_machine::commands::{Spec, find};
+use quorate_machine::gateway_commands::Effect;
 use quorate_machine::{ChannelMessage, Command, Condition, Touches};
-
-#[rustfmt::skip]
-const CHANGE_SERVER: &[&str] = &[
-    "acl|deluser", "acl|load", "acl|save", "acl|setuser", "client|kill", "client|pause", "client|unblock", "client|unpause",
-    "config|resetstat", "config|rewrite", "config|set", "quorate|backup", "quorate|cancel", "quorate|keep", "quorate|remove",
-    "quorate|settings", "script|flush", "script|kill", "txn|resolve",
-];
 
 /// Queued commands with their names.
 type Queue = Vec<(&'static str, Queued)>;
@@ -213,14 +204,15 @@ impl Session {
     ) -> Reply {
         let mut all = Vec::with_capacity(queue.len());
         for (at, (name, queued)) in queue.iter().enumerate() {
+            let effect = queued.effect();
             let reply = match queued {
                 Queued::Data(_) => None,
                 // A message can't be taken back, so it is published when nothing can fail any more.
-                Queued::Own(_) if PUBLISHES.contains(name) => None,
-                Queued::Own(request) if *name == "function" && !functions::only_looks(&request[1..]) => {
+                Queued::Own(_) if effect == Effect::Publishes => None,
+                Queued::Own(_) if effect == Effect::ChangesFunctions => {
                     Some(Reply::err("ERR changes of functions cannot be rolled back"))
                 }
-                Queued::Own(request) if changes_server(request) => {
+                Queued::Own(_) if effect == Effect::ChangesServer => {
                     Some(Reply::err("ERR changes of the server cannot be rolled back"))
                 }
                 // Retries of this request fail here, too, so none can have committed.
@@ -291,7 +283,10 @@ fn reply_to_data(command: &Command, reply: Option<Reply>, reached: &mut IntoIter
 
 /// Makes each `PUBLISH` a data command, if the transaction has others or a number.
 fn commit_messages(queue: &mut Queue, is_numbered: bool) {
-    if !queue.iter().any(|(name, _)| PUBLISHES.contains(name)) {
+    if !queue
+        .iter()
+        .any(|(_, queued)| queued.effect() == Effect::Publishes)
+    {
         return;
     }
     let commands = data(queue);
@@ -300,8 +295,8 @@ fn commit_messages(queue: &mut Queue, is_numbered: bool) {
         Touches::Everything | Touches::Shard(_) => None,
     });
     for (name, queued) in queue.iter_mut().filter(|_| is_numbered || !commands.is_empty()) {
-        if let Queued::Own(request) = queued
-            && PUBLISHES.contains(name)
+        if queued.effect() == Effect::Publishes
+            && let Queued::Own(request) = queued
         {
             *queued = Queued::Data(Command::Publish {
                 key: first_key.clone().unwrap_or_default(),
@@ -315,16 +310,6 @@ fn commit_messages(queue: &mut Queue, is_numbered: bool) {
     }
 }
 
-/// Whether one of the gateway's own commands changes more than its connection.
-fn changes_server(request: &[Bytes]) -> bool {
-    let name = index::called(request).map(|entry| entry.name);
-    match name.unwrap_or_default() {
-        // Without arguments they only tell.
-        "quorate|shards" | "quorate|upgrade" => request.len() > 2 && !request[2].eq_ignore_ascii_case(b"of"),
-        name => CHANGE_SERVER.contains(&name),
-    }
-}
-
 fn remember(on: Option<&On>, queue: &Queue) -> ToRemember {
     let mut remember = ToRemember::default();
     for (name, queued) in queue {
@@ -335,7 +320,7 @@ fn remember(on: Option<&On>, queue: &Queue) -> ToRemember {
     remember
 }
 
-/// The queued [`CHECKS`]. The error is the reply to `EXEC`: one of them can't run, so the others may not either.
+/// The queued commands that are conditions. The error is the reply to `EXEC`: one of them can't run, so the others may not either.
 fn checks(queue: &Queue) -> Result<Vec<Command>, Reply> {
     let mut acknowledged = std::collections::BTreeSet::new();
     let checks = queue.iter().filter_map(|(name, queued)| match queued {
@@ -348,7 +333,9 @@ fn checks(queue: &Queue) -> Result<Vec<Command>, Reply> {
             Some(Err(command.unmet()))
         }
         Queued::Data(command) if command.requires().is_some() => Some(Ok(command.clone())),
-        Queued::Failed(reply) if CHECKS.contains(name) => Some(Err(reply.clone())),
+        Queued::Failed(reply) if find(name.as_bytes()).is_some_and(Spec::is_check) => {
+            Some(Err(reply.clone()))
+        }
         _ => None,
     });
     checks.collect()

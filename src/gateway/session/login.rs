@@ -10,20 +10,18 @@ use super::numbered;
 use super::requests::Session;
 use crate::access::accounts::{Accounts, DEFAULT, Login};
 use crate::access::doors::Refused;
-use crate::access::index;
 use crate::access::refusals::{Context, Refusal, kept};
 use crate::burst::Item;
+use crate::catalogue::facts;
 use crate::connections::clients::Client;
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_cluster::{Kind, Node};
 use quorate_machine::commands::Guard;
+use quorate_machine::gateway_commands::Tag;
 
 /// The largest request of a client that has to authenticate first, in bytes.
 const STRANGERS_BYTES_MAX: usize = 16 << 10;
-
-/// Commands that change what a connection is sent.
-const MODES: &[&str] = &["client|caching", "client|reply", "client|tracking"];
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
@@ -175,7 +173,7 @@ impl Session {
                     && request[0].eq_ignore_ascii_case(b"multi");
             // The client would cache values that nothing invalidates, or wait for other replies than it gets.
             let sets_mode = refused.is_temporary()
-                && index::called(request).is_some_and(|entry| MODES.contains(&entry.name));
+                && facts::called(request).is_some_and(|entry| entry.has(Tag::SetsMode));
             if refused.is_last() || is_followed || sets_mode {
                 self.replies.close();
             }

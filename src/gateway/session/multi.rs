@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use super::client_state::ClientState;
-use crate::catalogue::table::PUBLISHES;
-use crate::commands::functions;
+use crate::catalogue::table;
 use crate::commands::scripts::QueuedScripts;
 use crate::connections::large::{Large, Room};
 use quorate_base::Reply;
 use quorate_base::limits::{TXN_BYTES_MAX, TXN_COMMAND_BYTES, TXN_MEMORY_BYTES_MAX};
 use quorate_machine::Command;
-use quorate_machine::commands::{Flag, Spec, Where};
+use quorate_machine::commands::{Spec, Where};
+use quorate_machine::gateway_commands::Effect;
 
 /// A queued command.
 #[derive(Debug)]
@@ -20,6 +20,16 @@ pub(crate) enum Queued {
     Failed(Reply),
     /// A command that the gateway answers itself, during `EXEC`.
     Own(Vec<Bytes>),
+}
+
+impl Queued {
+    /// Its effect, if the gateway answers it.
+    pub(super) fn effect(&self) -> Effect {
+        match self {
+            Queued::Own(request) => table::effect(request),
+            Queued::Data(_) | Queued::Failed(_) => Effect::Ordinary,
+        }
+    }
 }
 
 /// The commands between `MULTI` and `EXEC`.
@@ -87,7 +97,7 @@ impl Multi {
             self.exceed();
             return Err(full);
         }
-        self.changes_functions |= name == "function" && !functions::only_looks(&request[1..]);
+        self.changes_functions |= queued.effect() == Effect::ChangesFunctions;
         if name == "script" {
             self.scripts.note(&request[1..]);
         }
@@ -114,7 +124,7 @@ impl Multi {
                 "ERR a transaction can't call a function after it has changed the libraries: change them before MULTI",
             ),
             // A read of a key that is too long loses nothing, since there is no such key.
-            Err(reply) if reply.is_over_limit() && spec.flag == Flag::Write => reply,
+            Err(reply) if reply.is_over_limit() && spec.may_write() => reply,
             command => {
                 return self.push(
                     spec.name,
@@ -147,10 +157,9 @@ impl Multi {
     /// Whether a queued command may write data, change functions or publish messages.
     #[must_use]
     pub(crate) fn may_write(&self) -> bool {
-        self.queue.iter().any(|(name, queued)| match queued {
+        self.queue.iter().any(|(_, queued)| match queued {
             Queued::Data(command) => command.is_write(),
-            Queued::Own(request) if *name == "function" => !functions::only_looks(&request[1..]),
-            Queued::Own(_) => PUBLISHES.contains(name),
+            Queued::Own(request) => table::effect(request).is_write(),
             Queued::Failed(_) => false,
         })
     }

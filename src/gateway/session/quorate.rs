@@ -2,17 +2,18 @@
 //! retry doesn't execute it twice; `CALL` does so in one request (`numbered.rs`). `PIPELINE` tells whether commands on different
 //! slots have an order. `UPGRADE` shows the nodes' releases, `SLOWLOG` slow commands with where their time went. `BACKUP` is for
 //! `quorate backup`, `SETTINGS` for what `CONFIG SET` has stored. The others are about the cluster's shards (`commands/shards.rs`) and nodes
-//! (`commands/nodes.rs`).
+//! (`commands/nodes.rs`), and about halted replicas (`commands/halted.rs`).
 
 use bytes::Bytes;
 
 use super::numbered::clients_number;
 use super::transaction::Transaction;
 use crate::burst::Order;
-use crate::commands::{backup, config, hot_keys, nodes, shards, slow, status, upgrade};
+use crate::commands::{backup, config, halted, hot_keys, nodes, shards, slow, status, upgrade};
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_cluster::Node;
+use quorate_raft::halting::Ruling;
 
 pub(super) async fn quorate(
     node: &Node,
@@ -23,7 +24,6 @@ pub(super) async fn quorate(
 ) -> Reply {
     match args {
         [sub] if sub.eq_ignore_ascii_case(b"status") => {
-            node.wait_until_free().await;
             match serde_json::to_vec(&status::status(node, shared)) {
                 Ok(json) => Reply::bulk(json),
                 Err(e) => Reply::err(format!("ERR {e}")),
@@ -49,8 +49,14 @@ pub(super) async fn quorate(
             Box::pin(config::stored(node, rest)).await
         }
         [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"upgrade") => {
-            node.wait_until_free().await;
             Box::pin(upgrade::upgrade(node, rest)).await
+        }
+        [sub] if sub.eq_ignore_ascii_case(b"halted") => halted::halted(node),
+        [sub, group, index] if sub.eq_ignore_ascii_case(b"skip") => {
+            Box::pin(halted::decide(node, Ruling::Skip, group, index)).await
+        }
+        [sub, group, index] if sub.eq_ignore_ascii_case(b"retry") => {
+            Box::pin(halted::decide(node, Ruling::Run, group, index)).await
         }
         [sub, word] if sub.eq_ignore_ascii_case(b"pipeline") => set_order(order, word),
         [sub, number @ ..] if number.len() == 3 && sub.eq_ignore_ascii_case(b"once") => {
@@ -84,7 +90,6 @@ fn set_order(order: &mut Order, word: &[u8]) -> Reply {
 async fn digests(node: &Node) -> Reply {
     let mut rows = Vec::new();
     for group in node.local_groups() {
-        node.wait_until_free().await;
         rows.push(match group.digest().await {
             Ok((index, digest)) => Reply::Array(vec![
                 Reply::bulk(group.id().to_string()),

@@ -21,7 +21,7 @@ use crate::burst::{self, Burst, Order};
 use crate::catalogue::table::{self, GatewayCommand};
 use crate::catalogue::{command, errors};
 use crate::commands::{acl, cluster, feeds, functions, nodes, pubsub, scripts, txn};
-use crate::connections::clients::{self, Client};
+use crate::connections::clients::Client;
 use crate::connections::output::Output;
 use crate::connections::tracking_options::ToRemember;
 use crate::observe::stats::StatsSlot;
@@ -31,6 +31,7 @@ use quorate_base::resp::Protocol;
 use quorate_cluster::{Execution, Node, run_for_client};
 use quorate_machine::Command;
 use quorate_machine::commands::{self, Where};
+use quorate_machine::gateway_commands::{InMulti, Tag};
 
 pub(crate) struct Session {
     pub(super) node: Node,
@@ -57,9 +58,6 @@ pub(crate) struct Session {
 }
 
 pub(super) const SELECT: &str = "select";
-
-/// Commands that are refused in `MULTI` and make its `EXEC` fail.
-const NOT_IN_MULTI: &[&str] = &["feed", "psync", "save", "shutdown", "sync"];
 
 impl Session {
     #[must_use]
@@ -162,7 +160,7 @@ impl Session {
             self.transaction.set_number(None);
         }
         let own = table::find(&request[0]).filter(|_| data.is_none());
-        if let Some(own) = own.filter(|own| !queues || own.immediate || reply.is_error()) {
+        if let Some(own) = own.filter(|own| !queues || own.in_multi != InMulti::Queued || reply.is_error()) {
             self.note_outcome(own.name, request, &reply);
         }
         // After a refused `WATCH`, `EXEC` replies nil, as it may in Redis.
@@ -205,7 +203,7 @@ impl Session {
     }
 
     pub(super) fn parse(&mut self, spec: &'static commands::Spec, args: &[Bytes]) -> Result<Command, Reply> {
-        if !self.node.knows_command(spec.name) {
+        if !self.node.knows_command(spec) {
             return Err(Reply::err(format!("ERR {}", quorate_machine::NOT_FINAL)));
         }
         let mut command = commands::parse_in(spec, args, self.at())?;
@@ -236,9 +234,6 @@ impl Session {
         let own = table::find(name);
         let arity = match (data, own) {
             (Some(spec), _) => commands::check_arity(spec, args),
-            (None, Some(own)) if own.name == "client" => {
-                table::check(own, args).and_then(|()| clients::check(args))
-            }
             (None, Some(own)) if own.name == "multi" => Multi::check(args),
             (None, Some(own)) if own.name == "cluster" && self.state.in_cluster_mode => {
                 cluster::check(own, args)
@@ -250,11 +245,11 @@ impl Session {
             return self.refuse(own, reply);
         }
         if self.subscriptions.monitors()
-            && (data.is_some() || own.is_some_and(|own| own.name.ends_with("subscribe")))
+            && (data.is_some() || own.is_some_and(|own| own.subscribes() || own.has(Tag::Unsubscribes)))
         {
             return Reply::err("ERR Replica can't interact with the keyspace");
         }
-        if self.only_listens() && !own.is_some_and(|own| table::LISTENERS_MAY.contains(&own.name)) {
+        if self.only_listens() && !own.is_some_and(|own| own.has(Tag::WhileListening)) {
             let name = data
                 .map(|spec| spec.name)
                 .or(own.map(|own| own.name))
@@ -267,7 +262,7 @@ impl Session {
         if let Err(reply) = self.refused_state.check(&self.state, &self.transaction, request) {
             return self.refuse(own, reply);
         }
-        let is_queued = self.transaction.is_open() && !own.is_some_and(|own| own.immediate);
+        let is_queued = self.transaction.is_open() && own.is_none_or(|own| own.in_multi == InMulti::Queued);
         if self.order.has_failed() && !is_queued && self.transaction.may_write(request) {
             return self.refuse(own, burst::after_failure());
         }
@@ -296,11 +291,11 @@ impl Session {
                     },
                 }
             }
-            (None, Some(own)) if self.transaction.is_open() && NOT_IN_MULTI.contains(&own.name) => {
+            (None, Some(own)) if self.transaction.is_open() && own.in_multi == InMulti::Aborts => {
                 self.transaction.spoil();
                 Reply::err("ERR Command not allowed inside a transaction")
             }
-            (None, Some(own)) if self.transaction.is_open() && !own.immediate => {
+            (None, Some(own)) if self.transaction.is_open() && own.in_multi == InMulti::Queued => {
                 match self.transaction.multi_mut() {
                     Some(multi) => {
                         if own.name == SELECT {

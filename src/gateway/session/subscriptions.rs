@@ -109,7 +109,7 @@ impl Subscriptions {
         }
     }
 
-    /// Whether only `table::LISTENERS_MAY` are allowed. RESP2 can't distinguish the replies of other commands from messages.
+    /// Whether only commands with `Tag::WhileListening` are allowed. RESP2 can't distinguish the replies of others from messages.
     pub(super) fn only_listens(&self, protocol: Protocol) -> bool {
         protocol == Protocol::Resp2 && self.has_any()
     }
@@ -142,8 +142,9 @@ impl Subscriptions {
         let id = self.id;
         let listener = self.listener.get_or_insert_with(|| node.pubsub().listen(id));
         let (mut confirmations, mut full) = (Vec::new(), None);
+        let uncounted = listener.to.len() - listener.count(counted(kind));
         let mut confirm = |listener: &Listener, name: Reply| {
-            confirmations.push(push(word, [name, Reply::count(listener.count(counted(kind)))]));
+            confirmations.push(push(word, [name, Reply::count(listener.to.len() - uncounted)]));
         };
         if subscribes {
             for name in args {
@@ -157,9 +158,12 @@ impl Subscriptions {
             }
         } else {
             let of_kind = listener.to.iter().filter(|(other, _)| *other == kind);
-            let all: Vec<Bytes> = of_kind.map(|(_, name)| name.clone()).collect();
-            let names = if args.is_empty() { &all[..] } else { args };
-            for name in names {
+            let names: Vec<Bytes> = if args.is_empty() {
+                of_kind.map(|(_, name)| name.clone()).collect()
+            } else {
+                args.to_vec()
+            };
+            for name in &names {
                 listener.unsubscribe(kind, name);
                 confirm(listener, Reply::Bulk(name.clone()));
             }

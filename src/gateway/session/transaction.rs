@@ -1,23 +1,46 @@
 //! What a connection has prepared for its next `EXEC` or write: the queue of `MULTI`, the versions of watched keys, and the client's
 //! number.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::multi::Multi;
 use super::numbered;
-use crate::catalogue::table::{self, PUBLISHES};
-use crate::commands::functions;
+use crate::catalogue::table;
 use quorate_base::database::key_in;
 use quorate_base::limits::{KEY_BYTES_MAX, WATCHED_BYTES_MAX, WATCHED_KEYS_MAX};
 use quorate_base::{Reply, RequestId};
 use quorate_cluster::Node;
 use quorate_machine::Condition;
-use quorate_machine::commands::{self, Flag};
+use quorate_machine::commands::{self};
+
+/// The versions of the watched keys.
+#[derive(Default)]
+struct Watched {
+    conditions: Vec<Condition>,
+    /// The key of each condition.
+    keys: BTreeSet<Option<Bytes>>,
+    /// The size of the conditions' keys.
+    bytes: usize,
+}
+
+impl Watched {
+    /// Keys that are watched already keep their older versions, so that changes since then are noticed.
+    fn add(&mut self, mut conditions: Vec<Condition>) {
+        conditions.retain(|new| !self.keys.contains(&new.key().cloned()));
+        for condition in conditions {
+            self.bytes += condition.key().map_or(0, Bytes::len);
+            self.keys.insert(condition.key().cloned());
+            self.conditions.push(condition);
+        }
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Transaction {
     multi: Option<Multi>,
-    watched: Vec<Condition>,
+    watched: Watched,
     /// The reply to the next `EXEC`, since a `WATCH` has failed.
     refused_watch: Option<Reply>,
     /// The client's number for its next write.
@@ -60,7 +83,7 @@ impl Transaction {
         let multi = self.multi.take()?;
         Some((
             multi,
-            std::mem::take(&mut self.watched),
+            std::mem::take(&mut self.watched).conditions,
             self.refused_watch.take(),
         ))
     }
@@ -80,14 +103,13 @@ impl Transaction {
     /// Whether a request may write data, change functions or publish messages.
     pub(super) fn may_write(&self, request: &[Bytes]) -> bool {
         let request = numbered::called(request).unwrap_or(request);
-        let Some((name, args)) = request.split_first() else {
+        let Some(name) = request.first() else {
             return false;
         };
         match (commands::find(name), table::find(name).map(|own| own.name)) {
-            (Some(spec), _) => spec.flag == Flag::Write,
+            (Some(spec), _) => spec.may_write(),
             (None, Some("exec")) => self.multi.as_ref().is_some_and(Multi::may_write),
-            (None, Some("function")) => !functions::only_looks(args),
-            (None, Some(name)) => PUBLISHES.contains(&name),
+            (None, Some(_)) => table::effect(request).is_write(),
             (None, None) => false,
         }
     }
@@ -100,29 +122,20 @@ impl Transaction {
     /// `WATCH`: remembers the versions of keys. `EXEC` runs only if they are still the same.
     pub(super) async fn watch(&mut self, node: &Node, database: u16, names: &[Bytes]) -> Reply {
         let keys: Vec<Bytes> = names.iter().map(|name| key_in(database, name)).collect();
-        if self.watched.len() + keys.len() > WATCHED_KEYS_MAX {
+        if self.watched.conditions.len() + keys.len() > WATCHED_KEYS_MAX {
             return Reply::err(format!(
                 "ERR a connection may watch {WATCHED_KEYS_MAX} keys at the most"
             ));
         }
-        let bytes = self
-            .watched
-            .iter()
-            .filter_map(Condition::key)
-            .chain(&keys)
-            .map(Bytes::len);
-        if bytes.sum::<usize>() > WATCHED_BYTES_MAX || keys.iter().any(|key| key.len() > KEY_BYTES_MAX) {
+        let bytes = self.watched.bytes + keys.iter().map(Bytes::len).sum::<usize>();
+        if bytes > WATCHED_BYTES_MAX || keys.iter().any(|key| key.len() > KEY_BYTES_MAX) {
             return Reply::err(format!(
                 "ERR a key may have {KEY_BYTES_MAX} bytes at the most, and all that a connection watches {WATCHED_BYTES_MAX}"
             ));
         }
         match node.versions(&keys).await {
             Ok(conditions) => {
-                // Keys that are watched already keep their older versions, so that changes since then are noticed.
-                let known = self.watched.clone();
-                let watched = |new: &Condition| known.iter().any(|old| old.key() == new.key());
-                self.watched
-                    .extend(conditions.into_iter().filter(|condition| !watched(condition)));
+                self.watched.add(conditions);
                 Reply::ok()
             }
             Err(error) => {
@@ -134,7 +147,7 @@ impl Transaction {
     }
 
     pub(super) fn unwatch(&mut self) {
-        self.watched.clear();
+        self.watched = Watched::default();
         self.refused_watch = None;
     }
 }

@@ -3,9 +3,23 @@
 
 use bytes::Bytes;
 
-use super::streams::selects_by_time;
+use super::transfer::Transfer;
 use super::{Call, Command, ExpireWhen, Expiry, find, hashes, parse_plain};
 use quorate_base::Reply;
+
+/// How a shard can repeat what a write has done at a gateway.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Effect {
+    /// The same command has the same effect.
+    Verbatim,
+    /// It has the same effect only at the same time.
+    Timed,
+    TimedIf(fn(&Command) -> bool),
+    /// The function appends other commands, given the reply. If it returns `None`, the effect is [`Effect::Timed`].
+    Rewritten(fn(&Call, &Reply, &mut Vec<Command>) -> Option<()>),
+    /// It may read keys that are not among its arguments, so only the new value tells.
+    OnlyValue,
+}
 
 impl Command {
     /// Appends commands that repeat the change which this command made when it replied `reply`, if they run on the same
@@ -15,52 +29,40 @@ impl Command {
         if reply.is_error() || !self.is_write() {
             return Some(());
         }
-        match self {
-            _ if self.compares_with_now() => return None,
-            Command::Call(call) => match call.parts() {
-                ("spop", args) => return spop(args, reply, all),
-                ("xadd", args) => return xadd(args, reply, all),
-                // On a single list, two commands could remove it between them, and with it its expiry.
-                ("lmove" | "rpoplpush" | "blmove" | "brpoplpush", args @ [from, to, ..]) if from != to => {
-                    return moved(args, reply, all);
-                }
-                ("smove", args) => return moved_member(args, reply, all),
-                (name, _) if name.ends_with("mpop") || name.starts_with('b') && name.contains("pop") => {
-                    return popped(call, reply, all);
-                }
-                // All but `SORT` depend on the time. `SORT` may read keys on other shards that are not among its arguments.
-                ("xclaim" | "xautoclaim" | "xdelay" | "xpromote" | "sort", _) => return None,
-                ("hexpire" | "hpexpire" | "hexpireat" | "hpexpireat", args) => {
-                    return hexpire(call, args, reply, all);
-                }
-                ("xreadgroup", args) if selects_by_time(args) => return None,
-                _ => {}
-            },
-            _ => {}
+        match (self.effect(), self) {
+            (Some(Effect::Timed | Effect::OnlyValue), _) => return None,
+            (Some(Effect::TimedIf(is_timed)), _) if is_timed(self) => return None,
+            (Some(Effect::Rewritten(rewrite)), Command::Call(call)) => return rewrite(call, reply, all),
+            _ => all.push(self.clone()),
         }
-        all.push(self.clone());
         Some(())
     }
 
-    /// Whether the effect depends on how a time among the arguments compares to the time at which the command runs.
-    fn compares_with_now(&self) -> bool {
-        let at = |expiry: &Expiry| matches!(expiry, Expiry::When(ExpireWhen::At(_)));
-        match self {
-            Command::Expire(expire) => expire.compares_with_now(),
-            Command::Set(set) => at(&set.expiry),
-            Command::GetEx { expiry, .. } => at(expiry),
-            Command::Call(call) => {
-                let (name, args) = call.parts();
-                let has = |word: &[u8]| args.iter().any(|arg| arg.eq_ignore_ascii_case(word));
-                match name {
-                    "msetex" | "increx" | "hgetex" | "hsetex" => has(b"exat") || has(b"pxat"),
-                    "mrestore" => true,
-                    _ => name.starts_with("restore") && has(b"absttl"),
-                }
-            }
-            _ => false,
-        }
+    fn effect(&self) -> Option<Effect> {
+        Some(*self.spec()?.write()?.2)
     }
+
+    /// See [`Effect::OnlyValue`].
+    pub(crate) fn is_unrepeatable(&self) -> bool {
+        matches!(self.effect(), Some(Effect::OnlyValue))
+    }
+}
+
+/// Whether the effect depends on how an expiry compares to the time at which the command runs.
+pub(super) fn compares_with_now(command: &Command) -> bool {
+    let at = |expiry: &Expiry| matches!(expiry, Expiry::When(ExpireWhen::At(_)));
+    match command {
+        Command::Expire(expire) => expire.compares_with_now(),
+        Command::Set(set) => at(&set.expiry),
+        Command::GetEx { expiry, .. } => at(expiry),
+        _ => false,
+    }
+}
+
+/// Whether one of these words is among the arguments.
+pub(super) fn has(command: &Command, words: &[&str]) -> bool {
+    let is_one = |arg: &Bytes| words.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes()));
+    command.args().iter().any(is_one)
 }
 
 fn command(name: &str, args: &[Bytes]) -> Option<Command> {
@@ -68,7 +70,8 @@ fn command(name: &str, args: &[Bytes]) -> Option<Command> {
 }
 
 /// Removes the members that were drawn.
-fn spop(args: &[Bytes], reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
+pub(super) fn spop(call: &Call, reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
+    let (_, args) = call.parts();
     let drawn: Vec<&Reply> = match reply {
         Reply::Nil => Vec::new(),
         Reply::Array(members) | Reply::Set(members) => members.iter().collect(),
@@ -86,41 +89,38 @@ fn spop(args: &[Bytes], reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
     Some(())
 }
 
-/// Moves the element by a command on each of the two lists, which may be on different shards.
-fn moved(args: &[Bytes], reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
-    let element = match reply {
-        Reply::Nil => return Some(()),
-        Reply::Bulk(element) => element,
+/// Pops or moves the same elements by commands on single keys, since the keys may be on different shards.
+pub(super) fn transfer(call: &Call, reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
+    match (call.transfer()?, reply) {
+        (_, Reply::Nil | Reply::NilArray | Reply::Int(0)) => {}
+        // On a single key, two commands could remove it between them, and with it its expiry.
+        (Transfer::Move { from, to, .. }, _) if from == to => all.push(Command::Call(call.clone())),
+        (Transfer::MoveMember { from, to, .. }, _) if from == to => {}
+        (Transfer::Move { from, to, out, into }, Reply::Bulk(element)) => {
+            all.push(command(out.pop(), std::slice::from_ref(from))?);
+            all.push(command(into.push(), &[to.clone(), element.clone()])?);
+        }
+        (Transfer::MoveMember { from, to, member }, _) => {
+            all.push(command("srem", &[from.clone(), member.clone()])?);
+            all.push(command("sadd", &[to.clone(), member.clone()])?);
+        }
+        (Transfer::Pop { side, .. }, Reply::Array(parts)) => {
+            let (key, count) = match parts.as_slice() {
+                [Reply::Bulk(key), Reply::Array(popped)] => (key, popped.len()),
+                [Reply::Bulk(key), ..] => (key, 1),
+                _ => return None,
+            };
+            let args = [call.key_named(key)?.clone(), count.to_string().into()];
+            all.push(command(side.pop(), &args)?);
+        }
         _ => return None,
-    };
-    let is_left = |word: &Bytes| word.eq_ignore_ascii_case(b"left");
-    let (from, to, out, into) = match args {
-        // The third argument is the timeout of `BRPOPLPUSH`.
-        [from, to] | [from, to, _] => (from, to, false, true),
-        [from, to, out, into, ..] => (from, to, is_left(out), is_left(into)),
-        _ => return None,
-    };
-    let pop = if out { "lpop" } else { "rpop" };
-    let push = if into { "lpush" } else { "rpush" };
-    all.push(command(pop, std::slice::from_ref(from))?);
-    all.push(command(push, &[to.clone(), element.clone()])?);
-    Some(())
-}
-
-/// As [`moved`], for a member of a set.
-fn moved_member(args: &[Bytes], reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
-    let ([from, to, member], Reply::Int(moved)) = (args, reply) else {
-        return None;
-    };
-    if *moved == 1 && from != to {
-        all.push(command("srem", &[from.clone(), member.clone()])?);
-        all.push(command("sadd", &[to.clone(), member.clone()])?);
     }
     Some(())
 }
 
 /// Sets the time of the fields that have got it, without the condition, and deletes those that were deleted because it had come.
-fn hexpire(call: &Call, args: &[Bytes], reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
+pub(super) fn hexpire(call: &Call, reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
+    let (_, args) = call.parts();
     let ([key, time, ..], Reply::Array(done)) = (args, reply) else {
         return None;
     };
@@ -149,41 +149,9 @@ fn hexpire(call: &Call, args: &[Bytes], reply: &Reply, all: &mut Vec<Command>) -
     Some(())
 }
 
-/// Pops as many elements from the only key that had any.
-fn popped(call: &Call, reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
-    let (name, args) = call.parts();
-    let (key, count) = match reply {
-        Reply::Nil | Reply::NilArray => return Some(()),
-        Reply::Array(parts) => match parts.as_slice() {
-            [Reply::Bulk(key), Reply::Array(popped)] => (key, popped.len()),
-            [Reply::Bulk(key), _] | [Reply::Bulk(key), _, _] => (key, 1),
-            _ => return None,
-        },
-        _ => return None,
-    };
-    let pop = match name {
-        "blpop" => "lpop",
-        "brpop" => "rpop",
-        "bzpopmin" => "zpopmin",
-        "bzpopmax" => "zpopmax",
-        _ => args
-            .iter()
-            .rev()
-            .find_map(|word| match word.to_ascii_lowercase().as_slice() {
-                b"left" => Some("lpop"),
-                b"right" => Some("rpop"),
-                b"min" => Some("zpopmin"),
-                b"max" => Some("zpopmax"),
-                _ => None,
-            })?,
-    };
-    let key = call.key_named(key)?.clone();
-    all.push(command(pop, &[key, count.to_string().into()])?);
-    Some(())
-}
-
 /// Adds the entry with the id that was generated for it.
-fn xadd(args: &[Bytes], reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
+pub(super) fn xadd(call: &Call, reply: &Reply, all: &mut Vec<Command>) -> Option<()> {
+    let (_, args) = call.parts();
     let id = match reply {
         Reply::Nil => return Some(()),
         Reply::Bulk(id) => id,

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use super::Subcommand;
 use crate::values::Cursor;
 use quorate_base::Reply;
 
@@ -104,31 +105,22 @@ pub fn shown(name: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(name.split(|byte| *byte == 0).next().unwrap_or_default())
 }
 
-/// Reads the name of a subcommand and checks its number of arguments. `known` has names and arities. Returns the name
-/// in lower case and as it was given.
-pub(crate) fn subcommand(a: &mut Args<'_>, known: &[(&str, i64)]) -> Result<(String, Bytes), Reply> {
+/// Reads the name of a subcommand and checks its number of arguments. Returns the name in lower case and as it was given.
+pub(crate) fn subcommand(a: &mut Args<'_>, known: &[Subcommand]) -> Result<(String, Bytes), Reply> {
     let given = a.next()?.clone();
     let word = String::from_utf8_lossy(&given).to_ascii_lowercase();
-    let Some((_, arity)) = known.iter().find(|(name, _)| *name == word) else {
+    let Some(found) = known.iter().find(|known| known.is(&given)) else {
         let given = shown(&given[..given.len().min(128)]);
         let name = a.name().to_ascii_uppercase();
         return Err(Reply::err(format!(
             "ERR unknown subcommand '{given}'. Try {name} HELP."
         )));
     };
-    if fits(*arity, a.remaining() + 2) {
+    if fits(found.arity, a.remaining() + 2) {
         Ok((word, given))
     } else {
         Err(wrong_arity(&format!("{}|{word}", a.name())))
     }
-}
-
-/// Only checks the subcommand, which comes first in `args`, and its number of arguments.
-///
-/// # Errors
-/// The reply for an unknown subcommand or a wrong number of arguments.
-pub fn check_subcommand(name: &str, args: &[Bytes], known: &[(&str, i64)]) -> Result<(), Reply> {
-    subcommand(&mut Args::new(name, args), known).map(drop)
 }
 
 /// Parses an integer like Redis's `string2ll`: no spaces, no plus sign, no leading zeros.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::args::{Args, parse_f64, parse_i64};
+use super::transfer::{Side, Transfer};
 use super::{Command, Done, lists, zsets};
 use crate::overlay::Overlay;
 use crate::values::Kind;
@@ -15,6 +16,57 @@ use crate::values::ValueRef;
 use crate::values::stream::{self, Id};
 use quorate_base::database::name_of;
 use quorate_base::{Millis, Reply};
+
+commands! {
+    "blpop" "Returns and removes the first element of a list, waiting for one." {
+        run: Waits(blpop, lists_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
+        across: Elements(|args| transfer::pop_one(args, Side::Left)),
+        access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "list", acl: &[Lists, Slow], tags: &[NoScript], docs: AS_REDIS,
+    }
+    "brpop" "Returns and removes the last element of a list, waiting for one." {
+        run: Waits(brpop, lists_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
+        across: Elements(|args| transfer::pop_one(args, Side::Right)),
+        access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "list", acl: &[Lists, Slow], tags: &[NoScript], docs: AS_REDIS,
+    }
+    "blmove" "Moves an element from one list to another and returns it, waiting for one." {
+        run: Waits(blmove, source_then_timeout), arity: 6, keys: At(&[key_at(1, "RW access delete"), key_at(2, "RW insert")]),
+        across: Elements(transfer::between_sides),
+        access: Writes(Grows, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "6.2.0", group: "list", acl: &[Lists, Slow], tags: &[NoScript], docs: AS_REDIS,
+    }
+    "brpoplpush" "Moves the last element of a list to the front of another, waiting for one." {
+        run: Waits(brpoplpush, source_then_timeout), arity: 4, keys: At(&[key_at(1, "RW access delete"), key_at(2, "RW insert")]),
+        across: Elements(transfer::right_to_left),
+        access: Writes(Grows, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "2.2.0", group: "list", acl: &[Lists, Slow], tags: &[NoScript], docs: AS_REDIS,
+    }
+    "blmpop" "Returns and removes elements of the first list that is not empty, waiting for one." {
+        run: Waits(blmpop, timeout_then_lists), arity: -5, keys: At(&[numkeys_at(2, 1, "RW access delete")]),
+        across: Elements(|args| transfer::pop_many(args.get(1..)?, transfer::OF_LISTS)),
+        access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: AnySize, work: Visits(CountOption),
+        since: Rules::FIRST, version: "7.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "bzpopmin" "Returns and removes the member with the lowest score, waiting for one." {
+        run: Waits(bzpopmin, sorted_sets_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
+        across: Elements(|args| transfer::pop_one(args, Side::Lowest)),
+        access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "5.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[NoScript], docs: AS_REDIS,
+    }
+    "bzpopmax" "Returns and removes the member with the highest score, waiting for one." {
+        run: Waits(bzpopmax, sorted_sets_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
+        across: Elements(|args| transfer::pop_one(args, Side::Highest)),
+        access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "5.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[NoScript], docs: AS_REDIS,
+    }
+    "bzmpop" "Returns and removes members of the first sorted set that is not empty, waiting for one." {
+        run: Waits(bzmpop, timeout_then_sorted_sets), arity: -5, keys: At(&[numkeys_at(2, 1, "RW access delete")]),
+        across: Elements(|args| transfer::pop_many(args.get(1..)?, transfer::OF_SORTED_SETS)),
+        access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: AnySize, work: Handles(CountOption),
+        since: Rules::FIRST, version: "7.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+}
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
@@ -132,27 +184,16 @@ impl Command {
     #[must_use]
     pub fn undone(&self, reply: &Reply) -> Option<Command> {
         let Command::Call(call) = self else { return None };
-        let (name, args) = call.parts();
+        let Transfer::Pop { side, .. } = call.transfer().filter(|_| call.may_wait())? else {
+            return None;
+        };
         let Reply::Array(parts) = reply else { return None };
         let (key, rest) = parts.split_first()?;
         let mut elements = Vec::new();
         for part in rest {
             flatten(part, &mut elements)?;
         }
-        let from_left = match name {
-            "blmpop" => {
-                let count = usize::try_from(parse_i64(args.get(1)?)?).ok()?;
-                args.get(count + 2)?.eq_ignore_ascii_case(b"LEFT")
-            }
-            _ => name == "blpop",
-        };
-        let name = match name {
-            "blpop" | "brpop" | "blmpop" if from_left => "lpush",
-            "blpop" | "brpop" | "blmpop" => "rpush",
-            "bzpopmin" | "bzpopmax" | "bzmpop" => "zadd",
-            _ => return None,
-        };
-        if name == "zadd" {
+        if matches!(side, Side::Lowest | Side::Highest) {
             elements.chunks_exact_mut(2).for_each(<[Bytes]>::reverse);
             // A member that was added again meanwhile keeps its newer score.
             elements.insert(0, Bytes::from_static(b"NX"));
@@ -161,7 +202,7 @@ impl Command {
         }
         let Reply::Bulk(key) = key else { return None };
         elements.insert(0, call.key_named(key)?.clone());
-        super::parse(super::find(name.as_bytes())?, &elements).ok()
+        super::parse(super::find(side.push().as_bytes())?, &elements).ok()
     }
 }
 
@@ -261,27 +302,27 @@ fn pop_first(view: View<'_, '_>, a: &mut Args<'_>, end: lists::End) -> Done {
     Ok(Reply::NilArray)
 }
 
-pub(crate) fn blpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn blpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop_first(view, a, lists::End::Left)
 }
 
-pub(crate) fn brpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn brpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop_first(view, a, lists::End::Right)
 }
 
-pub(crate) fn blmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn blmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (until, wanted) = (a.next()?, lists::popping(a)?);
     timeout(until)?;
     lists::pop_first(view, wanted)
 }
 
-pub(crate) fn blmove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn blmove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (from, to, out, into) = (a.key()?, a.key()?, lists::end(a)?, lists::end(a)?);
     timeout(a.next()?)?;
     lists::shift(view, &from, &to, out, into)
 }
 
-pub(crate) fn brpoplpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn brpoplpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (from, to) = (a.key()?, a.key()?);
     timeout(a.next()?)?;
     lists::shift(view, &from, &to, lists::End::Right, lists::End::Left)
@@ -297,15 +338,15 @@ fn pop_score(view: View<'_, '_>, a: &mut Args<'_>, from_top: bool) -> Done {
     Ok(Reply::NilArray)
 }
 
-pub(crate) fn bzpopmin(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn bzpopmin(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop_score(view, a, false)
 }
 
-pub(crate) fn bzpopmax(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn bzpopmax(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop_score(view, a, true)
 }
 
-pub(crate) fn bzmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn bzmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (until, wanted) = (a.next()?, zsets::popping(a)?);
     timeout(until)?;
     zsets::pop_first(view, wanted)

@@ -1,5 +1,5 @@
-//! Commands that are held and logged as their name and arguments, and parsed when they run ([`Call`]). Only the command
-//! table defines what they do.
+//! Commands that are held and logged as their name and arguments, and parsed when they run ([`Call`]). Only their
+//! declarations define what they do.
 
 use std::sync::LazyLock;
 
@@ -8,12 +8,12 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
 
-use super::args::{Args, parse_i64};
+use super::args::Args;
 use super::blocking::Waits;
 use super::copies::Arguments;
-use super::table::{self, Flag, Movable, Spec};
-use super::{Command, Done};
-use super::{geo, hashes, json, sort, streams, strings};
+use super::table::spec::{Access, Across, Form, Join, Role, Spec};
+use super::transfer::Transfer;
+use super::{Command, Done, table};
 use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
 use quorate_base::Reply;
@@ -55,7 +55,7 @@ impl Call {
     /// The keys among the arguments; none if the arguments are wrong.
     #[must_use]
     pub fn keys(&self) -> SmallVec<[&Bytes; 2]> {
-        self.spec.keys_in(&self.args)
+        self.spec.keys.among(&self.args)
     }
 
     /// The key with this name, as replies have it.
@@ -72,28 +72,43 @@ impl Call {
 
     #[must_use]
     pub fn is_write(&self) -> bool {
-        self.spec.flag == Flag::Write
-            && match self.spec.movable {
-                Some(Movable::Stored) => sort::writes(&self.args),
-                Some(Movable::StoredNear) => geo::writes(&self.args),
-                _ => self.spec.name != "hgetex" || !hashes::expiring::only_gets(&self.args),
-            }
+        match self.spec.access {
+            Access::Reads | Access::Looks => false,
+            Access::Writes(..) => true,
+            Access::WritesIf(writes, ..) => writes(&self.args),
+        }
     }
 
-    /// The parts of a command with so many keys: each has one key, whose position comes with it. `None` if it can't be split.
     #[must_use]
-    pub fn shares(&self, keys: usize) -> Option<impl Iterator<Item = (usize, Command)>> {
-        let of_streams = || {
-            (0..keys)
-                .map(|at| Some((at, streams::share(self.spec, &self.args, at)?)))
-                .collect()
+    pub fn spec(&self) -> &'static Spec {
+        self.spec
+    }
+
+    /// What its subcommand does, if it has one.
+    pub(super) fn role(&self) -> Option<Role> {
+        let word = self.args.first()?;
+        Some(self.spec.subcommands().iter().find(|known| known.is(word))?.role)
+    }
+
+    /// What it pops or moves. `None` for other commands, and if the arguments are wrong.
+    pub(super) fn transfer(&self) -> Option<Transfer<'_>> {
+        let Across::Elements(describe) = self.spec.across else {
+            return None;
         };
-        let shares = json::shares(self.spec.name, &self.args).or_else(of_streams)?;
-        Some(
-            shares
-                .into_iter()
-                .map(|(at, args)| (at, Command::Call(Call { args, ..*self }))),
-        )
+        describe(&self.args)
+    }
+
+    /// The parts of the command: each has one key, whose position comes with it. `None` if it can't be split.
+    #[must_use]
+    pub fn shares(&self) -> Option<(impl Iterator<Item = (usize, Command)>, Join)> {
+        let Across::ByKey(split, join) = self.spec.across else {
+            return None;
+        };
+        let shares = split(&self.args)?.into_iter();
+        Some((
+            shares.map(|(at, args)| (at, Command::Call(Call { args, ..*self }))),
+            join,
+        ))
     }
 
     /// Approximate size in bytes, for limits.
@@ -128,10 +143,6 @@ impl Call {
         }
     }
 
-    pub(crate) fn is_json(&self) -> bool {
-        self.spec.group == "json"
-    }
-
     fn args(&self) -> Args<'_> {
         let mut args = Args::new(self.spec.name, &self.args);
         args.is_resp3 = self.is_resp3;
@@ -144,46 +155,10 @@ impl Call {
 
     /// Runs the command as in the first release, whose scans had other cursors.
     pub(super) fn run_like_first_release(&self, view: &mut Overlay<'_>) -> Done {
-        streams::guard(view, self.spec.name, &self.args)?;
+        if let Form::Guarded(_, guard) = self.spec.run {
+            guard(view, self.spec.name, &self.args)?;
+        }
         (self.run)(view, &mut self.args().with_long_cursors())
-    }
-}
-
-impl Spec {
-    /// The keys among the arguments after the name; none if the arguments are wrong.
-    pub(super) fn keys_in<'a>(&self, args: &'a [Bytes]) -> SmallVec<[&'a Bytes; 2]> {
-        let mut keys = SmallVec::new();
-        let (first, last, step) = self.keys;
-        if first > 0 {
-            let place = |at: i64| usize::try_from(at).unwrap_or(usize::MAX);
-            let end = if last < 0 {
-                i64::try_from(args.len()).unwrap_or(i64::MAX) + 1 + last
-            } else {
-                last
-            };
-            let end = place(end).min(args.len());
-            keys.extend(
-                (place(first - 1)..end)
-                    .step_by(place(step).max(1))
-                    .map(|at| &args[at]),
-            );
-        }
-        match self.movable {
-            Some(Movable::Streams) => return streams::keys(args),
-            Some(Movable::Stored) => return sort::keys(args),
-            Some(Movable::StoredNear) => return geo::keys(args),
-            Some(Movable::CountedPairs) => return strings::msetex::keys(args),
-            Some(Movable::Counted(_)) | None => {}
-        }
-        if let Some(Movable::Counted(at)) = self.movable {
-            let count = args.get(at).and_then(|count| parse_i64(count));
-            let count = count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
-            match args.get(at + 1..).and_then(|rest| rest.get(..count)) {
-                Some(counted) if count > 0 => keys.extend(counted),
-                _ => keys.clear(),
-            }
-        }
-        keys
     }
 }
 
@@ -206,7 +181,7 @@ impl<'de> Deserialize<'de> for Call {
         let unknown = || D::Error::custom(format!("unknown command {name:?}"));
         let plain = name.strip_suffix(RESP3);
         let spec = table::find(plain.unwrap_or(&name).as_bytes()).ok_or_else(unknown)?;
-        let run = spec.run().ok_or_else(unknown)?;
+        let run = spec.function().ok_or_else(unknown)?;
         Ok(Call {
             spec,
             run,

@@ -6,11 +6,44 @@ use super::args::{Args, parse_i64, wrong_arity};
 use super::expiry::ExpireWhen;
 use super::{Done, View};
 use crate::Rules;
+use crate::overlay::room::size_of_copy;
 use crate::rdb::{self, Refused};
 use crate::values::{Kind, Value};
 use quorate_base::LARGE_DUMP;
 use quorate_base::limits::DUMPED_BYTES_MAX;
 use quorate_base::{Millis, Reply};
+
+/// A compressed payload may have an element for so few bytes.
+const PAYLOAD_ITEM_BYTES: usize = 16;
+
+commands! {
+    "dump" "Returns what a key holds as bytes, in Redis's form." {
+        run: Called(dump), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "2.6.0", group: "generic", acl: &[Keyspace, Slow], tags: &[Tip("nondeterministic_output")],
+        docs: AS_REDIS,
+    }
+    "restore" "Makes a key of what DUMP has returned, here or in Redis." {
+        run: Called(restore), arity: -4, keys: At(&[key_at(1, "OW update")]), across: OneKey,
+        access: Writes(Amplifies, Each(Events::GENERIC, "restore"), TimedIf(|it| again::has(it, &["absttl"]))), misses: NoKey,
+        reply: AnySize, work: Computed(|it, _| it.weight() / PAYLOAD_ITEM_BYTES),
+        since: Rules::FIRST, version: "2.6.0", group: "generic", acl: &[Keyspace, Slow, Dangerous], tags: &[Restores], docs: AS_REDIS,
+    }
+    "mrestore" "Replaces keys by what DUMP has returned, all or none; `MRESTORE key unix-ms payload …`." {
+        run: Called(mrestore), arity: -4, keys: At(&[keys_from(1, -1, 3, "OW update")]), across: WholeValues,
+        access: Writes(Amplifies, Each(Events::GENERIC, "restore"), Timed), misses: NoKey, reply: Short, work: Computed(|it, _| it.weight() / PAYLOAD_ITEM_BYTES),
+        since: Rules::MRESTORE, version: "quorate-0.1.0", group: "generic", acl: &[Keyspace, Slow, Dangerous], tags: &[Restores],
+        docs: "complexity As RESTORE for each key.\n\
+            arguments data,block,*(key,key,#0 unix-time-milliseconds,unix-time serialized-value,string)",
+    }
+    "restore-asking" "As RESTORE, for Redis Cluster's own use." {
+        run: Called(restore), arity: -4, keys: At(&[key_at(1, "OW update")]), across: OneKey,
+        access: Writes(Amplifies, Each(Events::GENERIC, "restore"), TimedIf(|it| again::has(it, &["absttl"]))), misses: NoKey,
+        reply: AnySize, work: Computed(|it, _| it.weight() / PAYLOAD_ITEM_BYTES),
+        since: Rules::FIRST, version: "3.0.0", group: "server", acl: &[Keyspace, Slow, Dangerous], tags: &[Asking, Restores],
+        docs: AS_REDIS,
+    }
+}
 
 /// `FREQ` is of one byte in Redis.
 const FREQUENCY_MAX: i64 = 255;
@@ -22,7 +55,7 @@ struct Options {
     absolute: bool,
 }
 
-pub(crate) fn dump(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn dump(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let Some((value, _)) = view.get(&key) else {
         return Ok(Reply::Nil);
@@ -30,7 +63,7 @@ pub(crate) fn dump(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     rdb::dump(value).map(Reply::bulk).map_err(refusal)
 }
 
-pub(crate) fn restore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn restore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, ttl, payload) = (a.key()?, a.next()?, a.next()?);
     let options = options(a)?;
     if !options.replace && view.contains(&key) {
@@ -45,13 +78,14 @@ pub(crate) fn restore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     }
     let values = rdb::load_all([&payload[..]].into_iter(), DUMPED_BYTES_MAX, view.rules());
     for value in values.map_err(refusal)? {
+        view.claim(&key, size_of_copy(value.view()))?;
         put(view, &key, value, expires);
     }
     Ok(Reply::ok())
 }
 
 /// `MRESTORE key unix-time-milliseconds payload [key …]`: as `RESTORE … REPLACE ABSTTL` for each key. After an error, none is written.
-pub(crate) fn mrestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn mrestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if !a.remaining().is_multiple_of(3) {
         return Err(wrong_arity(a.name()));
     }
@@ -61,6 +95,9 @@ pub(crate) fn mrestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     }
     let payloads = keys.iter().map(|(_, _, payload)| &payload[..]);
     let values = rdb::load_all(payloads, DUMPED_BYTES_MAX, view.rules()).map_err(refusal)?;
+    if let Some((first, ..)) = keys.first() {
+        view.claim(first, values.iter().map(|value| size_of_copy(value.view())).sum())?;
+    }
     for ((key, expires, _), value) in keys.into_iter().zip(values) {
         put(view, key, value, expires);
     }

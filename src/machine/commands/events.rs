@@ -1,4 +1,4 @@
-//! Determines the keyspace events (`notify-keyspace-events`) of a command from its name, arguments and reply, and from
+//! Determines the keyspace events (`notify-keyspace-events`) of a command from its declaration, arguments and reply, and from
 //! the keys that it has written.
 //!
 //! Not here: `evicted`, and `expired` of keys that no command touches. The code that removes those keys reports them.
@@ -13,115 +13,58 @@ use bytes::Bytes;
 
 use super::expiry::Expiry;
 use super::memcached::Memcached;
-use super::strings::SetReply;
+use super::table::spec::Test;
 use super::{Command, Touches};
 use crate::keyspace::Value;
 use crate::notices::{Before, Notice, Touched};
 use crate::overlay::Overlay;
+pub(super) use hashes::{of_hexpire, of_hgetex, of_hsetex};
 use quorate_base::Reply;
 use quorate_base::events::Events;
+pub(super) use streams::Compared;
 use streams::Streams;
 
-/// Commands with one event for each key that they change, followed by `del` if the key is gone: name, class, event.
-const SIMPLE: &[(&str, Events, &str)] = &[
-    ("append", Events::STRING, "append"),
-    ("setrange", Events::STRING, "setrange"),
-    ("incrby", Events::STRING, "incrby"),
-    ("incrbyfloat", Events::STRING, "incrbyfloat"),
-    ("setbit", Events::STRING, "setbit"),
-    ("bitfield", Events::STRING, "setbit"),
-    ("pfadd", Events::STRING, "pfadd"),
-    ("pfmerge", Events::STRING, "pfadd"),
-    ("mset", Events::STRING, "set"),
-    ("msetnx", Events::STRING, "set"),
-    ("persist", Events::GENERIC, "persist"),
-    ("restore", Events::GENERIC, "restore"),
-    ("mrestore", Events::GENERIC, "restore"),
-    ("rpush", Events::LIST, "rpush"),
-    ("rpushx", Events::LIST, "rpush"),
-    ("lpush", Events::LIST, "lpush"),
-    ("lpushx", Events::LIST, "lpush"),
-    ("linsert", Events::LIST, "linsert"),
-    ("lset", Events::LIST, "lset"),
-    ("lrem", Events::LIST, "lrem"),
-    ("ltrim", Events::LIST, "ltrim"),
-    ("lpop", Events::LIST, "lpop"),
-    ("blpop", Events::LIST, "lpop"),
-    ("rpop", Events::LIST, "rpop"),
-    ("brpop", Events::LIST, "rpop"),
-    ("sadd", Events::SET, "sadd"),
-    ("srem", Events::SET, "srem"),
-    ("spop", Events::SET, "spop"),
-    ("hset", Events::HASH, "hset"),
-    ("hmset", Events::HASH, "hset"),
-    ("hsetnx", Events::HASH, "hset"),
-    ("hincrby", Events::HASH, "hincrby"),
-    ("hincrbyfloat", Events::HASH, "hincrbyfloat"),
-    ("hdel", Events::HASH, "hdel"),
-    ("zincrby", Events::ZSET, "zincr"),
-    ("geoadd", Events::ZSET, "zadd"),
-    ("zrem", Events::ZSET, "zrem"),
-    ("zremrangebyrank", Events::ZSET, "zremrangebyrank"),
-    ("zremrangebyscore", Events::ZSET, "zremrangebyscore"),
-    ("zremrangebylex", Events::ZSET, "zremrangebylex"),
-    ("zpopmin", Events::ZSET, "zpopmin"),
-    ("bzpopmin", Events::ZSET, "zpopmin"),
-    ("zpopmax", Events::ZSET, "zpopmax"),
-    ("bzpopmax", Events::ZSET, "zpopmax"),
-    ("xtrim", Events::STREAM, "xtrim"),
-    ("xdel", Events::STREAM, "xdel"),
-    ("xdelay", Events::STREAM, "xdelay"),
-    ("xpromote", Events::STREAM, "xadd"),
-    ("xdeadletter", Events::STREAM, "xdeadletter"),
-    ("xsetid", Events::STREAM, "xsetid"),
-];
-
-/// Commands that store their result. If it is empty, the only event is `del`, and only if the key existed.
-const STORING: &[(&str, Events, &str)] = &[
-    ("bitop", Events::STRING, "set"),
-    ("sinterstore", Events::SET, "sinterstore"),
-    ("sunionstore", Events::SET, "sunionstore"),
-    ("sdiffstore", Events::SET, "sdiffstore"),
-    ("zunionstore", Events::ZSET, "zunionstore"),
-    ("zinterstore", Events::ZSET, "zinterstore"),
-    ("zdiffstore", Events::ZSET, "zdiffstore"),
-    ("zrangestore", Events::ZSET, "zrangestore"),
-    ("geosearchstore", Events::ZSET, "geosearchstore"),
-    ("georadius", Events::ZSET, "georadiusstore"),
-    ("georadiusbymember", Events::ZSET, "georadiusstore"),
-    ("sort", Events::LIST, "sortstore"),
-];
-
-/// These cause their event whenever they succeed, even if they change nothing.
-const ALWAYS: &[&str] = &["hset", "hmset", "lset", "pfmerge", "ltrim", "xsetid"];
-
-fn rule(rules: &[(&str, Events, &'static str)], name: &str) -> Option<(Events, &'static str)> {
-    let found = rules.iter().find(|(known, ..)| *known == name);
-    found.map(|(_, class, event)| (*class, *event))
+/// The events of a write.
+#[derive(Debug, Clone, Copy)]
+#[expect(clippy::enum_variant_names, reason = "declarations name the variants alone")]
+pub(crate) enum Event {
+    NoEvent,
+    /// One for each key that it changes, followed by `del` if the key is gone.
+    Each(Events, &'static str),
+    /// The same, and twice for a key that is named twice.
+    EachWrite(Events, &'static str),
+    /// The same whenever it succeeds, even if it changes nothing.
+    Always(Events, &'static str),
+    /// The same, unless the string has the same bytes afterwards.
+    IfChanged(Events, &'static str),
+    /// The same, with a name that depends on the arguments.
+    Chosen(Events, fn(&[Bytes]) -> &'static str),
+    /// It stores a result. If that is empty, the only event is `del`, and only if the key existed.
+    Stored(Events, &'static str),
+    /// As in Redis's modules, no `del` follows if the key is gone.
+    Module(&'static str),
+    /// Those of its pops and pushes (`transfer.rs`).
+    OfTransfer,
+    /// The function names the events of a hash, from the arguments, the reply and the state afterwards.
+    OfFields(fn(&[Bytes], &Reply, &Overlay<'_>) -> &'static [&'static str]),
+    OfStream(Compared),
+    /// They follow from the variant of [`Command`].
+    OfVariant,
+    /// The command's function records them.
+    Recorded,
 }
 
-/// The name as in the tables above, with the arguments if the [`Command`] keeps them.
-fn parts(command: &Command) -> (&'static str, &[Bytes]) {
-    let name = match command {
-        Command::Call(call) | Command::Page(call) => return call.parts(),
-        Command::Set(_) => "set",
-        Command::GetDel { .. } => "getdel",
-        Command::GetEx { .. } => "getex",
-        Command::MSet { .. } => "mset",
-        Command::MSetNx { .. } => "msetnx",
-        Command::Append { .. } => "append",
-        Command::IncrBy { .. } => "incrby",
-        Command::IncrByFloat { .. } => "incrbyfloat",
-        Command::SetRange { .. } => "setrange",
-        Command::Del { .. } => "del",
-        Command::Expire(_) => "expire",
-        Command::Persist { .. } => "persist",
-        Command::Rename { .. } => "rename",
-        Command::Move { .. } => "move",
-        Command::Copy(_) => "copy",
-        _ => "",
-    };
-    (name, &[])
+/// The keys for which a command reports `keymiss` if they don't exist.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Misses {
+    NoKey,
+    EachKey,
+    EachKeyIf(Test),
+    /// Redis looks each key up twice, and reports both.
+    EachKeyTwice,
+    FirstKey,
+    /// All but the first.
+    Sources,
 }
 
 fn is(arg: Option<&Bytes>, word: &str) -> bool {
@@ -136,41 +79,19 @@ fn keys(command: &Command) -> Vec<&Bytes> {
 }
 
 /// Keys that the command reads. For those that don't exist Redis reports `keymiss`.
-fn read_keys<'a>(name: &str, args: &[Bytes], command: &'a Command) -> Vec<&'a Bytes> {
-    let mut keys = keys(command);
-    let all = match command {
-        Command::Set(set) => set.reply == SetReply::Old,
-        Command::GetDel { .. } | Command::GetEx { .. } => true,
-        Command::Copy(_) => {
-            keys.truncate(1);
-            true
-        }
-        Command::Fetch { .. } | Command::RecordedReplies { .. } | Command::Stamp { .. } => false,
-        _ => match name {
-            "object" | "memory|usage" | "hgetex" => false,
-            "bitfield" => !args
-                .iter()
-                .any(|arg| is(Some(arg), "set") || is(Some(arg), "incrby")),
-            "sort" | "georadius" | "georadiusbymember" => {
-                keys.truncate(1);
-                true
-            }
-            "pfmerge" | "xack" | "xackcheck" | "xackdel" | "xreadgroup" => true,
-            _ if rule(STORING, name).is_some() => {
-                keys.remove(0);
-                true
-            }
-            _ => !command.is_write(),
-        },
+fn read_keys(command: &Command) -> Vec<&Bytes> {
+    let misses = match command {
+        Command::Memcached(_) | Command::Feed { .. } if !command.is_write() => Misses::EachKey,
+        _ => command.spec().map_or(Misses::NoKey, |spec| spec.misses),
     };
-    if !all {
-        return Vec::new();
+    match misses {
+        Misses::EachKey => keys(command),
+        Misses::EachKeyIf(reads) if reads(command.args()) => keys(command),
+        Misses::NoKey | Misses::EachKeyIf(_) => Vec::new(),
+        Misses::EachKeyTwice => keys(command).repeat(2),
+        Misses::FirstKey => keys(command).into_iter().take(1).collect(),
+        Misses::Sources => keys(command).into_iter().skip(1).collect(),
     }
-    if name == "xread" {
-        // Redis looks each key up twice, and reports both.
-        return keys.iter().chain(&keys).copied().collect();
-    }
-    keys
 }
 
 /// Collects the events of one command.
@@ -208,6 +129,12 @@ impl Collector {
             self.add(class, event, &touched.key);
         }
         self.goes(touched);
+    }
+
+    fn each(&mut self, class: Events, event: &'static str, touched: &[Touched]) {
+        for one in touched {
+            self.simple(class, event, one);
+        }
     }
 
     fn stored(&mut self, class: Events, event: &'static str, touched: &Touched) {
@@ -313,82 +240,62 @@ impl Collector {
     }
 }
 
-/// The string that a command on bits is about to change. If it is the same afterwards, there is no event.
-fn bits(name: &str, args: &[Bytes], view: &Overlay<'_>) -> Option<Value> {
-    let key = args.first().filter(|_| matches!(name, "setbit" | "bitfield"))?;
-    view.get(key).map(|(value, _)| value.to_value())
-}
-
-fn zadd_increments(args: &[Bytes]) -> bool {
-    let options = args
-        .iter()
-        .skip(1)
-        .take_while(|arg| arg.iter().all(u8::is_ascii_alphabetic));
-    options.into_iter().any(|arg| is(Some(arg), "incr"))
-}
-
 /// Runs a command on an overlay that has a recorder, and records its events.
 pub(super) fn run_recorded(command: &Command, view: &mut Overlay<'_>) -> Reply {
-    let (name, args) = parts(command);
-    let mut events = Collector { notices: Vec::new() };
-    for key in read_keys(name, args, command) {
+    let (mut events, args) = (Collector { notices: Vec::new() }, command.args());
+    for key in read_keys(command) {
         if view.before(key) != Before::There {
             events.add(Events::MISS, "keymiss", key);
         }
     }
-    let before = Streams::look(name, args, command, view);
-    let bits = bits(name, args, view);
+    let declared = command
+        .spec()
+        .map(|spec| spec.write().map_or(Event::NoEvent, |(_, event, _)| *event));
+    let event = declared.unwrap_or(Event::OfVariant);
+    let string = |view: &Overlay<'_>| {
+        let key = args.first().filter(|_| matches!(event, Event::IfChanged(..)))?;
+        Some(view.get(key)?.0.to_value())
+    };
+    let (stream_before, string_before) = (Streams::look(event, command, view), string(view));
     let reply = command.perform(view);
     let mut touched = view.take_touched();
-    let text = bits.as_ref().and_then(Value::as_str);
-    if text.is_some() && text == self::bits(name, args, view).as_ref().and_then(Value::as_str) {
-        touched.clear();
+    if declared.is_some() && !matches!(event, Event::EachWrite(..)) {
+        touched = merged(touched);
     }
-    let after = Streams::look(name, args, command, view);
-    if name == "mset" || name == "msetnx" || name.is_empty() || matches!(command, Command::Del { .. }) {
-        // Each write separately, even if a key is named twice.
-        if name.starts_with("mset") {
-            for touched in &touched {
-                events.simple(Events::STRING, "set", touched);
-            }
-        } else {
-            events.variants(command, &reply, &touched);
-        }
-        view.say(events.notices);
-        return reply;
-    }
-    let touched = merged(touched);
-    let told = events.moves(name, args, &touched)
-        || events.hashes(name, args, &reply, view, &touched)
-        || events.streams(name, args, (&before, &after), &touched);
-    if !told {
-        let always = ALWAYS.contains(&name) && !reply.is_error() && touched.is_empty();
-        let unchanged: Vec<Touched> = keys(command)
-            .into_iter()
-            .take(usize::from(always))
+    if matches!(event, Event::Always(..)) && touched.is_empty() && !reply.is_error() {
+        let there = args
+            .first()
             .filter(|key| view.before(key) == Before::There)
-            .map(|key| Touched {
-                key: key.clone(),
-                before: Before::There,
-                after: true,
-            })
-            .collect();
-        for touched in touched.iter().chain(&unchanged) {
-            if name == "zadd" {
-                let event = if zadd_increments(args) { "zincr" } else { "zadd" };
-                events.simple(Events::ZSET, event, touched);
-            } else if name.starts_with("json.") {
-                // As in Redis, no `del` follows if the key is gone.
-                let event = if name == "json.forget" { "json.del" } else { name };
-                events.appears(touched);
-                events.add(Events::MODULE, event, &touched.key);
-            } else if let Some((class, event)) = rule(SIMPLE, name) {
-                events.simple(class, event, touched);
-            } else if let Some((class, event)) = rule(STORING, name) {
-                events.stored(class, event, touched);
+            .cloned();
+        touched.extend(there.map(|key| Touched {
+            key,
+            before: Before::There,
+            after: true,
+        }));
+    }
+    let text = string_before.as_ref().and_then(Value::as_str);
+    match event {
+        Event::IfChanged(..) if text.is_some() && text == string(view).as_ref().and_then(Value::as_str) => {}
+        Event::NoEvent | Event::Recorded => {}
+        Event::Each(class, name)
+        | Event::EachWrite(class, name)
+        | Event::Always(class, name)
+        | Event::IfChanged(class, name) => events.each(class, name, &touched),
+        Event::Chosen(class, name) => events.each(class, name(args), &touched),
+        Event::Stored(class, name) => touched.iter().for_each(|one| events.stored(class, name, one)),
+        Event::Module(name) => {
+            for one in &touched {
+                events.appears(one);
+                events.add(Events::MODULE, name, &one.key);
             }
         }
-        events.variants(command, &reply, &touched);
+        Event::OfTransfer => events.transfer(command, &touched),
+        Event::OfFields(names) => events.fields(names(args, &reply, view), &touched),
+        Event::OfStream(compared) => {
+            let after = Streams::look(event, command, view);
+            events.streams(compared, args, (&stream_before, &after), &touched);
+        }
+        Event::OfVariant => events.variants(command, &reply, &touched),
     }
     view.say(events.notices);
     reply

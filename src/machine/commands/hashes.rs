@@ -14,6 +14,93 @@ use crate::values::ValueRef;
 use crate::values::{Item, Kind, hash};
 use quorate_base::Reply;
 
+commands! {
+    "hset" "Sets fields of a hash." {
+        run: Called(hset), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, Always(Events::HASH, "hset"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "hmset" "Sets fields of a hash." {
+        run: Called(hmset), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, Always(Events::HASH, "hset"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "hsetnx" "Sets a field of a hash only when it does not exist." {
+        run: Called(hsetnx), arity: 4, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        access: Writes(Grows, Each(Events::HASH, "hset"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "hget" "Returns the value of a field of a hash." {
+        run: Called(hget), arity: 3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "hmget" "Returns the values of fields of a hash." {
+        run: Called(hmget), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "hdel" "Deletes fields of a hash; the hash goes with its last." {
+        run: Called(hdel), arity: -3, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::HASH, "hdel"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "hlen" "Returns the number of fields of a hash." {
+        run: Called(hlen), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "hstrlen" "Returns the length of the value of a field." {
+        run: Called(hstrlen), arity: 3, keys: At(&[key_at(1, "RO")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "3.2.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "hexists" "Determines whether a field exists in a hash." {
+        run: Called(hexists), arity: 3, keys: At(&[key_at(1, "RO")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "hgetall" "Returns all fields and values of a hash." {
+        run: Called(hgetall), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Slow], tags: &[Tip("nondeterministic_output_order")],
+        docs: AS_REDIS,
+    }
+    "hkeys" "Returns all fields of a hash." {
+        run: Called(hkeys), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Slow], tags: &[Tip("nondeterministic_output_order")],
+        docs: AS_REDIS,
+    }
+    "hvals" "Returns all values of a hash." {
+        run: Called(hvals), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Slow], tags: &[Tip("nondeterministic_output_order")],
+        docs: AS_REDIS,
+    }
+    "hincrby" "Increments the integer value of a field by a number." {
+        run: Called(hincrby), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Grows, Each(Events::HASH, "hincrby"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "hincrbyfloat" "Increments the floating point value of a field by a number." {
+        run: Called(hincrbyfloat), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Grows, Each(Events::HASH, "hincrbyfloat"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.6.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "hrandfield" "Returns one or more random fields of a hash." {
+        run: Called(hrandfield), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Count),
+        since: Rules::FIRST, version: "6.2.0", group: "hash", acl: &[Hashes, Slow], tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+    }
+    "hscan" "Iterates over fields and values of a hash." {
+        run: Paged(hscan), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(CountOption),
+        since: Rules::FIRST, version: "2.8.0", group: "hash", acl: &[Hashes, Slow], tags: &[Tip("nondeterministic_output")],
+        docs: "arguments key,key,#0 cursor,integer pattern,pattern,=MATCH,? count,integer,=COUNT,? novalues,pure-token,=NOVALUES,+7.4.0,?",
+    }
+}
+
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
 fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<ValueRef<'a>>, Reply> {
@@ -40,15 +127,15 @@ fn set_all(view: View<'_, '_>, a: &mut Args<'_>) -> Result<usize, Reply> {
     })
 }
 
-pub(crate) fn hset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     set_all(view, a).map(Reply::count)
 }
 
-pub(crate) fn hmset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hmset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     set_all(view, a).map(|_| Reply::ok())
 }
 
-pub(crate) fn hsetnx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hsetnx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field, new) = (a.key()?, a.key()?, a.key()?);
     let rules = view.rules();
     let added = view.edit_or_new(&key, Kind::Hash, |value| {
@@ -59,19 +146,19 @@ pub(crate) fn hsetnx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(i64::from(added)))
 }
 
-pub(crate) fn hget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field) = (a.key()?, a.key()?);
     Ok(bulk(read(view, &key)?.and_then(|value| hash::get(value, &field))))
 }
 
-pub(crate) fn hmget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hmget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = read(view, &key)?;
     let one = |field: &Bytes| bulk(value.and_then(|value| hash::get(value, field)));
     Ok(Reply::Array(a.all().iter().map(one).collect()))
 }
 
-pub(crate) fn hdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, fields) = (a.key()?, a.all());
     let removed = view.edit(&key, Kind::Hash, |value| {
         let removed = fields.iter().filter(|field| hash::remove(value, field)).count();
@@ -80,17 +167,17 @@ pub(crate) fn hdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(removed.unwrap_or(0)))
 }
 
-pub(crate) fn hlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(read(view, &a.key()?)?.map_or(0, ValueRef::len)))
 }
 
-pub(crate) fn hstrlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hstrlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field) = (a.key()?, a.key()?);
     let value = read(view, &key)?.and_then(|value| hash::get(value, &field));
     Ok(Reply::count(value.map_or(0, |value| value.len())))
 }
 
-pub(crate) fn hexists(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hexists(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field) = (a.key()?, a.key()?);
     let there = read(view, &key)?.is_some_and(|value| hash::get(value, &field).is_some());
     Ok(Reply::Int(i64::from(there)))
@@ -103,21 +190,21 @@ fn pairs(view: &Overlay<'_>, key: &Bytes) -> Result<Vec<(Reply, Reply)>, Reply> 
         .collect())
 }
 
-pub(crate) fn hgetall(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hgetall(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pairs(view, &a.key()?).map(Reply::Map)
 }
 
-pub(crate) fn hkeys(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hkeys(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let pairs = pairs(view, &a.key()?)?;
     Ok(Reply::Array(pairs.into_iter().map(|(field, _)| field).collect()))
 }
 
-pub(crate) fn hvals(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hvals(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let pairs = pairs(view, &a.key()?)?;
     Ok(Reply::Array(pairs.into_iter().map(|(_, value)| value).collect()))
 }
 
-pub(crate) fn hincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field, by) = (a.key()?, a.key()?, a.int()?);
     let old = match read(view, &key)?.and_then(|value| hash::get(value, &field)) {
         None => 0,
@@ -132,7 +219,7 @@ pub(crate) fn hincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(new))
 }
 
-pub(crate) fn hincrbyfloat(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hincrbyfloat(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, field, by) = (a.key()?, a.key()?, a.next()?);
     match parse_f64(by) {
         None => return Err(super::float::not_a_float()),
@@ -152,7 +239,7 @@ pub(crate) fn hincrbyfloat(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::bulk(sum))
 }
 
-pub(crate) fn hrandfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hrandfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let draw = Draw::parse(a, "WITHVALUES")?;
     let mut numbers = random::Numbers::of(view);
@@ -172,7 +259,7 @@ pub(crate) fn hrandfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     }
 }
 
-pub(crate) fn hscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     scan(a, view.rules(), read(view, &key), |value, cursor, count| {
         let pair = |field: Item<'_>, value: Item<'_>| (field.to_bytes(), Some(Reply::Bulk(value.to_bytes())));

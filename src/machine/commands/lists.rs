@@ -11,6 +11,98 @@ use crate::values::{Item, Kind, Value, list};
 use quorate_base::Reply;
 use quorate_base::database::name_of;
 
+commands! {
+    "lpush" "Prepends elements to a list." {
+        run: Called(lpush), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        access: Writes(Grows, Each(Events::LIST, "lpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[Pushes, TakesNothing], docs: AS_REDIS,
+    }
+    "rpush" "Appends elements to a list." {
+        run: Called(rpush), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        access: Writes(Grows, Each(Events::LIST, "rpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[Pushes, TakesNothing], docs: AS_REDIS,
+    }
+    "lpushx" "Prepends elements to a list only when it exists." {
+        run: Called(lpushx), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        access: Writes(Grows, Each(Events::LIST, "lpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.2.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "rpushx" "Appends elements to a list only when it exists." {
+        run: Called(rpushx), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        access: Writes(Grows, Each(Events::LIST, "rpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.2.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "lpop" "Returns and removes the first elements of a list." {
+        run: Called(lpop), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::LIST, "lpop"), Verbatim), misses: NoKey, reply: OneOrCount, work: Visits(Count),
+        since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "rpop" "Returns and removes the last elements of a list." {
+        run: Called(rpop), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::LIST, "rpop"), Verbatim), misses: NoKey, reply: OneOrCount, work: Visits(Count),
+        since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "llen" "Returns the length of a list." {
+        run: Called(llen), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "lindex" "Returns an element of a list by its index." {
+        run: Called(lindex), arity: 3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "lrange" "Returns a range of elements of a list." {
+        run: Called(lrange), arity: 4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(spanned)),
+        since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "ltrim" "Removes elements from both ends of a list." {
+        run: Called(ltrim), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, Always(Events::LIST, "ltrim"), Verbatim), misses: NoKey, reply: Short,
+        work: Visits(Part(|args, list| list.len() - spanned(args, list))),
+        since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "lset" "Sets the value of an element of a list by its index." {
+        run: Called(lset), arity: 4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, Always(Events::LIST, "lset"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "linsert" "Inserts an element before or after another of a list." {
+        run: Called(linsert), arity: 5, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        access: Writes(Grows, Each(Events::LIST, "linsert"), Verbatim), misses: NoKey, reply: Short, work: Visits(Whole),
+        since: Rules::FIRST, version: "2.2.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "lrem" "Removes elements equal to a value from a list." {
+        run: Called(lrem), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::LIST, "lrem"), Verbatim), misses: NoKey, reply: Short, work: Visits(Whole),
+        since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "lpos" "Returns the index of matching elements of a list." {
+        run: Called(lpos), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "6.0.6", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "lmove" "Moves an element from one list to another and returns it." {
+        run: Called(lmove), arity: 5, keys: At(&[key_at(1, "RW access delete"), key_at(2, "RW insert")]),
+        across: Elements(transfer::between_sides),
+        access: Writes(Grows, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "6.2.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "rpoplpush" "Moves the last element of a list to the front of another." {
+        run: Called(rpoplpush), arity: 3, keys: At(&[key_at(1, "RW access delete"), key_at(2, "RW insert")]),
+        across: Elements(transfer::right_to_left),
+        access: Writes(Grows, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "1.2.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "lmpop" "Returns and removes elements of the first list that is not empty." {
+        run: Called(lmpop), arity: -4, keys: At(&[numkeys_at(1, 1, "RW access delete")]),
+        across: Elements(|args| transfer::pop_many(args, transfer::OF_LISTS)),
+        access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: AnySize, work: Visits(CountOption),
+        since: Rules::FIRST, version: "7.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
+    }
+}
+
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
 fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<ValueRef<'a>>, Reply> {
@@ -31,19 +123,19 @@ fn push(view: View<'_, '_>, a: &mut Args<'_>, end: End, only_existing: bool) -> 
     Ok(Reply::count(len))
 }
 
-pub(crate) fn lpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn lpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     push(view, a, End::Left, false)
 }
 
-pub(crate) fn rpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn rpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     push(view, a, End::Right, false)
 }
 
-pub(crate) fn lpushx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn lpushx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     push(view, a, End::Left, true)
 }
 
-pub(crate) fn rpushx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn rpushx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     push(view, a, End::Right, true)
 }
 
@@ -79,19 +171,19 @@ fn pop(view: View<'_, '_>, a: &mut Args<'_>, end: End) -> Done {
     Ok(take(view, &key, end, count)?.map_or(Reply::NilArray, bulks))
 }
 
-pub(crate) fn lpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn lpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop(view, a, End::Left)
 }
 
-pub(crate) fn rpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn rpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop(view, a, End::Right)
 }
 
-pub(crate) fn llen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn llen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(read(view, &a.key()?)?.map_or(0, ValueRef::len)))
 }
 
-pub(crate) fn lindex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn lindex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, at) = (a.key()?, a.next()?);
     let Some(value) = read(view, &key)? else {
         return Ok(Reply::Nil);
@@ -101,7 +193,7 @@ pub(crate) fn lindex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(found.map_or(Reply::Nil, |item| Reply::Bulk(item.to_bytes())))
 }
 
-pub(crate) fn lrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn lrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, start, stop) = (a.key()?, a.int()?, a.int()?);
     let Some(value) = read(view, &key)? else {
         return Ok(Reply::Array(Vec::new()));
@@ -110,7 +202,7 @@ pub(crate) fn lrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(bulks(found.into_iter().map(Item::to_bytes).collect()))
 }
 
-pub(crate) fn ltrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn ltrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, start, stop) = (a.key()?, a.int()?, a.int()?);
     view.edit(&key, Kind::List, |value| {
         let kept = list::span(value.len(), start, stop);
@@ -121,7 +213,7 @@ pub(crate) fn ltrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::ok())
 }
 
-pub(crate) fn lset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn lset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, at, element) = (a.key()?, a.next()?, a.key()?);
     let Some(len) = read(view, &key)?.map(ValueRef::len) else {
         return Err(Reply::err("ERR no such key"));
@@ -133,7 +225,7 @@ pub(crate) fn lset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::ok())
 }
 
-pub(crate) fn linsert(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn linsert(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, word) = (a.key()?, a.word());
     let after = match word.as_deref() {
         Some("AFTER") => 1,
@@ -154,7 +246,7 @@ pub(crate) fn linsert(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(len.unwrap_or(Reply::Int(0)))
 }
 
-pub(crate) fn lrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn lrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, count, element) = (a.key()?, a.int()?, a.key()?);
     let end = if count < 0 { End::Right } else { End::Left };
     let most = match count {
@@ -174,7 +266,7 @@ fn not_negative(text: &[u8], name: &str) -> Result<usize, Reply> {
     number.ok_or_else(|| Reply::err(format!("ERR {name} can't be negative")))
 }
 
-pub(crate) fn lpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn lpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, element) = (a.key()?, a.key()?);
     let (mut rank, mut count, mut most) = (1, None, 0);
     while let Some(word) = a.word() {
@@ -243,12 +335,12 @@ pub(crate) fn shift(view: View<'_, '_>, from: &Bytes, to: &Bytes, out: End, into
     Ok(Reply::Bulk(element))
 }
 
-pub(crate) fn lmove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn lmove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (from, to, out, into) = (a.key()?, a.key()?, end(a)?, end(a)?);
     shift(view, &from, &to, out, into)
 }
 
-pub(crate) fn rpoplpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn rpoplpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (from, to) = (a.key()?, a.key()?);
     shift(view, &from, &to, End::Right, End::Left)
 }
@@ -286,7 +378,7 @@ pub(crate) fn popping(a: &mut Args<'_>) -> Result<Pop, Reply> {
     Ok((counted_keys(a)?, end(a)?, counted(a)?))
 }
 
-pub(crate) fn lmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn lmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let wanted = popping(a)?;
     pop_first(view, wanted)
 }
@@ -299,4 +391,12 @@ pub(crate) fn pop_first(view: View<'_, '_>, (keys, end, count): Pop) -> Done {
         }
     }
     Ok(Reply::NilArray)
+}
+
+/// The number of elements in `key start stop`.
+fn spanned(args: &[Bytes], value: ValueRef<'_>) -> usize {
+    let index = |at: usize| parse_i64(args.get(at)?);
+    index(1)
+        .zip(index(2))
+        .map_or(0, |(start, stop)| list::span(value.len(), start, stop).len())
 }

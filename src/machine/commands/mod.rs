@@ -1,5 +1,5 @@
-//! The data commands: how each is parsed, which keys it touches, and what it does to an [`Overlay`]. A new command
-//! needs one line in `table/list.rs` and one function in its family's file.
+//! The data commands: how each is parsed, which keys it touches, and what it does to an [`Overlay`]. A command has one
+//! declaration ([`Spec`]) and one function, both in its family's file.
 //!
 //! ```text
 //!  args ─parse─▶ Command ─▶ log ─▶ run(command, overlay) ─▶ Reply, Writes
@@ -10,12 +10,16 @@
 //!
 //! Not here: connection commands and MULTI (`gateway/`), and how a command whose keys are on several shards is split (`txn/`).
 
+#[macro_use]
+mod prelude;
+
 mod again;
 mod args;
 mod blocking;
 mod call;
 mod checks;
 mod copies;
+mod declared;
 mod dump;
 mod earlier;
 mod events;
@@ -27,7 +31,6 @@ pub(crate) mod json;
 mod keys;
 mod lists;
 pub mod memcached;
-mod memory;
 mod object;
 mod random;
 mod redo;
@@ -40,6 +43,8 @@ mod split;
 mod streams;
 mod strings;
 mod table;
+mod transfer;
+pub(crate) mod work;
 mod zsets;
 
 use std::sync::Arc;
@@ -48,11 +53,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
-pub use args::{check_subcommand, fits, parse_f64, parse_i64, shown};
+pub use args::{fits, parse_f64, parse_i64, shown};
 pub use blocking::{Need, Waits};
 pub use call::Call;
-pub use checks::CHECKS;
 pub use copies::Copies;
+pub use declared::ReplySize;
 pub use expiry::{ExpireWhen, Expiry};
 pub use keys::{CopyCommand, ExpireCommand, TtlKind, choose_random_key, database, no_such_database};
 pub use memcached::Memcached;
@@ -67,10 +72,13 @@ pub(crate) use streams::added_up_to;
 pub use streams::{Append, FeedCommand, has_block_option, message_id};
 pub use strings::hll::hll_registers;
 pub use strings::{SetCommand, SetCondition, SetReply};
+pub use table::keys::{Begin, Find, KeySpec, Keys, key_at, keys_from};
+pub use table::spec::{AS_REDIS, Across, Category, Join, Memory, Role, Spec, Subcommand, Tag};
 pub use table::{
-    COMMANDS, Flag, Movable, Spec, Subcommands, Where, check_arity, find, key_places, parse, parse_in,
-    parse_plain, parse_plain_in, place, with_keys,
+    COMMANDS, Where, check_arity, find, key_places, parse, parse_in, parse_plain, parse_plain_in, place,
+    with_keys,
 };
+pub use work::Estimate;
 
 use super::arrangement::Arrangement;
 use super::keyspace::Value;
@@ -286,55 +294,6 @@ impl Command {
         }
     }
 
-    /// Whether the command may change the state. `TOUCH` does not: access times are not part of it.
-    #[must_use]
-    pub fn is_write(&self) -> bool {
-        use Command as C;
-        if let C::Call(call) = self {
-            return call.is_write();
-        }
-        if let C::Eval(eval) = self {
-            return !eval.read_only;
-        }
-        if let C::Memcached(memcached) = self {
-            return memcached.is_write();
-        }
-        if let C::Feed { command, .. } = self {
-            return **command != FeedCommand::Describe;
-        }
-        if let C::Within { command, .. } = self {
-            return command.is_write();
-        }
-        !matches!(
-            self,
-            C::Get { .. }
-                | C::MGet { .. }
-                | C::StrLen { .. }
-                | C::GetRange { .. }
-                | C::Exists { .. }
-                | C::Touch { .. }
-                | C::Type { .. }
-                | C::Ttl { .. }
-                | C::Scan(_)
-                | C::SlotScan(_)
-                | C::Keys { .. }
-                | C::RandomKey
-                | C::FirstKey
-                | C::Page(_)
-                | C::DbSize
-                | C::Fetch { .. }
-                | C::RecordedReplies { .. }
-                | C::Stamp { .. }
-        ) && !matches!(
-            self,
-            C::GetEx {
-                expiry: Expiry::Keep,
-                refuse: None,
-                ..
-            }
-        )
-    }
-
     /// As [`Command::plain`].
     pub fn plain_mut(&mut self) -> &mut Command {
         match self {
@@ -349,19 +308,6 @@ impl Command {
         match self {
             Command::Within { command, .. } => command,
             command => command,
-        }
-    }
-
-    /// Whether an error on one shard must keep the command from taking effect on the others.
-    #[must_use]
-    pub fn is_all_or_nothing(&self) -> bool {
-        matches!(self, Command::Call(call) if matches!(call.parts().0, "json.mset" | "xreadgroup"))
-    }
-
-    /// Tells the command that its client speaks RESP3, in which a few commands reply with other contents.
-    pub fn use_resp3(&mut self) {
-        if let Command::Call(call) = self {
-            call.is_resp3 = json::BY_PROTOCOL.contains(&call.parts().0);
         }
     }
 
@@ -387,8 +333,8 @@ impl Command {
             C::MSetNx { pairs } => strings::mset_nx(view, pairs),
             C::Append { key, value } => flat(strings::append(view, key, value)),
             C::StrLen { key } => flat(strings::str_len(view, key)),
-            C::IncrBy { key, by } => flat(strings::incr_by(view, key, *by)),
-            C::IncrByFloat { key, by } => flat(strings::incr_by_float(view, key, by)),
+            C::IncrBy { key, by } => flat(strings::counters::incr_by(view, key, *by)),
+            C::IncrByFloat { key, by } => flat(strings::counters::incr_by_float(view, key, by)),
             C::GetRange { key, start, end } => flat(strings::get_range(view, key, *start, *end)),
             C::SetRange { key, offset, value } => flat(strings::set_range(view, key, *offset, value)),
             C::Del { keys } => Reply::count(keys.iter().filter(|key| view.remove(key)).count()),
@@ -400,7 +346,7 @@ impl Command {
             C::Ttl { key, kind } => keys::ttl(view, key, *kind),
             C::Persist { key } => keys::persist(view, key),
             C::Rename { from, to, only_new } => keys::rename(view, from, to, *only_new),
-            C::Copy(copy) => keys::copy(view, copy),
+            C::Copy(copy) => flat(keys::copy(view, copy)),
             C::Scan(command) => scan::scan(view, command),
             C::SlotScan(scan) => earlier::scan_slots(view, scan),
             C::Keys { pattern } => keys::keys(view, pattern),

@@ -1,7 +1,6 @@
 //! `OBJECT` and `MEMORY USAGE`: how a key's value is stored, and how much memory it takes.
 
 use super::args::{Args, parse_i64, subcommand};
-use super::table::Subcommands;
 use super::{Done, View};
 use crate::keyspace::object::cost;
 use crate::rdb;
@@ -10,16 +9,44 @@ use crate::values::ValueRef;
 use quorate_base::Reply;
 use quorate_base::database::split;
 
+commands! {
+    "memory|usage" "Bytes that a key and its value take; `MEMORY USAGE key`." {
+        run: Called(memory_usage), arity: -2, keys: At(&[key_at(1, "RO")]), across: OneKey,
+        access: Looks, misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "4.0.0", group: "server", acl: &[Slow], tags: &[], docs: AS_REDIS,
+    }
+    "object" "ENCODING, REFCOUNT of what a key holds." {
+        run: Container(object, OBJECT), arity: -2, keys: At(&[key_at(2, "RO")]), across: OneKey,
+        access: Looks, misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "2.2.3", group: "generic", acl: &[Slow], tags: &[], docs: AS_REDIS,
+    }
+}
+
 /// Redis stores strings up to this length in one allocation with their header.
 const EMBEDDED_BYTES_MAX: usize = 44;
 
-pub(crate) const OBJECT: Subcommands = &[
-    ("encoding", 3),
-    ("refcount", 3),
-    ("idletime", 3),
-    ("freq", 3),
-    ("help", 2),
-];
+subcommands! {
+    OBJECT:
+    "object|encoding" {
+        arity: 3, role: Role::Reads, keys: &[key_at(2, "RO")], version: "2.2.3", acl: &[Keyspace, Slow],
+        tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+    }
+    "object|refcount" {
+        arity: 3, role: Role::Reads, keys: &[key_at(2, "RO")], version: "2.2.3", acl: &[Keyspace, Slow],
+        tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+    }
+    "object|idletime" {
+        arity: 3, role: Role::Reads, keys: &[key_at(2, "RO")], version: "2.2.3", acl: &[Keyspace, Slow],
+        tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+    }
+    "object|freq" {
+        arity: 3, role: Role::Reads, keys: &[key_at(2, "RO")], version: "4.0.0", acl: &[Keyspace, Slow],
+        tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+    }
+    "object|help" {
+        arity: 2, role: Role::Help, keys: &[], version: "6.2.0", acl: &[Keyspace, Slow], tags: &[], docs: AS_REDIS,
+    }
+}
 
 /// Whether these are the arguments of `OBJECT IDLETIME` or `OBJECT FREQ`. No single replica can answer these.
 #[must_use]
@@ -66,7 +93,7 @@ fn encoding(value: ValueRef<'_>) -> &'static str {
     }
 }
 
-pub(crate) fn object(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn object(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (word, _) = subcommand(a, OBJECT)?;
     if word == "help" {
         return Ok(help());
@@ -89,7 +116,7 @@ pub(crate) fn object(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `MEMORY USAGE key [SAMPLES count]`. `count` is ignored, because the size of a collection is known without sampling.
-pub(crate) fn memory_usage(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn memory_usage(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     for pair in a.all().chunks(2) {
         match pair {

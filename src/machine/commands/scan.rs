@@ -32,6 +32,15 @@ use quorate_base::Reply;
 use quorate_base::limits::SCAN_PAGE_BYTES_MAX;
 use quorate_base::slot::SLOTS;
 
+commands! {
+    "scan" "Iterates over the key names in the database." {
+        run: Own(parse_scan), arity: -2, keys: At(&[]), across: AllKeys,
+        access: Looks, misses: NoKey, reply: AnySize, work: Computed(|it, all| all.len().min(count_of(it))),
+        since: Rules::FIRST, version: "2.8.0", group: "generic", acl: &[Keyspace, Slow],
+        tags: &[Tip("nondeterministic_output"), Tip("request_policy:special")], docs: AS_REDIS,
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanCommand {
     cursor: u64,
@@ -212,4 +221,11 @@ pub(crate) fn scan(view: &Overlay<'_>, scan: &ScanCommand) -> Reply {
         }
     }
     Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(found)])
+}
+
+fn count_of(command: &Command) -> usize {
+    match command.plain() {
+        Command::Scan(scan) => scan.count,
+        _ => 0,
+    }
 }

@@ -8,9 +8,114 @@ use super::lists::positive;
 use super::random::{Draw, Numbers};
 use super::scan::members::{Scanned, scan};
 use crate::overlay::Overlay;
+use crate::overlay::room::size_of_new;
 use crate::values::ValueRef;
 use crate::values::{Item, Kind, Value, set};
 use quorate_base::Reply;
+
+commands! {
+    "sadd" "Adds members to a set." {
+        run: Called(sadd), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        access: Writes(Grows, Each(Events::SET, "sadd"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "srem" "Removes members from a set." {
+        run: Called(srem), arity: -3, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::SET, "srem"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "smove" "Moves a member from one set to another." {
+        run: Called(smove), arity: 4, keys: At(&[key_at(1, "RW access delete"), key_at(2, "RW insert")]),
+        across: Elements(transfer::member),
+        access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "sismember" "Determines whether a member belongs to a set." {
+        run: Called(sismember), arity: 3, keys: At(&[key_at(1, "RO")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "smismember" "Determines whether members belong to a set." {
+        run: Called(smismember), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "6.2.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "scard" "Returns the number of members of a set." {
+        run: Called(scard), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "smembers" "Returns all members of a set." {
+        run: Called(smembers), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
+        docs: AS_REDIS,
+    }
+    "spop" "Returns and removes random members of a set." {
+        run: Called(spop), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::SET, "spop"), Rewritten(again::spop)), misses: NoKey, reply: OneOrCount, work: Handles(Count),
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+    }
+    "srandmember" "Returns random members of a set." {
+        run: Called(srandmember), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Count),
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+    }
+    "sinter" "Returns the intersection of sets." {
+        run: Called(sinter), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| intersecting(it, all, 0)),
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
+        docs: AS_REDIS,
+    }
+    "sintercard" "Returns the number of members of the intersection of sets." {
+        run: Called(sintercard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| intersecting(it, all, 0)),
+        since: Rules::FIRST, version: "7.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "sunion" "Returns the union of sets." {
+        run: Called(sunion), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
+        docs: AS_REDIS,
+    }
+    "sdiff" "Returns the difference of sets." {
+        run: Called(sdiff), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
+        docs: AS_REDIS,
+    }
+    "sinterstore" "Stores the intersection of sets in a key." {
+        run: Called(sinterstore), arity: -3, keys: At(&[key_at(1, "RW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
+        access: Writes(Amplifies, Stored(Events::SET, "sinterstore"), Verbatim), misses: Sources, reply: AnySize,
+        work: Computed(|it, all| intersecting(it, all, 1)),
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "sunionstore" "Stores the union of sets in a key." {
+        run: Called(sunionstore), arity: -3, keys: At(&[key_at(1, "OW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
+        access: Writes(Amplifies, Stored(Events::SET, "sunionstore"), Verbatim), misses: Sources, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "sdiffstore" "Stores the difference of sets in a key." {
+        run: Called(sdiffstore), arity: -3, keys: At(&[key_at(1, "OW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
+        access: Writes(Amplifies, Stored(Events::SET, "sdiffstore"), Verbatim), misses: Sources, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "sdiffcard" "Returns the number of members of the difference of sets." {
+        run: Called(sdiffcard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "8.10.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "sunioncard" "Returns the number of members of the union of sets." {
+        run: Called(sunioncard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "8.10.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "sscan" "Iterates over members of a set." {
+        run: Paged(sscan), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(CountOption),
+        since: Rules::FIRST, version: "2.8.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+    }
+}
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
@@ -22,7 +127,7 @@ fn bulk(item: Item<'_>) -> Reply {
     Reply::Bulk(item.to_bytes())
 }
 
-pub(crate) fn sadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, members) = (a.key()?, a.all());
     let added = view.edit_or_new(&key, Kind::Set, |value| {
         let added = members.iter().filter(|member| set::insert(value, member)).count();
@@ -31,7 +136,7 @@ pub(crate) fn sadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(added))
 }
 
-pub(crate) fn srem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn srem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, members) = (a.key()?, a.all());
     let removed = view.edit(&key, Kind::Set, |value| {
         let removed = members.iter().filter(|member| set::remove(value, member)).count();
@@ -40,7 +145,7 @@ pub(crate) fn srem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(removed.unwrap_or(0)))
 }
 
-pub(crate) fn smove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn smove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (from, to, member) = (a.key()?, a.key()?, a.key()?);
     let Some(source) = read(view, &from)? else {
         return Ok(Reply::Int(0));
@@ -58,24 +163,24 @@ pub(crate) fn smove(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(1))
 }
 
-pub(crate) fn sismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, member) = (a.key()?, a.key()?);
     let there = read(view, &key)?.is_some_and(|value| set::contains(value, &member));
     Ok(Reply::Int(i64::from(there)))
 }
 
-pub(crate) fn smismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn smismember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = read(view, &key)?;
     let one = |member: &Bytes| Reply::Int(i64::from(value.is_some_and(|value| set::contains(value, member))));
     Ok(Reply::Array(a.all().iter().map(one).collect()))
 }
 
-pub(crate) fn scard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn scard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(read(view, &a.key()?)?.map_or(0, ValueRef::len)))
 }
 
-pub(crate) fn smembers(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn smembers(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let all = read(view, &a.key()?)?.into_iter().flat_map(set::iter);
     Ok(Reply::Set(all.map(bulk).collect()))
 }
@@ -103,7 +208,7 @@ fn take(value: &mut Value, count: usize, numbers: &mut Numbers) -> Vec<Bytes> {
     taken
 }
 
-pub(crate) fn spop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn spop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let alone = a.remaining() == 0;
     if a.remaining() > 1 {
@@ -122,7 +227,7 @@ pub(crate) fn spop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     })
 }
 
-pub(crate) fn srandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn srandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     if a.remaining() > 1 {
         return Err(Reply::syntax());
@@ -202,6 +307,7 @@ fn reply(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
 fn store(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     let (to, keys) = (a.key()?, a.all());
     let items = combined(view, keys, algebra, usize::MAX)?;
+    view.claim(&to, size_of_new(Kind::Set, items.iter().map(|item| item.len())))?;
     let result = set::of(items.iter().map(|item| &**item));
     Ok(replace(view, &to, result))
 }
@@ -217,27 +323,27 @@ pub(crate) fn replace(view: View<'_, '_>, to: &Bytes, result: Value) -> Reply {
     Reply::count(len)
 }
 
-pub(crate) fn sinter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sinter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Inter)
 }
 
-pub(crate) fn sunion(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sunion(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Union)
 }
 
-pub(crate) fn sdiff(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sdiff(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Diff)
 }
 
-pub(crate) fn sinterstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sinterstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Inter)
 }
 
-pub(crate) fn sunionstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sunionstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Union)
 }
 
-pub(crate) fn sdiffstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sdiffstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Diff)
 }
 
@@ -278,19 +384,19 @@ fn cardinality(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     ))
 }
 
-pub(crate) fn sintercard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sintercard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     cardinality(view, a, Algebra::Inter)
 }
 
-pub(crate) fn sdiffcard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sdiffcard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     cardinality(view, a, Algebra::Diff)
 }
 
-pub(crate) fn sunioncard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sunioncard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     cardinality(view, a, Algebra::Union)
 }
 
-pub(crate) fn sscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     scan(
         a,

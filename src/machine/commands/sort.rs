@@ -12,8 +12,27 @@ use super::float::double;
 use super::script::Eval;
 use super::{Command, Done, View};
 use crate::overlay::Overlay;
+use crate::overlay::room::size_of_new;
 use crate::values::{Item, Kind, Text, hash, list, set, zset};
 use quorate_base::Reply;
+
+commands! {
+    "sort" "Sorts a list, a set or a sorted set, also by what other keys hold; may store the result." {
+        run: Scripted(sort, as_script), arity: -2,
+        keys: FoundBy(keys, &[key_at(1, "RO access"), anywhere("RO access"), anywhere("OW update")]), across: WholeValues,
+        access: WritesIf(writes, Amplifies, Stored(Events::LIST, "sortstore"), OnlyValue), misses: FirstKey, reply: AnySize,
+        work: Handles(Whole),
+        since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Sets, SortedSets, Lists, Slow, Dangerous], tags: &[],
+        docs: AS_REDIS,
+    }
+    "sort_ro" "Sorts a list, a set or a sorted set, also by what other keys hold." {
+        run: Scripted(sort, as_script), arity: -2, keys: FoundBy(keys, &[key_at(1, "RO access"), anywhere("RO access")]),
+        across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "7.0.0", group: "generic", acl: &[Sets, SortedSets, Lists, Slow, Dangerous], tags: &[],
+        docs: AS_REDIS,
+    }
+}
 
 /// The argument of `BY` or `GET`: `prefix*suffix` refers to a key for each element, `prefix*suffix->field` to a field of a hash.
 #[derive(Debug, PartialEq)]
@@ -185,6 +204,8 @@ impl Sort {
                 .map(|found| found.map_or(Reply::Nil, Reply::Bulk));
             return Ok(Reply::Array(found.collect()));
         };
+        let lengths = found.iter().map(|found| found.as_ref().map_or(0, Bytes::len));
+        view.claim(to, size_of_new(Kind::List, lengths))?;
         view.remove(to);
         if !found.is_empty() {
             view.edit_or_new(to, Kind::List, |value| {
@@ -213,7 +234,7 @@ fn numbers(weighed: Vec<(Option<Bytes>, Bytes)>) -> Result<Vec<Weighed>, Reply> 
     all.ok_or_else(|| Reply::err("ERR One or more scores can't be converted into double"))
 }
 
-pub(crate) fn sort(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn sort(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Sort::parse(a)?.run(view)
 }
 

@@ -1,12 +1,13 @@
-//! The string commands: `SET`, `GETEX`, `INCR`, `APPEND` and so on.
+//! The string commands: `SET`, `GETEX`, `APPEND` and so on.
 //!
 //! Submodules have the other commands on strings: `bits` (`SETBIT`, `BITCOUNT`, `BITOP`), `bitfield` (`BITFIELD`), `hll` (`PFADD` and its
-//! like), `lcs` (`LCS`), `compare` (`DELEX`, `DIGEST`, the conditions of `SET`), `increx` (`INCREX`), `msetex` (`MSETEX`) and `lock`
-//! (`LOCK` and its like).
+//! like), `lcs` (`LCS`), `compare` (`DELEX`, `DIGEST`, the conditions of `SET`), `increx` (`INCREX`), `msetex` (`MSETEX`),
+//! `counters` (`INCR` and its like) and `lock` (`LOCK` and its like).
 
 pub(crate) mod bitfield;
 pub(crate) mod bits;
 pub(crate) mod compare;
+pub(crate) mod counters;
 pub(crate) mod hll;
 pub(crate) mod increx;
 pub(crate) mod lcs;
@@ -19,14 +20,108 @@ use std::mem::discriminant;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::args::{Args, parse_i64, wrong_arity};
+use super::args::{Args, wrong_arity};
 use super::expiry::{ExpireWhen, Expiry, ExpiryOption};
-use super::float::{add, not_a_float, not_finite};
 use super::{Command, Done};
 use crate::overlay::Overlay;
 use crate::values::{Draft, Text};
 use quorate_base::limits::BULK_BYTES_MAX;
 use quorate_base::{Millis, Reply, codec};
+
+commands! {
+    "get" "Returns the string value of a key." {
+        run: Own(|a| Ok(Command::Get { key: a.key()? })), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "set" "Sets the string value of a key, ignoring its type." {
+        run: Own(parse_set), arity: -3, keys: At(&[key_at(1, "RW access update variable_flags")]), across: OneKey,
+        access: Writes(Grows, OfVariant, TimedIf(again::compares_with_now)), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Slow], tags: &[ComparesFrom(3)],
+        docs: "arguments key,key,#0 value,string condition,oneof,+2.6.12,?(nx,pure-token,=NX xx,pure-token,=XX value,string,=IFEQ,+8.4.0 \
+            value,string,=IFNE,+8.4.0 digest,string,=IFDEQ,+8.4.0 digest,string,=IFDNE,+8.4.0) get,pure-token,=GET,+6.2.0,? \
+            expiration,oneof,?(seconds,integer,=EX,+2.6.12 milliseconds,integer,=PX,+2.6.12 unix-time-seconds,unix-time,=EXAT,+6.2.0 \
+            unix-time-milliseconds,unix-time,=PXAT,+6.2.0 keepttl,pure-token,=KEEPTTL,+6.0.0)",
+    }
+    "setnx" "Sets the string value of a key only when it does not exist." {
+        run: Own(parse_set_nx), arity: 3, keys: At(&[key_at(1, "OW insert")]), across: OneKey,
+        access: Writes(Grows, OfVariant, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "setex" "Sets the string value and expiration time of a key." {
+        run: Own(parse_set_ex), arity: 4, keys: At(&[key_at(1, "OW update")]), across: OneKey,
+        access: Writes(Grows, OfVariant, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "psetex" "Sets both string value and expiration time in milliseconds of a key." {
+        run: Own(parse_set_ex), arity: 4, keys: At(&[key_at(1, "OW update")]), across: OneKey,
+        access: Writes(Grows, OfVariant, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.6.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "getset" "Returns the previous string value of a key after setting it." {
+        run: Own(parse_get_set), arity: 3, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Grows, OfVariant, TimedIf(again::compares_with_now)), misses: EachKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "getdel" "Returns the string value of a key after deleting it." {
+        run: Own(|a| Ok(Command::GetDel { key: a.key()? })), arity: 2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        access: Writes(Shrinks, OfVariant, Verbatim), misses: EachKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "6.2.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "getex" "Returns the string value of a key after setting its expiration time." {
+        run: Own(parse_get_ex), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Shrinks, OfVariant, TimedIf(again::compares_with_now)), misses: EachKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "6.2.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "mget" "Atomically returns the string values of keys." {
+        run: Own(|a| Ok(Command::MGet { keys: a.all().to_vec() })), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]),
+        across: ByShard,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[Tip("request_policy:multi_shard")],
+        docs: AS_REDIS,
+    }
+    "mset" "Atomically creates or modifies the string values of keys." {
+        run: Own(|a| Ok(Command::MSet { pairs: parse_pairs(a)? })), arity: -3, keys: At(&[keys_from(1, -1, 2, "OW update")]),
+        across: ByShard,
+        access: Writes(Grows, EachWrite(Events::STRING, "set"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.1", group: "string", acl: &[Strings, Slow],
+        tags: &[Tip("request_policy:multi_shard"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
+    }
+    "msetnx" "Atomically sets the string values of keys when none of them exists." {
+        run: Own(|a| Ok(Command::MSetNx { pairs: parse_pairs(a)? })), arity: -3, keys: At(&[keys_from(1, -1, 2, "OW insert")]),
+        across: WholeValues,
+        access: Writes(Grows, EachWrite(Events::STRING, "set"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.0.1", group: "string", acl: &[Strings, Slow],
+        tags: &[Tip("request_policy:multi_shard"), Tip("response_policy:agg_min")], docs: AS_REDIS,
+    }
+    "append" "Appends a string to the value of a key." {
+        run: Own(|a| Ok(Command::Append { key: a.key()?, value: a.key()? })), arity: 3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        access: Writes(Grows, Each(Events::STRING, "append"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: Extends(|_| 0),
+        since: Rules::FIRST, version: "2.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "strlen" "Returns the length of a string value." {
+        run: Own(|a| Ok(Command::StrLen { key: a.key()? })), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.2.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "getrange" "Returns a substring of the string stored at a key." {
+        run: Own(|a| Ok(Command::GetRange { key: a.key()?, start: a.int()?, end: a.int()? })), arity: 4,
+        keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "2.4.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "substr" "Returns a substring from a string value." {
+        run: Own(|a| Ok(Command::GetRange { key: a.key()?, start: a.int()?, end: a.int()? })), arity: 4,
+        keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: OneValue, work: Arguments,
+        since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "setrange" "Overwrites a part of a string value with another by an offset." {
+        run: Own(parse_set_range), arity: 4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Amplifies, Each(Events::STRING, "setrange"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: Extends(offset_of),
+        since: Rules::FIRST, version: "2.2.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
+    }
+}
 
 /// When `SET` sets the key. Digests are as `DIGEST` returns them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +163,7 @@ pub struct SetCommand {
     pub reply: SetReply,
 }
 
-pub(crate) fn parse_set(args: &mut Args<'_>) -> Result<Command, Reply> {
+fn parse_set(args: &mut Args<'_>) -> Result<Command, Reply> {
     let (key, value) = (args.key()?, args.key()?);
     let mut set = plain(key, value);
     let mut condition: Option<SetCondition> = None;
@@ -109,7 +204,7 @@ fn plain(key: Bytes, value: Bytes) -> SetCommand {
     }
 }
 
-pub(crate) fn parse_set_nx(args: &mut Args<'_>) -> Result<Command, Reply> {
+fn parse_set_nx(args: &mut Args<'_>) -> Result<Command, Reply> {
     let set = plain(args.key()?, args.key()?);
     Ok(Command::Set(SetCommand {
         condition: SetCondition::IfAbsent,
@@ -118,7 +213,7 @@ pub(crate) fn parse_set_nx(args: &mut Args<'_>) -> Result<Command, Reply> {
     }))
 }
 
-pub(crate) fn parse_set_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
+fn parse_set_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
     let key = args.key()?;
     let name = args.name();
     let when = ExpireWhen::parse_positive(args.next()?, name == "setex", false, name)?;
@@ -128,7 +223,7 @@ pub(crate) fn parse_set_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
     }))
 }
 
-pub(crate) fn parse_get_set(args: &mut Args<'_>) -> Result<Command, Reply> {
+fn parse_get_set(args: &mut Args<'_>) -> Result<Command, Reply> {
     let set = plain(args.key()?, args.key()?);
     Ok(Command::Set(SetCommand {
         reply: SetReply::Old,
@@ -136,7 +231,7 @@ pub(crate) fn parse_get_set(args: &mut Args<'_>) -> Result<Command, Reply> {
     }))
 }
 
-pub(crate) fn parse_get_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
+fn parse_get_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
     let key = args.key()?;
     let mut expiry: Option<ExpiryOption<'_>> = None;
     while let Some(word) = args.word() {
@@ -166,7 +261,7 @@ pub(crate) fn parse_get_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
     )
 }
 
-pub(crate) fn parse_pairs(args: &mut Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Reply> {
+fn parse_pairs(args: &mut Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Reply> {
     if !args.remaining().is_multiple_of(2) {
         return Err(wrong_arity(args.name()));
     }
@@ -177,21 +272,7 @@ pub(crate) fn parse_pairs(args: &mut Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Re
     Ok(pairs)
 }
 
-pub(crate) fn parse_incr_by_float(args: &mut Args<'_>) -> Result<Command, Reply> {
-    // Whether `by` is a number is checked when the command runs, because Redis first checks the type of the key's value.
-    let (key, by) = (args.key()?, args.key()?);
-    Ok(Command::IncrByFloat { key, by })
-}
-
-pub(crate) fn parse_decr_by(args: &mut Args<'_>) -> Result<Command, Reply> {
-    let (key, by) = (args.key()?, args.int()?);
-    let by = by
-        .checked_neg()
-        .ok_or_else(|| Reply::err("ERR decrement would overflow"))?;
-    Ok(Command::IncrBy { key, by })
-}
-
-pub(crate) fn parse_set_range(args: &mut Args<'_>) -> Result<Command, Reply> {
+fn parse_set_range(args: &mut Args<'_>) -> Result<Command, Reply> {
     let (key, offset, value) = (args.key()?, args.int()?, args.key()?);
     let offset = u64::try_from(offset).map_err(|_| Reply::err("ERR offset is out of range"))?;
     Ok(Command::SetRange { key, offset, value })
@@ -304,6 +385,7 @@ pub(super) fn overwrite(view: &mut Overlay<'_>, key: &Bytes, offset: Option<usiz
     let Some(end) = at.checked_add(bytes.len()).filter(|end| *end <= BULK_BYTES_MAX) else {
         return Err(too_long());
     };
+    view.claim(key, at.saturating_sub(text.len()))?;
     let mut draft = Draft::of(text, end, view.rules());
     draft.write(at, bytes);
     let len = draft.text().len();
@@ -313,30 +395,6 @@ pub(super) fn overwrite(view: &mut Overlay<'_>, key: &Bytes, offset: Option<usiz
 
 pub(crate) fn append(view: &mut Overlay<'_>, key: &Bytes, value: &Bytes) -> Done {
     overwrite(view, key, None, value)
-}
-
-pub(crate) fn incr_by(view: &mut Overlay<'_>, key: &Bytes, by: i64) -> Done {
-    let (text, expires) = current(view, key)?;
-    let Some(old) = text.map_or(Some(0), |text| parse_i64(&text.whole())) else {
-        return Ok(Reply::not_an_integer());
-    };
-    let Some(new) = old.checked_add(by) else {
-        return Ok(Reply::err("ERR increment or decrement would overflow"));
-    };
-    view.put_str(key, new.to_string().as_bytes(), expires);
-    Ok(Reply::Int(new))
-}
-
-pub(crate) fn incr_by_float(view: &mut Overlay<'_>, key: &Bytes, by: &Bytes) -> Done {
-    let (text, expires) = current(view, key)?;
-    let Some(sum) = add(&text.unwrap_or(Text::Slice(b"0")).whole(), by) else {
-        return Ok(not_a_float());
-    };
-    if sum.is_empty() {
-        return Ok(not_finite());
-    }
-    view.put_str(key, sum.as_bytes(), expires);
-    Ok(Reply::bulk(sum))
 }
 
 pub(crate) fn get_range(view: &Overlay<'_>, key: &Bytes, start: i64, end: i64) -> Done {
@@ -372,4 +430,11 @@ pub(crate) fn set_range(view: &mut Overlay<'_>, key: &Bytes, offset: u64, value:
         Some(usize::try_from(offset).unwrap_or(usize::MAX)),
         value,
     )
+}
+
+fn offset_of(command: &Command) -> usize {
+    match command {
+        Command::SetRange { offset, .. } => usize::try_from(*offset).unwrap_or(usize::MAX),
+        _ => 0,
+    }
 }

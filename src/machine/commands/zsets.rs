@@ -21,6 +21,79 @@ use crate::values::{Item, Kind, Value};
 use quorate_base::Reply;
 use quorate_base::database::name_of;
 
+commands! {
+    "zadd" "Adds members to a sorted set, or updates their scores." {
+        run: Called(zadd), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, Chosen(Events::ZSET, event_of_zadd), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[Pushes], docs: AS_REDIS,
+    }
+    "zincrby" "Increments the score of a member of a sorted set." {
+        run: Called(zincrby), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Grows, Each(Events::ZSET, "zincr"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[Pushes], docs: AS_REDIS,
+    }
+    "zrem" "Removes members from a sorted set." {
+        run: Called(zrem), arity: -3, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::ZSET, "zrem"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "zcard" "Returns the number of members of a sorted set." {
+        run: Called(zcard), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "zscore" "Returns the score of a member of a sorted set." {
+        run: Called(zscore), arity: 3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "zmscore" "Returns the scores of members of a sorted set." {
+        run: Called(zmscore), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "zrank" "Returns the rank of a member, from the lowest score on." {
+        run: Called(zrank), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[],
+        docs: "arguments key,key,#0 member,string withscore,pure-token,=WITHSCORE,+7.2.0,?",
+    }
+    "zrevrank" "Returns the rank of a member, from the highest score on." {
+        run: Called(zrevrank), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[],
+        docs: "arguments key,key,#0 member,string withscore,pure-token,=WITHSCORE,+7.2.0,?",
+    }
+    "zpopmin" "Returns and removes the members with the lowest scores." {
+        run: Called(zpopmin), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::ZSET, "zpopmin"), Verbatim), misses: NoKey, reply: OneOrCount, work: Handles(Count),
+        since: Rules::FIRST, version: "5.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "zpopmax" "Returns and removes the members with the highest scores." {
+        run: Called(zpopmax), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::ZSET, "zpopmax"), Verbatim), misses: NoKey, reply: OneOrCount, work: Handles(Count),
+        since: Rules::FIRST, version: "5.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "zmpop" "Returns and removes members of the first sorted set that is not empty." {
+        run: Called(zmpop), arity: -4, keys: At(&[numkeys_at(1, 1, "RW access delete")]),
+        across: Elements(|args| transfer::pop_many(args, transfer::OF_SORTED_SETS)),
+        access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: AnySize, work: Handles(CountOption),
+        since: Rules::FIRST, version: "7.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zrandmember" "Returns random members of a sorted set." {
+        run: Called(zrandmember), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Count),
+        since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[Tip("nondeterministic_output")],
+        docs: AS_REDIS,
+    }
+    "zscan" "Iterates over members and scores of a sorted set." {
+        run: Paged(zscan), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(CountOption),
+        since: Rules::FIRST, version: "2.8.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[Tip("nondeterministic_output")],
+        docs: "arguments key,key,#0 cursor,integer pattern,pattern,=MATCH,? count,integer,=COUNT,? noscores,pure-token,=NOSCORES,+8.0.0,?",
+    }
+}
+
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
 pub(crate) fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<ValueRef<'a>>, Reply> {
@@ -180,7 +253,7 @@ pub(crate) fn zadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     add(view, &key, options, &pairs)
 }
 
-pub(crate) fn zincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, by, member) = (a.key()?, a.next()?, a.key()?);
     let options = Options {
         increment: true,
@@ -189,7 +262,7 @@ pub(crate) fn zincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     add(view, &key, options, &[(float::score(by)?, member)])
 }
 
-pub(crate) fn zrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, members) = (a.key()?, a.all());
     let removed = view.edit(&key, Kind::Zset, |value| {
         let removed = members
@@ -201,7 +274,7 @@ pub(crate) fn zrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(removed.unwrap_or(0)))
 }
 
-pub(crate) fn zcard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zcard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(read(view, &a.key()?)?.map_or(0, ValueRef::len)))
 }
 
@@ -210,12 +283,12 @@ fn score_of(value: Option<ValueRef<'_>>, member: &Bytes) -> Reply {
     score.map_or(Reply::Nil, double)
 }
 
-pub(crate) fn zscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, member) = (a.key()?, a.key()?);
     Ok(score_of(read(view, &key)?, &member))
 }
 
-pub(crate) fn zmscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zmscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = read(view, &key)?;
     Ok(Reply::Array(
@@ -247,11 +320,11 @@ fn rank(view: View<'_, '_>, a: &mut Args<'_>, from_top: bool) -> Done {
     })
 }
 
-pub(crate) fn zrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     rank(view, a, false)
 }
 
-pub(crate) fn zrevrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zrevrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     rank(view, a, true)
 }
 
@@ -305,11 +378,11 @@ fn pop(view: View<'_, '_>, a: &mut Args<'_>, from_top: bool) -> Done {
     })
 }
 
-pub(crate) fn zpopmin(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zpopmin(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop(view, a, false)
 }
 
-pub(crate) fn zpopmax(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zpopmax(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     pop(view, a, true)
 }
 
@@ -327,7 +400,7 @@ pub(crate) fn popping(a: &mut Args<'_>) -> Result<Pop, Reply> {
     Ok((keys, from_top, counted(a)?))
 }
 
-pub(crate) fn zmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let wanted = popping(a)?;
     pop_first(view, wanted)
 }
@@ -348,7 +421,7 @@ pub(crate) fn pop_first(view: View<'_, '_>, (keys, from_top, count): Pop) -> Don
     Ok(Reply::NilArray)
 }
 
-pub(crate) fn zrandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zrandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let draw = Draw::parse(a, "WITHSCORES")?;
     let mut numbers = Numbers::of(view);
@@ -368,7 +441,7 @@ pub(crate) fn zrandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     }
 }
 
-pub(crate) fn zscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     // Scans reply scores as text even in RESP3.
     let text = |score: Score| Some(Reply::bulk(quorate_base::float::general(score.into_inner())));
@@ -390,6 +463,18 @@ pub(crate) fn zscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
             }
         },
     )
+}
+
+fn event_of_zadd(args: &[Bytes]) -> &'static str {
+    let mut options = args
+        .iter()
+        .skip(1)
+        .take_while(|arg| arg.iter().all(u8::is_ascii_alphabetic));
+    if options.any(|arg| arg.eq_ignore_ascii_case(b"incr")) {
+        "zincr"
+    } else {
+        "zadd"
+    }
 }
 
 #[cfg(test)]

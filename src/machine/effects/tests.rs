@@ -1,5 +1,5 @@
 use super::*;
-use crate::commands::{COMMANDS, Flag, parsed};
+use crate::commands::{COMMANDS, parsed};
 
 /// The time at the gateway. The shard's is later.
 const NOW: Millis = 1_000_000;
@@ -109,7 +109,7 @@ const REPLACE: &[&str] = &[
 fn every_command_that_edits_a_large_value_is_committed_without_it() {
     let writes = COMMANDS
         .iter()
-        .filter(|spec| spec.flag == Flag::Write && spec.group != "scripting");
+        .filter(|spec| spec.may_write() && spec.group != "scripting");
     for name in writes
         .map(|spec| spec.name)
         .filter(|name| !REPLACE.contains(name))

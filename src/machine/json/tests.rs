@@ -185,12 +185,21 @@ fn a_command_beyond_a_limit_changes_nothing() {
 fn no_document_is_stored_before_an_upgrade_is_final() {
     let dump = rdb::dump(document("1").view()).unwrap();
     assert!(rdb::load_all([&dump[..]].into_iter(), 100, Rules::STAMPS).is_err());
-    assert!(!Rules::STAMPS.allow_command("json.set") && Rules::STAMPS.allow_command("set"));
+    assert!(
+        parsed("JSON.GET k")
+            .spec()
+            .is_some_and(|spec| spec.since > Rules::STAMPS)
+    );
 }
 
 #[test]
 fn paths_with_many_results_are_long_work() {
-    let is_long = |line| crate::are_long(&[parsed(line)], &[]);
+    let mut keyspace = crate::keyspace::Keyspace::default();
+    let fill = parsed(&format!("JSON.SET k $ [{}0]", "1234567,".repeat(10_000)));
+    fill.run(&mut crate::overlay::Overlay::direct(&mut keyspace, 1, 1, 1));
+    let is_long = |line| {
+        crate::commands::Estimate::new(&keyspace).of(&[parsed(line)]) > quorate_base::limits::LONG_WORK_ITEMS
+    };
     assert!(
         [
             "JSON.GET k $.a $..b",

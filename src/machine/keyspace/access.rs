@@ -102,10 +102,16 @@ pub struct Access {
     ghosts: Vec<u16>,
 }
 
-/// Copies of the state don't need it.
+/// A copy records uses in the same way, but has no reports and no record of evicted keys.
 impl Clone for Access {
     fn clone(&self) -> Self {
-        Access::default()
+        Access {
+            counted: self.counted,
+            since: self.since,
+            entry: self.entry,
+            throws: self.throws.load(Ordering::Relaxed).into(),
+            ..Access::default()
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The keys of one database in a shard, by slot. Here keys are called by their names alone, without the number of their database.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BinaryHeap;
 use std::sync::Arc;
 
 use super::object::{Object, Record};
@@ -38,9 +38,9 @@ impl Default for Database {
             slots: vec![None; usize::from(SLOTS)],
             counts: SlotCounts::default(),
             sums: Sums::default(),
-            expiries: BTreeSet::new(),
-            field_expiries: BTreeSet::new(),
-            chores: BTreeSet::new(),
+            expiries: Expiries::new(),
+            field_expiries: Expiries::new(),
+            chores: Expiries::new(),
             placed: 0,
         }
     }
@@ -294,7 +294,7 @@ impl Database {
 
     /// The next time at which a key or a field expires.
     pub(super) fn next_expiry(&self) -> Option<Millis> {
-        let first = |index: &Expiries| index.first().map(|(at, _)| *at);
+        let first = |index: &Expiries| index.get_min().map(|(at, _)| *at);
         match (first(&self.expiries), first(&self.field_expiries)) {
             (Some(key), Some(field)) => Some(key.min(field)),
             (key, field) => key.or(field),

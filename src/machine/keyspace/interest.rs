@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::Key;
 use super::tracked::Tracked;
 use crate::commands::Need;
 use crate::notices::Notices;
+use quorate_base::limits::PUSHES_MAX;
+use quorate_base::{Mutant, RequestId, mutant};
 
 /// The blocked clients at a key.
 #[derive(Debug, Clone, Default)]
@@ -29,6 +32,17 @@ pub struct WriteWatch {
     pub tracked: Tracked,
     /// Keyspace events.
     pub notices: Notices,
+    /// Only in a fork of the state (`fork.rs`).
+    listed: Option<Listed>,
+}
+
+/// The writes of a fork.
+#[derive(Debug, Clone)]
+enum Listed {
+    /// Each key with the request that has written it.
+    Keys(Vec<(Key, Option<RequestId>)>),
+    /// Any key may have been written, or they were too many to be reported one by one.
+    All,
 }
 
 impl WriteWatch {
@@ -53,6 +67,36 @@ impl WriteWatch {
             self.written.insert(key.clone());
         }
         self.tracked.note(key);
+        match &mut self.listed {
+            Some(Listed::Keys(keys)) if keys.len() < PUSHES_MAX => {
+                keys.push((Key::from(key), self.tracked.writer()));
+            }
+            Some(listed) => *listed = Listed::All,
+            None => {}
+        }
+    }
+
+    pub(crate) fn fork(&self) -> WriteWatch {
+        WriteWatch {
+            notices: self.notices.fork(),
+            listed: Some(Listed::Keys(Vec::new())),
+            ..WriteWatch::default()
+        }
+    }
+
+    /// Records the writes and messages of a fork.
+    pub(crate) fn join(&mut self, fork: &mut WriteWatch) {
+        self.notices.join(&mut fork.notices);
+        if mutant::is(Mutant::ForkHidesWrites) {
+            return;
+        }
+        let Some(Listed::Keys(keys)) = &fork.listed else {
+            return self.note_all();
+        };
+        for (key, writer) in keys {
+            self.tracked.by(*writer);
+            self.note(key);
+        }
     }
 
     /// To be called when a snapshot has replaced the state.
@@ -65,6 +109,9 @@ impl WriteWatch {
     pub(crate) fn note_all(&mut self) {
         self.written = self.wanted.keys().cloned().collect();
         self.tracked.note_all();
+        if let Some(listed) = &mut self.listed {
+            *listed = Listed::All;
+        }
     }
 
     #[must_use]

@@ -15,7 +15,6 @@
 mod stored;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::hint::black_box;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -25,7 +24,7 @@ use crate::values::{Key, Value, ValueRef, allocated};
 use quorate_base::Millis;
 
 /// Keys by the time at which something of them expires.
-pub(super) type Expiries = BTreeSet<(Millis, Key)>;
+pub(super) type Expiries = imbl::OrdSet<(Millis, Key)>;
 
 /// The number after the forms of [`ValueRef::to_record`]: the key is stored apart.
 const APART: u32 = 7;

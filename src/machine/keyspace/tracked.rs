@@ -138,6 +138,10 @@ impl Tracked {
         self.by = request;
     }
 
+    pub(super) fn writer(&self) -> Option<RequestId> {
+        self.by
+    }
+
     pub(crate) fn note(&mut self, key: &[u8]) {
         for tracker in self.trackers.values_mut() {
             tracker.note(key, self.by);

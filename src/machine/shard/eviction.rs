@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::Applying;
 use super::Shard;
+use super::room::Budget;
 use crate::Rules;
 use crate::feed::Cause;
 use crate::keyspace::access::{Access, Use};
@@ -93,6 +94,7 @@ impl Shard {
             Body::Sweep => self.sweep(applying.version),
             Body::Evict(keys) => self.evict(keys, applying.version),
             Body::Full => applying.full = true,
+            Body::Room { room, from } => applying.budget = Some(Budget::new(*room, *from)),
             Body::Used(reads) => self.note_reported(reads),
             _ => {}
         }
@@ -213,11 +215,16 @@ impl Shard {
 
 impl Applying {
     /// For commands that are executed together or not at all: the first one that must be refused because memory is full.
-    pub(crate) fn left_out(&self, commands: &[Command], conditions: &[Condition]) -> Option<Failed> {
+    pub(crate) fn left_out(
+        &self,
+        commands: &[Command],
+        conditions: &[Condition],
+        rules: Rules,
+    ) -> Option<Failed> {
         if !self.full || conditions.contains(&Condition::AllowsOom) {
             return None;
         }
-        let at = commands.iter().position(Command::grows)?;
+        let at = commands.iter().position(|command| command.grows_under(rules))?;
         Some(Failed {
             at: u32::try_from(at).unwrap_or(u32::MAX),
             reply: out_of_memory(),

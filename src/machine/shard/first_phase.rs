@@ -98,17 +98,20 @@ impl Shard {
         Response::Vote(Vote::No(why))
     }
 
-    pub(super) fn vote(&mut self, prepare: &Prepare, applying: &Applying) -> Response {
+    pub(super) fn vote(&mut self, prepare: &Prepare, applying: &mut Applying) -> Response {
         if self.is_moved(&prepare.commands, &prepare.conditions, false)
             || Yield::Later.is_in(&prepare.conditions)
         {
             return self.refuse(prepare, No::Moved);
         }
+        let Some(room) = self.room_for(&prepare.commands, &prepare.conditions, applying) else {
+            return self.refuse(prepare, No::Moved);
+        };
         self.drop_expired_fields_of(&prepare.conditions, applying.version);
         if !self.may_prepare(&prepare.conditions) {
             return self.refuse(prepare, No::Condition);
         }
-        let left_out = applying.left_out(&prepare.commands, &prepare.conditions);
+        let left_out = applying.left_out(&prepare.commands, &prepare.conditions, self.keyspace.rules);
         if let Some(failed) = left_out.or_else(|| Yield::failure(&prepare.conditions)) {
             return self.refuse(prepare, No::Failed(failed));
         }
@@ -116,6 +119,7 @@ impl Shard {
         let mut view = Overlay::new(&self.keyspace, self.head.time, applying.seed);
         // The key is locked from now on, so no other grant can come between this entry and that of the commit.
         view.grants = self.keyspace.grants.within(applying.version);
+        view.room = room;
         view.record(self.keyspace.interest.notices.collects());
         let mut replies = match replies::of_buffered(&prepare.commands, &prepare.conditions, &mut view) {
             Ok(replies) => replies,
@@ -127,6 +131,7 @@ impl Shard {
             return self.refuse(prepare, No::Failed(failed));
         }
         replies::mark_if_large(&mut replies, self.keyspace.rules);
+        applying.spend(&view);
         let grants = view.grants;
         let intent = Intent {
             age: prepare.age,
@@ -137,6 +142,8 @@ impl Shard {
             scope: prepare.scope.detached(),
             writes: view.writes,
             replies: replies.clone(),
+            is_long_for_feeds: !self.keyspace.queues.is_empty()
+                && (prepare.is_long() || self.takes_long(&prepare.commands)),
         };
         self.keyspace.grants = grants;
         self.note_script_time(&prepare.conditions, applying.time);

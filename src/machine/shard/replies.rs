@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::eviction::out_of_memory;
 use super::strict::Failed;
-use crate::commands::{Command, Memcached, SetReply, Touches};
+use crate::commands::{Command, ReplySize, Touches};
 use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
 use crate::request::Condition;
@@ -23,98 +23,7 @@ use quorate_base::{Mutant, Reply, mutant};
 /// A write replies with at most so many times the weight of its keys' values and its arguments.
 const REPLY_PER_VALUE: usize = 32;
 
-/// Commands of the table whose reply is short, or about as long as their arguments.
-#[rustfmt::skip]
-const SHORT: &[&str] = &[
-    "bitfield", "getbit", "hdel", "hexists", "hincrby", "hincrbyfloat", "hlen", "hmset", "hset", "hsetnx",
-    "json.clear", "json.del", "json.forget", "json.merge", "json.mset", "json.set",
-    "linsert", "llen", "lock", "lockcheck", "lpush", "lpushx", "lrem", "lset", "ltrim", "mrestore",
-    "pfadd", "rpush", "rpushx", "sadd", "scard", "setbit", "sismember", "smove", "srem",
-    "unlock", "xack", "xackcheck", "xadd", "xdeadletter", "xdel", "xdelay", "xlen", "xpromote", "xtrim",
-    "zadd", "zcard", "zcount", "zincrby", "zrank",
-    "zrem", "zremrangebylex", "zremrangebyrank", "zremrangebyscore", "zrevrank", "zscore",
-];
-/// Commands of the table that reply with one element.
-const ONE_ELEMENT: &[&str] = &[
-    "blmove",
-    "blpop",
-    "brpop",
-    "brpoplpush",
-    "bzpopmax",
-    "bzpopmin",
-    "hget",
-    "lindex",
-    "lmove",
-    "rpoplpush",
-];
-/// Commands of the table that do so unless they have a count.
-const POPS: &[&str] = &["lpop", "rpop", "spop", "zpopmax", "zpopmin"];
-
-/// How large the reply to a command can be, whatever its keys hold.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReplySize {
-    Short,
-    /// One string, of at most [`BULK_BYTES_MAX`].
-    OneValue,
-    Any,
-}
-
 const _: () = assert!(2 * BULK_BYTES_MAX < REPLIES_BYTES_MAX);
-
-impl Command {
-    #[must_use]
-    pub fn reply_size(&self) -> ReplySize {
-        use Command as C;
-        match self {
-            C::Set(set) if matches!(set.reply, SetReply::Ok | SetReply::Flag) => ReplySize::Short,
-            C::Set(_) | C::Get { .. } | C::GetDel { .. } | C::GetEx { .. } | C::GetRange { .. } => {
-                ReplySize::OneValue
-            }
-            C::MSet { .. }
-            | C::MSetNx { .. }
-            | C::Append { .. }
-            | C::StrLen { .. }
-            | C::IncrBy { .. }
-            | C::IncrByFloat { .. }
-            | C::SetRange { .. }
-            | C::Del { .. }
-            | C::Exists { .. }
-            | C::Touch { .. }
-            | C::Type { .. }
-            | C::Expire(_)
-            | C::Ttl { .. }
-            | C::Persist { .. }
-            | C::Rename { .. }
-            | C::Copy(_)
-            | C::Move { .. }
-            | C::DbSize
-            | C::Flush
-            | C::Arrange(_)
-            | C::Put { .. }
-            | C::RecordedReplies { .. }
-            | C::Publish { .. }
-            | C::Redo(_)
-            | C::Feed { .. }
-            | C::Stamp { .. } => ReplySize::Short,
-            C::Memcached(memcached) => match **memcached {
-                Memcached::Get { .. } => ReplySize::Any,
-                Memcached::Look(_) => ReplySize::OneValue,
-                _ => ReplySize::Short,
-            },
-            C::Call(call) => {
-                let (name, args) = call.parts();
-                if SHORT.contains(&name) {
-                    ReplySize::Short
-                } else if ONE_ELEMENT.contains(&name) || args.len() == 1 && POPS.contains(&name) {
-                    ReplySize::OneValue
-                } else {
-                    ReplySize::Any
-                }
-            }
-            _ => ReplySize::Any,
-        }
-    }
-}
 
 /// Whether a transaction may exceed a limit after it has written something.
 pub(super) fn may_be_too_large(commands: &[Command], keyspace: &Keyspace) -> bool {
@@ -125,21 +34,12 @@ pub(super) fn may_be_too_large(commands: &[Command], keyspace: &Keyspace) -> boo
     }
     // The values tell nothing here, since one command may create what the next one replies with.
     let values = commands.iter().map(|command| match command.reply_size() {
-        _ if may_outgrow(command) => 2,
+        _ if command.may_outgrow() => 2,
         ReplySize::Short => 0,
         ReplySize::OneValue => 1,
         ReplySize::Any => 2,
     });
     values.sum::<usize>() > 1
-}
-
-/// Whether a command may fail because a string or a document would get too long, or a path takes too many steps.
-fn may_outgrow(command: &Command) -> bool {
-    match command {
-        Command::Append { .. } | Command::SetRange { .. } => true,
-        Command::Call(call) => call.is_json() || matches!(call.parts().0, "bitfield" | "setbit"),
-        _ => false,
-    }
 }
 
 fn may_reply_too_much(command: &Command, keyspace: &Keyspace) -> bool {
@@ -156,7 +56,7 @@ fn may_reply_too_much(command: &Command, keyspace: &Keyspace) -> bool {
 
 /// If memory is `full`, a command that may need more is refused.
 fn run_one(command: &Command, view: &mut Overlay<'_>, full: bool) -> Reply {
-    if full && command.grows() {
+    if full && command.grows_under(view.rules()) {
         return out_of_memory();
     }
     view.look_up_for(command);
@@ -168,7 +68,11 @@ fn run_one(command: &Command, view: &mut Overlay<'_>, full: bool) -> Reply {
 pub(crate) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool) -> Vec<Reply> {
     let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for command in commands {
-        let tried = || command.run(&mut Overlay::new(view.base(), view.now(), view.seed));
+        let tried = || {
+            let mut buffer = Overlay::new(view.base(), view.now(), view.seed);
+            buffer.room = view.room;
+            command.run(&mut buffer)
+        };
         let is_write = command.is_write();
         let refused =
             is_write && may_reply_too_much(command, view.base()) && tried().weight() > REPLIES_BYTES_MAX;
@@ -180,7 +84,7 @@ pub(crate) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool)
             break;
         };
         bytes += weight;
-        let is_last = bytes >= PIPELINE_REPLIES_BYTES || reply.is_over_limit();
+        let is_last = bytes >= PIPELINE_REPLIES_BYTES || reply.is_over_limit() || view.has_used_up_room();
         replies.push(reply);
         if is_last {
             break;
@@ -219,7 +123,10 @@ pub(super) fn of_buffered(
         if bytes > most {
             reply = Reply::too_large(most);
         }
-        if reply.is_over_limit() {
+        if view.is_out_of_room() {
+            reply = out_of_memory();
+        }
+        if reply.is_over_limit() || view.is_out_of_room() {
             return Err(Failed { at, reply });
         }
         replies.push(reply);
@@ -271,7 +178,7 @@ fn reads_much(command: &Command, view: &Overlay<'_>) -> bool {
     }
     let items: usize = match command.touches() {
         Touches::Keys(keys) => keys.into_iter().map(|key| 1 + elements(view, key)).sum(),
-        Touches::Everything | Touches::Shard(_) => command.items(),
+        Touches::Everything | Touches::Shard(_) => return matches!(command.plain(), Command::Keys { .. }),
     };
     items > LONG_WORK_ITEMS
 }

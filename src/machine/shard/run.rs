@@ -5,6 +5,7 @@ use super::Shard;
 use super::replies;
 use super::strict::failed;
 use super::yielding::Yield;
+use crate::Room;
 use crate::commands::Command;
 use crate::overlay::{Done, Overlay};
 use crate::request::{Condition, Mode, Refusal, Response};
@@ -18,18 +19,21 @@ impl Shard {
         commands: &[Command],
         conditions: &[Condition],
         mode: Mode,
-        applying: &Applying,
+        applying: &mut Applying,
     ) -> Response {
         if self.is_moved(commands, conditions, false) || Yield::Later.is_in(conditions) {
             return Response::Refused(Refusal::Moved);
         }
+        let Some(room) = self.room_for(commands, conditions, applying) else {
+            return Response::Refused(Refusal::Moved);
+        };
         self.drop_expired_fields_of(conditions, applying.version);
         if !self.may_run(conditions) {
             return Response::Conflict;
         }
         let (version, time, seed) = (applying.version, self.head.time, applying.seed);
         if let Some(failed) = applying
-            .left_out(commands, conditions)
+            .left_out(commands, conditions, self.keyspace.rules)
             .filter(|_| mode != Mode::Each)
             .or_else(|| Yield::failure(conditions))
         {
@@ -38,19 +42,16 @@ impl Shard {
         self.note_script_time(conditions, applying.time);
         let publishes = self.keyspace.interest.notices.publishes();
         let is_bounded = self.keyspace.rules >= Rules::WHOLE_REPLIES;
-        let may_roll_back = match mode {
-            Mode::Each => false,
-            Mode::Together => is_bounded && replies::may_be_too_large(commands, &self.keyspace),
-            Mode::Strict => true,
-        };
-        if !may_roll_back {
+        if !self.may_roll_back(commands, mode, room) {
             let mut view = Overlay::direct(&mut self.keyspace, version, time, seed);
             view.record(publishes);
+            view.room = room;
             let replies = match mode {
                 _ if !is_bounded => replies::truncated(commands, &mut view, applying.full),
                 Mode::Each => replies::of_first(commands, &mut view, applying.full),
                 Mode::Together | Mode::Strict => replies::of_all(commands, &mut view),
             };
+            applying.spend(&view);
             let notices = view.take_published();
             let done = view.done();
             self.keyspace.interest.notices.tell(notices);
@@ -60,10 +61,12 @@ impl Shard {
         let mut view = Overlay::new(&self.keyspace, time, seed);
         view.grants = self.keyspace.grants.within(version);
         view.record(publishes);
+        view.room = room;
         let replies = match replies::of_buffered(commands, conditions, &mut view) {
             Ok(replies) => replies,
             Err(failed) => return Response::Failed(failed),
         };
+        applying.spend(&view);
         let notices = view.take_published();
         let (writes, grants) = (view.writes, view.grants);
         if let Some(failed) = failed(mode == Mode::Strict, commands, &replies) {
@@ -73,6 +76,19 @@ impl Shard {
         self.keyspace.interest.notices.tell(notices);
         self.write(writes, version);
         Response::Replies(replies)
+    }
+
+    /// Whether the commands have to write to a buffer.
+    fn may_roll_back(&self, commands: &[Command], mode: Mode, room: Room) -> bool {
+        match mode {
+            Mode::Each => false,
+            Mode::Together => {
+                room != Room::UNLIMITED
+                    || self.keyspace.rules >= Rules::WHOLE_REPLIES
+                        && replies::may_be_too_large(commands, &self.keyspace)
+            }
+            Mode::Strict => true,
+        }
     }
 
     /// Records what direct writes have changed.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Shard;
 use super::yielding::{ENTRY_DELETED, Yield, elements};
-use crate::commands::{CALLED_MAX, Call, Command, Need, Touches};
+use crate::commands::{CALLED_MAX, Call, Command, Need, Tag, Touches};
 use crate::keyspace::Stored;
 use crate::overlay::Overlay;
 use crate::request::{Body, Condition, Mode, Request};
@@ -100,23 +100,13 @@ impl Due {
 
 /// Whether the command can't take or replace an element.
 fn only_adds(command: &Command) -> bool {
-    let Command::Call(call) = command else {
-        return false;
-    };
     let trims = |word: &Bytes| word.eq_ignore_ascii_case(b"maxlen") || word.eq_ignore_ascii_case(b"minid");
-    match call.parts() {
-        ("lpush" | "rpush" | "xack", _) => true,
-        ("xadd", args) => !args.iter().any(trims),
-        _ => false,
-    }
+    command.has(Tag::TakesNothing) && !command.args().iter().any(trims)
 }
 
 /// Whether the command adds an element to this key, unless the key has it already.
 fn pushes_to(command: &Command, key: &Bytes) -> bool {
-    let Command::Call(call) = command else {
-        return false;
-    };
-    matches!(call.parts(), ("lpush" | "rpush" | "xadd" | "zadd" | "zincrby", [first, ..]) if first == key)
+    command.has(Tag::Pushes) && command.args().first() == Some(key)
 }
 
 /// The command of a blocked client that was called, if this is one. It never waits for others.
@@ -157,7 +147,7 @@ impl Preview<'_> {
     ///
     /// A prepare or a request with conditions never waits. It gets a [`Yield`] that refuses it, if its gateway has offered that.
     pub fn add(&mut self, request: &mut Request) -> Option<Ahead> {
-        if request.is_long() {
+        if request.is_long() || self.shard.takes_long(request.commands()) {
             return None;
         }
         match &mut request.body {

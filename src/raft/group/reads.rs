@@ -65,7 +65,6 @@ impl Group {
             && let Some((held, index)) = self.inner.leadership.settled()
             && held == vote
         {
-            self.wait_until_free().await;
             let now = self.now();
             return Ok(ReadIndex { index, now });
         }

@@ -195,7 +195,6 @@ impl Group {
             };
         }
         inner.clocks.sure().await;
-        self.wait_until_free().await;
         shared.pace.note_use();
         let leads = || self.holds(encoded) && !inner.leadership.was_found(encoded);
         if !shared.members.now().is_voter(to) || !leases.promises.give(leads) {

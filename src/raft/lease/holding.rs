@@ -273,7 +273,7 @@ impl Group {
     #[must_use]
     pub fn read_under_lease(&self, read: &Read) -> Option<Seen> {
         let shared = &self.inner.shared;
-        if !read.is_of_data() || !self.may_hold_lease(|| self.is_leader()) || self.is_occupied() {
+        if !read.is_of_data() || !self.may_hold_lease(|| self.is_leader()) {
             return None;
         }
         shared.with(|state| {
@@ -281,7 +281,7 @@ impl Group {
             if state.machine.rules() < Rules::READ_LEASES {
                 return None;
             }
-            if state.machine.takes_long(read) {
+            if state.machine.takes_long([read]) {
                 return None;
             }
             shared.leases.holding.note_use();

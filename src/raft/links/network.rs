@@ -327,7 +327,6 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let (shared, target) = (Arc::clone(&self.shared), self.target);
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        shared.occupation.over().await;
         shared.with(|state| state.snapshots_sent.insert(target, index));
         let answer = tokio::select! {
             biased;
@@ -337,7 +336,6 @@ impl RaftNetworkV2<TypeConfig> for Network {
         match answer {
             Ok(Return::Snapshot(response)) => Ok(response),
             Err(e) => {
-                shared.occupation.over().await;
                 shared.with(|state| state.snapshots_sent.remove(&target));
                 Err(e)
             }

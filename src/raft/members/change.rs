@@ -246,12 +246,7 @@ impl Group {
     }
 
     fn progress(&self, matched: Option<u64>) -> Changing {
-        // While the state is occupied, its lock would block the thread.
-        let snapshot = if self.is_occupied() {
-            0
-        } else {
-            self.inner.shared.with(|state| state.snapshot_bytes)
-        };
+        let snapshot = self.inner.shared.with(|state| state.snapshot_bytes);
         let number = self.inner.id.number();
         let (entries, bytes) = self
             .inner

@@ -16,7 +16,6 @@ impl Group {
         // Others may still hold this handle, and the vote may say that this replica leads. Without members, no quorum confirms their reads.
         self.inner.shared.members.forget();
         let deleted = self.inner.machine.retire().await;
-        self.wait_until_free().await;
         // Also if the log is still there: the replica's callers and tasks must not wait for the disk.
         self.inner.shared.retire();
         deleted

@@ -95,7 +95,6 @@ impl Shared {
                     .is_none_or(|interest| interest.notices.is_empty())
         };
         loop {
-            self.occupation.over().await;
             if self.with(is_done) {
                 return;
             }
@@ -110,7 +109,7 @@ impl Group {
     #[must_use]
     pub fn take_unsure(&self) -> Option<[Unsure; 2]> {
         let (term, settled) = (self.leads_in()?, &self.inner.messages_settled_in);
-        if settled.load(Ordering::Relaxed) >= term || self.is_occupied() {
+        if settled.load(Ordering::Relaxed) >= term {
             return None;
         }
         self.inner.shared.with(|state| {
@@ -124,7 +123,6 @@ impl Group {
     /// Waits for the next messages. Exactly one task has to call this, and again as soon as it has answered the last outbox.
     pub async fn next_outbox(&self) -> Outbox {
         loop {
-            self.wait_until_free().await;
             if let Some(outbox) = self.inner.shared.with(State::take_outbox) {
                 return outbox;
             }

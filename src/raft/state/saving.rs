@@ -70,7 +70,6 @@ impl Group {
         let wanted = self.applied();
         let mut metrics = self.inner.raft.metrics();
         loop {
-            self.wait_until_free().await;
             if let Some(why) = self.failure() {
                 return Err(why);
             }
@@ -103,7 +102,6 @@ impl Group {
     /// # Errors
     /// As for [`Group::cut_snapshot`].
     pub async fn replace_snapshot(&self) -> Result<(), String> {
-        self.wait_until_free().await;
         // The one that is being written will replace it.
         if self.writes_snapshot() {
             return Ok(());
@@ -117,14 +115,14 @@ impl Group {
         self.inner.shared.archive.as_ref()
     }
 
-    /// Writes the state into the archive, if that is due there. Wait with [`Group::wait_until_free`] first.
+    /// Writes the state into the archive, if that is due there.
     pub async fn archive_state(&self) {
         let (group, number) = (self.id(), self.id().number());
         let Some(archive) = self.archive().filter(|archive| archive.wants_state(number)) else {
             return;
         };
         let frozen = self.inner.shared.with(|state| {
-            let applied = state.applied?;
+            let applied = state.applied.filter(|_| !self.inner.shared.gate.has_panicked())?;
             Some((applied.index, state.machine.time(), state.machine.freeze()))
         });
         let Some((index, time, frozen)) = frozen else {

@@ -1,9 +1,8 @@
 //! The state of a replica in memory, and the callers that wait for their requests to be applied.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,21 +17,21 @@ use super::syncs::Syncs;
 use crate::admission::Used;
 use crate::clocks::AdvancingTime;
 use crate::disk_space::DiskSpace;
-use crate::faults;
 use crate::gathering::Presence;
+use crate::halting::Gate;
 use crate::lease::Leases;
 use crate::members::KnownMembers;
-use crate::occupation::Occupation;
 use crate::reservation::Reservations;
 use crate::state::outbox::Pending;
 use crate::waiter::Waiter;
 use crate::{LogId, StoredMembership};
-use quorate_base::codec::{self, CodecError};
 use quorate_base::limits::DIGESTS_KEPT;
 use quorate_base::{GroupId, Millis, NodeId};
-use quorate_machine::{Batch, Body, Digest, Machine, Origin, Response, Shard, Ticket, WriteWatch};
+use quorate_host::elsewhere;
+use quorate_machine::{Batch, Digest, Machine, Response, Shard, Ticket, WriteWatch};
 use quorate_storage::archive::Archive;
 
+mod applying;
 mod retiring;
 
 /// The largest replicated time of all replicas of a node. Every request needs it, so it is stored here instead of being computed from all
@@ -77,8 +76,6 @@ pub(crate) struct Shared {
     pub room: DiskSpace,
     pub members: Arc<KnownMembers>,
     pub leases: Leases,
-    /// Whether another thread holds the lock of `state` for long.
-    pub occupation: Occupation,
     pub pace: Pace,
     /// Keys that only one transaction may write for the moment.
     pub reservations: Reservations,
@@ -88,8 +85,7 @@ pub(crate) struct Shared {
     pub slow: Arc<SlowSteps>,
     /// Takes the entries that are applied here.
     pub archive: Option<Archive>,
-    /// See [`Machine::has_long_work`].
-    has_long_work: AtomicBool,
+    pub gate: Arc<Gate>,
     /// See [`Shared::retire`].
     is_retired: watch::Sender<bool>,
 }
@@ -193,16 +189,6 @@ impl Proposed {
     }
 }
 
-/// A decoded entry that is about to be applied.
-pub(crate) struct Opened {
-    id: LogId,
-    /// Size of the entry in the log.
-    bytes: u64,
-    batch: Batch,
-    proposed: Option<Proposed>,
-    pub takes_long: bool,
-}
-
 /// Digests of this replica's state, at the log entries that asked for them. They are compared with the other replicas' digests.
 #[derive(Default)]
 pub(crate) struct Digests {
@@ -276,13 +262,13 @@ impl Shared {
             room: DiskSpace::default(),
             members: Arc::default(),
             leases: Leases::default(),
-            occupation: Occupation::default(),
+
             pace: Pace::default(),
             reservations: Reservations::default(),
             syncs: Arc::default(),
             slow: Arc::default(),
             archive: None,
-            has_long_work: AtomicBool::new(false),
+            gate: Arc::default(),
             is_retired: watch::Sender::new(false),
         }
     }
@@ -297,6 +283,29 @@ impl Shared {
 
     pub(crate) fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         f(&mut self.state.lock())
+    }
+
+    /// Calls `look` with the state, the index of its last entry, and `work`. If that takes long, it gets a copy of the state in another thread, so
+    /// that neither this thread nor the state's lock is held up.
+    pub(crate) async fn look<W: Send + 'static, T: Send + 'static>(
+        &self,
+        work: W,
+        is_long: impl FnOnce(&Machine, &W) -> bool,
+        look: impl FnOnce(&Machine, u64, W) -> T + Send + 'static,
+    ) -> T {
+        let (copy, applied) = {
+            let mut state = self.state.lock();
+            let applied = state.applied.map_or(0, |id| id.index);
+            if !is_long(&state.machine, &work) {
+                return look(&state.machine, applied, work);
+            }
+            (state.machine.copy_for_reads(), applied)
+        };
+        elsewhere(async move {
+            quorate_base::fail_point!("long-read");
+            look(&copy, applied, work)
+        })
+        .await
     }
 
     /// The time that a new log entry would get: the later of `clock` and replicated time.
@@ -331,112 +340,6 @@ impl Shared {
         self.applied.subscribe()
     }
 
-    /// Whether any entry may take long to apply: see [`Machine::has_long_work`].
-    pub(crate) fn has_long_work(&self) -> bool {
-        self.has_long_work.load(Ordering::Relaxed)
-    }
-
-    fn note_long_work(&self, machine: &Machine) {
-        self.has_long_work
-            .store(machine.has_long_work(), Ordering::Relaxed);
-    }
-
-    /// Decodes an entry, and finds the callers that wait for it, if this process has proposed it.
-    ///
-    /// # Errors
-    /// A committed entry cannot be decoded, so the replica must stop.
-    pub(crate) fn open(&self, id: LogId, payload: &Bytes) -> io::Result<Opened> {
-        let damaged = |e| {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("{} entry {id}: {e}", self.group),
-            )
-        };
-        let (batch, proposed) = self.decode(payload).map_err(damaged)?;
-        let takes_long = batch.is_long();
-        Ok(Opened {
-            id,
-            bytes: payload.len() as u64,
-            batch,
-            proposed,
-            takes_long,
-        })
-    }
-
-    fn decode(&self, payload: &Bytes) -> Result<(Batch, Option<Proposed>), CodecError> {
-        let origin: Origin = codec::decode_first(payload)?;
-        let own = origin.node == self.node;
-        let mut proposed = own
-            .then(|| self.state.lock().proposed.remove(&origin.nonce))
-            .flatten();
-        let kept = proposed.as_mut().and_then(|proposed| proposed.batch.take());
-        debug_assert!(kept.is_none() || kept == codec::decode_shared(payload).ok());
-        let batch = kept.map_or_else(|| codec::decode_shared(payload), Ok)?;
-        Ok((batch, proposed))
-    }
-
-    /// Applies an entry with requests, and answers the callers that wait for them.
-    ///
-    /// # Errors
-    /// This program cannot apply the entry, so the replica must stop.
-    pub(crate) fn apply(&self, opened: Opened) -> io::Result<()> {
-        let Opened {
-            id,
-            bytes,
-            mut batch,
-            proposed,
-            takes_long,
-        } = opened;
-        batch.check_rules().map_err(|why| {
-            io::Error::new(
-                io::ErrorKind::Unsupported,
-                format!("{} entry {id}: {why}", self.group),
-            )
-        })?;
-        faults::lose_writes(self.group, self.node, id.index, &mut batch);
-        let mut state = self.state.lock();
-        // Not for an entry that an earlier process of this node has proposed: that process was to publish its events.
-        let own = proposed.is_some();
-        let began = proposed.as_ref().map(|proposed| (proposed.at, Instant::now()));
-        let (waiters, present) = proposed.map_or_else(Default::default, |it| (it.waiters, it.present));
-        if let Some(interest) = state.machine.interest() {
-            interest.notices.begin_entry(own, batch.time);
-        }
-        state.bytes_since_snapshot += bytes;
-        state.applied = Some(id);
-        let asks = batch
-            .requests
-            .iter()
-            .any(|request| matches!(request.body, Body::Digest));
-        let responses = state.machine.apply_heard(id.index, batch, own);
-        let timed = began.map(|(at, began)| Timed::executed(id.index, at, &self.syncs, began, state.timed));
-        state.timed = timed.or(state.timed);
-        let answers = state.answers(id.index, responses, waiters, timed);
-        if asks {
-            let digest = state.machine.running_digest().map_err(io::Error::other)?;
-            state.digests.note(id.index, digest);
-        } else {
-            state.digests.changed = true;
-        }
-        let heard = state.machine.interest().map(|interest| Heard::of(interest));
-        let answers = state.unless_behind_messages(answers, own);
-        if takes_long || self.has_long_work() {
-            self.note_long_work(&state.machine);
-        }
-        self.add_up(&mut state);
-        self.latest.note(state.machine.time());
-        drop(state);
-        // The state is unlocked first, because woken tasks use it, perhaps at once in another thread.
-        self.applied.send_replace(id.index);
-        self.wake(heard);
-        // The requests must not count as present any more when their clients send the next ones.
-        drop(present);
-        for (waiter, answer) in answers {
-            waiter.send(Ok(answer));
-        }
-        Ok(())
-    }
-
     fn wake(&self, heard: Option<Heard>) {
         let Some(heard) = heard else { return };
         if heard.written {
@@ -450,8 +353,17 @@ impl Shared {
         }
     }
 
+    /// Tells the gate and the archive of an executed entry. The archive must not get it earlier, since it may yet be skipped.
+    fn note_executed(&self, index: u64, payload: Bytes) {
+        self.gate.finish(index);
+        if let Some(archive) = &self.archive {
+            archive.note(self.group.number(), index, payload);
+        }
+    }
+
     /// Records an entry that has no requests.
     pub(crate) fn skip(&self, id: LogId, membership: Option<StoredMembership>) {
+        self.note_executed(id.index, Bytes::new());
         let mut state = self.state.lock();
         state.applied = Some(id);
         if let Some(membership) = membership {
@@ -463,6 +375,7 @@ impl Shared {
 
     /// Replaces the state by a snapshot's. The callers of parked requests time out and repeat them.
     pub(crate) fn install(&self, mut machine: Machine, applied: Option<LogId>, membership: StoredMembership) {
+        self.gate.finish(applied.map_or(0, |id| id.index));
         let mut state = self.state.lock();
         let interest = state.machine.interest().map(std::mem::take);
         let mut heard = None;
@@ -472,7 +385,7 @@ impl Shared {
             *new = interest;
         }
         machine.keep_tally(&state.machine);
-        self.note_long_work(&machine);
+
         state.machine = machine;
         state.applied = applied;
         self.members

@@ -8,7 +8,6 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
@@ -19,9 +18,8 @@ use super::shared::{Retry, Shared};
 use super::snapshot::{self, SnapshotHandle, Written, snapshot_name, thaw};
 use crate::format;
 use crate::{LogId, SnapshotMeta, StoredMembership, TypeConfig, delete_replica};
-use quorate_base::GroupId;
-use quorate_base::limits::BATCH_BYTES_MAX;
-use quorate_host::{Urgency, background, blocking, elsewhere, free};
+use quorate_base::limits::LONG_WORK_ITEMS;
+use quorate_host::{Urgency, background, blocking, free};
 use quorate_machine::Frozen;
 use quorate_storage::{Journal, Record, SnapshotWriter, Snapshots};
 
@@ -110,31 +108,6 @@ impl StateMachine {
         self.shared.group.number()
     }
 
-    /// Applies an entry. One that takes long is applied in another thread, so that heartbeats go on meanwhile.
-    async fn apply_entry(&self, id: LogId, payload: &Bytes) -> io::Result<()> {
-        // A coordinator's driver reads its state all the time, and its entries name few keys.
-        let is_shard = matches!(self.shared.group, GroupId::Shard(_));
-        let surely_long = is_shard && (payload.len() > BATCH_BYTES_MAX || self.shared.has_long_work());
-        let opened = if surely_long {
-            None
-        } else {
-            let opened = self.shared.open(id, payload)?;
-            if !opened.takes_long {
-                return self.shared.apply(opened);
-            }
-            Some(opened)
-        };
-        let occupied = self.shared.occupation.begin().await;
-        let (shared, payload) = (Arc::clone(&self.shared), payload.clone());
-        let apply = async move {
-            let opened = opened.map_or_else(|| shared.open(id, &payload), Ok);
-            let applied = opened.and_then(|opened| shared.apply(opened));
-            drop(occupied);
-            applied
-        };
-        elsewhere(apply).await
-    }
-
     /// Name and metadata of the current snapshot.
     fn current(&self) -> io::Result<Option<Written>> {
         let current = self.journal.with(self.number(), |log| log.snapshot.clone());
@@ -176,7 +149,6 @@ impl StateMachine {
     /// The disk's. The previous snapshot stays the current one, and the replica continues.
     pub(crate) async fn write(&self, cut: Cut) -> io::Result<Written> {
         let written = self.try_to_write(cut).await;
-        self.shared.occupation.over().await;
         match &written {
             Ok(_) => self.note_success(),
             Err(e) => {
@@ -201,9 +173,13 @@ impl StateMachine {
         let (snapshots, to) = (self.snapshots.clone(), name.clone());
         let write = move || snapshot::write(&snapshots, &to, frozen);
         let bytes = background("quorate-snapshot", Urgency::Lower, write).await?;
+        if self.shared.gate.has_panicked() {
+            return Err(io::Error::other(
+                "a panic may have left a part of a log entry in the state",
+            ));
+        }
         self.publish(&name, &meta).await?;
         let took = begin.elapsed();
-        self.shared.occupation.over().await;
         self.shared.with(|state| {
             state.snapshot_bytes = bytes;
             state.snapshot_written = Some((Instant::now(), took));
@@ -354,7 +330,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        self.shared.occupation.over().await;
         Ok(self
             .shared
             .with(|state| (state.applied, state.membership.clone())))
@@ -364,18 +339,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut items = 0;
         while let Some(item) = entries.next().await {
+            // A replica that catches up has many short entries in a row.
+            if items > LONG_WORK_ITEMS {
+                items = 0;
+                tokio::task::yield_now().await;
+            }
             let (entry, responder) = item?;
             if responder.is_none() {
                 self.shared.syncs.yield_to_next_append(entry.log_id.index).await;
-            }
-            self.shared.occupation.over().await;
-            if let Some(archive) = &self.shared.archive {
-                let payload = match &entry.payload {
-                    EntryPayload::Normal(payload) => payload.0.clone(),
-                    EntryPayload::Blank | EntryPayload::Membership(_) => Bytes::new(),
-                };
-                archive.note(self.number(), entry.log_id.index, payload);
             }
             match &entry.payload {
                 EntryPayload::Blank => self.shared.skip(entry.log_id, None),
@@ -383,16 +356,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
                     self.shared.skip(entry.log_id, Some(stored));
                 }
-                EntryPayload::Normal(payload) => self.apply_entry(entry.log_id, &payload.0).await?,
+                EntryPayload::Normal(payload) => items += self.shared.apply(entry.log_id, &payload.0).await?,
             }
             if let Some(responder) = responder {
                 responder.send(());
             }
         }
-        self.shared.occupation.over().await;
         let garbage = self.shared.with(|state| state.machine.take_garbage());
         if !garbage.is_empty() {
             free(garbage);
+        }
+        // A replay calls this in a loop, while the node's other groups may be serving.
+        if self.shared.gate.replays_for().is_some() {
+            tokio::task::yield_now().await;
         }
         Ok(())
     }
@@ -402,13 +378,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if force {
             return Some(self.get_snapshot_builder().await);
         }
-        self.shared.occupation.over().await;
         let offered = self.shared.with(|state| state.snapshot_offered.take());
         offered.map(|written| Builder::Written(self.clone(), Some(written)))
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        self.shared.occupation.over().await;
         Builder::Write(self.clone(), Some(self.cut()))
     }
 
@@ -434,7 +408,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .inspect_err(|e| drop(self.unreadable.set(e.to_string())))?
         };
         self.publish(&name, meta).await?;
-        self.shared.occupation.over().await;
         self.shared.with(|state| state.snapshot_bytes = thawed.bytes);
         self.shared
             .install(thawed.machine, meta.last_log_id, meta.last_membership.clone());

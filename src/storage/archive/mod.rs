@@ -174,7 +174,7 @@ impl Archive {
         })
     }
 
-    /// Takes an entry that a replica is about to apply. Never waits.
+    /// Takes an entry that a replica has executed, before its applied index shows that. Never waits.
     pub fn note(&self, group: u32, index: u64, payload: Bytes) {
         let last = self
             .known

@@ -151,5 +151,6 @@ fn a_read_that_takes_longer_than_one_try_gets_its_reply() {
     nodes.start_all();
     let leads = || (nodes.leader(1, "shard-0") == Some(1)).then_some(());
     test_support::wait::eventually("node 1 leads the shard", test_support::nodes::READY, leads);
-    assert_eq!(say(&mut nodes.client(1), "KEYS *"), Reply::Array(Vec::new()));
+    let long = format!("EXISTS{}", " key".repeat(3000));
+    assert_eq!(say(&mut nodes.client(1), &long), Reply::Int(0));
 }

@@ -98,7 +98,7 @@ impl Mover {
             let released = &shard.slots().released;
             released.as_ref().is_some_and(|released| released.id == id)
         };
-        if !self.look(has_released).await? {
+        if !self.look(has_released)? {
             self.begin().await?;
             let mut sent = Sent::default();
             let given = self.give(&mut sent).await;
@@ -159,7 +159,7 @@ impl Mover {
     async fn hand_over(&self, sent: &mut Sent, drain: Duration) -> Result<bool, Halt> {
         let (id, slots) = (self.step.id, self.step.slots.clone());
         if !self.here(SlotStep::Close { id, slots }).await? {
-            return if self.look(|shard| shard.slots().withdrawn == id).await? {
+            return if self.look(|shard| shard.slots().withdrawn == id)? {
                 Err(Halt::Impossible("its slots were closed for too long".into()))
             } else {
                 // The shard has closed slots for another purpose meanwhile.
@@ -199,7 +199,7 @@ impl Mover {
     async fn is_drained(&self, drain: Duration) -> Result<bool, Halt> {
         let (mut applied, limit) = (self.group.watch_applied(), Instant::now() + drain);
         loop {
-            if self.look(Shard::is_drained).await? {
+            if self.look(Shard::is_drained)? {
                 return Ok(true);
             }
             if !matches!(timeout_at(limit, applied.changed()).await, Ok(Ok(()))) {
@@ -216,7 +216,7 @@ impl Mover {
             let news: Vec<Arrival> = news.collect();
             (Arc::new(shard.copy_slots(&self.step.slots)), news)
         };
-        let (now, news) = self.look(look).await?;
+        let (now, news) = self.look(look)?;
         let mut count = 0;
         for chunk in chunks(news.into_iter()) {
             count += chunk.len();
@@ -258,7 +258,7 @@ impl Mover {
     /// Has the other shard serve the slots that this one has released, and tells the map.
     async fn adopt(&self) -> Result<(), Halt> {
         let id = self.step.id;
-        let released = self.look(|shard| shard.slots().released.clone()).await?;
+        let released = self.look(|shard| shard.slots().released.clone())?;
         let Some(released) = released.filter(|released| released.id == id) else {
             return Err(Halt::Deposed);
         };
@@ -270,7 +270,7 @@ impl Mover {
                 .map(|(filter, end)| (filter.clone(), end))
                 .collect()
         };
-        let (from, feeds): (_, Vec<_>) = (self.from, self.look(feeds).await?);
+        let (from, feeds): (_, Vec<_>) = (self.from, self.look(feeds)?);
         if !feeds.is_empty() {
             // Refused only if the slots are adopted already, which an earlier leader did after the same step.
             self.send_there(Body::Feeds(Box::new(FeedStep::Inherit { id, from, feeds })))
@@ -358,8 +358,7 @@ impl Mover {
     }
 
     /// Looks at the shard that gives the slots.
-    async fn look<T>(&self, look: impl FnOnce(&Shard) -> T) -> Result<T, Halt> {
-        self.group.wait_until_free().await;
+    fn look<T>(&self, look: impl FnOnce(&Shard) -> T) -> Result<T, Halt> {
         let seen = self.group.peek(|machine| machine.as_shard().map(look));
         seen.ok_or(Halt::Deposed)
     }

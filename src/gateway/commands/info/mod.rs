@@ -108,7 +108,6 @@ pub(crate) async fn info(
     let shows_stream = has("Replication") && topology.is_none();
     let stream = OptionFuture::from(shows_stream.then(|| Box::pin(replication::stream(node))));
     let (sizes, stream) = tokio::join!(sizes, stream);
-    node.wait_until_free().await;
     let source = Source {
         node,
         shared,

@@ -191,7 +191,7 @@ async fn data(
     sight: Option<Extension<Sight>>,
 ) -> Result<Response, Unavailable> {
     let steps = steps(&uri)?;
-    let node = admin.free_node().await?;
+    let node = admin.node()?;
     let sight = sight.map(|Extension(sight)| sight).unwrap_or_default();
     let sees_groups = sight.has(Part::Groups);
     let own = sees_groups.then(|| commands::status::status(node, &admin.shared));
@@ -252,6 +252,10 @@ fn signs(node: &Node, rows: &[NodeRow]) -> Signs {
         (name(missing.node), Fault::Silent(format!("{}{but}", missing.why)))
     });
     let mut faults: Vec<(String, Fault)> = silent.collect();
+    faults.extend(readiness.absences.iter().map(|one| match one.halt {
+        Some(_) => (name(one.node), Fault::Halted(one.to_string())),
+        None => (name(one.node), Fault::Replaying(one.to_string())),
+    }));
     let full = readiness.full_disks.iter();
     faults.extend(full.map(|(id, _)| (name(*id), Fault::DiskFull)));
     let own = readiness

@@ -13,7 +13,7 @@ use crate::observe::page::Page;
 use crate::shared::Shared;
 use quorate_cluster::{Node, status};
 
-/// Writes the page. Wait with [`Node::wait_until_free`] first.
+/// Writes the page.
 pub(crate) fn page(node: &Node, shared: &Shared) -> String {
     let (mut page, status) = (Page::default(), status::of_node(node));
     released::write(&mut page, node, shared, &status);

@@ -28,6 +28,11 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
         "Minimum of the last five round-trip times to the peer",
         round_trips,
     );
+    page.gauge(
+        "quorate_halted_replicas",
+        "Replicas on this node that are halted at a log entry",
+        status.halted.len(),
+    );
     let moves = status::moves(node);
     page.gauge(
         "quorate_moves",

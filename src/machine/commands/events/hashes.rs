@@ -23,39 +23,43 @@ fn any_exists(args: &[Bytes], step: usize, view: &Overlay<'_>) -> bool {
     fields.any(|field| hash::get(value, field).is_some())
 }
 
+/// A time that is not in the future deletes the fields.
+pub(crate) fn of_hexpire(_: &[Bytes], reply: &Reply, _: &Overlay<'_>) -> &'static [&'static str] {
+    match reply {
+        Reply::Array(all) if all.contains(&Reply::Int(DELETED)) => &["hdel"],
+        _ => &["hexpire"],
+    }
+}
+
+pub(crate) fn of_hgetex(args: &[Bytes], _: &Reply, view: &Overlay<'_>) -> &'static [&'static str] {
+    if is(args.get(1), "persist") {
+        &["hpersist"]
+    } else if any_exists(args, 1, view) {
+        &["hexpire"]
+    } else {
+        &["hdel"]
+    }
+}
+
+pub(crate) fn of_hsetex(args: &[Bytes], _: &Reply, view: &Overlay<'_>) -> &'static [&'static str] {
+    if !sets_times(args) {
+        &["hset"]
+    } else if any_exists(args, 2, view) {
+        &["hset", "hexpire"]
+    } else {
+        &["hset", "hdel"]
+    }
+}
+
 impl Collector {
-    /// Adds the events of such a command, which has run on `view`. Returns whether this is one.
-    pub(super) fn hashes(
-        &mut self,
-        name: &str,
-        args: &[Bytes],
-        reply: &Reply,
-        view: &Overlay<'_>,
-        touched: &[Touched],
-    ) -> bool {
-        // A time that is not in the future deletes the fields.
-        let timed = |deleted: bool| if deleted { "hdel" } else { "hexpire" };
-        let events = match name {
-            "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => {
-                let deleted = matches!(reply, Reply::Array(all) if all.contains(&Reply::Int(DELETED)));
-                [Some(timed(deleted)), None]
-            }
-            "hgetex" if is(args.get(1), "persist") => [Some("hpersist"), None],
-            "hgetex" => [Some(timed(!any_exists(args, 1, view))), None],
-            "hsetex" if sets_times(name, args) => [Some("hset"), Some(timed(!any_exists(args, 2, view)))],
-            "hsetex" => [Some("hset"), None],
-            "hpersist" => [Some("hpersist"), None],
-            "hgetdel" => [Some("hdel"), None],
-            _ => return false,
-        };
+    pub(super) fn fields(&mut self, events: &[&'static str], touched: &[Touched]) {
         for touched in touched {
             self.appears(touched);
-            for event in events.into_iter().flatten() {
+            for event in events {
                 self.add(Events::HASH, event, &touched.key);
             }
             self.goes(touched);
         }
-        true
     }
 }
 

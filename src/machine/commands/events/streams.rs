@@ -2,10 +2,22 @@
 
 use bytes::Bytes;
 
-use super::{Collector, Command, Events, Overlay, Touched, is, keys};
+use super::{Collector, Command, Event, Events, Overlay, Touched, is, keys};
 use crate::values::stream::{self, Stream};
 
 /// What is compared before and after a command on streams.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Compared {
+    /// Entries were added, and perhaps trimmed.
+    Added,
+    Deleted,
+    /// The consumer in the third argument was created.
+    Consumers,
+    /// As the subcommand of `XGROUP` says.
+    Groups,
+}
+
+/// The state of a command's streams.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Streams {
     len: usize,
@@ -16,9 +28,10 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    pub(super) fn look(name: &str, args: &[Bytes], command: &Command, view: &Overlay<'_>) -> Streams {
-        let (group, consumer) = match name {
-            "xadd" | "xdelex" | "xackdel" => {
+    pub(super) fn look(event: Event, command: &Command, view: &Overlay<'_>) -> Streams {
+        let args = command.args();
+        let (group, consumer) = match event {
+            Event::OfStream(Compared::Added | Compared::Deleted) => {
                 let value = args.first().and_then(|key| view.get(key));
                 let stream = value.and_then(|(value, _)| stream::of(value));
                 return Streams {
@@ -27,8 +40,8 @@ impl Streams {
                     consumers: Vec::new(),
                 };
             }
-            "xreadgroup" | "xclaim" | "xautoclaim" => (args.get(1), args.get(2)),
-            "xgroup" => (args.get(2), args.get(3)),
+            Event::OfStream(Compared::Consumers) => (args.get(1), args.get(2)),
+            Event::OfStream(Compared::Groups) => (args.get(2), args.get(3)),
             _ => return Streams::default(),
         };
         let (Some(group), Some(consumer)) = (group, consumer) else {
@@ -48,39 +61,38 @@ impl Streams {
 }
 
 impl Collector {
-    /// Returns whether the command is one of these.
     pub(super) fn streams(
         &mut self,
-        name: &str,
+        compared: Compared,
         args: &[Bytes],
         streams: (&Streams, &Streams),
         touched: &[Touched],
-    ) -> bool {
+    ) {
         let (before, after) = streams;
-        match (name, touched.first()) {
+        match (compared, touched.first()) {
             // The message of an idempotent producer was there already, and has only been counted.
-            ("xadd", Some(_)) if after.added == before.added => {}
-            ("xadd", Some(touched)) => {
+            (Compared::Added, Some(_)) if after.added == before.added => {}
+            (Compared::Added, Some(touched)) => {
                 self.simple(Events::STREAM, "xadd", touched);
                 if after.len <= before.len {
                     self.add(Events::STREAM, "xtrim", &touched.key);
                 }
             }
-            ("xdelex" | "xackdel", Some(touched)) => {
+            (Compared::Deleted, Some(touched)) => {
                 if after.len < before.len {
                     self.simple(Events::STREAM, "xdel", touched);
                 }
             }
-            ("xgroup", Some(touched)) if is(args.first(), "create") => {
+            (Compared::Groups, Some(touched)) if is(args.first(), "create") => {
                 self.simple(Events::STREAM, "xgroup-create", touched);
             }
-            ("xgroup", Some(touched)) if is(args.first(), "setid") => {
+            (Compared::Groups, Some(touched)) if is(args.first(), "setid") => {
                 self.simple(Events::STREAM, "xgroup-setid", touched);
             }
-            ("xgroup", Some(touched)) if is(args.first(), "destroy") => {
+            (Compared::Groups, Some(touched)) if is(args.first(), "destroy") => {
                 self.simple(Events::STREAM, "xgroup-destroy", touched);
             }
-            ("xgroup" | "xreadgroup" | "xclaim" | "xautoclaim", _) => {
+            (Compared::Groups | Compared::Consumers, _) => {
                 for ((key, before), (_, after)) in before.consumers.iter().zip(&after.consumers) {
                     match (before, after) {
                         (false, true) => self.add(Events::STREAM, "xgroup-createconsumer", key),
@@ -89,8 +101,7 @@ impl Collector {
                     }
                 }
             }
-            _ => return false,
+            (Compared::Added | Compared::Deleted, None) => {}
         }
-        true
     }
 }

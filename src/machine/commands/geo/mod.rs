@@ -2,7 +2,7 @@
 
 mod point;
 mod polygon;
-mod search;
+pub(super) mod search;
 
 use bytes::Bytes;
 
@@ -13,9 +13,28 @@ use crate::values::zset;
 use point::Point;
 use quorate_base::Reply;
 
-pub(crate) use search::{
-    georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore, keys, writes,
-};
+commands! {
+    "geoadd" "Adds members with their places." {
+        run: Called(geoadd), arity: -5, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, Each(Events::ZSET, "zadd"), Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "geodist" "Returns the distance between two members." {
+        run: Called(geodist), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "geohash" "Returns the geohashes of members." {
+        run: Called(geohash), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "geopos" "Returns longitude and latitude of members." {
+        run: Called(geopos), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
+    }
+}
 
 /// The metres of a unit.
 fn unit(name: &[u8]) -> Result<f64, Reply> {
@@ -61,7 +80,7 @@ fn place(value: Option<ValueRef<'_>>, member: &[u8]) -> Option<Point> {
     Some(Point::of_score(score.into_inner()))
 }
 
-pub(crate) fn geoadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn geoadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let rest = a.all();
     let is_option = |word: &&Bytes| {
@@ -87,7 +106,7 @@ pub(crate) fn geoadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     zsets::zadd(view, &mut Args::new("zadd", &args))
 }
 
-pub(crate) fn geodist(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn geodist(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, first, second) = (a.key()?, a.key()?, a.key()?);
     if a.remaining() > 1 {
         return Err(Reply::syntax());
@@ -111,10 +130,10 @@ fn of_members(view: View<'_, '_>, a: &mut Args<'_>, missing: &Reply, show: impl 
     Ok(Reply::Array(a.all().iter().map(one).collect()))
 }
 
-pub(crate) fn geohash(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn geohash(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     of_members(view, a, &Reply::Nil, |point| Reply::bulk(point.letters()))
 }
 
-pub(crate) fn geopos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn geopos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     of_members(view, a, &Reply::NilArray, coordinates)
 }

@@ -10,9 +10,63 @@ use crate::Rules;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::{Done, View, zsets};
 use crate::overlay::Overlay;
+use crate::overlay::room::size_of_new;
 use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
 use quorate_base::Reply;
+
+commands! {
+    "geosearch" "Returns members within a circle, a box or a polygon." {
+        run: Called(geosearch), arity: -7, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "6.2.0", group: "geo", acl: &[Geo, Slow], tags: &[],
+        docs: "arguments key,key,#0 from,oneof,?(member,string,=FROMMEMBER longitude_latitude,block,=FROMLONLAT(longitude,double \
+            latitude,double)) by,oneof(circle,block(radius,double,=BYRADIUS unit,oneof(m,pure-token,=M km,pure-token,=KM \
+            ft,pure-token,=FT mi,pure-token,=MI)) box,block(width,double,=BYBOX height,double unit,oneof(m,pure-token,=M \
+            km,pure-token,=KM ft,pure-token,=FT mi,pure-token,=MI)) polygon,block,=BYPOLYGON,+9.0.0(count,integer \
+            vertex,block,*(longitude,double latitude,double))) order,oneof,?(asc,pure-token,=ASC desc,pure-token,=DESC) \
+            count,block,?(count,integer,=COUNT any,pure-token,=ANY,?) withcoord,pure-token,=WITHCOORD,? \
+            withdist,pure-token,=WITHDIST,? withhash,pure-token,=WITHHASH,?",
+    }
+    "geosearchstore" "Stores members within a circle, a box or a polygon." {
+        run: Called(geosearchstore), arity: -8, keys: At(&[key_at(1, "OW update"), key_at(2, "RO access")]), across: WholeValues,
+        access: Writes(Amplifies, Stored(Events::ZSET, "geosearchstore"), Verbatim), misses: Sources, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "6.2.0", group: "geo", acl: &[Geo, Slow], tags: &[],
+        docs: "arguments destination,key,#0 source,key,#1 from,oneof,?(member,string,=FROMMEMBER \
+            longitude_latitude,block,=FROMLONLAT(longitude,double latitude,double)) by,oneof(circle,block(radius,double,=BYRADIUS \
+            unit,oneof(m,pure-token,=M km,pure-token,=KM ft,pure-token,=FT mi,pure-token,=MI)) box,block(width,double,=BYBOX \
+            height,double unit,oneof(m,pure-token,=M km,pure-token,=KM ft,pure-token,=FT mi,pure-token,=MI)) \
+            polygon,block,=BYPOLYGON,+9.0.0(count,integer vertex,block,*(longitude,double latitude,double))) \
+            order,oneof,?(asc,pure-token,=ASC desc,pure-token,=DESC) count,block,?(count,integer,=COUNT any,pure-token,=ANY,?) \
+            storedist,pure-token,=STOREDIST,?",
+    }
+    "georadius" "Returns members around a place; may store them." {
+        run: Called(georadius), arity: -6,
+        keys: FoundBy(keys, &[key_at(1, "RO access"), key_after("STORE", 6, "OW update"), key_after("STOREDIST", 6, "OW update")]),
+        across: WholeValues,
+        access: WritesIf(writes, Amplifies, Stored(Events::ZSET, "georadiusstore"), Verbatim), misses: FirstKey, reply: AnySize,
+        work: Visits(Whole),
+        since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "georadius_ro" "Returns members around a place." {
+        run: Called(georadius_ro), arity: -6, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "3.2.10", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "georadiusbymember" "Returns members around another; may store them." {
+        run: Called(georadiusbymember), arity: -5,
+        keys: FoundBy(keys, &[key_at(1, "RO access"), key_after("STORE", 5, "OW update"), key_after("STOREDIST", 5, "OW update")]),
+        across: WholeValues,
+        access: WritesIf(writes, Amplifies, Stored(Events::ZSET, "georadiusstore"), Verbatim), misses: FirstKey, reply: AnySize,
+        work: Visits(Whole),
+        since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "georadiusbymember_ro" "Returns members around another." {
+        run: Called(georadiusbymember_ro), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "3.2.10", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
+    }
+}
 
 #[derive(Debug, Clone)]
 enum From {
@@ -279,6 +333,13 @@ impl Search {
 
 /// Stores the members with their scores, or with their distances in `unit`.
 fn store(view: View<'_, '_>, to: &Bytes, found: &[Found], unit: Option<f64>) -> Done {
+    view.claim(
+        to,
+        size_of_new(
+            crate::values::Kind::Zset,
+            found.iter().map(|one| one.member.len()),
+        ),
+    )?;
     view.remove(to);
     let mut all = Vec::new();
     for one in found {
@@ -312,14 +373,14 @@ fn within(by: &By, center: Point, point: Point) -> Option<f64> {
     }
 }
 
-pub(crate) fn geosearch(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn geosearch(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let mut search = Search::new(a.key()?);
     zsets::read(view, &search.key)?;
     search.options(view, a, Form::Search { store: false })?;
     search.run(view)
 }
 
-pub(crate) fn geosearchstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn geosearchstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let to = a.key()?;
     let mut search = Search::new(a.key()?);
     search.store = Some(to);
@@ -361,19 +422,19 @@ fn check_member(view: &Overlay<'_>, search: &Search) -> Result<(), Reply> {
     }
 }
 
-pub(crate) fn georadius(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn georadius(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     around(view, a, true, false)
 }
 
-pub(crate) fn georadius_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn georadius_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     around(view, a, false, false)
 }
 
-pub(crate) fn georadiusbymember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn georadiusbymember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     around(view, a, true, true)
 }
 
-pub(crate) fn georadiusbymember_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn georadiusbymember_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     around(view, a, false, true)
 }
 

@@ -7,9 +7,95 @@ use bytes::Bytes;
 use super::{View, bulk, read};
 use crate::Rules;
 use crate::commands::args::{Args, parse_i64, shown, wrong_arity};
+use crate::commands::work::magnitude;
 use crate::commands::{Done, expiry};
 use crate::values::{Kind, Value, hash};
 use quorate_base::{Millis, Reply};
+
+commands! {
+    "hexpire" "Lets fields of a hash expire after some seconds." {
+        run: Reordered(hexpire, |args| fields_last(args, 1)), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, OfFields(events::of_hexpire), Rewritten(again::hexpire)), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 seconds,integer condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX gt,pure-token,=GT \
+            lt,pure-token,=LT) fields,block,=FIELDS(numfields,integer field,string,*)",
+    }
+    "hpexpire" "Lets fields of a hash expire after some milliseconds." {
+        run: Reordered(hexpire, |args| fields_last(args, 1)), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, OfFields(events::of_hexpire), Rewritten(again::hexpire)), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 milliseconds,integer condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX gt,pure-token,=GT \
+            lt,pure-token,=LT) fields,block,=FIELDS(numfields,integer field,string,*)",
+    }
+    "hexpireat" "Lets fields of a hash expire at a Unix time in seconds." {
+        run: Reordered(hexpire, |args| fields_last(args, 1)), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, OfFields(events::of_hexpire), Rewritten(again::hexpire)), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 unix-time-seconds,unix-time condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX gt,pure-token,=GT \
+            lt,pure-token,=LT) fields,block,=FIELDS(numfields,integer field,string,*)",
+    }
+    "hpexpireat" "Lets fields of a hash expire at a Unix time in milliseconds." {
+        run: Reordered(hexpire, |args| fields_last(args, 1)), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, OfFields(events::of_hexpire), Rewritten(again::hexpire)), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 unix-time-milliseconds,unix-time condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX \
+            gt,pure-token,=GT lt,pure-token,=LT) fields,block,=FIELDS(numfields,integer field,string,*)",
+    }
+    "httl" "Returns in how many seconds fields of a hash expire." {
+        run: Called(httl), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
+    }
+    "hpttl" "Returns in how many milliseconds fields of a hash expire." {
+        run: Called(httl), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
+    }
+    "hexpiretime" "Returns the Unix time at which fields of a hash expire, in seconds." {
+        run: Called(httl), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
+    }
+    "hpexpiretime" "Returns the Unix time at which fields of a hash expire, in milliseconds." {
+        run: Called(httl), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
+    }
+    "hpersist" "Removes the expiry of fields of a hash." {
+        run: Called(hpersist), arity: -5, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::HASH, "hpersist"), Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
+    }
+    "hgetex" "Returns the values of fields of a hash, and can set or remove their expiry." {
+        run: Reordered(hgetex, |args| fields_last(args, 1)), arity: -5, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: WritesIf(|args| !only_gets(args), Shrinks, OfFields(events::of_hgetex), TimedIf(|it| again::has(it, &["exat", "pxat"]))),
+        misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "8.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 expiration,oneof,?(seconds,integer,=EX milliseconds,integer,=PX unix-time-seconds,unix-time,=EXAT \
+            unix-time-milliseconds,unix-time,=PXAT persist,pure-token,=PERSIST) fields,block,=FIELDS(numfields,integer field,string,*)",
+    }
+    "hsetex" "Sets fields of a hash, and can set their expiry." {
+        run: Reordered(hsetex, |args| fields_last(args, 2)), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, OfFields(events::of_hsetex), TimedIf(|it| again::has(it, &["exat", "pxat"]))), misses: NoKey, reply: AnySize,
+        work: Arguments,
+        since: Rules::FIRST, version: "8.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 key-condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX) \
+            field-condition,oneof,?(fnx,pure-token,=FNX fxx,pure-token,=FXX) expiration,oneof,?(seconds,integer,=EX \
+            milliseconds,integer,=PX unix-time-seconds,unix-time,=EXAT unix-time-milliseconds,unix-time,=PXAT \
+            keepttl,pure-token,=KEEPTTL) fields,block,=FIELDS(numfields,integer data,block,*(field,string value,string))",
+    }
+    "hgetdel" "Returns the values of fields of a hash and deletes the fields." {
+        run: Called(hgetdel), arity: -5, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::HASH, "hdel"), Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "8.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
+        docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
+    }
+}
 
 /// Redis's limit for the time at which a field expires. It is in the year 4199.
 const LATEST: Millis = (1 << 46) - 1;
@@ -93,7 +179,7 @@ fn expire_or_remove(value: &mut Value, field: &[u8], at: Millis, now: Millis) ->
 }
 
 /// `HEXPIRE`, `HPEXPIRE`, `HEXPIREAT`, `HPEXPIREAT`
-pub(crate) fn hexpire(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hexpire(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     // A wrong type is told before wrong arguments.
     read(view, &key)?;
@@ -133,7 +219,7 @@ pub(crate) fn hexpire(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `HTTL`, `HPTTL`, `HEXPIRETIME`, `HPEXPIRETIME`
-pub(crate) fn httl(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn httl(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = read(view, &key)?;
     let fields = fields(a.word().as_deref(), a, NOT_POSITIVE)?;
@@ -153,7 +239,7 @@ pub(crate) fn httl(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(ints(fields.iter().map(one).collect()))
 }
 
-pub(crate) fn hpersist(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hpersist(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     read(view, &key)?;
     let fields = fields(a.word().as_deref(), a, NOT_POSITIVE)?;
@@ -196,14 +282,14 @@ fn get_and(
     ))
 }
 
-pub(crate) fn hgetdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hgetdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     read(view, &key)?;
     let fields = fields(a.word().as_deref(), a, NOT_POSITIVE)?;
     get_and(view, &key, &fields, |value, field| hash::remove(value, field))
 }
 
-pub(crate) fn hgetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hgetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     read(view, &key)?;
     let now = view.now();
@@ -285,7 +371,7 @@ impl SetOptions {
     }
 }
 
-pub(crate) fn hsetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn hsetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let (now, rules) = (view.now(), view.rules());
     let SetOptions {
@@ -328,16 +414,30 @@ pub(crate) fn hsetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(i64::from(set)))
 }
 
-/// Whether a command sets the time at which fields expire. `name` and `args` are those of any command.
-pub(crate) fn sets_times(name: &str, args: &[Bytes]) -> bool {
-    match name {
-        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => true,
-        "hgetex" | "hsetex" => {
-            let options = args.iter().skip(1);
-            let mut options = options.take_while(|arg| !arg.eq_ignore_ascii_case(b"fields"));
-            options.any(|arg| UNITS.iter().any(|unit| arg.eq_ignore_ascii_case(unit.as_bytes())))
-        }
-        _ => false,
+/// Whether `HSETEX` sets the time at which fields expire.
+pub(crate) fn sets_times(args: &[Bytes]) -> bool {
+    let mut options = args.iter().skip(1).take_while(|arg| !is_among(arg, &["FIELDS"]));
+    options.any(|arg| is_among(arg, &UNITS))
+}
+
+fn is_among(arg: &[u8], words: &[&str]) -> bool {
+    words.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Moves options that follow the fields in front of `FIELDS`. Each field has `width` arguments.
+fn fields_last(args: &mut [Bytes], width: usize) {
+    const FLAGS: &[&str] = &["NX", "XX", "GT", "LT", "FNX", "FXX", "KEEPTTL", "PERSIST"];
+    let Some(at) = (1..args.len()).find(|&at| is_among(&args[at], &["FIELDS"])) else {
+        return;
+    };
+    let rest = &mut args[at..];
+    let len =
+        magnitude(rest.get(1)).map_or(usize::MAX, |count| count.saturating_mul(width).saturating_add(2));
+    if rest
+        .get(len)
+        .is_some_and(|next| is_among(next, FLAGS) || is_among(next, &UNITS))
+    {
+        rest.rotate_left(len);
     }
 }
 

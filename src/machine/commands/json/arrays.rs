@@ -8,6 +8,33 @@ use super::{Done, View, edit_each, edited};
 use crate::json::{Edits, Element, Indentation, Parsed, Path, Type, Work};
 use quorate_base::Reply;
 
+commands! {
+    "json.arrappend" "Appends values to arrays." {
+        run: Called(append), arity: -3, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Amplifies, Module("json.arrappend"), Verbatim), misses: NoKey, reply: AnySize, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
+        docs: "arguments key,key,#0 path,string value,string,*",
+    }
+    "json.arrinsert" "Inserts values into arrays." {
+        run: Called(insert), arity: -5, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Amplifies, Module("json.arrinsert"), Verbatim), misses: NoKey, reply: AnySize, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
+        docs: "arguments key,key,#0 path,string index,integer value,string,*",
+    }
+    "json.arrpop" "Returns and removes one value of each array." {
+        run: Called(pop), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Shrinks, Module("json.arrpop"), Verbatim), misses: NoKey, reply: ByProtocol, work: Paths { first: 1, step: 1 },
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
+        docs: "arguments key,key,#0 format,string,=FORMAT,? place,block,?(path,string index,integer,?)",
+    }
+    "json.arrtrim" "Keeps only a range of each array." {
+        run: Called(trim), arity: 5, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Shrinks, Module("json.arrtrim"), Verbatim), misses: NoKey, reply: AnySize, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
+        docs: "arguments key,key,#0 path,string start,integer stop,integer",
+    }
+}
+
 /// The position for an index that counts from the end if it is negative; 0 if it lies before the beginning.
 pub(super) fn from_either_end(index: i64, len: usize) -> usize {
     let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
@@ -67,19 +94,19 @@ fn insert_values(view: View<'_, '_>, key: &Bytes, path: &Path, index: Option<i64
 }
 
 /// `JSON.ARRAPPEND key path value [value …]`
-pub(crate) fn append(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn append(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, path) = (a.next()?, Path::parse(a.next()?)?);
     insert_values(view, key, &path, None, a)
 }
 
 /// `JSON.ARRINSERT key path index value [value …]`
-pub(crate) fn insert(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn insert(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, path, index) = (a.next()?, Path::parse(a.next()?)?, a.int()?);
     insert_values(view, key, &path, Some(index), a)
 }
 
 /// `JSON.ARRPOP key [FORMAT STRINGS|EXPAND1|EXPAND] [path [index]]`
-pub(crate) fn pop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn pop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, mut path, mut format) = (a.next()?, a.value().ok(), Format::Text);
     if path.is_some_and(|word| word.eq_ignore_ascii_case(b"format")) && a.remaining() > 0 {
         format = Format::parse(a, "STRINGS")?;
@@ -102,7 +129,7 @@ pub(crate) fn pop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `JSON.ARRTRIM key path start stop`: keeps the members from `start` to `stop`, both included.
-pub(crate) fn trim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn trim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, path, start, stop) = (a.next()?, Path::parse(a.next()?)?, a.int()?, a.int()?);
     edit_arrays(view, key, &path, |array, len, edits, _| {
         let (start, stop, inside) = (from_either_end(start, len), clamped(stop, len), array.inside());

@@ -9,73 +9,33 @@ mod replies;
 pub(super) mod scalars;
 pub(super) mod writing;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::args::Args;
-use super::{Call, Done, View};
+use super::{Command, Done, View};
 use crate::json::{Edits, Element, Path, Work};
 use crate::overlay::Overlay;
 use crate::values::{Kind, Value, ValueRef};
 use quorate_base::Reply;
 
-/// The commands whose replies in RESP3 differ by more than their encoding.
-pub(super) const BY_PROTOCOL: &[&str] = &[
-    "json.arrpop",
-    "json.get",
-    "json.numincrby",
-    "json.nummultby",
-    "json.numpowby",
-    "json.type",
-];
-
-/// The arguments of `JSON.MGET` or `JSON.MSET` for each key alone, by its position.
-pub(super) fn shares(name: &str, args: &[Bytes]) -> Option<BTreeMap<usize, Vec<Bytes>>> {
-    match (name, args) {
-        ("json.mget", [keys @ .., path]) => Some(
-            keys.iter()
-                .map(|key| vec![key.clone(), path.clone()])
-                .enumerate()
-                .collect(),
-        ),
-        // The paths of a repeated key stay together, since they must not see each other's changes.
-        ("json.mset", _) => {
-            let mut by_key = BTreeMap::new();
-            for (at, triple) in args.chunks(3).enumerate() {
-                by_key
-                    .entry(&triple[0])
-                    .or_insert((at, Vec::new()))
-                    .1
-                    .extend_from_slice(triple);
-            }
-            Some(by_key.into_values().collect())
-        }
-        _ => None,
-    }
-}
-
 /// The bytes of JSON that take about as long to parse as a key takes to be written.
 pub(crate) const ITEM_BYTES: usize = 256;
+/// The same for bytes among which a path selects many values, and for those that are only skipped or copied.
+const SELECTED_ITEM_BYTES: usize = 16;
+const SKIPPED_ITEM_BYTES: usize = 4 << 10;
 
-/// See [`Command::items`](super::Command::items). How long a path with several results takes is unknown before it has run.
-pub(crate) fn items(call: &Call) -> usize {
-    let (name, args) = call.parts();
-    let (first, step) = match name {
-        "json.get" | "json.arrpop" | "json.debug" => (1, 1),
-        "json.mget" => (args.len().saturating_sub(1), 1),
-        "json.mset" => (1, 3),
-        _ => (1, usize::MAX),
+/// The items for the paths of a command, in documents of so many `bytes`. A path with a single result skips most of a document. One with
+/// several may visit all of it, and one that reaches values many times may take any time.
+pub(super) fn work(command: &Command, first: isize, step: usize, bytes: usize) -> usize {
+    let args = command.args();
+    let first = usize::try_from(first).unwrap_or(args.len().saturating_add_signed(first));
+    let of_path = |path: &Bytes| match (Path::may_be_wide(path), Path::may_multiply(path)) {
+        (false, _) => bytes / SKIPPED_ITEM_BYTES,
+        (true, false) => (bytes / SELECTED_ITEM_BYTES).saturating_mul(1 + command.weight() / ITEM_BYTES),
+        (true, true) => usize::MAX,
     };
-    if args
-        .iter()
-        .skip(first)
-        .step_by(step)
-        .any(|path| Path::may_be_wide(path))
-    {
-        return usize::MAX;
-    }
-    args.len() + call.weight() / ITEM_BYTES
+    let paths = args.iter().skip(first).step_by(step).map(of_path);
+    paths.fold(bytes / SKIPPED_ITEM_BYTES, usize::saturating_add)
 }
 
 fn no_key() -> Reply {
@@ -106,6 +66,12 @@ fn document<'a>(view: &'a Overlay<'_>, key: &[u8]) -> Result<Option<(ValueRef<'a
     Ok(value.and_then(|value| Some((value, Element::root(value)?))))
 }
 
+/// The bytes to claim for a new version of a document. A path may have put the same value in many places.
+fn growth(old: Option<ValueRef<'_>>, new: Option<&Value>) -> usize {
+    new.map_or(0, Value::weight)
+        .saturating_sub(old.map_or(0, ValueRef::weight))
+}
+
 /// Stores the new version of a document that exists, if there is one.
 fn store(view: View<'_, '_>, key: &Bytes, changed: Option<Value>) -> Result<(), Reply> {
     let Some(new) = changed else { return Ok(()) };
@@ -123,6 +89,7 @@ fn edit_each<R>(
     let work = &mut Work::default();
     let (value, root) = document(view, key)?.ok_or_else(no_key)?;
     let (changed, results) = Edits::of_each(value, &path.select(root, work)?, work, edit)?;
+    view.claim(key, growth(Some(value), changed.as_ref()))?;
     store(view, key, changed)?;
     Ok(results)
 }

@@ -2,14 +2,82 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use super::super::args::{Args, subcommand, wrong_arity};
-use super::super::table::Subcommands;
 use super::replies::{self, Format};
 use super::{Done, View, all, document, expected, no_key, no_path, no_path_or, optional_path};
+use crate::commands::table::spec::Shares;
 use crate::json::{Element, Indentation, Number, Parsed, Path, Type, Work, memory, quoted};
 use quorate_base::Reply;
 
-pub(crate) const DEBUG: Subcommands = &[("memory", -3), ("help", 2)];
+commands! {
+    "json.get" "Returns a document, or values in it, as JSON text." {
+        run: Called(get), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: ByProtocol, work: Paths { first: 1, step: 1 },
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
+        docs: "arguments key,key,#0 indent,string,=INDENT,? newline,string,=NEWLINE,? space,string,=SPACE,? format,string,=FORMAT,? \
+            path,string,?,*",
+    }
+    "json.mget" "Atomically returns the values at a path in several documents." {
+        run: Called(mget), arity: -3, keys: At(&[keys_from(1, -2, 1, "RO access")]), across: ByKey(mget_shares, Join::Concat),
+        access: Reads, misses: EachKey, reply: AnySize, work: Paths { first: -1, step: 1 },
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0,* path,string",
+    }
+    "json.type" "Returns the types of values." {
+        run: Called(kind), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: ByProtocol, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
+    }
+    "json.strlen" "Returns the lengths of strings in bytes." {
+        run: Called(str_len), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
+    }
+    "json.arrindex" "Returns the first index of a value in arrays." {
+        run: Called(arr_index), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
+        docs: "arguments key,key,#0 path,string value,string range,block,?(start,integer stop,integer,?)",
+    }
+    "json.arrlen" "Returns the lengths of arrays." {
+        run: Called(arr_len), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
+    }
+    "json.objkeys" "Returns the keys of objects." {
+        run: Called(obj_keys), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
+    }
+    "json.objlen" "Returns the numbers of keys in objects." {
+        run: Called(obj_len), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
+    }
+    "json.resp" "Returns values as nested replies." {
+        run: Called(resp), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
+    }
+    "json.debug" "MEMORY: returns the bytes that values take." {
+        run: Container(debug, DEBUG), arity: -2, keys: At(&[key_at(2, "RO")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Paths { first: 1, step: 1 },
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: AS_REDIS,
+    }
+}
+
+subcommands! {
+    DEBUG:
+    "json.debug|memory" {
+        arity: -3, role: Role::Reads, keys: &[key_at(2, "RO access")], version: "1.0.0", acl: &[Json], tags: &[],
+        docs: "summary Returns the bytes that values of a document take.\n\
+            arguments key,key,#0 path,string,?",
+    }
+    "json.debug|help" {
+        arity: 2, role: Role::Help, keys: &[], version: "1.0.0", acl: &[Json], tags: &[], docs: "summary Lists the subcommands.",
+    }
+}
 
 /// Appends the text of what a path selects: the first value if `is_legacy`, else an array of all. `false` if the first one is missing.
 fn write_selected(
@@ -38,7 +106,7 @@ fn write_selected(
 }
 
 /// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [FORMAT STRING|EXPAND1|EXPAND] [path …]`
-pub(crate) fn get(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn get(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, work) = (a.next()?, &mut Work::default());
     let (mut indentation, mut format, mut paths) = (Indentation::default(), Format::Text, Vec::new());
     while let Ok(word) = a.value() {
@@ -99,7 +167,7 @@ fn text_of(root: Element<'_>, paths: &[(&[u8], Path)], work: &mut Work) -> Resul
 }
 
 /// `JSON.MGET key [key …] path`. Keys of other types count as absent.
-pub(crate) fn mget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn mget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let args = a.all();
     let (path, keys) = args.split_last().ok_or_else(|| wrong_arity(a.name()))?;
     let (path, reply) = (Path::parse(path)?, &mut Work::default());
@@ -156,7 +224,7 @@ fn place<'a>(a: &mut Args<'a>) -> Result<(&'a [u8], Path), Reply> {
     Ok((a.next()?, optional_path(a)?))
 }
 
-pub(crate) fn kind(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn kind(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let lacking = Lacking {
         key: [nil, nil],
         path: nil,
@@ -180,7 +248,7 @@ pub(crate) fn kind(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     })
 }
 
-pub(crate) fn str_len(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn str_len(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let lacking = Lacking {
         key: [no_key, nil],
         path: no_path,
@@ -191,7 +259,7 @@ pub(crate) fn str_len(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     })
 }
 
-pub(crate) fn arr_len(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn arr_len(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let lacking = Lacking {
         key: [no_key, nil],
         path: no_path,
@@ -202,7 +270,7 @@ pub(crate) fn arr_len(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     })
 }
 
-pub(crate) fn obj_len(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn obj_len(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let lacking = Lacking {
         key: [|| no_path_or("not an object"), nil],
         path: nil,
@@ -213,7 +281,7 @@ pub(crate) fn obj_len(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     })
 }
 
-pub(crate) fn obj_keys(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn obj_keys(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let lacking = Lacking {
         key: [no_key, nil],
         path: nil,
@@ -230,7 +298,7 @@ pub(crate) fn obj_keys(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     })
 }
 
-pub(crate) fn resp(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn resp(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let lacking = Lacking {
         key: [nil, nil],
         path: no_path,
@@ -242,7 +310,7 @@ pub(crate) fn resp(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `JSON.ARRINDEX key path value [start [stop]]`. `stop` is exclusive, and 0 means the end.
-pub(crate) fn arr_index(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn arr_index(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (place, wanted) = (place(a)?, Parsed::of(a.next()?)?);
     let mut bound = || if a.remaining() > 0 { a.int() } else { Ok(0) };
     let (start, stop) = (bound()?, bound()?);
@@ -276,7 +344,7 @@ pub(crate) fn arr_index(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `JSON.DEBUG MEMORY key [path]`
-pub(crate) fn debug(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn debug(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if subcommand(a, DEBUG)?.0 == "help" {
         let lines = [
             "MEMORY <key> [path] - the bytes that a value takes",
@@ -292,4 +360,14 @@ pub(crate) fn debug(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     read_each(view, place(a)?, &lacking, |element, _| {
         Ok(Some(Reply::count(memory(element.bytes()))))
     })
+}
+
+fn mget_shares(args: &[Bytes]) -> Option<Shares> {
+    let (path, keys) = args.split_last()?;
+    Some(
+        keys.iter()
+            .map(|key| vec![key.clone(), path.clone()])
+            .enumerate()
+            .collect(),
+    )
 }

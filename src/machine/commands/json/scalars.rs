@@ -5,15 +5,44 @@ use super::{Done, View, all, edit_each, edited, expected, replies};
 use crate::json::{Number, Operation, Parsed, Path};
 use quorate_base::Reply;
 
-pub(crate) fn num_incr_by(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+commands! {
+    "json.toggle" "Negates booleans." {
+        run: Called(toggle), arity: 3, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Shrinks, Module("json.toggle"), Verbatim), misses: NoKey, reply: AnySize, work: ONE_PATH,
+        since: Rules::JSON, version: "2.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string",
+    }
+    "json.numincrby" "Adds to numbers." {
+        run: Called(num_incr_by), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Shrinks, Module("json.numincrby"), Verbatim), misses: NoKey, reply: ByProtocol, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,double",
+    }
+    "json.nummultby" "Multiplies numbers." {
+        run: Called(num_mult_by), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Shrinks, Module("json.nummultby"), Verbatim), misses: NoKey, reply: ByProtocol, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,double",
+    }
+    "json.numpowby" "Raises numbers to a power." {
+        run: Called(num_pow_by), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Shrinks, Module("json.numpowby"), Verbatim), misses: NoKey, reply: ByProtocol, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,double",
+    }
+    "json.strappend" "Appends to strings." {
+        run: Called(str_append), arity: -3, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Amplifies, Module("json.strappend"), Verbatim), misses: NoKey, reply: AnySize, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
+        docs: "arguments key,key,#0 path,string,? value,string",
+    }
+}
+
+fn num_incr_by(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     calculate(view, a, Operation::Add)
 }
 
-pub(crate) fn num_mult_by(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn num_mult_by(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     calculate(view, a, Operation::Multiply)
 }
 
-pub(crate) fn num_pow_by(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn num_pow_by(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     calculate(view, a, Operation::Power)
 }
 
@@ -52,7 +81,7 @@ fn calculate(view: View<'_, '_>, a: &mut Args<'_>, operation: Operation) -> Done
     ))
 }
 
-pub(crate) fn toggle(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn toggle(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, path) = (a.next()?, Path::parse(a.next()?)?);
     let results = edit_each(view, key, &path, |target, edits, _| {
         Ok(target.boolean().map(|old| {
@@ -69,7 +98,7 @@ pub(crate) fn toggle(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `JSON.STRAPPEND key [path] string`
-pub(crate) fn str_append(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn str_append(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.next()?;
     let path = Path::parse(if a.remaining() > 1 { a.next()? } else { b"." })?;
     let suffix = Parsed::of(a.next()?).and_then(|suffix| {

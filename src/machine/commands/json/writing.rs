@@ -6,10 +6,47 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::super::args::{Args, wrong_arity};
-use super::{Done, View, document, edit_each, optional_path, store};
+use super::{Done, View, document, edit_each, growth, optional_path, store};
+use crate::commands::table::spec::Shares;
 use crate::json::{Edits, Element, Last, Parsed, Path, Precision, Type, Work};
 use crate::values::{Kind, Value, ValueRef};
 use quorate_base::Reply;
+
+commands! {
+    "json.set" "Sets a JSON document, or values in it." {
+        run: Called(set), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Amplifies, Module("json.set"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
+        docs: "arguments key,key,#0 path,string value,string condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX) type,string,=FPHA,?",
+    }
+    "json.mset" "Atomically sets values in several documents." {
+        run: Called(mset), arity: -4, keys: At(&[keys_from(1, -1, 3, "RW update")]),
+        across: ByKey(|args| Some(mset_shares(args)), Join::Ok),
+        access: Writes(Amplifies, Module("json.mset"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: Paths { first: 1, step: 3 },
+        since: Rules::JSON, version: "2.6.0", group: "json", acl: &[Json], tags: &[],
+        docs: "arguments triple,block,*(key,key,#0 path,string value,string)",
+    }
+    "json.merge" "Applies a merge patch (RFC 7396) to values in a document." {
+        run: Called(merge), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Amplifies, Module("json.merge"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: ONE_PATH,
+        since: Rules::JSON, version: "2.6.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,string",
+    }
+    "json.del" "Removes a document, or values in it." {
+        run: Called(del), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Shrinks, Module("json.del"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
+    }
+    "json.forget" "Another name for JSON.DEL." {
+        run: Called(del), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Shrinks, Module("json.del"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: ONE_PATH,
+        since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
+    }
+    "json.clear" "Empties objects and arrays, and sets numbers to 0." {
+        run: Called(clear), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Shrinks, Module("json.clear"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: ONE_PATH,
+        since: Rules::JSON, version: "2.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
@@ -119,7 +156,11 @@ impl<'a> Write<'a> {
 
     fn run(&self, view: View<'_, '_>, mode: Mode) -> Done {
         let (old, expires) = existing(view, self.key)?;
-        match self.onto(old, None, mode)? {
+        let outcome = self.onto(old, None, mode)?;
+        if let Outcome::Changed(new) = &outcome {
+            view.claim(self.key, growth(old, Some(new)))?;
+        }
+        match outcome {
             Outcome::Refused => return Ok(Reply::Nil),
             Outcome::Same => {}
             // Another thread frees a large document that is replaced this way.
@@ -169,7 +210,7 @@ fn check_format(a: &mut Args<'_>) -> Result<(), Reply> {
 }
 
 /// `JSON.SET key path value [NX | XX] [FPHA type]`
-pub(crate) fn set(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn set(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (mut write, mut mode) = (Write::parse(a)?, Mode::Set);
     let mut precision = None;
     while let Some(word) = a.word() {
@@ -195,7 +236,7 @@ pub(crate) fn set(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `JSON.MERGE key path patch`
-pub(crate) fn merge(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn merge(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let write = Write::parse(a)?;
     while let Some(word) = a.word() {
         match word.as_str() {
@@ -207,19 +248,26 @@ pub(crate) fn merge(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `JSON.MSET key path value [key path value …]`. All paths select from the documents as they were before. After an error, nothing is written.
-pub(crate) fn mset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn mset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if !a.remaining().is_multiple_of(3) {
         return Err(wrong_arity(a.name()));
     }
+    let mut grown = 0;
     let (mut written, mut order) = (BTreeMap::<&Bytes, (Value, _)>::new(), Vec::new());
     while a.remaining() > 0 {
         let write = Write::parse(a)?;
         let (old, expires) = existing(view, write.key)?;
         let newer = written.get(write.key).map(|(value, _)| value.view());
         if let Outcome::Changed(new) = write.onto(old, newer, Mode::Set)? {
+            // Nothing is written yet, so there must be room for all documents so far.
+            grown += growth(newer.or(old), Some(&new));
+            view.check_room(grown)?;
             order.push(write.key);
             written.insert(write.key, (new, expires));
         }
+    }
+    if let Some(first) = order.first() {
+        view.claim(first, grown)?;
     }
     for key in order {
         if let Some((value, expires)) = written.remove(key) {
@@ -230,7 +278,7 @@ pub(crate) fn mset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `JSON.DEL key [path]`. As in Redis, it removes the key if it leaves an empty object or array.
-pub(crate) fn del(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn del(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, path) = (a.next()?, optional_path(a)?);
     let Some((old, root)) = document(view, key)? else {
         return Ok(Reply::Int(0));
@@ -250,7 +298,7 @@ pub(crate) fn del(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `JSON.CLEAR key [path]`: empties objects and arrays, and sets numbers to 0. Replies with how many it has changed.
-pub(crate) fn clear(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn clear(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, path) = (a.next()?, optional_path(a)?);
     if a.remaining() > 0 {
         return Err(wrong_arity(a.name()));
@@ -262,4 +310,14 @@ pub(crate) fn clear(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         })
     })?;
     Ok(Reply::count(cleared.into_iter().flatten().count()))
+}
+
+/// The paths of a repeated key stay together, since they must not see each other's changes.
+fn mset_shares(args: &[Bytes]) -> Shares {
+    let mut by_key = BTreeMap::new();
+    for (at, triple) in args.chunks(3).enumerate() {
+        let (_, share) = by_key.entry(&triple[0]).or_insert((at, Vec::new()));
+        share.extend_from_slice(triple);
+    }
+    by_key.into_values().collect()
 }

@@ -12,6 +12,17 @@ use quorate_base::Reply;
 use quorate_base::database::split;
 use quorate_base::limits::LISTED_KEY_BYTES_MAX;
 
+commands! {
+    "xackcheck" "Acknowledges an entry, and fails its whole transaction unless the entry is pending for this consumer." {
+        run: Check(xackcheck, |args| Some(required_by_ack(args.first()?, args.get(1..)?))), arity: -5, keys: At(&[key_at(1, "RW update")]),
+        across: OneKey,
+        access: Writes(Shrinks, NoEvent, Verbatim), misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::QUEUES, version: "quorate-0.2.0", group: "stream", acl: &[Streams, Fast], tags: &[],
+        docs: "complexity O(log N) for N pending entries.\n\
+            arguments key,key,#0 group,string consumer,string id,string count,integer,=DELIVERIES,?",
+    }
+}
+
 /// An entry as it was delivered to a consumer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
@@ -75,7 +86,7 @@ impl Delivery {
 
 /// `XACKCHECK key group consumer id [DELIVERIES count]`. In a transaction, [`required_by_ack`] keeps all other commands from running if
 /// this one would fail.
-pub(crate) fn xackcheck(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xackcheck(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     needs_queues(view)?;
     let (key, delivery) = (a.key()?, Delivery::parse(a)?);
     if !read(view, &key)?.is_some_and(|stream| delivery.is_pending_in(stream)) {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::work;
 use super::{View, edit_group, entry, id_reply, ids, no_group, read};
 use crate::Rules;
 use crate::commands::Done;
@@ -9,6 +10,21 @@ use crate::commands::args::{Args, parse_i64, shown};
 use crate::values::Key;
 use crate::values::stream::{Group, Id, Pending, Stream};
 use quorate_base::{Millis, Reply};
+
+commands! {
+    "xclaim" "Gives a consumer what is pending for another." {
+        run: Guarded(xclaim, super::feeds::refuse_dropped), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Shrinks, OfStream(Compared::Consumers), Timed), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast], tags: &[Tip("nondeterministic_output")],
+        docs: AS_REDIS,
+    }
+    "xautoclaim" "Gives a consumer what has been pending for others for too long." {
+        run: Guarded(xautoclaim, super::feeds::refuse_dropped), arity: -6, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, OfStream(Compared::Consumers), Timed), misses: NoKey, reply: AnySize, work: Handles(Part(work::claimed)),
+        since: Rules::FIRST, version: "6.2.0", group: "stream", acl: &[Streams, Fast], tags: &[Tip("nondeterministic_output")],
+        docs: AS_REDIS,
+    }
+}
 
 /// `XAUTOCLAIM` examines this many pending entries for each that it may claim.
 const LOOKED_AT: usize = 10;
@@ -120,7 +136,7 @@ fn past(at: Option<Millis>, now: Millis) -> Millis {
     at.filter(|at| *at <= now).unwrap_or(now)
 }
 
-pub(crate) fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group, consumer) = (a.key()?, a.key()?, a.key()?);
     check_group(&view, &key, &group)?;
     let now = view.now();
@@ -172,7 +188,7 @@ pub(crate) fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Array(taken.unwrap_or_default()))
 }
 
-pub(crate) fn xautoclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xautoclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group, consumer) = (a.key()?, a.key()?, a.key()?);
     let now = view.now();
     let mut claim = Claim {

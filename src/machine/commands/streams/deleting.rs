@@ -8,6 +8,23 @@ use crate::commands::args::Args;
 use crate::values::stream::{Id, References, Stream};
 use quorate_base::Reply;
 
+commands! {
+    "xackdel" "Acknowledges entries and deletes them." {
+        run: Guarded(xackdel, super::feeds::refuse_change), arity: -6, keys: At(&[key_at(1, "RW update delete")]), across: OneKey,
+        access: Writes(Shrinks, OfStream(Compared::Deleted), Verbatim), misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "8.2.0", group: "stream", acl: &[Streams, Fast], tags: &[],
+        docs: "arguments key,key,#0 group,string references,oneof,?(keepref,pure-token,=KEEPREF delref,pure-token,=DELREF \
+            acked,pure-token,=ACKED) ids,block,=IDS(numids,integer id,string,*)",
+    }
+    "xdelex" "Deletes entries, with or without those that groups refer to." {
+        run: Guarded(xdelex, super::feeds::refuse_change), arity: -5, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, OfStream(Compared::Deleted), Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "8.2.0", group: "stream", acl: &[Streams, Fast], tags: &[],
+        docs: "arguments key,key,#0 references,oneof,?(keepref,pure-token,=KEEPREF delref,pure-token,=DELREF acked,pure-token,=ACKED) \
+            ids,block,=IDS(numids,integer id,string,*)",
+    }
+}
+
 /// What the commands reply for an id.
 const MISSING: i64 = -1;
 const DELETED: i64 = 1;
@@ -67,7 +84,7 @@ impl Deletion {
     }
 }
 
-pub(crate) fn xdelex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xdelex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let there = read(view, &key)?.is_some();
     let deletion = Deletion::parse(a)?;
@@ -88,7 +105,7 @@ pub(crate) fn xdelex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Array(replies.unwrap_or_default()))
 }
 
-pub(crate) fn xackdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xackdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group) = (a.key()?, a.key()?);
     let known = read(view, &key)?.is_some_and(|stream| stream.group(&group).is_some());
     let deletion = Deletion::parse(a)?;

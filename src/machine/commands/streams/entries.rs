@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::deleting;
 use super::ids::{self, New};
 use super::producing::Idempotent;
+use super::work;
 use super::{View, edit, entry, id_reply, read};
 use crate::Rules;
 use crate::commands::Done;
@@ -12,6 +13,55 @@ use crate::commands::args::{Args, parse_i64, wrong_arity};
 use crate::values::stream::{self, Id, References, Stream};
 use crate::values::{Kind, Packed};
 use quorate_base::Reply;
+
+commands! {
+    "xadd" "Appends an entry to a stream." {
+        run: Guarded(xadd, super::feeds::refuse_change), arity: -5, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, OfStream(Compared::Added), Rewritten(again::xadd)), misses: NoKey, reply: Short,
+        work: Handles(Part(work::trimmed)),
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast],
+        tags: &[Tip("nondeterministic_output"), Pushes, TakesNothing],
+        docs: "arguments key,key,#0 nomkstream,pure-token,=NOMKSTREAM,+6.2.0,? references,oneof,+8.2.0,?(keepref,pure-token,=KEEPREF \
+            delref,pure-token,=DELREF acked,pure-token,=ACKED) idempotent,oneof,+8.6.0,?(producer,string,=IDMPAUTO \
+            ids,block,=IDMP(producer,string message,string)) trim,block,?(strategy,oneof(maxlen,pure-token,=MAXLEN \
+            minid,pure-token,=MINID,+6.2.0) operator,oneof,?(equal,pure-token,== approximately,pure-token,=~) threshold,string \
+            count,integer,=LIMIT,+6.2.0,?) id_or_auto,oneof(auto_id,pure-token,=* id,string) field_value,block,*(field,string \
+            value,string)",
+    }
+    "xlen" "Returns the number of entries of a stream." {
+        run: Called(xlen), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "xrange" "Returns entries within a range of ids." {
+        run: Called(xrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(|args, all| work::between(1, 2, args, all))),
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "xrevrange" "Returns entries within a range of ids, from the last on." {
+        run: Called(xrevrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(|args, all| work::between(2, 1, args, all))),
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "xdel" "Deletes entries of a stream." {
+        run: Guarded(xdel, super::feeds::refuse_change), arity: -3, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::STREAM, "xdel"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "xtrim" "Drops the oldest entries of a stream." {
+        run: Guarded(xtrim, super::feeds::refuse_change), arity: -4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::STREAM, "xtrim"), Verbatim), misses: NoKey, reply: Short, work: Handles(Part(work::trimmed)),
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[Tip("nondeterministic_output")],
+        docs: "arguments key,key,#0 trim,block(strategy,oneof(maxlen,pure-token,=MAXLEN minid,pure-token,=MINID,+6.2.0) \
+            operator,oneof,?(equal,pure-token,== approximately,pure-token,=~) threshold,string count,integer,=LIMIT,+6.2.0,?) \
+            references,oneof,+8.2.0,?(keepref,pure-token,=KEEPREF delref,pure-token,=DELREF acked,pure-token,=ACKED)",
+    }
+    "xsetid" "Sets the last id of a stream." {
+        run: Guarded(xsetid, super::feeds::refuse_change), arity: -3, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, Always(Events::STREAM, "xsetid"), Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast], tags: &[], docs: AS_REDIS,
+    }
+}
 
 /// How many entries `~` removes at most if there is no `LIMIT`, as in Redis.
 const APPROXIMATE_MAX: usize = 10_000;
@@ -110,7 +160,7 @@ impl Trim {
     }
 }
 
-pub(crate) fn xadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let mut trim = Trim::new(view.rules());
     let mut make = true;
@@ -162,11 +212,11 @@ pub(crate) fn xadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(id_reply(id))
 }
 
-pub(crate) fn xlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xlen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(read(view, &a.key()?)?.map_or(0, Stream::len)))
 }
 
-pub(crate) fn xtrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xtrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let mut trim = Trim::new(view.rules());
     while let Some(word) = a.word() {
@@ -187,7 +237,7 @@ pub(crate) fn xtrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(trimmed.unwrap_or(0)))
 }
 
-pub(crate) fn xdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     if read(view, &key)?.is_none() {
         return Ok(Reply::Int(0));
@@ -235,11 +285,11 @@ fn range(view: View<'_, '_>, a: &mut Args<'_>, reverse: bool) -> Done {
     }))
 }
 
-pub(crate) fn xrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, false)
 }
 
-pub(crate) fn xrevrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xrevrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, true)
 }
 
@@ -248,7 +298,7 @@ fn count_of(text: &Bytes, name: &str) -> Result<u64, Reply> {
     u64::try_from(count).map_err(|_| Reply::err(format!("ERR {name} must be positive")))
 }
 
-pub(crate) fn xsetid(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xsetid(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, id) = (a.key()?, ids::exact(a.next()?, 0)?);
     let (mut added, mut deleted) = (None, None);
     while let Some(word) = a.word() {

@@ -12,9 +12,6 @@ use crate::values::{Kind, Packed, Value};
 use quorate_base::database::shown;
 use quorate_base::{Millis, Mutant, Reply, codec, mutant};
 
-/// The commands by which clients would change a stream's entries or ids.
-const REFUSED: &[&str] = &["xadd", "xdel", "xdelex", "xackdel", "xtrim", "xsetid", "xdelay"];
-
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum FeedCommand {
     /// Creates the stream, with an expiry.
@@ -145,19 +142,20 @@ impl Description {
     }
 }
 
-/// Refuses a command that would change the entries of a feed, or quietly forget those that it has dropped.
-pub(crate) fn guard(view: &Overlay<'_>, name: &str, args: &[Bytes]) -> Result<(), Reply> {
-    if let ("xclaim" | "xautoclaim", [key, group, ..]) = (name, args)
+/// Refuses a claim that would quietly forget entries which a feed has dropped.
+pub(super) fn refuse_dropped(view: &Overlay<'_>, _: &str, args: &[Bytes]) -> Result<(), Reply> {
+    if let [key, group, ..] = args
         && let Ok(Some(stream)) = read(view, key)
+        && let Some(group) = stream.group(group)
     {
-        return stream
-            .group(group)
-            .map_or(Ok(()), |group| check_pending(stream, group));
+        return check_pending(stream, group);
     }
-    let key = args
-        .first()
-        .filter(|_| name.starts_with('x') && REFUSED.contains(&name));
-    match key.and_then(|key| read(view, key).ok()??.feed()) {
+    Ok(())
+}
+
+/// Refuses a command that would change the entries or ids of a feed.
+pub(super) fn refuse_change(view: &Overlay<'_>, name: &str, args: &[Bytes]) -> Result<(), Reply> {
+    match args.first().and_then(|key| read(view, key).ok()??.feed()) {
         None => Ok(()),
         Some(_) => Err(Reply::err(format!(
             "ERR {} cannot change a feed. Its MAXAGE and MAXBYTES remove old entries, and FEED DROP removes it",

@@ -2,15 +2,34 @@
 
 use bytes::Bytes;
 
+use super::work;
 use super::{View, edit, edit_group, id_reply, ids, no_group, progress, read, times};
 use crate::Rules;
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64, shown, subcommand};
-use crate::commands::table::Subcommands;
 use crate::values::Kind;
 use crate::values::stream::{self, Group, Id, Stream};
 use quorate_base::Reply;
 use quorate_base::database::split;
+
+commands! {
+    "xack" "Acknowledges entries that were delivered to a group." {
+        run: Called(xack), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Shrinks, NoEvent, Verbatim), misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast], tags: &[TakesNothing], docs: AS_REDIS,
+    }
+    "xpending" "Returns what was delivered to a group and is not acknowledged." {
+        run: Called(xpending), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(work::listed)),
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[Tip("nondeterministic_output")],
+        docs: AS_REDIS,
+    }
+    "xgroup" "CREATE, SETID, DESTROY a group; CREATECONSUMER, DELCONSUMER in it." {
+        run: Container(xgroup, XGROUP), arity: -2, keys: At(&[key_at(2, "RW")]), across: OneKey,
+        access: Writes(Grows, OfStream(Compared::Groups), Verbatim), misses: NoKey, reply: AnySize, work: Handles(Part(work::dropped)),
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Slow], tags: &[], docs: AS_REDIS,
+    }
+}
 
 /// The error for wrong arguments of the subcommand `given`.
 pub(super) fn wrong_arguments(a: &Args<'_>, given: &[u8]) -> Reply {
@@ -85,16 +104,34 @@ fn help() -> Reply {
     Reply::Array(lines.map(|line| Reply::Simple(line.into())).into())
 }
 
-pub(crate) const XGROUP: Subcommands = &[
-    ("create", -5),
-    ("setid", -5),
-    ("destroy", 4),
-    ("createconsumer", 5),
-    ("delconsumer", 5),
-    ("help", 2),
-];
+subcommands! {
+    XGROUP:
+    "xgroup|create" {
+        arity: -5, role: Role::Writes(Grows), keys: &[key_at(2, "RW insert")], version: "5.0.0", acl: &[Streams, Slow], tags: &[],
+        docs: AS_REDIS,
+    }
+    "xgroup|setid" {
+        arity: -5, role: Role::Writes(Shrinks), keys: &[key_at(2, "RW update")], version: "5.0.0", acl: &[Streams, Slow], tags: &[],
+        docs: AS_REDIS,
+    }
+    "xgroup|destroy" {
+        arity: 4, role: Role::Writes(Shrinks), keys: &[key_at(2, "RW delete")], version: "5.0.0", acl: &[Streams, Slow], tags: &[],
+        docs: AS_REDIS,
+    }
+    "xgroup|createconsumer" {
+        arity: 5, role: Role::Writes(Grows), keys: &[key_at(2, "RW insert")], version: "6.2.0", acl: &[Streams, Slow], tags: &[],
+        docs: AS_REDIS,
+    }
+    "xgroup|delconsumer" {
+        arity: 5, role: Role::Writes(Shrinks), keys: &[key_at(2, "RW delete")], version: "5.0.0", acl: &[Streams, Slow], tags: &[],
+        docs: AS_REDIS,
+    }
+    "xgroup|help" {
+        arity: 2, role: Role::Help, keys: &[], version: "5.0.0", acl: &[Streams, Slow], tags: &[], docs: AS_REDIS,
+    }
+}
 
-pub(crate) fn xgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (word, given) = subcommand(a, XGROUP)?;
     if word == "help" {
         return Ok(help());
@@ -166,7 +203,7 @@ fn create(view: View<'_, '_>, key: &Bytes, group: &Bytes, position: &Position) -
     Ok(Reply::ok())
 }
 
-pub(crate) fn xack(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xack(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group) = (a.key()?, a.key()?);
     let known = read(view, &key)?.is_some_and(|stream| stream.group(&group).is_some());
     if !known {
@@ -205,7 +242,7 @@ fn summary(group: &Group) -> Reply {
     ])
 }
 
-pub(crate) fn xpending(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xpending(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, name) = (a.key()?, a.key()?);
     let mut min_idle = 0;
     let mut rest = a.all();

@@ -3,14 +3,22 @@
 use bytes::Bytes;
 
 use super::groups::wrong_arguments;
+use super::work;
 use super::{View, entry, id_reply, progress, read, times};
 use crate::Rules;
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64, shown, subcommand};
-use crate::commands::table::Subcommands;
 use crate::values::stream::{Consumer, Group, Id, Stream};
 use quorate_base::database::split;
 use quorate_base::{Millis, Reply};
+
+commands! {
+    "xinfo" "STREAM, GROUPS, CONSUMERS: returns all that is known of a stream." {
+        run: Container(xinfo, XINFO), arity: -2, keys: At(&[key_at(2, "RO")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(work::described)),
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Slow], tags: &[], docs: AS_REDIS,
+    }
+}
 
 /// The most entries in a node of Redis's tree, for an estimate of the number of nodes.
 const NODE_ENTRIES: usize = 100;
@@ -19,13 +27,25 @@ const NODE_ENTRIES: usize = 100;
 /// empty one if there is no stream.
 pub(crate) const LAST: &str = "\0last";
 
-pub(crate) const XINFO: Subcommands = &[
-    ("stream", -3),
-    ("groups", 3),
-    ("consumers", 4),
-    ("help", 2),
-    (LAST, 3),
-];
+subcommands! {
+    XINFO:
+    "xinfo|stream" {
+        arity: -3, role: Role::Reads, keys: &[key_at(2, "RO access")], version: "5.0.0", acl: &[Streams, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "xinfo|groups" {
+        arity: 3, role: Role::Reads, keys: &[key_at(2, "RO access")], version: "5.0.0", acl: &[Streams, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "xinfo|consumers" {
+        arity: 4, role: Role::Reads, keys: &[key_at(2, "RO access")], version: "5.0.0", acl: &[Streams, Slow],
+        tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+    }
+    "xinfo|help" {
+        arity: 2, role: Role::Help, keys: &[], version: "5.0.0", acl: &[Streams, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "xinfo|\0last" {
+        arity: 3, role: Role::Internal, keys: &[key_at(2, "RO access")], version: "quorate-0.1.0", acl: &[], tags: &[], docs: AS_REDIS,
+    }
+}
 
 fn help() -> Reply {
     let lines = [
@@ -59,7 +79,7 @@ fn activity(name: &'static str, ms: Option<Millis>, rules: Rules) -> Option<(Rep
     (rules >= Rules::QUEUES).then(|| field(name, ms.map_or(Reply::Int(-1), number)))
 }
 
-pub(crate) fn xinfo(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xinfo(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (word, given) = subcommand(a, XINFO)?;
     if word == "help" {
         return Ok(help());

@@ -1,23 +1,25 @@
 //! The stream commands: `XADD`, `XREADGROUP`, `XCLAIM` and so on.
 
-mod acknowledging;
-mod claims;
-mod deleting;
+pub(super) mod acknowledging;
+pub(super) mod claims;
+pub(super) mod deleting;
 mod delivering;
-mod entries;
+pub(super) mod entries;
 #[cfg(test)]
 mod examples;
 mod feeds;
-mod groups;
+pub(super) mod groups;
 mod ids;
-mod info;
-mod producing;
+pub(super) mod info;
+mod needs;
+pub(super) mod producing;
 mod progress;
 #[cfg(test)]
 mod queue_tests;
-mod queues;
-mod reading;
-mod releasing;
+pub(super) mod queues;
+pub(super) mod reading;
+pub(super) mod releasing;
+mod work;
 
 use bytes::Bytes;
 
@@ -31,21 +33,11 @@ use quorate_base::Reply;
 use quorate_base::database::split;
 
 pub use acknowledging::Delivery;
-pub(crate) use acknowledging::{required_by_ack, xackcheck};
-pub(crate) use claims::{xautoclaim, xclaim};
-pub(crate) use deleting::{xackdel, xdelex};
-pub(crate) use entries::{xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
-pub(crate) use feeds::guard;
 pub use feeds::{Append, FeedCommand};
-pub(crate) use groups::{XGROUP, xack, xgroup, xpending};
-pub(crate) use info::{XINFO, xinfo};
+pub(crate) use needs::CALLED_MAX;
 pub use producing::message_id;
-pub(crate) use producing::{xcfgset, xidmprecord};
 pub(crate) use progress::added_up_to;
-pub(crate) use queues::{xdeadletter, xdelay, xpromote, xqueueinfo};
 pub use reading::has_block_option;
-pub(crate) use reading::{CALLED_MAX, keys, selects_by_time, share, waits, xread, xreadgroup};
-pub(crate) use releasing::xnack;
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 

@@ -11,6 +11,21 @@ use crate::commands::args::{Args, parse_i64};
 use crate::values::stream::{Id, Memory, Producers, Stream};
 use quorate_base::{Millis, Reply};
 
+commands! {
+    "xcfgset" "Sets how long the messages of idempotent producers are remembered." {
+        run: Called(xcfgset), arity: -2, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Shrinks, NoEvent, Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "8.6.0", group: "stream", acl: &[Streams, Fast], tags: &[],
+        docs: "arguments key,key,#0 seconds,integer,=IDMP-DURATION,? count,integer,=IDMP-MAXSIZE,?",
+    }
+    "xidmprecord" "Records that an entry is the message of an idempotent producer." {
+        run: Called(xidmprecord), arity: 5, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, NoEvent, Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "8.8.0", group: "stream", acl: &[Streams, Fast], tags: &[],
+        docs: "arguments key,key,#0 producer,string message,string id,string",
+    }
+}
+
 /// `IDMP producer id` or `IDMPAUTO producer`, if one of them is given.
 #[derive(Debug)]
 pub(crate) struct Idempotent {
@@ -147,7 +162,7 @@ fn setting(
     given.ok_or_else(wrong).map(Some)
 }
 
-pub(crate) fn xcfgset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xcfgset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let stream = read(view, &key)?.ok_or_else(|| Reply::err("ERR no such key"))?;
     let before = stream.producers().map(Producers::memory);
@@ -181,7 +196,7 @@ pub(crate) fn xcfgset(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// Redis writes this command to its append-only file, and it may come from there.
-pub(crate) fn xidmprecord(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xidmprecord(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, producer, id) = (a.key()?, a.key()?, a.key()?);
     let entry = ids::exact(a.next()?, 0)?;
     if producer.is_empty() {

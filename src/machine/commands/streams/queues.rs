@@ -13,8 +13,41 @@ use quorate_base::database::split;
 use quorate_base::limits::{CHORE_BYTES, CHORE_ENTRIES_MAX, KEY_BYTES_MAX};
 use quorate_base::{LONG_KEY, Millis, Reply};
 
+commands! {
+    "xdelay" "Adds an entry that readers get at a later time." {
+        run: Guarded(xdelay, super::feeds::refuse_change), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Grows, Each(Events::STREAM, "xdelay"), Timed), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::QUEUES, version: "quorate-0.2.0", group: "stream", acl: &[Streams, Fast], tags: &[],
+        docs: "complexity O(log N) for N delayed entries.\n\
+            arguments key,key,#0 time,oneof(milliseconds,integer,=AFTER unix-time-milliseconds,unix-time,=AT) \
+            data,block,*(field,string value,string)",
+    }
+    "xpromote" "Appends the delayed entries that are due. Leaders do that by themselves." {
+        run: Called(xpromote), arity: 2, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::STREAM, "xadd"), Timed), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::QUEUES, version: "quorate-0.2.0", group: "stream", acl: &[Streams, Slow], tags: &[],
+        docs: "complexity O(log N) for each entry that is added, of N delayed entries.\n\
+            arguments key,key,#0",
+    }
+    "xdeadletter" "Sets how often a group delivers an entry, and the stream to which it moves then." {
+        run: Called(xdeadletter), arity: -4, keys: At(&[key_at(1, "RW access update"), key_after("TO", 3, "RW insert")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::STREAM, "xdeadletter"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::QUEUES, version: "quorate-0.2.0", group: "stream", acl: &[Streams, Fast], tags: &[],
+        docs: "complexity O(1)\n\
+            arguments key,key,#0 group,string setting,oneof(to,block,=TO(destination,key,#1 count,integer,=MAXDELIVERIES) \
+            off,pure-token,=OFF)",
+    }
+    "xqueueinfo" "Returns the number of delayed entries, and the groups with dead letters." {
+        run: Called(xqueueinfo), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::QUEUES, version: "quorate-0.2.0", group: "stream", acl: &[Streams, Slow], tags: &[],
+        docs: "complexity O(N) for N groups.\n\
+            arguments key,key,#0",
+    }
+}
+
 /// `XDELAY key AFTER milliseconds|AT unix-time-milliseconds field value [field value …]`. Replies when the entry is due.
-pub(crate) fn xdelay(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xdelay(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     needs_queues(view)?;
     let key = a.key()?;
     let from = match a.word().as_deref() {
@@ -39,7 +72,7 @@ pub(crate) fn xdelay(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `XPROMOTE key`. Adds delayed entries that are due, as `XADD key *` would, and replies how many.
-pub(crate) fn xpromote(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xpromote(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     needs_queues(view)?;
     let (key, now) = (a.key()?, view.now());
     let is_due = |stream: &stream::Stream| stream.next_due().is_some_and(|at| at <= now);
@@ -86,7 +119,7 @@ fn dead_letters(key: &[u8], a: &mut Args<'_>) -> Result<DeadLetters, Reply> {
 
 /// `XDEADLETTER key group TO destination MAXDELIVERIES count|OFF`. It only stores the destination's name, so that isn't one of its keys.
 /// The gateway checks that the user may write there.
-pub(crate) fn xdeadletter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xdeadletter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     needs_queues(view)?;
     let (key, group) = (a.key()?, a.key()?);
     let wanted = match a.word().as_deref() {
@@ -101,7 +134,7 @@ pub(crate) fn xdeadletter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `XQUEUEINFO key`. Not a part of `XINFO`, because some clients refuse fields that they don't know there.
-pub(crate) fn xqueueinfo(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xqueueinfo(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     needs_queues(view)?;
     let stream = read(view, &a.key()?)?.ok_or_else(|| Reply::err("ERR no such key"))?;
     let name = |name: &[u8]| Reply::Bulk(Bytes::copy_from_slice(name));

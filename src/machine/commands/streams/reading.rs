@@ -6,15 +6,38 @@ use smallvec::SmallVec;
 use super::delivering::{Consumer, Room};
 use super::feeds::{check_pending, check_position};
 use super::info::LAST;
+use super::work;
 use super::{View, edit_group, entry, ids, no_group, read};
 use crate::Rules;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::blocking::{Need, Waits};
-use crate::commands::table::{self, Movable, Spec};
+use crate::commands::table::spec::Shares;
 use crate::commands::{Command, Done};
+use crate::commands::{Spec, table};
 use crate::values::stream::{Id, Stream};
 use quorate_base::database::name_of;
 use quorate_base::{Millis, Reply};
+
+commands! {
+    "xread" "Returns entries of streams beyond ids, waiting for some." {
+        run: Waits(xread, |args| waits("xread", args)), arity: -4, keys: FoundBy(keys, &[half_after("STREAMS", 1, "RO access")]),
+        across: ByKey(shares, Join::Keyed),
+        access: Reads, misses: EachKeyTwice, reply: AnySize, work: Computed(work::delivered),
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[],
+        docs: "arguments count,integer,=COUNT,? count,integer,=MAXCOUNT,? bytes,integer,=MAXSIZE,? milliseconds,integer,=BLOCK,? \
+            streams,block,=STREAMS(key,key,#0,* id,string,*)",
+    }
+    "xreadgroup" "Delivers entries of streams to a consumer of a group, waiting for some." {
+        run: Waits(xreadgroup, |args| waits("xreadgroup", args)), arity: -7, keys: FoundBy(keys, &[half_after("STREAMS", 4, "RO access")]),
+        across: ByKey(shares, Join::Keyed),
+        access: Writes(Shrinks, OfStream(Compared::Consumers), TimedIf(|it| selects_by_time(it.args()))), misses: EachKey, reply: AnySize,
+        work: Computed(work::delivered),
+        since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[],
+        docs: "arguments group_consumer,block,=GROUP(group,string consumer,string) count,integer,=COUNT,? count,integer,=MAXCOUNT,? \
+            bytes,integer,=MAXSIZE,? milliseconds,integer,=BLOCK,? min-idle-time,integer,=CLAIM,+8.4.0,? noack,pure-token,=NOACK,? \
+            streams,block,=STREAMS(key,key,#0,* id,string,*)",
+    }
+}
 
 /// The position from which a stream is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -172,7 +195,7 @@ fn has_any(args: &[Bytes], options: &[&str]) -> bool {
 }
 
 /// Splits the arguments into those up to `STREAMS`, the keys, and the ids; `None` if they are wrong.
-fn parts(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes], &[Bytes])> {
+pub(super) fn parts(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes], &[Bytes])> {
     let mut at = 0;
     while let Some(word) = args.get(at)
         && !word.eq_ignore_ascii_case(b"STREAMS")
@@ -189,7 +212,10 @@ fn parts(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes], &[Bytes])> {
 pub fn has_block_option(spec: &Spec, args: &[Bytes]) -> bool {
     let in_group = spec.name == "xreadgroup";
     let mut a = Args::new(spec.name, args);
-    while spec.movable == Some(Movable::Streams) {
+    if !in_group && spec.name != "xread" {
+        return false;
+    }
+    loop {
         let fine = match a.word().as_deref() {
             Some("BLOCK") => return a.remaining() > 0,
             Some("COUNT") => a.value().is_ok_and(|count| parse_i64(count).is_some()),
@@ -205,7 +231,6 @@ pub fn has_block_option(spec: &Spec, args: &[Bytes]) -> bool {
             return false;
         }
     }
-    false
 }
 
 /// The keys among the arguments; none if the arguments are wrong.
@@ -218,17 +243,11 @@ pub(crate) fn selects_by_time(args: &[Bytes]) -> bool {
     has_any(args, &["CLAIM"])
 }
 
-/// The arguments with only the stream at this position; `None` for commands other than these two, and if all streams have a common limit.
-pub(crate) fn share(spec: &Spec, args: &[Bytes], at: usize) -> Option<Vec<Bytes>> {
-    if spec.movable != Some(Movable::Streams) {
-        return None;
-    }
-    if has_any(args, &["MAXCOUNT", "MAXSIZE"]) {
-        return None;
-    }
-    let (options, keys, ids) = parts(args)?;
-    let stream = [keys.get(at)?, ids.get(at)?];
-    Some(options.iter().chain(stream).cloned().collect())
+/// `None` if all streams have a common limit.
+fn shares(args: &[Bytes]) -> Option<Shares> {
+    let (options, keys, ids) = parts(args).filter(|_| !has_any(args, &["MAXCOUNT", "MAXSIZE"]))?;
+    let share = |(key, id)| options.iter().chain([key, id]).cloned().collect();
+    Some(keys.iter().zip(ids).map(share).enumerate().collect())
 }
 
 impl Command {
@@ -361,7 +380,7 @@ fn found(streams: Vec<(Reply, Reply)>) -> Reply {
     }
 }
 
-pub(crate) fn xread(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xread(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let reading = Reading::parse(a)?;
     for (key, from) in &reading.streams {
         read(view, key)?;
@@ -395,7 +414,7 @@ pub(crate) fn xread(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(found(streams))
 }
 
-pub(crate) fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let reading = Reading::parse(a)?;
     let Some((group, consumer)) = &reading.group else {
         return Err(Reply::syntax());
@@ -450,35 +469,3 @@ pub(crate) fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     }
     Ok(found(streams))
 }
-
-impl Need {
-    /// How many commands with this need could read from a stream, one after another.
-    pub(crate) fn served_by_stream(&self, stream: Option<&Stream>, now: Millis) -> usize {
-        match (self, stream) {
-            (_, Some(stream)) if stream.feed().is_some_and(|feed| feed.progress.ended.is_some()) => {
-                usize::MAX
-            }
-            (Need::Claimable { group, min_idle }, Some(stream)) => match stream.group(group) {
-                Some(group) => {
-                    let there = |id: &Id| stream.get(*id).is_some();
-                    match stream.after(group.delivered).take(CALLED_MAX).count() {
-                        0 => group.idle(*min_idle, now).filter(there).take(CALLED_MAX).count(),
-                        new => new,
-                    }
-                }
-                None => usize::MAX,
-            },
-            (Need::After(id), Some(stream)) if stream.after(*id).next().is_some() => usize::MAX,
-            (Need::Undelivered(group), Some(stream)) => match stream.group(group) {
-                Some(group) => stream.after(group.delivered).take(CALLED_MAX).count(),
-                None => usize::MAX,
-            },
-            // If the group or the stream is missing, all commands that wait for it must run, to reply the error.
-            (Need::Undelivered(_) | Need::Claimable { .. }, None) => usize::MAX,
-            _ => 0,
-        }
-    }
-}
-
-/// The most consumers that are woken at once. Each may read many entries.
-pub(crate) const CALLED_MAX: usize = 64;

@@ -7,6 +7,16 @@ use crate::commands::args::{Args, parse_i64, shown};
 use crate::values::stream::{Group, Stream};
 use quorate_base::Reply;
 
+commands! {
+    "xnack" "Lets any consumer claim what was delivered to others." {
+        run: Called(xnack), arity: -7, keys: At(&[key_at(1, "RW update")]), across: OneKey,
+        access: Writes(Shrinks, NoEvent, Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "8.8.0", group: "stream", acl: &[Streams, Fast], tags: &[],
+        docs: "arguments key,key,#0 group,string mode,oneof(silent,pure-token,=SILENT fail,pure-token,=FAIL fatal,pure-token,=FATAL) \
+            ids,block,=IDS(numids,integer id,string,*) count,integer,=RETRYCOUNT,? force,pure-token,=FORCE,?",
+    }
+}
+
 /// Stands for an entry that no consumer can process.
 const FATAL: u64 = i64::MAX.cast_unsigned();
 
@@ -31,7 +41,7 @@ impl Count {
     }
 }
 
-pub(crate) fn xnack(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn xnack(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group) = (a.key()?, a.key()?);
     check_group(&view, &key, &group)?;
     let mut count = match a.next()?.to_ascii_uppercase().as_slice() {

@@ -10,6 +10,20 @@ use crate::values::{Draft, Text};
 use quorate_base::Reply;
 use quorate_base::limits::BULK_BYTES_MAX;
 
+commands! {
+    "bitfield" "Reads, sets and adds to numbers of any width in a string." {
+        run: Called(bitfield), arity: -2, keys: At(&[key_at(1, "RW access update variable_flags")]), across: OneKey,
+        access: Writes(Amplifies, IfChanged(Events::STRING, "setbit"), Verbatim), misses: EachKeyIf(only_gets), reply: ShortOrLimit,
+        work: Extends(|it| written_len(it.args()).unwrap_or(0)),
+        since: Rules::FIRST, version: "3.2.0", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "bitfield_ro" "Reads numbers of any width in a string." {
+        run: Called(bitfield_ro), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "6.0.0", group: "bitmap", acl: &[Bitmaps, Fast], tags: &[], docs: AS_REDIS,
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Field {
     signed: bool,
@@ -142,14 +156,11 @@ fn run(view: View<'_, '_>, a: &mut Args<'_>, read_only: bool) -> Done {
     let steps = steps(a, read_only)?;
     let (text, expires) = current(view, &key)?;
     let text = text.unwrap_or_default();
-    let written = steps.iter().filter_map(|(step, _)| match step {
-        Step::Get(_) => None,
-        Step::Set(field, _) | Step::Add(field, ..) => Some(field.end()),
-    });
-    let len = written.max().map(|end| byte_of(end + 7));
+    let len = needed_len(&steps);
     if len.is_some_and(|len| len > BULK_BYTES_MAX) {
         return Err(too_long());
     }
+    view.claim(&key, len.unwrap_or(0).saturating_sub(text.len()))?;
     let mut draft = len.map(|len| Draft::of(text, len, view.rules()));
     // Like in Redis, the string is extended even if none of the numbers fits.
     let mut changed = len.is_some_and(|len| len > text.len());
@@ -190,10 +201,29 @@ fn run(view: View<'_, '_>, a: &mut Args<'_>, read_only: bool) -> Done {
     Ok(Reply::Array(replies))
 }
 
-pub(crate) fn bitfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn bitfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     run(view, a, false)
 }
 
-pub(crate) fn bitfield_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn bitfield_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     run(view, a, true)
+}
+
+/// The length that the string needs for the steps that write.
+fn needed_len(steps: &[(Step, Overflow)]) -> Option<usize> {
+    let written = steps.iter().filter_map(|(step, _)| match step {
+        Step::Get(_) => None,
+        Step::Set(field, _) | Step::Add(field, ..) => Some(field.end()),
+    });
+    written.max().map(|end| byte_of(end + 7))
+}
+
+fn written_len(args: &[Bytes]) -> Option<usize> {
+    needed_len(&steps(&mut Args::new("bitfield", args.get(1..)?), false).ok()?)
+}
+
+fn only_gets(args: &[Bytes]) -> bool {
+    !args
+        .iter()
+        .any(|arg| arg.eq_ignore_ascii_case(b"set") || arg.eq_ignore_ascii_case(b"incrby"))
 }

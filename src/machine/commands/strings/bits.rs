@@ -10,6 +10,39 @@ use crate::commands::{Done, View};
 use crate::values::Text;
 use quorate_base::Reply;
 
+commands! {
+    "setbit" "Sets or clears the bit at an offset of a string." {
+        run: Called(setbit), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Amplifies, IfChanged(Events::STRING, "setbit"), Verbatim), misses: NoKey, reply: ShortOrLimit,
+        work: Extends(|it| magnitude(it.args().get(1)).unwrap_or(0) / 8),
+        since: Rules::FIRST, version: "2.2.0", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "getbit" "Returns the bit at an offset of a string." {
+        run: Called(getbit), arity: 3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.2.0", group: "bitmap", acl: &[Bitmaps, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "bitcount" "Counts the bits that are set in a string." {
+        run: Called(bitcount), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "2.6.0", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[],
+        docs: "arguments key,key,#0 range,block,?(start,integer until,block,?(end,integer unit,oneof,+7.0.0,?(byte,pure-token,=BYTE \
+            bit,pure-token,=BIT)))",
+    }
+    "bitpos" "Finds the first bit that is set, or clear, in a string." {
+        run: Called(bitpos), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "2.8.7", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "bitop" "Joins strings bit by bit, and stores the result." {
+        run: Called(bitop), arity: -4, keys: At(&[key_at(2, "OW update"), keys_from(3, -1, 1, "RO access")]), across: WholeValues,
+        access: Writes(Amplifies, Stored(Events::STRING, "set"), Verbatim), misses: Sources, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "2.6.0", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[],
+        docs: "arguments operation,oneof(and,pure-token,=AND or,pure-token,=OR xor,pure-token,=XOR not,pure-token,=NOT \
+            diff,pure-token,=DIFF diff1,pure-token,=DIFF1 andor,pure-token,=ANDOR one,pure-token,=ONE) destkey,key,#0 key,key,#1,*",
+    }
+}
+
 /// Bit offsets must be smaller than this, as in Redis.
 const OFFSET_MAX: u64 = 1 << 32;
 /// `BITCOUNT` and `BITPOS` read this many bits at a time.
@@ -63,7 +96,7 @@ pub(in crate::commands) fn set_bit(bytes: &mut [u8], at: u64, on: bool) {
     }
 }
 
-pub(crate) fn setbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn setbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, at) = (a.key()?, offset(a.next()?, None)?);
     let on = match a.next()?.as_ref() {
         b"0" => false,
@@ -80,7 +113,7 @@ pub(crate) fn setbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(i64::from(old)))
 }
 
-pub(crate) fn getbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn getbit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, at) = (a.key()?, offset(a.next()?, None)?);
     let on = view
         .get_str(&key)?
@@ -123,7 +156,7 @@ fn count(bytes: &[u8], first: u64, beyond: u64) -> u64 {
     ones.map(u64::from).sum::<u64>() + edges.map(|at| u64::from(bit(bytes, at))).sum::<u64>()
 }
 
-pub(crate) fn bitcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn bitcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let Some(text) = view.get_str(&key)? else {
         return Ok(Reply::Int(0));
@@ -150,7 +183,7 @@ pub(crate) fn bitcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(i64::try_from(ones).unwrap_or(i64::MAX)))
 }
 
-pub(crate) fn bitpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn bitpos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let wanted = match a.int()? {
         0 => false,
@@ -238,7 +271,7 @@ fn joined(op: &str, first: Text<'_>, others: &[Text<'_>], len: usize) -> Vec<u8>
     result
 }
 
-pub(crate) fn bitop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn bitop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let op = a.word().unwrap_or_default();
     let (to, from) = (a.key()?, a.all());
     let needs = |keys: &str| Err(Reply::err(format!("ERR BITOP {op} must be called with {keys}.")));
@@ -255,6 +288,7 @@ pub(crate) fn bitop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     }
     let len = strings.iter().copied().map(Text::len).max().unwrap_or(0);
     let (first, others) = strings.split_first().ok_or_else(Reply::syntax)?;
+    view.claim(&to, len)?;
     let result = joined(&op, *first, others, len);
     if result.is_empty() {
         view.remove(&to);

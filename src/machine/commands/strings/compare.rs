@@ -12,6 +12,26 @@ use crate::values::Text;
 use crate::values::ValueRef;
 use quorate_base::Reply;
 
+commands! {
+    "digest" "Returns a hash of the string value of a key." {
+        run: Called(digest_of), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        since: Rules::FIRST, version: "8.4.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: "arguments key,key,#0",
+    }
+    "delex" "Deletes a key only when its value matches." {
+        run: Called(delex), arity: -2, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, Recorded, Verbatim), misses: NoKey, reply: AnySize,
+        work: Visits(Part(|args, _| usize::from(args.len() > 1))),
+        since: Rules::FIRST, version: "8.4.0", group: "string", acl: &[Strings, Fast], tags: &[ComparesFrom(2)],
+        docs: "arguments key,key,#0 condition,oneof,?(value,string,=IFEQ value,string,=IFNE digest,string,=IFDEQ digest,string,=IFDNE)",
+    }
+    "delifeq" "Deletes a key only when it has this value." {
+        run: Called(delifeq), arity: 3, keys: At(&[key_at(1, "RM access delete")]), across: OneKey,
+        access: Writes(Shrinks, Recorded, Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "9.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: "arguments key,key,#0 value,string",
+    }
+}
+
 /// A digest is XXH3 with 64 bits, as hexadecimal digits.
 const DIGEST_DIGITS: usize = 16;
 
@@ -100,7 +120,7 @@ fn delete_if(view: &mut Overlay<'_>, key: &Bytes, condition: &SetCondition) -> D
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`. Like in Redis, what follows an absent key isn't looked at.
-pub(crate) fn delex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+fn delex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     if a.remaining() == 0 {
         return delete_if(view, &key, &SetCondition::Always);
@@ -127,13 +147,13 @@ pub(crate) fn delex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `DELIFEQ key value`, as in Valkey.
-pub(crate) fn delifeq(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+fn delifeq(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, wanted) = (a.key()?, a.key()?);
     delete_if(view, &key, &SetCondition::IfEqual(wanted))
 }
 
 /// `DIGEST key`.
-pub(crate) fn digest_of(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+fn digest_of(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = view.get_str(&key)?;
     Ok(value.map_or(Reply::Nil, |value| Reply::bulk(digest(value))))

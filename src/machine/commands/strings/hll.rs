@@ -13,6 +13,28 @@ use crate::commands::{Done, View};
 use crate::overlay::Overlay;
 use quorate_base::{Millis, Reply};
 
+/// The work to decode and merge the registers of one key.
+const REGISTERS_ITEMS: usize = 32;
+
+commands! {
+    "pfadd" "Adds elements to those whose number is estimated." {
+        run: Called(pfadd), arity: -2, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        access: Writes(Grows, Each(Events::STRING, "pfadd"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.8.9", group: "hyperloglog", acl: &[HyperLogLog, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "pfcount" "Estimates how many different elements were added to any of the keys." {
+        run: Called(pfcount), arity: -2, keys: At(&[keys_from(1, -1, 1, "RW access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, _| it.keys() * REGISTERS_ITEMS),
+        since: Rules::FIRST, version: "2.8.9", group: "hyperloglog", acl: &[HyperLogLog, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "pfmerge" "Adds to the first key what was added to the others." {
+        run: Called(pfmerge), arity: -2, keys: At(&[key_at(1, "RW access insert"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
+        access: Writes(Amplifies, Always(Events::STRING, "pfadd"), Verbatim), misses: EachKey, reply: AnySize,
+        work: Computed(|it, _| it.keys() * REGISTERS_ITEMS),
+        since: Rules::FIRST, version: "2.8.9", group: "hyperloglog", acl: &[HyperLogLog, Slow], tags: &[], docs: AS_REDIS,
+    }
+}
+
 const REGISTERS: usize = 1 << INDEX_BITS;
 const INDEX_BITS: u32 = 14;
 /// Number of bits in a hash besides the index of its register.
@@ -230,7 +252,7 @@ fn add_to_dense(bytes: &[u8], elements: &[Bytes]) -> Option<Vec<u8>> {
     changed
 }
 
-pub(crate) fn pfadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn pfadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     if let (Some(text), expires) = current(view, &key)?
         && text.len() == HEADER.len() + DENSE_BYTES
@@ -273,17 +295,19 @@ fn united(view: &Overlay<'_>, keys: &[Bytes]) -> Result<(Registers, bool), Reply
     Ok((all, any_dense))
 }
 
-pub(crate) fn pfcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn pfcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (registers, _) = united(view, a.all())?;
     Ok(Reply::Int(estimate(&registers)))
 }
 
-pub(crate) fn pfmerge(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn pfmerge(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let keys = a.all();
     let to = keys.first().ok_or_else(Reply::syntax)?;
     let (registers, dense) = united(view, keys)?;
     let expires = view.get(to).and_then(|(_, expires)| expires);
-    view.put_str(to, &encode(&registers, dense), expires);
+    let merged = encode(&registers, dense);
+    view.claim(to, merged.len())?;
+    view.put_str(to, &merged, expires);
     Ok(Reply::ok())
 }
 

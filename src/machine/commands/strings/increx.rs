@@ -13,6 +13,18 @@ use crate::values::Text;
 use quorate_base::events::Events;
 use quorate_base::{Millis, Reply};
 
+commands! {
+    "increx" "Increments a number within bounds, and sets the expiration time of its key." {
+        run: Called(increx), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Grows, Recorded, TimedIf(|it| again::has(it, &["exat", "pxat"]))), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "8.8.0", group: "string", acl: &[Strings, Fast], tags: &[],
+        docs: "arguments key,key,#0 increment,oneof,?(float,double,=BYFLOAT integer,integer,=BYINT) saturate,pure-token,=SATURATE,? \
+            lower,string,=LBOUND,? upper,string,=UBOUND,? expiration,oneof,?(seconds,integer,=EX milliseconds,integer,=PX \
+            unix-time-seconds,unix-time,=EXAT unix-time-milliseconds,unix-time,=PXAT persist,pure-token,=PERSIST) \
+            enx,pure-token,=ENX,?",
+    }
+}
+
 /// The arguments after the key.
 #[derive(Debug, Default)]
 struct Wanted<'a> {
@@ -195,7 +207,7 @@ fn next_expiry(
 
 /// `INCREX key [BYINT | BYFLOAT increment] [LBOUND bound] [UBOUND bound] [SATURATE] [EX | PX | EXAT | PXAT time | PERSIST] [ENX]` as in
 /// Redis, and `[NX | XX]` as in Valkey. Replies the number and what was added to it.
-pub(crate) fn increx(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+fn increx(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let wanted = Wanted::parse(a)?;
     let given = wanted

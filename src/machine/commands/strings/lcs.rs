@@ -2,10 +2,20 @@
 
 use bytes::Bytes;
 
+use crate::Command;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::{Done, View};
+use crate::keyspace::{Keyspace, ValueRef};
 use crate::values::Text;
 use quorate_base::Reply;
+
+commands! {
+    "lcs" "Returns the longest common subsequence of two strings." {
+        run: Called(lcs), arity: -3, keys: At(&[keys_from(1, 1, 1, "RO access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(items),
+        since: Rules::FIRST, version: "7.0.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
+    }
+}
 
 /// The largest table that a command may allocate, in bytes.
 const TABLE_BYTES_MAX: usize = 64 << 20;
@@ -97,7 +107,7 @@ impl Table {
     }
 }
 
-pub(crate) fn lcs(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn lcs(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let keys = [a.key()?, a.key()?];
     let mut strings = Vec::new();
     for key in &keys {
@@ -144,4 +154,14 @@ pub(crate) fn lcs(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         (Reply::bulk("matches"), Reply::Array(matches)),
         (Reply::bulk("len"), Reply::count(common.len())),
     ]))
+}
+
+/// The table has a cell for each pair of bytes.
+fn items(command: &Command, keyspace: &Keyspace) -> usize {
+    const ITEM_CELLS: usize = 256;
+    command
+        .values(keyspace)
+        .map(ValueRef::weight)
+        .fold(1, usize::saturating_mul)
+        / ITEM_CELLS
 }

@@ -16,6 +16,45 @@ use quorate_base::database::name_of;
 use quorate_base::limits::LISTED_KEY_BYTES_MAX;
 use quorate_base::{Events, Millis, Mutant, Reply, mutant};
 
+commands! {
+    "lock" "Takes a lock for an owner and some milliseconds, waiting for it if wished, and returns its fencing token." {
+        run: Waits(lock, waiting), arity: -4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Grows, Recorded, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "quorate-0.1.0", group: "lock", acl: &[Strings, Slow], tags: &[NoScript],
+        docs: "complexity O(1)\n\
+            arguments key,key,#0 owner,string milliseconds,integer wait-milliseconds,integer,=WAIT,? session,pure-token,=SESSION,?",
+    }
+    "lockrenew" "Extends the lease of a lock that the owner still holds." {
+        run: Called(renew), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        access: Writes(Shrinks, Recorded, Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "quorate-0.1.0", group: "lock", acl: &[Strings, Fast], tags: &[],
+        docs: "complexity O(1)\n\
+            arguments key,key,#0 owner,string milliseconds,integer",
+    }
+    "unlock" "Releases a lock that the owner holds." {
+        run: Called(unlock), arity: 3, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        access: Writes(Shrinks, Recorded, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "quorate-0.1.0", group: "lock", acl: &[Strings, Fast], tags: &[],
+        docs: "complexity O(1)\n\
+            arguments key,key,#0 owner,string",
+    }
+    "lockinfo" "Returns the owner of a lock, its fencing token and the rest of its lease." {
+        run: Called(info), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "quorate-0.1.0", group: "lock", acl: &[Strings, Fast], tags: &[],
+        docs: "complexity O(1)\n\
+            arguments key,key,#0",
+    }
+    "lockcheck" "Fails its whole transaction unless the lock is held with this fencing token." {
+        run: Check(check, |args| Some(required(args.first()?, args.get(1)?))), arity: 3, keys: At(&[key_at(1, "RO access")]),
+        across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "quorate-0.1.0", group: "lock", acl: &[Strings, Fast], tags: &[],
+        docs: "complexity O(1)\n\
+            arguments key,key,#0 token,integer",
+    }
+}
+
 /// The code of the error for a lock that isn't held with the given token.
 pub(crate) const LOST: &str = "LOCKLOST";
 
@@ -98,7 +137,7 @@ fn store(
 
 /// `LOCK key owner milliseconds [WAIT milliseconds] [SESSION]`. Replies the fencing token; nil if somebody else holds the lock. Doesn't
 /// wait here, see `blocking.rs`.
-pub(crate) fn lock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+fn lock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, owner) = (a.key()?, a.key()?);
     let lease = ExpireWhen::parse_positive(a.next()?, false, false, a.name())?;
     options(a)?;
@@ -112,7 +151,7 @@ pub(crate) fn lock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `LOCKRENEW key owner milliseconds`. Replies the fencing token; nil if the owner doesn't hold the lock any more.
-pub(crate) fn renew(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+fn renew(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, owner) = (a.key()?, a.key()?);
     let lease = ExpireWhen::parse_positive(a.next()?, false, false, a.name())?;
     let until = lease.absolute(view.now());
@@ -133,7 +172,7 @@ fn renewing(view: &Overlay<'_>, key: &Bytes, owner: Bytes) -> Bytes {
 }
 
 /// `UNLOCK key owner`. Replies whether the owner held the lock.
-pub(crate) fn unlock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+fn unlock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, owner) = (a.key()?, a.key()?);
     let is_own = matches!(hold(view, &key, &owner)?, Hold::Own(..));
     if is_own {
@@ -143,7 +182,7 @@ pub(crate) fn unlock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `LOCKINFO key`. Replies nil if nobody holds the lock.
-pub(crate) fn info(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+fn info(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let Some((value, expires)) = view.get(&key) else {
         return Ok(Reply::Nil);
@@ -161,7 +200,7 @@ pub(crate) fn info(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 }
 
 /// `LOCKCHECK key token`. In a transaction, [`Command::requires`] keeps all other commands from running if this one would fail.
-pub(crate) fn check(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+fn check(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, token) = (a.key()?, a.int()?);
     let held = view.get(&key).and_then(|(value, _)| value.token());
     if held.is_some() && held == u64::try_from(token).ok() {

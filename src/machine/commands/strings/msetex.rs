@@ -12,6 +12,18 @@ use crate::overlay::Overlay;
 use quorate_base::Reply;
 use quorate_base::events::Events;
 
+commands! {
+    "msetex" "Sets the string values of keys, with one condition and one expiration time for all." {
+        run: Called(msetex), arity: -4, keys: FoundBy(keys, &[numkeys_at(1, 2, "OW update")]), across: WholeValues,
+        access: Writes(Grows, Recorded, TimedIf(|it| again::has(it, &["exat", "pxat"]))), misses: NoKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "8.4.0", group: "string", acl: &[Strings, Slow],
+        tags: &[Tip("request_policy:multi_shard"), Tip("response_policy:all_succeeded")],
+        docs: "arguments numkeys,integer data,block,*(key,key,#0 value,string) condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX) \
+            expiration,oneof,?(seconds,integer,=EX milliseconds,integer,=PX unix-time-seconds,unix-time,=EXAT \
+            unix-time-milliseconds,unix-time,=PXAT keepttl,pure-token,=KEEPTTL)",
+    }
+}
+
 /// The keys among the arguments; none if the arguments are wrong.
 pub(crate) fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
     let pairs = pairs(&mut Args::new("msetex", args)).unwrap_or_default();
@@ -65,7 +77,7 @@ fn pairs<'a>(a: &mut Args<'a>) -> Result<Vec<(&'a Bytes, &'a Bytes)>, Reply> {
 }
 
 /// `MSETEX numkeys key value [key value …] [NX | XX] [EX | PX | EXAT | PXAT time | KEEPTTL]`.
-pub(crate) fn msetex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
+fn msetex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let pairs = pairs(a)?;
     let Options { exist, expiry } = Options::parse(a)?;
     if let Some(exist) = exist

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::{Form, Movable, Spec, checked, parse_plain};
+use super::{Form, Spec, checked, parse_plain};
 use crate::arrangement::Arrangement;
 use crate::commands::keys::{database, no_such_database};
 use crate::commands::{Command, sort};
@@ -38,9 +38,9 @@ impl Where {
 /// # Errors
 /// As for [`super::parse`]. Also if it names a database that doesn't exist.
 pub fn parse_in(spec: &'static Spec, args: &[Bytes], at: Where) -> Result<Command, Reply> {
-    let scripted = match spec.form {
+    let scripted = match spec.run {
         // Such a script gets the names as its arguments, and finds the keys by itself.
-        Form::Scripted((_, script)) => script(spec.name, args),
+        Form::Scripted(_, script) => script(spec.name, args),
         _ => None,
     };
     let Some(mut script) = scripted else {
@@ -75,7 +75,7 @@ pub fn parse_plain_in(spec: &'static Spec, args: &[Bytes], at: Where) -> Result<
 pub fn key_places(spec: &Spec, args: &[Bytes]) -> Vec<usize> {
     let place =
         |name: &&Bytes| (std::ptr::from_ref(*name).addr() - args.as_ptr().addr()) / size_of::<Bytes>();
-    spec.keys_in(args).iter().map(place).collect()
+    spec.keys.among(args).iter().map(place).collect()
 }
 
 /// The arguments with keys instead of names.
@@ -85,7 +85,7 @@ pub fn with_keys<'a>(spec: &Spec, args: &'a [Bytes], database: u16) -> Cow<'a, [
         return Cow::Borrowed(args);
     }
     let mut places = key_places(spec, args);
-    if spec.movable == Some(Movable::Stored) {
+    if spec.has_patterns() {
         places.extend(sort::patterns(args));
     }
     let mut args = args.to_vec();

@@ -10,10 +10,58 @@ use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::sets::{limit, replace};
 use crate::overlay::Overlay;
+use crate::overlay::room::size_of_new;
 use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
 use crate::values::{Item, Kind, set};
 use quorate_base::Reply;
+
+commands! {
+    "zunion" "Returns the union of sorted sets." {
+        run: Called(zunion), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[],
+        docs: "arguments numkeys,integer key,key,#0,* weight,integer,=WEIGHTS,?,* aggregate,oneof,=AGGREGATE,?(sum,pure-token,=SUM \
+            min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0) withscores,pure-token,=WITHSCORES,?",
+    }
+    "zinter" "Returns the intersection of sorted sets." {
+        run: Called(zinter), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| intersecting(it, all, 0)),
+        since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[],
+        docs: "arguments numkeys,integer key,key,#0,* weight,integer,=WEIGHTS,?,* aggregate,oneof,=AGGREGATE,?(sum,pure-token,=SUM \
+            min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0) withscores,pure-token,=WITHSCORES,?",
+    }
+    "zdiff" "Returns the difference of sorted sets." {
+        run: Called(zdiff), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zunionstore" "Stores the union of sorted sets in a key." {
+        run: Called(zunionstore), arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
+        access: Writes(Amplifies, Stored(Events::ZSET, "zunionstore"), Verbatim), misses: Sources, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[],
+        docs: "arguments destination,key,#0 numkeys,integer key,key,#1,* weight,integer,=WEIGHTS,?,* \
+            aggregate,oneof,=AGGREGATE,?(sum,pure-token,=SUM min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0)",
+    }
+    "zinterstore" "Stores the intersection of sorted sets in a key." {
+        run: Called(zinterstore), arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
+        access: Writes(Amplifies, Stored(Events::ZSET, "zinterstore"), Verbatim), misses: Sources, reply: AnySize,
+        work: Computed(|it, all| intersecting(it, all, 1)),
+        since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[],
+        docs: "arguments destination,key,#0 numkeys,integer key,key,#1,* weight,integer,=WEIGHTS,?,* \
+            aggregate,oneof,=AGGREGATE,?(sum,pure-token,=SUM min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0)",
+    }
+    "zdiffstore" "Stores the difference of sorted sets in a key." {
+        run: Called(zdiffstore), arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
+        access: Writes(Amplifies, Stored(Events::ZSET, "zdiffstore"), Verbatim), misses: Sources, reply: AnySize, work: Handles(Whole),
+        since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zintercard" "Returns the number of members of the intersection of sorted sets." {
+        run: Called(zintercard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| intersecting(it, all, 0)),
+        since: Rules::FIRST, version: "7.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+}
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
@@ -236,35 +284,39 @@ fn store(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     let to = a.key()?;
     let wanted = Wanted::parse(view, a, algebra, Out::Store)?;
     let found = sorted(combined(view, &wanted, algebra)?);
+    view.claim(
+        &to,
+        size_of_new(Kind::Zset, found.iter().map(|(name, _)| name.len())),
+    )?;
     let result = zset::of(found.iter().map(|(name, score)| (&**name, *score)));
     Ok(replace(view, &to, result))
 }
 
-pub(crate) fn zunion(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zunion(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Union)
 }
 
-pub(crate) fn zinter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zinter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Inter)
 }
 
-pub(crate) fn zdiff(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zdiff(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     reply(view, a, Algebra::Diff)
 }
 
-pub(crate) fn zunionstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zunionstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Union)
 }
 
-pub(crate) fn zinterstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zinterstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Inter)
 }
 
-pub(crate) fn zdiffstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zdiffstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     store(view, a, Algebra::Diff)
 }
 
-pub(crate) fn zintercard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zintercard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let wanted = Wanted::parse(view, a, Algebra::Inter, Out::Count)?;
     let common = combined(view, &wanted, Algebra::Inter)?;
     Ok(Reply::count(common.len().min(wanted.most)))

@@ -10,10 +10,78 @@ use crate::commands::Done;
 use crate::commands::args::{Args, parse_f64, parse_i64};
 use crate::commands::sets::replace;
 use crate::overlay::Overlay;
+use crate::overlay::room::size_of_new;
 use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
 use crate::values::{Kind, Value, list};
 use quorate_base::Reply;
+
+commands! {
+    "zrange" "Returns members of a sorted set within a range." {
+        run: Called(zrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, None, set))),
+        since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zrangestore" "Stores members of a sorted set within a range in a key." {
+        run: Called(zrangestore), arity: -5, keys: At(&[key_at(1, "OW update"), key_at(2, "RO access")]), across: WholeValues,
+        access: Writes(Amplifies, Stored(Events::ZSET, "zrangestore"), Verbatim), misses: Sources, reply: AnySize,
+        work: Handles(Part(|args, set| size(args, 2, None, set))),
+        since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zrevrange" "Returns members within a range of ranks, from the highest score on." {
+        run: Called(zrevrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Rank, true)), set))),
+        since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zrangebyscore" "Returns members within a range of scores." {
+        run: Called(zrangebyscore), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Score, false)), set))),
+        since: Rules::FIRST, version: "1.0.5", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zrevrangebyscore" "Returns members within a range of scores, from the highest on." {
+        run: Called(zrevrangebyscore), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Score, true)), set))),
+        since: Rules::FIRST, version: "2.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zrangebylex" "Returns members within a range of names." {
+        run: Called(zrangebylex), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Name, false)), set))),
+        since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zrevrangebylex" "Returns members within a range of names, from the last on." {
+        run: Called(zrevrangebylex), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Name, true)), set))),
+        since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zcount" "Returns the number of members within a range of scores." {
+        run: Called(zcount), arity: 4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "zlexcount" "Returns the number of members within a range of names." {
+        run: Called(zlexcount), arity: 4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
+    }
+    "zremrangebyrank" "Removes members within a range of ranks." {
+        run: Called(zremrangebyrank), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::ZSET, "zremrangebyrank"), Verbatim), misses: NoKey, reply: Short,
+        work: Handles(Part(|args, set| size(args, 1, Some((By::Rank, false)), set))),
+        since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zremrangebyscore" "Removes members within a range of scores." {
+        run: Called(zremrangebyscore), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::ZSET, "zremrangebyscore"), Verbatim), misses: NoKey, reply: Short,
+        work: Handles(Part(|args, set| size(args, 1, Some((By::Score, false)), set))),
+        since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+    "zremrangebylex" "Removes members within a range of names." {
+        run: Called(zremrangebylex), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        access: Writes(Shrinks, Each(Events::ZSET, "zremrangebylex"), Verbatim), misses: NoKey, reply: Short,
+        work: Handles(Part(|args, set| size(args, 1, Some((By::Name, false)), set))),
+        since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
+    }
+}
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
 
@@ -223,37 +291,41 @@ fn range(view: View<'_, '_>, a: &mut Args<'_>, older: Option<(By, bool)>) -> Don
     Ok(wanted.reply(read(view, &key)?))
 }
 
-pub(crate) fn zrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, None)
 }
 
-pub(crate) fn zrevrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zrevrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, Some((By::Rank, true)))
 }
 
-pub(crate) fn zrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, Some((By::Score, false)))
 }
 
-pub(crate) fn zrevrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zrevrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, Some((By::Score, true)))
 }
 
-pub(crate) fn zrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, Some((By::Name, false)))
 }
 
-pub(crate) fn zrevrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zrevrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     range(view, a, Some((By::Name, true)))
 }
 
-pub(crate) fn zrangestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zrangestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (to, from) = (a.key()?, a.key()?);
     let wanted = Wanted::parse(a, None, true)?;
     let result = match read(view, &from)? {
         None => Value::empty(Kind::Zset),
         Some(value) => {
             let found: Vec<_> = zset::range(value, wanted.ranks(value)).collect();
+            view.claim(
+                &to,
+                size_of_new(Kind::Zset, found.iter().map(|(item, _)| item.len())),
+            )?;
             zset::of(found.iter().map(|(item, score)| (&**item, *score)))
         }
     };
@@ -269,11 +341,11 @@ fn count(view: View<'_, '_>, a: &mut Args<'_>, by: By) -> Done {
     ))
 }
 
-pub(crate) fn zcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     count(view, a, By::Score)
 }
 
-pub(crate) fn zlexcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zlexcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     count(view, a, By::Name)
 }
 
@@ -293,14 +365,27 @@ fn remove(view: View<'_, '_>, a: &mut Args<'_>, by: By) -> Done {
     Ok(Reply::count(removed.unwrap_or(0)))
 }
 
-pub(crate) fn zremrangebyrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zremrangebyrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     remove(view, a, By::Rank)
 }
 
-pub(crate) fn zremrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zremrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     remove(view, a, By::Score)
 }
 
-pub(crate) fn zremrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+fn zremrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     remove(view, a, By::Name)
+}
+
+/// The number of members in the range that follows so many `keys`.
+fn size(args: &[Bytes], keys: usize, older: Option<(By, bool)>, value: ValueRef<'_>) -> usize {
+    if value.kind() != Some(Kind::Zset) || value.large().is_none() {
+        return 0;
+    }
+    let wanted = Wanted::parse(
+        &mut Args::new("", args.get(keys..).unwrap_or_default()),
+        older,
+        false,
+    );
+    wanted.map_or(0, |wanted| wanted.ranks(value).len())
 }

@@ -32,6 +32,10 @@ fn id((term, node): Leader, index: u64) -> LogId {
 struct NoLimit;
 
 impl Admission for NoLimit {
+    fn room(&self, _: GroupId) -> quorate_machine::Room {
+        quorate_machine::Room::UNLIMITED
+    }
+
     fn has_plenty(&self, _: GroupId) -> bool {
         true
     }
@@ -66,6 +70,7 @@ fn options(groups: &Groups, members: BTreeSet<NodeId>) -> GroupOptions {
         figures: groups.figures().clone(),
         boot: 1,
         archive: None,
+        gate: Arc::default(),
     }
 }
 

@@ -13,8 +13,9 @@ impl Shared {
         state.bytes = 0;
         let proposed = std::mem::take(&mut state.proposed);
         let parked = std::mem::take(&mut state.parked);
-        drop(state);
+        // Under the lock, so that no long entry is counted after this.
         self.is_retired.send_replace(true);
+        drop(state);
         // The state is unlocked first, because the callers' callbacks may need it.
         drop((proposed, parked));
     }

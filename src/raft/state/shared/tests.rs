@@ -3,7 +3,8 @@ use openraft::testing::log_id;
 use super::*;
 use crate::TypeConfig;
 use crate::gathering::Gathering;
-use quorate_machine::Origin;
+use quorate_base::codec;
+use quorate_machine::{Body, Origin};
 
 fn entry(time: Millis) -> Bytes {
     let origin = Origin { node: 1, nonce: 1 };
@@ -16,15 +17,23 @@ fn entry(time: Millis) -> Bytes {
     codec::encode(&batch).expect("it can be encoded").into()
 }
 
-#[test]
-fn latest_is_the_largest_time_of_applied_entries_and_installed_snapshots() {
+#[tokio::test]
+async fn latest_is_the_largest_time_of_applied_entries_and_installed_snapshots() {
     let latest = Latest::default();
-    let [one, two] =
-        [0, 1].map(|shard| Shared::new(GroupId::Shard(shard), 1, Used::default(), latest.clone()));
+    let [one, two] = [0, 1].map(|shard| {
+        Arc::new(Shared::new(
+            GroupId::Shard(shard),
+            1,
+            Used::default(),
+            latest.clone(),
+        ))
+    });
     let id = |index| log_id::<TypeConfig>(1, 1, index);
     for (shared, time) in [(&one, 50), (&two, 40)] {
-        let opened = shared.open(id(1), &entry(time)).expect("it can be decoded");
-        shared.apply(opened).expect("it can be applied");
+        shared
+            .apply(id(1), &entry(time))
+            .await
+            .expect("it can be applied");
     }
     assert_eq!(latest.get(), 50);
     let mut ahead = Machine::new(GroupId::Shard(1));
@@ -34,8 +43,8 @@ fn latest_is_the_largest_time_of_applied_entries_and_installed_snapshots() {
     assert_eq!(latest.get(), 60);
 }
 
-#[test]
-fn callers_are_answered_after_the_state_is_published_and_unlocked() {
+#[tokio::test]
+async fn callers_are_answered_after_the_state_is_published_and_unlocked() {
     let latest = Latest::default();
     let shared = Arc::new(Shared::new(GroupId::Shard(0), 1, Used::default(), latest.clone()));
     let gathering = Arc::new(Gathering::default());
@@ -59,8 +68,7 @@ fn callers_are_answered_after_the_state_is_published_and_unlocked() {
         requests: vec![quorate_machine::Request::anonymous(Body::Sweep)],
     };
     let entry = codec::encode(&batch).expect("it can be encoded");
-    let opened = shared.open(log_id::<TypeConfig>(1, 1, 7), &entry.into());
-    let applied = opened.and_then(|opened| shared.apply(opened));
+    let applied = shared.apply(log_id::<TypeConfig>(1, 1, 7), &entry.into()).await;
     applied.expect("it can be applied");
     assert_eq!(answer.try_recv(), Ok((7, 50, 0, true)));
 }

@@ -1,0 +1,231 @@
+//! Estimates the work of commands from their declarations, their arguments and the sizes of their values. The unit is an *item*: about
+//! the time to write one key, which is a microsecond or two. An estimate only chooses the thread, so replicas needn't agree on it.
+
+use bytes::Bytes;
+
+use super::{Call, Command, Memcached, Touches, json, parse_i64};
+use crate::keyspace::Keyspace;
+use crate::overlay::Overlay;
+use crate::values::{Text, Value, ValueRef};
+
+/// Bytes that take about as long to copy a few times as a key takes to be written.
+pub(crate) const ITEM_BYTES: usize = 1 << 10;
+/// Elements that can be visited in that time.
+const ITEM_VISITS: usize = 8;
+
+/// What a command's time depends on, besides its arguments.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Work {
+    /// On nothing else, or only on the logarithm of a value's size.
+    Arguments,
+    /// It gives a value another key. That costs nothing, unless a feed has to describe the value.
+    Renames,
+    /// It walks over elements.
+    Visits(Extent),
+    /// It looks up, sorts, adds or removes elements.
+    Handles(Extent),
+    /// It writes into a string, which it may have to extend to this length.
+    Extends(fn(&Command) -> usize),
+    /// The function returns the items.
+    Computed(fn(&Command, &Keyspace) -> usize),
+    /// It evaluates paths in documents. They are every `step`th argument from the one at `first`, which counts from the end if negative.
+    Paths { first: isize, step: usize },
+}
+
+/// The argument after the key is the only path.
+pub(crate) const ONE_PATH: Work = Work::Paths {
+    first: 1,
+    step: usize::MAX,
+};
+
+/// How many elements of each of its values a command uses.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Extent {
+    Whole,
+    /// As many as the argument after the key says. A negative count may exceed the size.
+    Count,
+    /// As many as the option `COUNT` says. Without it, only a few.
+    CountOption,
+    /// The function gets the arguments, and a value that may have any type.
+    Part(fn(&[Bytes], ValueRef<'_>) -> usize),
+}
+
+/// The size of a number among the arguments.
+pub(super) fn magnitude(arg: Option<&Bytes>) -> Option<usize> {
+    usize::try_from(parse_i64(arg?)?.unsigned_abs()).ok()
+}
+
+/// The number after the last occurrence of a word.
+pub(super) fn option(args: &[Bytes], word: &str) -> Option<usize> {
+    let at = args
+        .iter()
+        .rposition(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))?;
+    magnitude(args.get(at + 1))
+}
+
+/// The items for handling so many average elements of a value.
+pub(crate) fn items_for(elements: usize, value: ValueRef<'_>) -> usize {
+    elements.saturating_add(bytes_of(elements, value) / ITEM_BYTES)
+}
+
+/// The items for an intersection, which looks up the members of its smallest set. `skipped` keys come before the sets.
+pub(super) fn intersecting(command: &Command, keyspace: &Keyspace, skipped: usize) -> usize {
+    let Touches::Keys(keys) = command.touches() else {
+        return 0;
+    };
+    let sets = keys
+        .iter()
+        .skip(skipped)
+        .map(|key| Some(keyspace.get(key)?.value()));
+    let smallest = sets
+        .map(|set| set.map_or(0, |set| items_for(set.len(), set)))
+        .min();
+    smallest.unwrap_or(0).saturating_mul(keys.len())
+}
+
+fn bytes_of(elements: usize, value: ValueRef<'_>) -> usize {
+    elements.saturating_mul(value.weight() / value.len().max(1))
+}
+
+impl Extent {
+    fn of(self, args: &[Bytes], value: ValueRef<'_>) -> usize {
+        match self {
+            // An empty stream may have large groups.
+            Extent::Whole => value.len().max(1),
+            Extent::Count => match args.get(1) {
+                Some(count) if count.starts_with(b"-") => magnitude(Some(count)).unwrap_or(0),
+                count => magnitude(count).unwrap_or(1).min(value.len()),
+            },
+            Extent::CountOption => option(args, "count").unwrap_or(1).min(value.len()),
+            Extent::Part(part) => part(args, value),
+        }
+    }
+}
+
+impl Command {
+    /// The items for the arguments alone: to parse, plan, encode and look up each.
+    #[must_use]
+    pub fn items(&self) -> usize {
+        match self.plain() {
+            Command::MGet { keys }
+            | Command::Del { keys }
+            | Command::Exists { keys }
+            | Command::Touch { keys }
+            | Command::Fetch { keys } => keys.len(),
+            Command::MSet { pairs } | Command::MSetNx { pairs } => {
+                pairs.iter().map(|(_, value)| 1 + value.len() / ITEM_BYTES).sum()
+            }
+            Command::Redo(redo) => redo.commands.iter().map(Command::items).sum(),
+            Command::Call(call) | Command::Page(call) => call.items(),
+            Command::Eval(eval) => eval.keys.len(),
+            Command::Set(set) => 1 + set.value.len() / ITEM_BYTES,
+            Command::Append { value, .. } | Command::SetRange { value, .. } => 1 + value.len() / ITEM_BYTES,
+            Command::Put {
+                value: Some((value @ Value::Large(_), _)),
+                ..
+            } => items_for(value.len().max(1), value.view()),
+            Command::Put {
+                value: Some((value, _)),
+                ..
+            } => 1 + value.weight() / ITEM_BYTES,
+            Command::Memcached(memcached) => match &**memcached {
+                Memcached::Get { keys, .. } => keys.len(),
+                other => 1 + other.weight() / ITEM_BYTES,
+            },
+            _ => 1,
+        }
+    }
+
+    /// The values of its keys that exist.
+    pub(super) fn values<'a>(&'a self, keyspace: &'a Keyspace) -> impl Iterator<Item = ValueRef<'a>> {
+        let keys = match self.touches() {
+            Touches::Keys(keys) => Some(keys),
+            Touches::Everything | Touches::Shard(_) => None,
+        };
+        keys.into_iter()
+            .flatten()
+            .filter_map(|key| Some(keyspace.get(key)?.value()))
+    }
+}
+
+impl Call {
+    fn items(&self) -> usize {
+        let is_parsed = matches!(self.spec().work, Work::Paths { .. });
+        self.parts().1.len() + self.weight() / if is_parsed { json::ITEM_BYTES } else { ITEM_BYTES }
+    }
+}
+
+/// Adds up the work that values cause for commands which run one after another. It knows only the state before the first of them.
+#[derive(Debug)]
+pub struct Estimate<'a> {
+    keyspace: &'a Keyspace,
+    /// The items for the largest value that an earlier command may have created or renamed. Any later key may have that value.
+    unseen: usize,
+}
+
+impl<'a> Estimate<'a> {
+    #[must_use]
+    pub fn new(keyspace: &'a Keyspace) -> Estimate<'a> {
+        Estimate { keyspace, unseen: 0 }
+    }
+
+    /// The items of the next commands, beyond [`Command::items`].
+    pub fn of(&mut self, commands: &[Command]) -> usize {
+        commands
+            .iter()
+            .map(|command| self.of_one(command))
+            .fold(0, usize::saturating_add)
+    }
+
+    fn of_one(&mut self, command: &Command) -> usize {
+        let work = match command {
+            Command::Redo(redo) => return self.of(&redo.commands),
+            _ => command.spec().map_or(Work::Arguments, |spec| spec.work),
+        };
+        let (keyspace, args) = (self.keyspace, command.args());
+        let sum = |each: &dyn Fn(ValueRef<'_>) -> usize| {
+            command.values(keyspace).map(each).fold(0, usize::saturating_add)
+        };
+        let own = match work {
+            Work::Arguments => {
+                self.unseen = self.unseen.max(command.items() / ITEM_VISITS);
+                return 0;
+            }
+            Work::Renames => {
+                self.unseen = self.unseen.max(sum(&|value| items_for(value.len(), value)));
+                return if keyspace.queues.is_empty() {
+                    0
+                } else {
+                    self.unseen
+                };
+            }
+            Work::Visits(extent) => sum(&|value| {
+                let elements = extent.of(args, value);
+                elements / ITEM_VISITS + bytes_of(elements, value) / ITEM_BYTES
+            }),
+            Work::Handles(extent) => sum(&|value| items_for(extent.of(args, value), value)),
+            // A flat string is copied. Of one in chunks, only the new ones are written.
+            Work::Extends(end) => match command.values(keyspace).find_map(ValueRef::as_str) {
+                Some(text @ Text::Chunks(_)) => end(command).saturating_sub(text.len()) / ITEM_BYTES,
+                text => end(command).max(text.map_or(0, Text::len)) / ITEM_BYTES,
+            },
+            Work::Computed(items) => items(command, keyspace),
+            Work::Paths { first, step } => json::work(command, first, step, sum(&|value| value.weight())),
+        };
+        let unseen = self.unseen;
+        if command.amplifies() {
+            self.unseen = unseen.max(own);
+        }
+        own.saturating_add(unseen.saturating_mul(command.keys()))
+    }
+}
+
+impl Overlay<'_> {
+    /// The items of a command, by the values below the buffered writes.
+    #[must_use]
+    pub fn work_of(&self, command: &Command) -> usize {
+        Estimate::new(self.base())
+            .of_one(command)
+            .saturating_add(command.items())
+    }
+}

@@ -1,0 +1,336 @@
+//! The gateway's commands. `docs/commands.md` lists them in this order, with these summaries.
+
+use super::{InScripts, clients, nodes, server};
+use crate::commands::Category::{self, Admin, Dangerous, HyperLogLog, Keyspace, Slow, Write};
+
+const THIS_RELEASE: &str = concat!("quorate ", env!("CARGO_PKG_VERSION"));
+
+/// The commands of Redis 7.0 that Quorate lacks. Rules can name them, so that an ACL file of Redis can be used.
+pub const LACKING: &[(&str, &[Category], InScripts)] = &[
+    ("failover", &[Admin, Slow, Dangerous], InScripts::Forbidden),
+    ("migrate", &[Keyspace, Write, Slow, Dangerous], InScripts::Unknown),
+    (
+        "pfdebug",
+        &[Write, HyperLogLog, Admin, Slow, Dangerous],
+        InScripts::Unknown,
+    ),
+    (
+        "pfselftest",
+        &[HyperLogLog, Admin, Slow, Dangerous],
+        InScripts::Unknown,
+    ),
+    ("replicaof", &[Admin, Slow, Dangerous], InScripts::Forbidden),
+    ("slaveof", &[Admin, Slow, Dangerous], InScripts::Forbidden),
+];
+
+gateway_commands! {
+    "ping" "Returns the server's liveliness response." {
+        group: "connection", in_multi: Queued, in_scripts: BuiltIn, monitored: true, subcommands: NoSubcommands,
+        arity: -1, flags: [], acl: [Fast, Connection], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("1.0.0"),
+        tags: &[WhileListening, Tip("request_policy:all_shards"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
+    }
+    "echo" "Returns the given string." {
+        group: "connection", in_multi: Queued, in_scripts: BuiltIn, monitored: true, subcommands: NoSubcommands,
+        arity: 2, flags: [Loading, Stale], acl: [Fast, Connection], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "hello" "Handshakes with the server." {
+        group: "connection", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
+        arity: -1, flags: [NoScript, Loading, Stale, NoAuth, AllowBusy], acl: [Fast, Connection], keys: &[],
+        effect: Ordinary, cut_off: Answers, listed: Since("6.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "auth" "Authenticates the connection." {
+        group: "connection", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
+        arity: -2, flags: [NoScript, Loading, Stale, NoAuth, AllowBusy], acl: [Fast, Connection], keys: &[],
+        effect: Ordinary, cut_off: Answers, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "select" "Changes the selected database." {
+        group: "connection", in_multi: Queued, in_scripts: BuiltIn, monitored: true, subcommands: NoSubcommands,
+        arity: 2, flags: [Loading, Stale], acl: [Fast, Connection], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "client" "A container for client connection commands." {
+        group: "connection", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: Checked(clients::CLIENT),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("2.4.0"), tags: &[], docs: AS_REDIS,
+    }
+    "command" "Returns detailed information about all commands." {
+        group: "server", in_multi: Queued, in_scripts: PassedOn, monitored: true, subcommands: Checked(clients::COMMAND),
+        arity: -1, flags: [Loading, Stale], acl: [Slow, Connection], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("2.8.13"), tags: &[Tip("nondeterministic_output_order")],
+        docs: AS_REDIS,
+    }
+    "info" "Returns information and statistics about the server." {
+        group: "server", in_multi: Queued, in_scripts: PassedOn, monitored: true, subcommands: NoSubcommands,
+        arity: -1, flags: [Loading, Stale], acl: [Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Answers, listed: Since("1.0.0"),
+        tags: &[Tip("nondeterministic_output"), Tip("request_policy:all_shards"), Tip("response_policy:special")], docs: AS_REDIS,
+    }
+    "script" "LOAD, EXISTS, FLUSH scripts by their SHA-1; KILL ends those that run on this node." {
+        group: "scripting", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: Checked(clients::SCRIPT),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("2.6.0"), tags: &[], docs: AS_REDIS,
+    }
+    "function" "LOAD, DELETE, LIST, DUMP, RESTORE, FLUSH: libraries of functions, durable on all nodes. KILL, STATS: of those that \
+            run on this node." {
+        group: "scripting", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: Unchecked(clients::FUNCTION),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: ChangesFunctions, cut_off: Refuses, listed: Since("7.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "time" "Returns the server's time." {
+        group: "server", in_multi: Queued, in_scripts: BuiltIn, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [Loading, Stale], acl: [Fast], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("2.6.0"), tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+    }
+    "publish" "Publishes a message to a channel's subscribers on all nodes; returns how many received it." {
+        group: "pubsub", in_multi: Queued, in_scripts: BuiltIn, monitored: true, subcommands: NoSubcommands,
+        arity: 3, flags: [Loading, Stale], acl: [PubSub, Fast], keys: &[],
+        effect: Publishes, cut_off: Refuses, listed: Since("2.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "spublish" "Sends a message to a shard channel." {
+        group: "pubsub", in_multi: Queued, in_scripts: BuiltIn, monitored: true, subcommands: NoSubcommands,
+        arity: 3, flags: [Loading, Stale], acl: [PubSub, Fast], keys: &[key_at(1, "not_key")],
+        effect: Publishes, cut_off: Refuses, listed: Since("7.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "pubsub" "CHANNELS, NUMSUB, NUMPAT, SHARDCHANNELS, SHARDNUMSUB: subscriptions in the whole cluster." {
+        group: "pubsub", in_multi: Queued, in_scripts: PassedOn, monitored: true, subcommands: Checked(clients::PUBSUB),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("2.8.0"), tags: &[], docs: AS_REDIS,
+    }
+    "subscribe" "Listens to channels." {
+        group: "pubsub", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: -2, flags: [NoScript, Loading, Stale], acl: [PubSub, Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("2.0.0"), tags: &[WhileListening, Subscribes], docs: AS_REDIS,
+    }
+    "psubscribe" "Listens to channels whose names match patterns." {
+        group: "pubsub", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: -2, flags: [NoScript, Loading, Stale], acl: [PubSub, Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("2.0.0"), tags: &[WhileListening, SubscribesToPatterns], docs: AS_REDIS,
+    }
+    "ssubscribe" "Listens to shard channels." {
+        group: "pubsub", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: -2, flags: [NoScript, Loading, Stale], acl: [PubSub, Slow], keys: &[keys_from(1, -1, 1, "not_key")],
+        effect: Ordinary, cut_off: Refuses, listed: Since("7.0.0"), tags: &[WhileListening, Subscribes], docs: AS_REDIS,
+    }
+    "unsubscribe" "Stops listening to channels." {
+        group: "pubsub", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: -1, flags: [NoScript, Loading, Stale], acl: [PubSub, Slow], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("2.0.0"), tags: &[WhileListening, Unsubscribes], docs: AS_REDIS,
+    }
+    "punsubscribe" "Stops listening to patterns." {
+        group: "pubsub", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: -1, flags: [NoScript, Loading, Stale], acl: [PubSub, Slow], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("2.0.0"), tags: &[WhileListening, Unsubscribes], docs: AS_REDIS,
+    }
+    "sunsubscribe" "Stops listening to shard channels." {
+        group: "pubsub", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: -1, flags: [NoScript, Loading, Stale], acl: [PubSub, Slow], keys: &[keys_from(1, -1, 1, "not_key")],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("7.0.0"), tags: &[WhileListening, Unsubscribes], docs: AS_REDIS,
+    }
+    "quit" "Closes the connection." {
+        group: "connection", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: -1, flags: [NoScript, Loading, Stale, NoAuth, AllowBusy], acl: [Fast, Connection], keys: &[],
+        effect: Ordinary, cut_off: Answers, listed: Since("1.0.0"), tags: &[WhileListening], docs: AS_REDIS,
+    }
+    "reset" "Resets the connection." {
+        group: "connection", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [NoScript, Loading, Stale, NoAuth, AllowBusy], acl: [Fast, Connection], keys: &[],
+        effect: Ordinary, cut_off: Answers, listed: Since("6.2.0"), tags: &[WhileListening], docs: AS_REDIS,
+    }
+    "multi" "Starts a transaction. Quorate: MULTI STRICT, one that any error rolls back." {
+        group: "transactions", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: -1, flags: [NoScript, Loading, Stale, AllowBusy], acl: [Fast, Transaction], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.2.0"), tags: &[Unlimited],
+        docs: "complexity O(1)\n\
+            arguments strict,pure-token,=STRICT,?",
+    }
+    "exec" "Executes all commands in a transaction." {
+        group: "transactions", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [NoScript, Loading, Stale, SkipSlowlog], acl: [Slow, Transaction], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.2.0"), tags: &[], docs: AS_REDIS,
+    }
+    "discard" "Discards a transaction." {
+        group: "transactions", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [NoScript, Loading, Stale, AllowBusy], acl: [Fast, Transaction], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("2.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "watch" "Monitors changes to keys to determine the execution of a transaction." {
+        group: "transactions", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: -2, flags: [NoScript, Loading, Stale, AllowBusy], acl: [Fast, Transaction], keys: &[keys_from(1, -1, 1, "RO")],
+        effect: Ordinary, cut_off: Refuses, listed: Since("2.2.0"), tags: &[UsesDatabase], docs: AS_REDIS,
+    }
+    "unwatch" "Forgets about watched keys of a transaction." {
+        group: "transactions", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [NoScript, Loading, Stale, AllowBusy], acl: [Fast, Transaction], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("2.2.0"), tags: &[], docs: AS_REDIS,
+    }
+    "config" "GET, SET, REWRITE, RESETSTAT: settings, which the cluster stores for all nodes." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: Checked(server::CONFIG),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("2.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "slowlog" "GET, LEN, RESET: slow commands of this node's clients." {
+        group: "server", in_multi: Queued, in_scripts: PassedOn, monitored: false, subcommands: Checked(server::SLOWLOG),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("2.2.12"), tags: &[], docs: AS_REDIS,
+    }
+    "latency" "LATEST, HISTORY, RESET, GRAPH, DOCTOR, HISTOGRAM: how long this node's commands take." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: Checked(server::LATENCY),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("2.8.13"), tags: &[], docs: AS_REDIS,
+    }
+    "module" "LIST: names ReJSON, whose commands are built in." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: Checked(server::MODULE),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("4.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "memory" "USAGE key; STATS, DOCTOR, PURGE, MALLOC-STATS of the process." {
+        group: "server", in_multi: Queued, in_scripts: PassedOn, monitored: true, subcommands: Checked(server::MEMORY),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("4.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "debug" "For tests of clients, with debug_commands = true in the config file." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
+        arity: -2, flags: [Admin, NoScript, Loading, Stale], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[UsesDatabaseWith(&["object", "digest", "digest-value"])],
+        docs: AS_REDIS,
+    }
+    "monitor" "Shows every request that comes to this node." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
+        arity: 1, flags: [Admin, NoScript, Loading, Stale], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "sync" "Sends all data as an RDB file, for redis-cli --rdb." {
+        group: "server", in_multi: Aborts, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [Admin, NoScript, NoAsyncLoading, NoMulti], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "psync" "As SYNC, for replicas of Redis. All later changes follow the data." {
+        group: "server", in_multi: Aborts, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: -3, flags: [Admin, NoScript, NoAsyncLoading, NoMulti], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("2.8.0"), tags: &[], docs: AS_REDIS,
+    }
+    "replconf" "Tells what the client wants from SYNC." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: -1, flags: [Admin, NoScript, Loading, Stale, AllowBusy], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("3.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "role" "Returns the replication role: always master, except at the port for cluster mode." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
+        arity: 1, flags: [NoScript, Loading, Stale], acl: [Admin, Fast, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("2.8.12"), tags: &[], docs: AS_REDIS,
+    }
+    "save" "Writes snapshots of this node's replicas, and waits for them." {
+        group: "server", in_multi: Aborts, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
+        arity: 1, flags: [Admin, NoScript, NoAsyncLoading, NoMulti], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "bgsave" "Begins to write snapshots of this node's replicas." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
+        arity: -1, flags: [Admin, NoScript, NoAsyncLoading], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "lastsave" "Returns when this node has last written a snapshot." {
+        group: "server", in_multi: Queued, in_scripts: PassedOn, monitored: false, subcommands: NoSubcommands,
+        arity: 1, flags: [Loading, Stale], acl: [Admin, Fast, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+    }
+    "bgrewriteaof" "Refused: there is no append-only file." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [Admin, NoScript, NoAsyncLoading], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "shutdown" "Shuts this node down gracefully." {
+        group: "server", in_multi: Aborts, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
+        arity: -1, flags: [Admin, NoScript, Loading, Stale, NoMulti, AllowBusy], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: ChangesServer, cut_off: Refuses, listed: Since("1.0.0"), tags: &[],
+        docs: "arguments nosave_save,oneof,?(nosave,pure-token,=NOSAVE save,pure-token,=SAVE) now,pure-token,=NOW,+7.0.0,? \
+            force,pure-token,=FORCE,+7.0.0,? safe,pure-token,=SAFE,+9.0.0,? failover,pure-token,=FAILOVER,+9.0.0,? \
+            abort,pure-token,=ABORT,+7.0.0,?",
+    }
+    "wait" "Waits until the given number of other replicas have the connection's writes; returns how many do." {
+        group: "generic", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: 3, flags: [NoScript], acl: [Slow, Connection], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("3.0.0"),
+        tags: &[Tip("request_policy:all_shards"), Tip("response_policy:agg_min")], docs: AS_REDIS,
+    }
+    "waitaof" "As WAIT, for writes that are on disk, as all acknowledged ones are." {
+        group: "generic", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: 4, flags: [], acl: [Slow, Blocking, Connection], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("7.2.0"),
+        tags: &[Tip("request_policy:all_shards"), Tip("response_policy:agg_min")],
+        docs: "arguments numlocal,integer numreplicas,integer timeout,integer",
+    }
+    "lolwut" "Shows a drawing, and the version." {
+        group: "server", in_multi: Queued, in_scripts: PassedOn, monitored: true, subcommands: NoSubcommands,
+        arity: -1, flags: [ReadOnly], acl: [Read, Fast], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("5.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "acl" "SETUSER, DELUSER, GETUSER, LIST, USERS, WHOAMI, CAT, GENPASS, DRYRUN, LOG, LOAD, SAVE: users and what they may do, on \
+            all nodes." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: Checked(clients::ACL),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("6.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "sentinel" "MASTERS, MASTER, GET-MASTER-ADDR-BY-NAME, REPLICAS, SENTINELS, CKQUORUM, MYID: for clients of Redis Sentinel, \
+            which get the address of a live node." {
+        group: "sentinel", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: Checked(nodes::SENTINEL),
+        arity: -2, flags: [Admin], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Answers, listed: Since("2.8.4"), tags: &[], docs: AS_REDIS,
+    }
+    "cluster" "SLOTS, SHARDS, NODES, INFO and others at the port for cluster mode; refused at others, since clients need not know \
+            where keys lie." {
+        group: "cluster", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: Checked(nodes::CLUSTER),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("3.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "readonly" "As CLUSTER. Without effect, since every node serves all keys." {
+        group: "cluster", in_multi: Queued, in_scripts: Unknown, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [Loading, Stale], acl: [Fast, Connection], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("3.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "readwrite" "As CLUSTER. Without effect, since every node serves all keys." {
+        group: "cluster", in_multi: Queued, in_scripts: Unknown, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [Loading, Stale], acl: [Fast, Connection], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("3.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "asking" "As CLUSTER. Without effect, since every node serves all keys." {
+        group: "cluster", in_multi: Queued, in_scripts: Unknown, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [], acl: [Fast, Connection], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("3.0.0"), tags: &[], docs: AS_REDIS,
+    }
+    "feed" "Quorate: CREATE, DROP, INFO, LIST: streams that get every committed change of matching keys." {
+        group: "stream", in_multi: Aborts, in_scripts: Forbidden, monitored: true, subcommands: Checked(server::FEED),
+        arity: -2, flags: [], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("quorate-0.2.0"), tags: &[], docs: AS_REDIS,
+    }
+    "txn" "Quorate: LIST shows transactions under way; INFO id all that is known of one; STATUS id what became of one whose \
+            outcome was UNKNOWN; WAIT id ms waits until that is known; RESOLVE id has it decided now." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: Unchecked(nodes::TXN),
+        arity: -2, flags: [NoScript, Loading, Stale], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since(THIS_RELEASE), tags: &[],
+        docs: "arguments subcommand,oneof(list,pure-token,=LIST id,string,=INFO id,string,=STATUS wait,block,=WAIT(id,string ms,integer) \
+            id,string,=RESOLVE)",
+    }
+    "quorate" "Quorate: STATUS; DIGEST; ONCE session seq below numbers the next write, so that it is executed once; CALL session \
+            seq below command does so for one command; PIPELINE UNORDERED lets this connection's commands on different slots overtake each \
+            other, which loads data faster, PIPELINE ORDERED ends that; ROUTES tells which node leads which slots; SLOWLOG [count] lists \
+            this node's slow commands with where their time went; HOTKEYS the keys that its clients use most; NODES lists the cluster's \
+            nodes; PLAN lists the groups that change their replicas or slots; REMOVE id moves a node's replicas away and removes it, KEEP \
+            id calls that off; CANCEL group calls off the group's change; REPLICAS tells how many replicas groups have and how many nodes \
+            may fail, REPLICAS SET n changes that; SHARDS lists the shards, SHARDS OF key names the one that has a key, SHARDS SET n \
+            changes how many there are, SHARDS MOVE from to [slots] moves slots of one to another, SHARDS STOP ends that; SETTINGS lists \
+            what CONFIG SET has stored, SETTINGS RESET name … lets the config files count again; UPGRADE shows the nodes' releases, \
+            UPGRADE FINALIZE makes an upgrade final; BACKUP BEGIN copies all shards at one moment for quorate backup, BACKUP END frees \
+            copies, BACKUP DONE time records a complete backup, BACKUP RAISE version gives later writes higher versions; HALTED lists the \
+            replicas that don't start because a log entry keeps ending their nodes, SKIP group index skips that entry on all replicas, \
+            RETRY group index applies it again." {
+        group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: Unchecked(nodes::QUORATE),
+        arity: -2, flags: [NoScript, Loading, Stale], acl: [Slow], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since(THIS_RELEASE), tags: &[],
+        docs: "arguments subcommand,oneof(status,pure-token,=STATUS digest,pure-token,=DIGEST once,block,=ONCE(session,string seq,integer \
+            below,integer) halted,pure-token,=HALTED skip,block,=SKIP(group,string index,integer) retry,block,=RETRY(group,string \
+            index,integer))",
+    }
+}
