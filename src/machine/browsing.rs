@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::glob;
 use super::keyspace::Database;
 use super::keyspace::slots::{PLACES, place_of};
 use super::overlay::Overlay;
@@ -89,12 +90,22 @@ impl Overlay<'_> {
     /// The names and values of one slot of the chosen database, sorted by name, without expired ones.
     #[must_use]
     pub(crate) fn slot_keys(&self, slot: u16) -> Vec<(Bytes, ValueRef<'_>)> {
+        self.slot_keys_if(slot, |_| true)
+    }
+
+    /// Only the wanted names are copied and sorted.
+    fn slot_keys_if(&self, slot: u16, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<(Bytes, ValueRef<'_>)> {
         let mut keys: BTreeMap<Bytes, ValueRef<'_>> = BTreeMap::new();
         if let Some(database) = self.kept_database() {
-            let live = database.slot(slot).filter(|object| !object.is_gone(self.now()));
+            let live = database
+                .slot(slot)
+                .filter(|object| is_wanted(object.name()) && !object.is_gone(self.now()));
             keys.extend(live.map(|key| (Bytes::copy_from_slice(key.name()), key.value())));
         }
-        for (name, write) in self.written_at(slot, 0..PLACES) {
+        for (name, write) in self
+            .written_at(slot, 0..PLACES)
+            .filter(|(name, _)| is_wanted(name))
+        {
             match write {
                 Some((value, _)) => drop(keys.insert(name, value.view())),
                 None => drop(keys.remove(&name)),
@@ -103,9 +114,10 @@ impl Overlay<'_> {
         keys.into_iter().collect()
     }
 
-    /// All names and values of the chosen database, by slot and then by name, without expired ones.
-    pub(crate) fn all_keys(&self) -> impl Iterator<Item = (Bytes, ValueRef<'_>)> {
-        (0..SLOTS).flat_map(|slot| self.slot_keys(slot))
+    /// The names in the chosen database that match a pattern, by slot and then by name, without expired ones.
+    pub(crate) fn matching_keys(&self, pattern: &[u8]) -> impl Iterator<Item = Bytes> {
+        let of_slot = move |slot| self.slot_keys_if(slot, |name| glob::matches(pattern, name));
+        self.slots_from(0).flat_map(of_slot).map(|(name, _)| name)
     }
 
     /// The slots from `first` on that may have keys.
@@ -158,7 +170,7 @@ impl Overlay<'_> {
             }
         }
         // Nearly all keys have expired, or there is none.
-        self.all_keys().next().map(|(key, _)| key)
+        self.matching_keys(b"*").next()
     }
 
     /// The keys that the buffered writes add or remove, in the order of [`super::keyspace::Database::nth`].

@@ -7,6 +7,9 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let mut star: Option<(usize, usize)> = None;
     while t < text.len() {
         if pattern.get(p) == Some(&b'*') {
+            if p + 1 == pattern.len() {
+                return true;
+            }
             star = Some((p + 1, t));
             p += 1;
             continue;

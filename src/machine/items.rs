@@ -89,7 +89,7 @@ const TOGETHER_ITEMS: usize = 4 * LONG_WORK_ITEMS;
 impl Shard {
     /// Whether the values make these commands take long.
     pub(crate) fn takes_long(&self, commands: &[Command]) -> bool {
-        Estimate::new(&self.keyspace).of(commands) > LONG_WORK_ITEMS
+        Estimate::new(&self.keyspace).at(self.time()).of(commands) > LONG_WORK_ITEMS
     }
 
     fn work_of(&self, batch: &Batch) -> Option<usize> {
@@ -109,10 +109,22 @@ impl Shard {
             .iter()
             .take_while(|_| unlocks)
             .map(|parked| &parked.request);
-        let mut estimate = Estimate::new(&self.keyspace);
+        let mut estimate = Estimate::new(&self.keyspace).at(batch.time.max(self.time()));
         let each = woken.chain(&batch.requests);
-        unless_long(each.map(|request| (request.is_long(), estimate.of(request.commands()))))
+        unless_long(each.map(|request| (request.is_long(), items_of(request, &mut estimate))))
     }
+}
+
+/// The items that values cause in a request.
+fn items_of(request: &Request, estimate: &mut Estimate<'_>) -> usize {
+    let conditions = match &request.body {
+        Body::Run { conditions, .. } => conditions,
+        Body::Prepare(prepare) => &prepare.conditions,
+        Body::Sweep => return estimate.of_sweep(),
+        _ => return 0,
+    };
+    let expired = estimate.of_expired(conditions.iter().filter_map(Condition::key));
+    estimate.of(request.commands()).saturating_add(expired)
 }
 
 /// The sum of the items that values cause, unless it is long. Each also tells whether its arguments are long.
@@ -127,10 +139,10 @@ impl Machine {
     #[must_use]
     pub fn takes_long<'a>(&self, reads: impl IntoIterator<Item = &'a Read>) -> bool {
         let Machine::Shard(shard) = self else { return false };
+        let estimate = || Estimate::new(&shard.keyspace).at(shard.time());
         let items = |read: &Read| match read {
-            Read::Run { commands, .. } | Read::Pipeline { commands, .. } => {
-                Estimate::new(&shard.keyspace).of(commands)
-            }
+            Read::Run { commands, .. } | Read::Pipeline { commands, .. } => estimate().of(commands),
+            Read::Values { keys, .. } => estimate().of_expired(keys),
             _ => 0,
         };
         unless_long(reads.into_iter().map(|read| (read.is_long(), items(read)))).is_none()

@@ -4,6 +4,7 @@
 //! `tests/golden` compares the commands that Redis has with its replies, and `tests/txn_sim` has random faults.
 #![expect(clippy::panic, reason = "a test fails by panicking")]
 
+mod bulk;
 mod collections;
 mod compact;
 mod coordinator;

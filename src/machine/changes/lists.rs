@@ -214,7 +214,11 @@ impl Lists<'_> {
     /// The number of equal elements from a position on, up to `most`.
     fn run(self, i: usize, j: usize, most: usize) -> usize {
         let pairs = self.old[i..].iter().zip(&self.new[j..]);
-        pairs.take(most).take_while(|(a, b)| a == b).count()
+        // Most elements are shared, so their bytes needn't be loaded.
+        pairs
+            .take(most)
+            .take_while(|&(&a, &b)| std::ptr::eq(a, b) || a == b)
+            .count()
     }
 
     /// The best position with equal elements that is near `(i, j)`, other than itself.

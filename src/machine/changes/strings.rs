@@ -26,14 +26,10 @@ pub(super) fn change(
                 [text(&range.start), new.part(range).into_owned().into()],
             );
         }
-    } else if !is_same(old, new) {
+    } else if old != new {
         return set(new, expiry, out);
     }
     out.expiry(old_expiry, expiry);
-}
-
-fn is_same(old: Text<'_>, new: Text<'_>) -> bool {
-    matches!((old, new), (Text::Blob(old), Text::Blob(new)) if old.as_ptr() == new.as_ptr()) || old == new
 }
 
 /// The ranges to write. Appended zeros are left out, since `SETRANGE` pads with them.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::events::Event;
 use super::table::declared;
 use super::table::spec::{Access, Replies};
 use super::{Across, Command, Expiry, FeedCommand, Memcached, Memory, Role, SetReply, Spec, Tag};
@@ -149,6 +150,12 @@ impl Command {
             Replies::OneOrCount if self.args().len() == 1 => ReplySize::OneValue,
             Replies::OneOrCount | Replies::AnySize | Replies::ByProtocol => ReplySize::Any,
         }
+    }
+
+    /// Whether a write stores its whole result. Its reply is short then, whatever [`Command::reply_size`] says.
+    pub(crate) fn stores_result(&self) -> bool {
+        self.has(Tag::Restores)
+            || matches!(self.spec().and_then(Spec::write), Some((_, Event::Stored(..), _)))
     }
 
     /// Whether a command with a short reply may fail because a string or a document would get too long.

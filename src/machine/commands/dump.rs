@@ -6,15 +6,18 @@ use super::args::{Args, parse_i64, wrong_arity};
 use super::expiry::ExpireWhen;
 use super::{Done, View};
 use crate::Rules;
+use crate::overlay::Overlay;
 use crate::overlay::room::size_of_copy;
-use crate::rdb::{self, Refused};
-use crate::values::{Kind, Value};
+use crate::rdb::{self, Refused, form};
+use crate::values::{Kind, PACKED_BYTES_MAX, Value};
 use quorate_base::LARGE_DUMP;
-use quorate_base::limits::DUMPED_BYTES_MAX;
+use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
 use quorate_base::{Millis, Reply};
 
 /// A compressed payload may have an element for so few bytes.
 const PAYLOAD_ITEM_BYTES: usize = 16;
+/// The elements of a list may all be equal, so they can be compressed much further.
+const LIST_ITEM_BYTES: usize = 2;
 
 commands! {
     "dump" "Returns what a key holds as bytes, in Redis's form." {
@@ -26,12 +29,13 @@ commands! {
     "restore" "Makes a key of what DUMP has returned, here or in Redis." {
         run: Called(restore), arity: -4, keys: At(&[key_at(1, "OW update")]), across: OneKey,
         access: Writes(Amplifies, Each(Events::GENERIC, "restore"), TimedIf(|it| again::has(it, &["absttl"]))), misses: NoKey,
-        reply: AnySize, work: Computed(|it, _| it.weight() / PAYLOAD_ITEM_BYTES),
+        reply: AnySize, work: Computed(|it, _| unpacking(it.args())),
         since: Rules::FIRST, version: "2.6.0", group: "generic", acl: &[Keyspace, Slow, Dangerous], tags: &[Restores], docs: AS_REDIS,
     }
     "mrestore" "Replaces keys by what DUMP has returned, all or none; `MRESTORE key unix-ms payload …`." {
         run: Called(mrestore), arity: -4, keys: At(&[keys_from(1, -1, 3, "OW update")]), across: WholeValues,
-        access: Writes(Amplifies, Each(Events::GENERIC, "restore"), Timed), misses: NoKey, reply: Short, work: Computed(|it, _| it.weight() / PAYLOAD_ITEM_BYTES),
+        access: Writes(Amplifies, Each(Events::GENERIC, "restore"), Timed), misses: NoKey, reply: Short,
+        work: Computed(|it, _| unpacking(it.args())),
         since: Rules::MRESTORE, version: "quorate-0.1.0", group: "generic", acl: &[Keyspace, Slow, Dangerous], tags: &[Restores],
         docs: "complexity As RESTORE for each key.\n\
             arguments data,block,*(key,key,#0 unix-time-milliseconds,unix-time serialized-value,string)",
@@ -39,7 +43,7 @@ commands! {
     "restore-asking" "As RESTORE, for Redis Cluster's own use." {
         run: Called(restore), arity: -4, keys: At(&[key_at(1, "OW update")]), across: OneKey,
         access: Writes(Amplifies, Each(Events::GENERIC, "restore"), TimedIf(|it| again::has(it, &["absttl"]))), misses: NoKey,
-        reply: AnySize, work: Computed(|it, _| it.weight() / PAYLOAD_ITEM_BYTES),
+        reply: AnySize, work: Computed(|it, _| unpacking(it.args())),
         since: Rules::FIRST, version: "3.0.0", group: "server", acl: &[Keyspace, Slow, Dangerous], tags: &[Asking, Restores],
         docs: AS_REDIS,
     }
@@ -76,8 +80,7 @@ fn restore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if view.rules() < Rules::REDIS_8 && rdb::is_of_redis_8(payload) {
         return Err(refusal(Refused::Format));
     }
-    let values = rdb::load_all([&payload[..]].into_iter(), DUMPED_BYTES_MAX, view.rules());
-    for value in values.map_err(refusal)? {
+    for value in load(view, std::iter::once(&payload[..]))? {
         view.claim(&key, size_of_copy(value.view()))?;
         put(view, &key, value, expires);
     }
@@ -94,7 +97,7 @@ fn mrestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         keys.push((a.next()?, expiry(a.next()?, true, view.now())?, a.next()?));
     }
     let payloads = keys.iter().map(|(_, _, payload)| &payload[..]);
-    let values = rdb::load_all(payloads, DUMPED_BYTES_MAX, view.rules()).map_err(refusal)?;
+    let values = load(view, payloads)?;
     if let Some((first, ..)) = keys.first() {
         view.claim(first, values.iter().map(|value| size_of_copy(value.view())).sum())?;
     }
@@ -102,6 +105,36 @@ fn mrestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         put(view, key, value, expires);
     }
     Ok(Reply::ok())
+}
+
+/// Decodes payloads, and stops when their values are far larger than the room.
+fn load<'a>(
+    view: &Overlay<'_>,
+    payloads: impl ExactSizeIterator<Item = &'a [u8]>,
+) -> Result<Vec<Value>, Reply> {
+    // The decoder counts an overhead for each element, which packed values don't have.
+    let overhead = payloads.len() * PACKED_BYTES_MAX * DUMPED_ELEMENT_BYTES;
+    let room = usize::try_from(view.room.hard).unwrap_or(usize::MAX);
+    let limit = room
+        .saturating_mul(2)
+        .saturating_add(overhead)
+        .min(DUMPED_BYTES_MAX);
+    let values = rdb::load_all(payloads, limit, view.rules());
+    if limit < DUMPED_BYTES_MAX && values == Err(Refused::TooLarge(limit)) {
+        view.check_room(limit)?;
+    }
+    values.map_err(refusal)
+}
+
+/// The items for the payloads, which are every third argument.
+fn unpacking(args: &[Bytes]) -> usize {
+    let items = |payload: &Bytes| match payload.first().copied() {
+        Some(form::LIST_ZIPLIST | form::LIST_QUICKLIST | form::LIST_QUICKLIST_2) => {
+            payload.len() / LIST_ITEM_BYTES
+        }
+        _ => payload.len() / PAYLOAD_ITEM_BYTES,
+    };
+    args.iter().skip(2).step_by(3).map(items).sum()
 }
 
 /// When a restored key expires.

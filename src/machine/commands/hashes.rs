@@ -8,7 +8,7 @@ use super::args::{Args, parse_i64, wrong_arity};
 use super::float::{add, not_finite};
 use super::random::{self, Draw};
 use super::scan::members::{Scanned, scan};
-use super::{Done, parse_f64};
+use super::{Done, bounded, parse_f64};
 use crate::overlay::Overlay;
 use crate::values::ValueRef;
 use crate::values::{Item, Kind, hash};
@@ -119,11 +119,7 @@ fn set_all(view: View<'_, '_>, a: &mut Args<'_>) -> Result<usize, Reply> {
     let pairs = a.all();
     let rules = view.rules();
     view.edit_or_new(&key, Kind::Hash, |value| {
-        let pairs = pairs.chunks_exact(2);
-        let added = pairs
-            .filter(|pair| hash::insert(value, &pair[0], &pair[1], rules))
-            .count();
-        (added, true)
+        (hash::insert_all(value, pairs, rules), true)
     })
 }
 
@@ -155,13 +151,13 @@ fn hmget(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let value = read(view, &key)?;
     let one = |field: &Bytes| bulk(value.and_then(|value| hash::get(value, field)));
-    Ok(Reply::Array(a.all().iter().map(one).collect()))
+    bounded::replies(view.rules(), a.all().iter().map(one)).map(Reply::Array)
 }
 
 fn hdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, fields) = (a.key()?, a.all());
     let removed = view.edit(&key, Kind::Hash, |value| {
-        let removed = fields.iter().filter(|field| hash::remove(value, field)).count();
+        let removed = hash::remove_all(value, fields);
         (removed, removed > 0)
     })?;
     Ok(Reply::count(removed.unwrap_or(0)))
@@ -183,25 +179,20 @@ fn hexists(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::Int(i64::from(there)))
 }
 
-fn pairs(view: &Overlay<'_>, key: &Bytes) -> Result<Vec<(Reply, Reply)>, Reply> {
-    let all = read(view, key)?.into_iter().flat_map(hash::iter);
-    Ok(all
-        .map(|(field, value)| (bulk(Some(field)), bulk(Some(value))))
-        .collect())
-}
-
 fn hgetall(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    pairs(view, &a.key()?).map(Reply::Map)
+    let all = read(view, &a.key()?)?.into_iter().flat_map(hash::iter);
+    let all = all.map(|(field, value)| (bulk(Some(field)), bulk(Some(value))));
+    bounded::pairs(view.rules(), all).map(Reply::Map)
 }
 
 fn hkeys(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    let pairs = pairs(view, &a.key()?)?;
-    Ok(Reply::Array(pairs.into_iter().map(|(field, _)| field).collect()))
+    let all = read(view, &a.key()?)?.into_iter().flat_map(hash::iter);
+    bounded::replies(view.rules(), all.map(|(field, _)| bulk(Some(field)))).map(Reply::Array)
 }
 
 fn hvals(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    let pairs = pairs(view, &a.key()?)?;
-    Ok(Reply::Array(pairs.into_iter().map(|(_, value)| value).collect()))
+    let all = read(view, &a.key()?)?.into_iter().flat_map(hash::iter);
+    bounded::replies(view.rules(), all.map(|(_, value)| bulk(Some(value)))).map(Reply::Array)
 }
 
 fn hincrby(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -251,7 +242,7 @@ fn hrandfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         None => draw.of_few(all().collect(), &mut numbers),
         Some(members) => {
             let one = |numbers: &mut random::Numbers| {
-                let (field, value) = members.random(&mut || numbers.next())?;
+                let (field, value) = numbers.member(members)?;
                 Some((bulk(Some(Item::Blob(field))), bulk(Some(Item::Blob(value)))))
             };
             draw.of_many(members.len(), all, one, &mut numbers)

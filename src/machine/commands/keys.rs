@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Command;
 use super::args::{Args, parse_i64, shown};
 use super::expiry::ExpireWhen;
+use super::{Command, bounded};
 use crate::arrangement::Arrangement;
-use crate::glob;
 use crate::overlay::Overlay;
 use crate::overlay::room::size_of_copy;
 use quorate_base::Reply;
@@ -385,12 +384,8 @@ pub(crate) fn copy(view: &mut Overlay<'_>, copy: &CopyCommand) -> super::Done {
     Ok(Reply::Int(1))
 }
 
-pub(crate) fn keys(view: &Overlay<'_>, pattern: &Bytes) -> Reply {
-    let keys = view
-        .all_keys()
-        .map(|(key, _)| key)
-        .filter(|key| glob::matches(pattern, key));
-    Reply::Array(keys.map(Reply::Bulk).collect())
+pub(crate) fn keys(view: &Overlay<'_>, pattern: &Bytes) -> super::Done {
+    bounded::replies(view.rules(), view.matching_keys(pattern).map(Reply::Bulk)).map(Reply::Array)
 }
 
 /// Draws a key, each with the same probability. The reply has what [`choose_random_key`] needs to choose between shards: the number

@@ -2,8 +2,11 @@
 
 use bytes::Bytes;
 
-use super::Done;
 use super::args::{Args, parse_i64};
+use super::work::{magnitude, option, visits_for};
+use super::{Command, Done, bounded};
+use crate::Rules;
+use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
 use crate::values::ValueRef;
 pub(crate) use crate::values::list::End;
@@ -70,17 +73,17 @@ commands! {
     }
     "linsert" "Inserts an element before or after another of a list." {
         run: Called(linsert), arity: 5, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
-        access: Writes(Grows, Each(Events::LIST, "linsert"), Verbatim), misses: NoKey, reply: Short, work: Visits(Whole),
+        access: Writes(Grows, Each(Events::LIST, "linsert"), Verbatim), misses: NoKey, reply: Short, work: Computed(edited),
         since: Rules::FIRST, version: "2.2.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "lrem" "Removes elements equal to a value from a list." {
         run: Called(lrem), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
-        access: Writes(Shrinks, Each(Events::LIST, "lrem"), Verbatim), misses: NoKey, reply: Short, work: Visits(Whole),
+        access: Writes(Shrinks, Each(Events::LIST, "lrem"), Verbatim), misses: NoKey, reply: Short, work: Computed(edited),
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "lpos" "Returns the index of matching elements of a list." {
         run: Called(lpos), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(located)),
         since: Rules::FIRST, version: "6.0.6", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "lmove" "Moves an element from one list to another and returns it." {
@@ -115,9 +118,7 @@ fn push(view: View<'_, '_>, a: &mut Args<'_>, end: End, only_existing: bool) -> 
         return Ok(Reply::Int(0));
     }
     let len = view.edit_or_new(&key, Kind::List, |value| {
-        for element in elements {
-            list::push(value, end, element);
-        }
+        list::push_all(value, end, elements);
         (value.len(), true)
     })?;
     Ok(Reply::count(len))
@@ -198,8 +199,10 @@ fn lrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let Some(value) = read(view, &key)? else {
         return Ok(Reply::Array(Vec::new()));
     };
-    let found = list::range(value, list::span(value.len(), start, stop));
-    Ok(bulks(found.into_iter().map(Item::to_bytes).collect()))
+    let span = list::span(value.len(), start, stop);
+    bounded::check(view.rules(), span.len() * Reply::Nil.weight())?;
+    let found = list::range(value, span).into_iter().map(Item::to_bytes);
+    bounded::replies(view.rules(), found.map(Reply::Bulk)).map(Reply::Array)
 }
 
 fn ltrim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -399,4 +402,46 @@ fn spanned(args: &[Bytes], value: ValueRef<'_>) -> usize {
     index(1)
         .zip(index(2))
         .map_or(0, |(start, stop)| list::span(value.len(), start, stop).len())
+}
+
+/// The most elements that a search for so many matches visits. 0 stands for all matches. Only looks near the end where it begins.
+fn searched(value: ValueRef<'_>, from_right: bool, element: &[u8], matches: usize) -> usize {
+    const NEAR: usize = 256;
+    if value.len() <= NEAR || matches == 0 {
+        return value.len();
+    }
+    let near = list::iter(value, if from_right { End::Right } else { End::Left }).take(NEAR);
+    let last = near
+        .enumerate()
+        .filter(|(_, item)| **item == *element)
+        .nth(matches - 1);
+    last.map_or(value.len(), |(at, _)| at + 1)
+}
+
+/// The elements that `LPOS` visits.
+fn located(args: &[Bytes], value: ValueRef<'_>) -> usize {
+    let [_, element, options @ ..] = args else {
+        return 0;
+    };
+    let matches = match option(options, "count").unwrap_or(1) {
+        0 => 0,
+        count => option(options, "rank").unwrap_or(1).saturating_add(count - 1),
+    };
+    // Only the rank may be negative.
+    let from_right = options.iter().any(|word| word.starts_with(b"-"));
+    let most = option(options, "maxlen").filter(|most| *most > 0);
+    searched(value, from_right, element, matches).min(most.unwrap_or(usize::MAX))
+}
+
+/// The items of `LREM key count element` and `LINSERT key side pivot element`.
+fn edited(command: &Command, keyspace: &Keyspace) -> usize {
+    let ([_, count, element, ..], Some(value)) = (command.args(), command.values(keyspace).next()) else {
+        return 0;
+    };
+    // A feed compares the whole list.
+    if !keyspace.queues.is_empty() || keyspace.rules < Rules::LISTS_SHIFT_NEARER_END {
+        return visits_for(value.len(), value);
+    }
+    let matches = magnitude(Some(count)).unwrap_or(1);
+    visits_for(searched(value, count.starts_with(b"-"), element, matches), value)
 }

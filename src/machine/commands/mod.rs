@@ -14,8 +14,10 @@
 mod prelude;
 
 mod again;
+mod algebra;
 mod args;
 mod blocking;
+mod bounded;
 mod call;
 mod checks;
 mod copies;
@@ -328,7 +330,7 @@ impl Command {
             C::Set(set) => flat(strings::set(view, set)),
             C::GetDel { key } => flat(strings::get_del(view, key)),
             C::GetEx { key, expiry, refuse } => flat(strings::get_ex(view, key, *expiry, refuse.as_ref())),
-            C::MGet { keys } => strings::mget(view, keys),
+            C::MGet { keys } => flat(strings::mget(view, keys)),
             C::MSet { pairs } => strings::mset(view, pairs),
             C::MSetNx { pairs } => strings::mset_nx(view, pairs),
             C::Append { key, value } => flat(strings::append(view, key, value)),
@@ -349,7 +351,7 @@ impl Command {
             C::Copy(copy) => flat(keys::copy(view, copy)),
             C::Scan(command) => scan::scan(view, command),
             C::SlotScan(scan) => earlier::scan_slots(view, scan),
-            C::Keys { pattern } => keys::keys(view, pattern),
+            C::Keys { pattern } => flat(keys::keys(view, pattern)),
             C::RandomKey => keys::random_key(view),
             C::FirstKey => earlier::first_key(view),
             C::DbSize => Reply::count(view.len()),

@@ -11,7 +11,7 @@ pub(super) use super::table::spec::{
     Subcommand, Tag::*,
 };
 pub(super) use super::transfer::{self, Side};
-pub(super) use super::work::{Extent::*, ONE_PATH, Work::*, intersecting, magnitude};
+pub(super) use super::work::{Extent::*, ONE_PATH, Work::*, intersecting, magnitude, subtracting};
 pub(super) use crate::Rules;
 pub(super) use quorate_base::Events;
 

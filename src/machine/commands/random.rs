@@ -2,23 +2,43 @@
 
 use super::Done;
 use super::args::{Args, parse_i64};
+use crate::key_table::KeySet;
 use crate::overlay::Overlay;
+use crate::values::members::{Buckets, MemberValue};
+use crate::values::{Blob, Members};
 use quorate_base::Reply;
 use quorate_base::limits::REPLIES_BYTES_MAX;
 
 /// Random numbers, generated from the log entry's seed.
 #[derive(Debug)]
-pub(crate) struct Numbers(u64);
+pub(crate) struct Numbers {
+    state: u64,
+    buckets: Buckets,
+}
 
 impl Numbers {
     pub(crate) fn of(view: &mut Overlay<'_>) -> Numbers {
-        Numbers(view.random())
+        Numbers {
+            state: view.random(),
+            buckets: Buckets::default(),
+        }
+    }
+
+    /// A random member. All calls must be for the same collection, which may only lose members meanwhile.
+    pub(crate) fn member<'a, V: MemberValue>(
+        &mut self,
+        members: &'a Members<V>,
+    ) -> Option<(&'a Blob, &'a V)> {
+        let mut buckets = std::mem::take(&mut self.buckets);
+        let drawn = members.random(&mut buckets, &mut || self.next());
+        self.buckets = buckets;
+        drawn
     }
 
     pub(crate) fn next(&mut self) -> u64 {
         // SplitMix64, like `Overlay::random`.
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
     }
@@ -121,7 +141,7 @@ impl Draw {
         if count * 3 > len {
             return self.of_few(all().collect(), numbers);
         }
-        let (mut drawn, mut seen) = (Vec::new(), std::collections::BTreeSet::new());
+        let (mut drawn, mut seen) = (Vec::new(), KeySet::default());
         while drawn.len() < count
             && let Some(pair) = one(numbers)
         {

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 
 use super::Done;
+use super::algebra::{Algebra, Combination, Member};
 use super::args::{Args, parse_i64};
+use super::bounded::{self, Out};
 use super::lists::positive;
 use super::random::{Draw, Numbers};
 use super::scan::members::{Scanned, scan};
@@ -80,7 +82,7 @@ commands! {
     }
     "sdiff" "Returns the difference of sets." {
         run: Called(sdiff), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
-        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| subtracting(it, all, 0)),
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
         docs: AS_REDIS,
     }
@@ -97,12 +99,13 @@ commands! {
     }
     "sdiffstore" "Stores the difference of sets in a key." {
         run: Called(sdiffstore), arity: -3, keys: At(&[key_at(1, "OW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
-        access: Writes(Amplifies, Stored(Events::SET, "sdiffstore"), Verbatim), misses: Sources, reply: AnySize, work: Handles(Whole),
+        access: Writes(Amplifies, Stored(Events::SET, "sdiffstore"), Verbatim), misses: Sources, reply: AnySize,
+        work: Computed(|it, all| subtracting(it, all, 1)),
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sdiffcard" "Returns the number of members of the difference of sets." {
         run: Called(sdiffcard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
-        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| subtracting(it, all, 0)),
         since: Rules::FIRST, version: "8.10.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sunioncard" "Returns the number of members of the union of sets." {
@@ -130,7 +133,7 @@ fn bulk(item: Item<'_>) -> Reply {
 fn sadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, members) = (a.key()?, a.all());
     let added = view.edit_or_new(&key, Kind::Set, |value| {
-        let added = members.iter().filter(|member| set::insert(value, member)).count();
+        let added = set::insert_all(value, members.iter().map(|member| Item::Slice(member)));
         (added, added > 0)
     })?;
     Ok(Reply::count(added))
@@ -139,7 +142,7 @@ fn sadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 fn srem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, members) = (a.key()?, a.all());
     let removed = view.edit(&key, Kind::Set, |value| {
-        let removed = members.iter().filter(|member| set::remove(value, member)).count();
+        let removed = set::remove_all(value, members);
         (removed, removed > 0)
     })?;
     Ok(Reply::count(removed.unwrap_or(0)))
@@ -182,26 +185,25 @@ fn scard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 fn smembers(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let all = read(view, &a.key()?)?.into_iter().flat_map(set::iter);
-    Ok(Reply::Set(all.map(bulk).collect()))
+    bounded::replies(view.rules(), all.map(bulk)).map(Reply::Set)
 }
 
 /// Removes up to `count` random members and returns them.
 fn take(value: &mut Value, count: usize, numbers: &mut Numbers) -> Vec<Bytes> {
     let mut taken = Vec::new();
-    while taken.len() < count {
-        let drawn = match set::large(value.view()) {
-            Some(members) => members
-                .random(&mut || numbers.next())
-                .map(|(name, ())| name.to_bytes()),
-            None => {
-                let len = value.len();
-                let drawn = (len > 0)
-                    .then(|| set::iter(value.view()).nth(numbers.below(len)))
-                    .flatten();
-                drawn.map(Item::to_bytes)
-            }
-        };
-        let Some(member) = drawn else { break };
+    if set::large(value.view()).is_none() {
+        let mut left: Vec<Item<'_>> = set::iter(value.view()).collect();
+        for _ in 0..count.min(left.len()) {
+            let at = numbers.below(left.len());
+            taken.push(left.remove(at).to_bytes());
+        }
+        set::remove_all(value, &taken);
+        return taken;
+    }
+    for _ in 0..count.min(value.len()) {
+        let drawn = set::large(value.view()).and_then(|members| numbers.member(members));
+        let Some((name, ())) = drawn else { break };
+        let member = name.to_bytes();
         set::remove(value, &member);
         taken.push(member);
     }
@@ -242,7 +244,7 @@ fn srandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         None => draw.of_few(all().collect(), &mut numbers),
         Some(members) => {
             let one = |numbers: &mut Numbers| {
-                let (name, ()) = members.random(&mut || numbers.next())?;
+                let (name, ()) = numbers.member(members)?;
                 Some((bulk(Item::Blob(name)), Reply::Nil))
             };
             draw.of_many(members.len(), all, one, &mut numbers)
@@ -250,65 +252,43 @@ fn srandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     }
 }
 
-/// How several sets are combined.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Algebra {
-    Inter,
-    Union,
-    Diff,
-}
-
 fn combined<'a>(
     view: &'a Overlay<'_>,
     keys: &[Bytes],
     algebra: Algebra,
+    out: Out,
     most: usize,
-) -> Result<Vec<Item<'a>>, Reply> {
-    let sets: Vec<Option<ValueRef<'_>>> = keys.iter().map(|key| read(view, key)).collect::<Result<_, _>>()?;
-    let is_in = |set: Option<ValueRef<'_>>, item: &Item<'_>| set.is_some_and(|set| set::contains(set, item));
-    match algebra {
-        Algebra::Inter => {
-            let Some(mut sets) = sets.into_iter().collect::<Option<Vec<ValueRef<'_>>>>() else {
-                return Ok(Vec::new());
-            };
-            sets.sort_by_key(|set| set.len());
-            let Some((smallest, others)) = sets.split_first() else {
-                return Ok(Vec::new());
-            };
-            let common =
-                set::iter(*smallest).filter(|item| others.iter().all(|&set| set::contains(set, item)));
-            Ok(common.take(most).collect())
-        }
-        Algebra::Union => {
-            let mut all = Vec::new();
-            for (at, set) in sets.iter().enumerate() {
-                let items = set.iter().copied().flat_map(set::iter);
-                all.extend(items.filter(|item| !sets[..at].iter().any(|before| is_in(*before, item))));
-            }
-            Ok(all)
-        }
-        Algebra::Diff => {
-            let Some((first, others)) = sets.split_first() else {
-                return Ok(Vec::new());
-            };
-            let items = first.iter().copied().flat_map(set::iter);
-            Ok(items
-                .filter(|item| !others.iter().any(|set| is_in(*set, item)))
-                .collect())
-        }
+) -> Result<Vec<Member<'a>>, Reply> {
+    let mut sets: Vec<Option<ValueRef<'_>>> =
+        keys.iter().map(|key| read(view, key)).collect::<Result<_, _>>()?;
+    if algebra == Algebra::Inter {
+        sets.sort_by_cached_key(|set| set.map_or(0, ValueRef::len));
     }
+    let combination = Combination {
+        algebra,
+        out,
+        most,
+        total: &|_, _, score| score,
+    };
+    combination.of(view, &sets)
 }
 
 fn reply(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
-    let items = combined(view, a.all(), algebra, usize::MAX)?;
-    Ok(Reply::Set(items.into_iter().map(bulk).collect()))
+    let items = combined(view, a.all(), algebra, Out::Reply, usize::MAX)?;
+    Ok(Reply::Set(
+        items.into_iter().map(|(item, _)| bulk(item)).collect(),
+    ))
 }
 
 fn store(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     let (to, keys) = (a.key()?, a.all());
-    let items = combined(view, keys, algebra, usize::MAX)?;
-    view.claim(&to, size_of_new(Kind::Set, items.iter().map(|item| item.len())))?;
-    let result = set::of(items.iter().map(|item| &**item));
+    let items = combined(view, keys, algebra, Out::Store(Kind::Set), usize::MAX)?;
+    view.claim(
+        &to,
+        size_of_new(Kind::Set, items.iter().map(|(item, _)| item.len())),
+    )?;
+    let mut result = Value::empty(Kind::Set);
+    set::insert_all(&mut result, items.into_iter().map(|(item, _)| item));
     Ok(replace(view, &to, result))
 }
 
@@ -380,7 +360,7 @@ pub(crate) fn limit(text: &[u8]) -> Result<usize, Reply> {
 fn cardinality(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     let (keys, most) = cardinality_args(a, algebra == Algebra::Union)?;
     Ok(Reply::count(
-        combined(view, &keys, algebra, most)?.len().min(most),
+        combined(view, &keys, algebra, Out::Count, most)?.len(),
     ))
 }
 

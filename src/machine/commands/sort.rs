@@ -2,18 +2,21 @@
 //! runs as a script at the gateway, which can fetch keys that it didn't name.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::args::Args;
+use super::bounded::{Growth, Out};
 use super::float::double;
 use super::script::Eval;
 use super::{Command, Done, View};
 use crate::overlay::Overlay;
 use crate::overlay::room::size_of_new;
-use crate::values::{Item, Kind, Text, hash, list, set, zset};
+use crate::values::{Item, Kind, Text, ValueRef, hash, list, set, zset};
 use quorate_base::Reply;
 
 commands! {
@@ -21,21 +24,21 @@ commands! {
         run: Scripted(sort, as_script), arity: -2,
         keys: FoundBy(keys, &[key_at(1, "RO access"), anywhere("RO access"), anywhere("OW update")]), across: WholeValues,
         access: WritesIf(writes, Amplifies, Stored(Events::LIST, "sortstore"), OnlyValue), misses: FirstKey, reply: AnySize,
-        work: Handles(Whole),
+        work: Handles(Part(handled)),
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Sets, SortedSets, Lists, Slow, Dangerous], tags: &[],
         docs: AS_REDIS,
     }
     "sort_ro" "Sorts a list, a set or a sorted set, also by what other keys hold." {
         run: Scripted(sort, as_script), arity: -2, keys: FoundBy(keys, &[key_at(1, "RO access"), anywhere("RO access")]),
         across: WholeValues,
-        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(handled)),
         since: Rules::FIRST, version: "7.0.0", group: "generic", acl: &[Sets, SortedSets, Lists, Slow, Dangerous], tags: &[],
         docs: AS_REDIS,
     }
 }
 
 /// The argument of `BY` or `GET`: `prefix*suffix` refers to a key for each element, `prefix*suffix->field` to a field of a hash.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Pattern {
     /// `#` refers to the element itself.
     Element,
@@ -66,6 +69,10 @@ impl Pattern {
         }
     }
 
+    fn is_key(&self) -> bool {
+        matches!(self, Pattern::Key { .. })
+    }
+
     fn key(&self, element: &[u8]) -> Option<Bytes> {
         match self {
             Pattern::Key { prefix, suffix, .. } => Some([prefix, element, suffix].concat().into()),
@@ -73,11 +80,11 @@ impl Pattern {
         }
     }
 
-    fn look_up(&self, view: &Overlay<'_>, element: &Bytes) -> Option<Bytes> {
+    fn look_up(&self, view: &Overlay<'_>, element: Item<'_>) -> Option<Bytes> {
         if *self == Pattern::Element {
-            return Some(element.clone());
+            return Some(element.to_bytes());
         }
-        let (value, _) = view.get(&self.key(element)?)?;
+        let (value, _) = view.get(&self.key(&element)?)?;
         match (self, value) {
             (Pattern::Key { field: None, .. }, value) => value.as_str().map(Text::to_bytes),
             (
@@ -128,76 +135,105 @@ impl Sort {
         self.by.iter().chain(&self.get)
     }
 
-    /// The elements to sort, in the order in which they are stored.
-    fn elements(&self, view: &Overlay<'_>) -> Result<Vec<Bytes>, Reply> {
-        let Some((value, _)) = view.get(&self.key) else {
+    /// The collection to sort.
+    fn source<'a>(&self, view: &'a Overlay<'_>) -> Result<Option<ValueRef<'a>>, Reply> {
+        match view.get(&self.key) {
+            None => Ok(None),
+            Some((value, _)) if matches!(value.kind(), Some(Kind::List | Kind::Set | Kind::Zset)) => {
+                Ok(Some(value))
+            }
+            Some(_) => Err(Reply::wrong_type()),
+        }
+    }
+
+    fn weighed<'a>(&self, view: &Overlay<'_>, element: Item<'a>) -> Result<Weighed<'a>, Reply> {
+        Ok(match (&self.by, self.alphabetical) {
+            (Some(Pattern::Nothing), _) | (None, true) => (0.0, None, element),
+            (None, false) => (number(&element)?, None, element),
+            (Some(by), true) => (0.0, by.look_up(view, element), element),
+            (Some(by), false) => (
+                number(&by.look_up(view, element).unwrap_or_default())?,
+                None,
+                element,
+            ),
+        })
+    }
+
+    /// The elements within the limit, in their order.
+    fn in_order<'a>(&self, view: &'a Overlay<'_>) -> Result<Vec<Item<'a>>, Reply> {
+        let Some(value) = self.source(view)? else {
             return Ok(Vec::new());
         };
-        match value.kind() {
-            Some(Kind::List) => Ok(list::iter(value, list::End::Left).map(Item::to_bytes).collect()),
-            Some(Kind::Set) => Ok(set::iter(value).map(Item::to_bytes).collect()),
-            Some(Kind::Zset) => Ok(zset::iter(value).map(|(member, _)| member.to_bytes()).collect()),
-            _ => Err(Reply::wrong_type()),
-        }
-    }
-
-    fn in_order(&self, view: &Overlay<'_>) -> Result<Vec<Bytes>, Reply> {
-        let mut elements = self.elements(view)?;
-        let kind = view.get(&self.key).and_then(|(value, _)| value.kind());
-        if self.by == Some(Pattern::Nothing) {
-            // A set has no defined order, but Redis gives it one for a stored list and for a script.
-            let is_set = kind == Some(Kind::Set);
-            let needs_order = self.store.is_some() || view.in_script;
-            if is_set && needs_order {
-                elements.sort();
+        let (len, is_set) = (value.len(), value.kind() == Some(Kind::Set));
+        let wanted = self.limited(len);
+        // A set has no defined order, but Redis gives it one for a stored list and for a script.
+        let needs_order = is_set && (self.store.is_some() || view.in_script);
+        if self.by == Some(Pattern::Nothing) && !needs_order {
+            if is_set || !self.descending {
+                return Ok(elements(value, wanted));
             }
-            if self.descending && (!is_set || needs_order) {
-                elements.reverse();
-            }
-            return Ok(elements);
+            let mut found = elements(value, len - wanted.end..len - wanted.start);
+            found.reverse();
+            return Ok(found);
         }
-        let weight = |element: Bytes| {
-            let weight = match &self.by {
-                Some(by) => by.look_up(view, &element),
-                None => Some(element.clone()),
-            };
-            (weight, element)
-        };
-        let weighed: Vec<(Option<Bytes>, Bytes)> = elements.into_iter().map(weight).collect();
-        let mut sorted = if self.alphabetical {
-            weighed
-                .into_iter()
-                .map(|(weight, element)| (0.0, weight, element))
-                .collect()
-        } else {
-            numbers(weighed)?
-        };
-        sorted.sort_by(|a, b| {
+        let mut all = Vec::with_capacity(len);
+        for element in elements(value, 0..len) {
+            all.push(self.weighed(view, element)?);
+        }
+        // Only equal elements tie, so the result doesn't depend on the algorithm.
+        let compare = |a: &Weighed<'a>, b: &Weighed<'a>| {
             let by_number = a.0.partial_cmp(&b.0).unwrap_or(Ordering::Equal);
-            let order = by_number.then_with(|| a.1.cmp(&b.1)).then_with(|| a.2.cmp(&b.2));
+            let order = by_number
+                .then_with(|| a.1.cmp(&b.1))
+                .then_with(|| a.2[..].cmp(&b.2[..]));
             if self.descending { order.reverse() } else { order }
-        });
-        Ok(sorted.into_iter().map(|(_, _, element)| element).collect())
+        };
+        if wanted.end < len {
+            all.select_nth_unstable_by(wanted.end, compare);
+            all.truncate(wanted.end);
+        }
+        if (1..wanted.end).contains(&wanted.start) {
+            all.select_nth_unstable_by(wanted.start, compare);
+        }
+        let found = &mut all[wanted];
+        found.sort_unstable_by(compare);
+        Ok(found.iter().map(|(_, _, element)| *element).collect())
     }
 
-    fn limited(&self, elements: Vec<Bytes>) -> Vec<Bytes> {
-        let Some((start, count)) = self.limit else {
-            return elements;
-        };
-        let start = usize::try_from(start).unwrap_or(0);
+    /// The positions that `LIMIT` selects among so many elements.
+    fn limited(&self, len: usize) -> Range<usize> {
+        let (start, count) = self.limit.unwrap_or((0, -1));
+        let start = usize::try_from(start).unwrap_or(0).min(len);
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        elements.into_iter().skip(start).take(count).collect()
+        start..start.saturating_add(count).min(len)
+    }
+
+    /// What the `GET`s find for each element.
+    fn found(&self, view: &Overlay<'_>) -> Result<Vec<Option<Bytes>>, Reply> {
+        let itself = [Pattern::Element];
+        let gets = if self.get.is_empty() {
+            &itself[..]
+        } else {
+            &self.get[..]
+        };
+        let out = if self.store.is_some() {
+            Out::Store(Kind::List)
+        } else {
+            Out::Reply
+        };
+        let (mut found, mut growth) = (Vec::new(), Growth::new(out));
+        for element in self.in_order(view)? {
+            for get in gets {
+                let one = get.look_up(view, element);
+                growth.count(view, one.as_ref().map_or(0, Bytes::len))?;
+                found.push(one);
+            }
+        }
+        Ok(found)
     }
 
     fn run(self, view: View<'_, '_>) -> Done {
-        let elements = self.limited(self.in_order(view)?);
-        let found: Vec<Option<Bytes>> = if self.get.is_empty() {
-            elements.into_iter().map(Some).collect()
-        } else {
-            let looks = |element| self.get.iter().map(move |get| (get, element));
-            let looks = elements.iter().flat_map(looks);
-            looks.map(|(get, element)| get.look_up(view, element)).collect()
-        };
+        let found = self.found(view)?;
         let Some(to) = &self.store else {
             let found = found
                 .into_iter()
@@ -207,31 +243,49 @@ impl Sort {
         let lengths = found.iter().map(|found| found.as_ref().map_or(0, Bytes::len));
         view.claim(to, size_of_new(Kind::List, lengths))?;
         view.remove(to);
+        let found: Vec<Bytes> = found.into_iter().map(Option::unwrap_or_default).collect();
         if !found.is_empty() {
             view.edit_or_new(to, Kind::List, |value| {
-                for element in &found {
-                    list::push(value, list::End::Right, element.as_deref().unwrap_or_default());
-                }
-                ((), true)
+                (list::push_all(value, list::End::Right, &found), true)
             })?;
         }
         Ok(Reply::count(found.len()))
     }
 }
 
-type Weighed = (f64, Option<Bytes>, Bytes);
+/// An element behind the number and the text by which it is sorted.
+type Weighed<'a> = (f64, Option<Bytes>, Item<'a>);
 
-fn numbers(weighed: Vec<(Option<Bytes>, Bytes)>) -> Result<Vec<Weighed>, Reply> {
-    let number = |(weight, element): (Option<Bytes>, Bytes)| {
-        let number = match weight {
-            None => Some(0.0),
-            Some(text) if text.is_empty() => Some(0.0),
-            Some(text) => double(&text),
-        };
-        number.map(|number| (number, None, element))
+fn number(text: &[u8]) -> Result<f64, Reply> {
+    let number = if text.is_empty() { Some(0.0) } else { double(text) };
+    number.ok_or_else(|| Reply::err("ERR One or more scores can't be converted into double"))
+}
+
+/// The elements at these positions, in the order in which they are stored.
+fn elements(value: ValueRef<'_>, range: Range<usize>) -> Vec<Item<'_>> {
+    match value.kind() {
+        _ if range.is_empty() => Vec::new(),
+        Some(Kind::List) => list::range(value, range),
+        Some(Kind::Zset) => zset::range(value, range).map(|(member, _)| member).collect(),
+        _ => set::iter(value).take(range.end).skip(range.start).collect(),
+    }
+}
+
+/// How many elements are sorted and looked up.
+fn handled(args: &[Bytes], value: ValueRef<'_>) -> usize {
+    let Ok(sort) = Sort::parse(&mut Args::new("sort", args)) else {
+        return 0;
     };
-    let all: Option<Vec<Weighed>> = weighed.into_iter().map(number).collect();
-    all.ok_or_else(|| Reply::err("ERR One or more scores can't be converted into double"))
+    let keeps_order = sort.by == Some(Pattern::Nothing) && value.kind() != Some(Kind::Set);
+    let found = sort
+        .limited(value.len())
+        .len()
+        .saturating_mul(sort.get.len().max(1));
+    if keeps_order {
+        found
+    } else {
+        found.max(value.len())
+    }
 }
 
 fn sort(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -290,8 +344,7 @@ pub(crate) fn writes(args: &[Bytes]) -> bool {
 /// A script that does the same, if there are patterns that refer to keys.
 pub(crate) fn as_script(name: &'static str, args: &[Bytes]) -> Option<Command> {
     let sort = Sort::parse(&mut Args::new(name, args)).ok()?;
-    sort.patterns()
-        .find(|pattern| matches!(pattern, Pattern::Key { .. }))?;
+    sort.patterns().find(|pattern| pattern.is_key())?;
     // A read-only script may not call `SORT`, because that may write.
     let name = if writes(args) { name } else { "sort_ro" };
     let body = format!("return redis.pcall('{name}', KEYS[1], unpack(ARGV))");
@@ -321,8 +374,18 @@ impl Command {
         let Ok(sort) = Sort::parse(&mut Args::new(name, args)) else {
             return Vec::new();
         };
-        let elements = sort.elements(view).unwrap_or_default();
-        let keys = sort.patterns();
+        let patterns: BTreeSet<&Pattern> = sort.patterns().filter(|pattern| pattern.is_key()).collect();
+        if patterns.is_empty() {
+            return Vec::new();
+        }
+        // The command itself replies the errors.
+        let elements = match sort.source(view) {
+            Ok(Some(value)) if sort.limit.is_none() || sort.by.as_ref().is_some_and(Pattern::is_key) => {
+                elements(value, 0..value.len())
+            }
+            _ => sort.in_order(view).unwrap_or_default(),
+        };
+        let keys = patterns.into_iter();
         keys.flat_map(|pattern| elements.iter().filter_map(|element| pattern.key(element)))
             .collect()
     }

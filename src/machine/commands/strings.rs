@@ -22,9 +22,11 @@ use serde::{Deserialize, Serialize};
 
 use super::args::{Args, wrong_arity};
 use super::expiry::{ExpireWhen, Expiry, ExpiryOption};
-use super::{Command, Done};
+use super::work::ITEM_BYTES;
+use super::{Command, Done, bounded};
+use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
-use crate::values::{Draft, Text};
+use crate::values::{Draft, Text, list};
 use quorate_base::limits::BULK_BYTES_MAX;
 use quorate_base::{Millis, Reply, codec};
 
@@ -107,13 +109,13 @@ commands! {
     "getrange" "Returns a substring of the string stored at a key." {
         run: Own(|a| Ok(Command::GetRange { key: a.key()?, start: a.int()?, end: a.int()? })), arity: 4,
         keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: OneValue, work: Arguments,
+        access: Reads, misses: EachKey, reply: OneValue, work: Computed(copied),
         since: Rules::FIRST, version: "2.4.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
     }
     "substr" "Returns a substring from a string value." {
         run: Own(|a| Ok(Command::GetRange { key: a.key()?, start: a.int()?, end: a.int()? })), arity: 4,
         keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: OneValue, work: Arguments,
+        access: Reads, misses: EachKey, reply: OneValue, work: Computed(copied),
         since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
     }
     "setrange" "Overwrites a part of a string value with another by an offset." {
@@ -288,9 +290,9 @@ pub(crate) fn get(view: &Overlay<'_>, key: &Bytes) -> Done {
 }
 
 /// Keys that don't hold strings count as absent.
-pub(crate) fn mget(view: &Overlay<'_>, keys: &[Bytes]) -> Reply {
+pub(crate) fn mget(view: &Overlay<'_>, keys: &[Bytes]) -> Done {
     let one = |key| get(view, key).unwrap_or(Reply::Nil);
-    Reply::Array(keys.iter().map(one).collect())
+    bounded::replies(view.rules(), keys.iter().map(one)).map(Reply::Array)
 }
 
 pub(crate) fn str_len(view: &Overlay<'_>, key: &Bytes) -> Done {
@@ -437,4 +439,13 @@ fn offset_of(command: &Command) -> usize {
         Command::SetRange { offset, .. } => usize::try_from(*offset).unwrap_or(usize::MAX),
         _ => 0,
     }
+}
+
+/// The items of `GETRANGE`.
+fn copied(command: &Command, keyspace: &Keyspace) -> usize {
+    let Command::GetRange { key, start, end } = command else {
+        return 0;
+    };
+    let len = keyspace.get(key).map_or(0, |it| it.value().weight());
+    list::span(len, *start, *end).len() / ITEM_BYTES
 }

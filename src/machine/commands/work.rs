@@ -4,9 +4,12 @@
 use bytes::Bytes;
 
 use super::{Call, Command, Memcached, Touches, json, parse_i64};
+use crate::key_table::KeySet;
 use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
-use crate::values::{Text, Value, ValueRef};
+use crate::values::{Text, Value, ValueRef, hash};
+use quorate_base::Millis;
+use quorate_base::limits::{EXPIRE_KEYS_MAX, LONG_WORK_ITEMS};
 
 /// Bytes that take about as long to copy a few times as a key takes to be written.
 pub(crate) const ITEM_BYTES: usize = 1 << 10;
@@ -68,19 +71,40 @@ pub(crate) fn items_for(elements: usize, value: ValueRef<'_>) -> usize {
     elements.saturating_add(bytes_of(elements, value) / ITEM_BYTES)
 }
 
-/// The items for an intersection, which looks up the members of its smallest set. `skipped` keys come before the sets.
-pub(super) fn intersecting(command: &Command, keyspace: &Keyspace, skipped: usize) -> usize {
+/// The items for walking over so many average elements of a value.
+pub(super) fn visits_for(elements: usize, value: ValueRef<'_>) -> usize {
+    elements / ITEM_VISITS + bytes_of(elements, value) / ITEM_BYTES
+}
+
+/// The items for handling each of a command's sets. `skipped` keys come before them.
+fn sizes(command: &Command, keyspace: &Keyspace, skipped: usize) -> Vec<usize> {
     let Touches::Keys(keys) = command.touches() else {
-        return 0;
+        return Vec::new();
     };
     let sets = keys
         .iter()
         .skip(skipped)
         .map(|key| Some(keyspace.get(key)?.value()));
-    let smallest = sets
-        .map(|set| set.map_or(0, |set| items_for(set.len(), set)))
-        .min();
-    smallest.unwrap_or(0).saturating_mul(keys.len())
+    sets.map(|set| set.map_or(0, |set| items_for(set.len(), set)))
+        .collect()
+}
+
+/// The items for an intersection, which looks up the members of its smallest set.
+pub(super) fn intersecting(command: &Command, keyspace: &Keyspace, skipped: usize) -> usize {
+    let sizes = sizes(command, keyspace, skipped);
+    sizes
+        .iter()
+        .min()
+        .map_or(0, |smallest| smallest.saturating_mul(skipped + sizes.len()))
+}
+
+/// The items for a difference, in which no set costs more than the first.
+pub(super) fn subtracting(command: &Command, keyspace: &Keyspace, skipped: usize) -> usize {
+    let sizes = sizes(command, keyspace, skipped);
+    sizes
+        .iter()
+        .map(|&size| size.min(sizes[0]))
+        .fold(0, usize::saturating_add)
 }
 
 fn bytes_of(elements: usize, value: ValueRef<'_>) -> usize {
@@ -161,12 +185,55 @@ pub struct Estimate<'a> {
     keyspace: &'a Keyspace,
     /// The items for the largest value that an earlier command may have created or renamed. Any later key may have that value.
     unseen: usize,
+    /// The time at which the commands run, if any field of a hash has expired by then.
+    expired_by: Option<Millis>,
+    /// The hashes whose expired fields were counted. Only the first command drops them.
+    refreshed: KeySet,
 }
 
 impl<'a> Estimate<'a> {
     #[must_use]
     pub fn new(keyspace: &'a Keyspace) -> Estimate<'a> {
-        Estimate { keyspace, unseen: 0 }
+        Estimate {
+            keyspace,
+            unseen: 0,
+            expired_by: None,
+            refreshed: KeySet::default(),
+        }
+    }
+
+    /// Also counts the fields of hashes that have expired by this time, since they are dropped before a command runs.
+    #[must_use]
+    pub fn at(mut self, now: Millis) -> Estimate<'a> {
+        self.expired_by = self.keyspace.has_expired_fields(now).then_some(now);
+        self
+    }
+
+    /// The items for dropping the expired fields of these keys. They are counted only until that is known to take long.
+    pub(crate) fn of_expired<'k>(&mut self, keys: impl IntoIterator<Item = &'k Bytes>) -> usize {
+        let Some(now) = self.expired_by else { return 0 };
+        let (keyspace, mut items) = (self.keyspace, 0);
+        for key in keys {
+            if let Some(stored) = keyspace.get(key)
+                && stored.value().next_expiry().is_some_and(|at| at <= now)
+                && self.refreshed.insert(key.clone())
+            {
+                items += hash::count_expired(stored.value(), now, LONG_WORK_ITEMS + 1 - items);
+            }
+            if items > LONG_WORK_ITEMS {
+                self.expired_by = None;
+                break;
+            }
+        }
+        items
+    }
+
+    /// The same for the hashes of a sweep.
+    pub(crate) fn of_sweep(&mut self) -> usize {
+        let Some(now) = self.expired_by else { return 0 };
+        let hashes = self.keyspace.expiring_fields(now).take(EXPIRE_KEYS_MAX);
+        let keys: Vec<Bytes> = hashes.map(|(_, key)| key).collect();
+        self.of_expired(&keys)
     }
 
     /// The items of the next commands, beyond [`Command::items`].
@@ -178,6 +245,14 @@ impl<'a> Estimate<'a> {
     }
 
     fn of_one(&mut self, command: &Command) -> usize {
+        let expired = match self.expired_by.map(|_| command.touches()) {
+            Some(Touches::Keys(keys)) => self.of_expired(keys),
+            _ => 0,
+        };
+        self.declared(command).saturating_add(expired)
+    }
+
+    fn declared(&mut self, command: &Command) -> usize {
         let work = match command {
             Command::Redo(redo) => return self.of(&redo.commands),
             _ => command.spec().map_or(Work::Arguments, |spec| spec.work),
@@ -199,10 +274,7 @@ impl<'a> Estimate<'a> {
                     self.unseen
                 };
             }
-            Work::Visits(extent) => sum(&|value| {
-                let elements = extent.of(args, value);
-                elements / ITEM_VISITS + bytes_of(elements, value) / ITEM_BYTES
-            }),
+            Work::Visits(extent) => sum(&|value| visits_for(extent.of(args, value), value)),
             Work::Handles(extent) => sum(&|value| items_for(extent.of(args, value), value)),
             // A flat string is copied. Of one in chunks, only the new ones are written.
             Work::Extends(end) => match command.values(keyspace).find_map(ValueRef::as_str) {
@@ -225,6 +297,7 @@ impl Overlay<'_> {
     #[must_use]
     pub fn work_of(&self, command: &Command) -> usize {
         Estimate::new(self.base())
+            .at(self.now())
             .of_one(command)
             .saturating_add(command.items())
     }

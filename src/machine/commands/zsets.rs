@@ -336,25 +336,15 @@ pub(crate) fn take(
     count: usize,
 ) -> Result<Option<Vec<(Reply, Reply)>>, Reply> {
     view.edit(key, Kind::Zset, |value| {
-        let all = zset::iter(value.view());
-        let wanted: Vec<(Bytes, Score)> = if from_top {
-            all.rev()
-                .take(count)
-                .map(|(item, score)| (item.to_bytes(), score))
-                .collect()
-        } else {
-            all.take(count)
-                .map(|(item, score)| (item.to_bytes(), score))
-                .collect()
-        };
-        for (member, _) in &wanted {
-            zset::remove(value, member);
+        let len = value.len();
+        let count = count.min(len);
+        let ranks = if from_top { len - count..len } else { 0..count };
+        let mut pairs: Vec<(Reply, Reply)> = zset::range(value.view(), ranks.clone()).map(pair).collect();
+        if from_top {
+            pairs.reverse();
         }
-        let changed = !wanted.is_empty();
-        let pairs = wanted
-            .into_iter()
-            .map(|(member, score)| (Reply::Bulk(member), double(score)));
-        (pairs.collect(), changed)
+        zset::remove_range(value, ranks);
+        (pairs, count > 0)
     })
 }
 
@@ -433,7 +423,7 @@ fn zrandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         None => draw.of_few(all().collect(), &mut numbers),
         Some(members) => {
             let one = |numbers: &mut Numbers| {
-                let (name, score) = members.random(&mut || numbers.next())?;
+                let (name, score) = numbers.member(members)?;
                 Some(pair((Item::Blob(name), *score)))
             };
             draw.of_many(members.len(), all, one, &mut numbers)

@@ -126,8 +126,9 @@ impl<'a> Reader<'a> {
         if whole > compressed.len().saturating_mul(LZF_EXPANSION_MAX) {
             return Err(Refused::Format);
         }
-        if whole > BULK_BYTES_MAX {
-            return Err(Refused::TooLarge(BULK_BYTES_MAX));
+        let most = BULK_BYTES_MAX.min(self.budget.limit);
+        if whole > most {
+            return Err(Refused::TooLarge(most));
         }
         lzf_rust::decompress_into_vec(compressed, whole).map_err(|_| Refused::Format)
     }

@@ -74,8 +74,10 @@ pub(crate) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool)
             command.run(&mut buffer)
         };
         let is_write = command.is_write();
-        let refused =
-            is_write && may_reply_too_much(command, view.base()) && tried().weight() > REPLIES_BYTES_MAX;
+        let refused = is_write
+            && may_reply_too_much(command, view.base())
+            && !command.stores_result()
+            && tried().weight() > REPLIES_BYTES_MAX;
         let reply = (!refused).then(|| run_one(command, view, full));
         view.end_transaction();
         let weight = reply.as_ref().map_or(0, Reply::weight);

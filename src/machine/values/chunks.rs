@@ -95,6 +95,9 @@ impl Chunks {
         for (position, part) in parts(at..at + bytes.len()) {
             let (here, later) = bytes.split_at(part.len());
             bytes = later;
+            if self.all[position][part.clone()] == *here {
+                continue;
+            }
             let mut changed = [0; CHUNK_BYTES];
             changed.copy_from_slice(&self.all[position]);
             changed[part].copy_from_slice(here);
@@ -114,9 +117,8 @@ fn shared(chunk: Blob) -> Blob {
 /// Compares digests first, so that a changed string is told from its predecessor at once.
 impl PartialEq for Chunks {
     fn eq(&self, other: &Chunks) -> bool {
-        let is_same = |(one, other): (&Blob, &Blob)| one.as_ptr() == other.as_ptr() || one == other;
         (self.len, self.digest) == (other.len, other.digest)
-            && (self.all.ptr_eq(&other.all) || self.all.iter().zip(&other.all).all(is_same))
+            && (self.all.ptr_eq(&other.all) || self.changed_since(other).is_empty())
     }
 }
 

@@ -147,6 +147,12 @@ impl Expiring {
         last.is_some_and(|last| last <= now) && self.times.len() == self.fields.len()
     }
 
+    /// The fields that expire at `now` or before.
+    pub(super) fn expired(&self, now: Millis) -> impl Iterator<Item = &Key> {
+        let due = self.in_order.iter().take_while(move |(at, _)| *at <= now);
+        due.map(|(_, field)| field)
+    }
+
     /// Removes the fields that expire at `now` or before; returns how many.
     pub(super) fn drop_expired(&mut self, now: Millis) -> usize {
         let before = self.fields.len();
@@ -155,12 +161,11 @@ impl Expiring {
             *self = Expiring::of(Value::empty(Kind::Hash));
             return before;
         }
-        while let Some((at, field)) = self.in_order.get_min().cloned()
-            && at <= now
-        {
-            self.persist(&field);
-            hash::remove(&mut self.fields, &field);
+        let expired: Vec<Key> = self.expired(now).cloned().collect();
+        for field in &expired {
+            self.persist(field);
         }
+        hash::remove_all(&mut self.fields, &expired);
         before - self.fields.len()
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::expiring::Expiring;
-use super::packed::push;
+use super::packed::{Items, fits, insert_at};
 use super::{Blob, Item, Kind, Large, Members, Packed, Value, ValueRef};
 use crate::rules::Rules;
 use quorate_base::Millis;
@@ -62,30 +62,35 @@ fn members_mut(large: &mut Arc<Large>) -> &mut Members<Blob> {
 }
 
 /// Where a field and its value are among packed bytes, or else the number of fields.
-fn find(packed: &Packed, field: &[u8]) -> Result<Range<usize>, usize> {
-    let (mut items, mut count) = (packed.items(), 0);
+fn find(bytes: &[u8], field: &[u8]) -> Result<Range<usize>, usize> {
+    let (mut items, mut count) = (Items::of(bytes), 0);
     loop {
-        let start = packed.bytes() - items.rest().len();
+        let start = bytes.len() - items.rest().len();
         let (Some(name), Some(_)) = (items.next(), items.next()) else {
             return Err(count);
         };
         if name == field {
-            return Ok(start..packed.bytes() - items.rest().len());
+            return Ok(start..bytes.len() - items.rest().len());
         }
         count += 1;
     }
 }
 
-/// Replaces a range of packed bytes by these items.
-fn splice(packed: &Packed, range: Range<usize>, items: &[&[u8]]) -> Packed {
-    let old = packed.as_bytes();
-    let mut bytes = Vec::with_capacity(old.len() + items.iter().map(|item| item.len() + 5).sum::<usize>());
-    bytes.extend_from_slice(&old[..range.start]);
-    for item in items {
-        push(&mut bytes, item);
+/// Sets a field among packed bytes; returns whether it is new. `None`: the hash has to become large first.
+fn set_packed(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], rules: Rules) -> Option<bool> {
+    let found = find(bytes, field);
+    let is_new = found.is_err();
+    let stays_ordered = rules >= Rules::COMPACT_VALUES
+        && field.len().max(value.len()) <= ORDERED_ITEM_BYTES_MAX
+        && !matches!(found, Err(ORDERED_FIELDS_MAX..));
+    if !stays_ordered && !fits(bytes, field.len() + value.len() + 5) {
+        return None;
     }
-    bytes.extend_from_slice(&old[range.end..]);
-    Packed::from_bytes(&bytes)
+    let range = found.unwrap_or(bytes.len()..bytes.len());
+    let at = range.start;
+    bytes.drain(range);
+    insert_at(bytes, at, &[field, value]);
+    Some(is_new)
 }
 
 /// The hash that [`insert`] would make of these fields, in one step. `None` if it might not be packed, or a field comes twice.
@@ -135,20 +140,35 @@ pub fn insert(hash: &mut Value, field: &[u8], value: &[u8], rules: Rules) -> boo
     set(hash, field, value, rules)
 }
 
+/// As [`insert`] for fields and values in turns; returns how many fields are new.
+pub(crate) fn insert_all(hash: &mut Value, mut pairs: &[Bytes], rules: Rules) -> usize {
+    let mut added = 0;
+    if let Value::Packed(_, packed) = hash {
+        let mut bytes = packed.draft();
+        while let [field, value, rest @ ..] = pairs
+            && let Some(is_new) = set_packed(&mut bytes, field, value, rules)
+        {
+            added += usize::from(is_new);
+            pairs = rest;
+        }
+        *packed = Packed::from_bytes(&bytes);
+    }
+    let rest = pairs.chunks_exact(2);
+    added
+        + rest
+            .filter(|pair| insert(hash, &pair[0], &pair[1], rules))
+            .count()
+}
+
 /// Sets the value of a field, and keeps the time at which it expires; returns whether it is new.
 pub fn set(hash: &mut Value, field: &[u8], value: &[u8], rules: Rules) -> bool {
     if let Some(new) = change_expiring(hash, |expiring| set(expiring.fields_mut(), field, value, rules)) {
         return new;
     }
     if let Value::Packed(_, packed) = hash {
-        let found = find(packed, field);
-        let is_new = found.is_err();
-        let stays_ordered = rules >= Rules::COMPACT_VALUES
-            && field.len().max(value.len()) <= ORDERED_ITEM_BYTES_MAX
-            && !matches!(found, Err(ORDERED_FIELDS_MAX..));
-        if stays_ordered || packed.fits(field.len() + value.len() + 5) {
-            let range = found.unwrap_or(packed.bytes()..packed.bytes());
-            *packed = splice(packed, range, &[field, value]);
+        let mut bytes = packed.draft();
+        if let Some(is_new) = set_packed(&mut bytes, field, value, rules) {
+            *packed = Packed::from_bytes(&bytes);
             return is_new;
         }
         let all = packed.items().pairs();
@@ -165,23 +185,40 @@ pub fn set(hash: &mut Value, field: &[u8], value: &[u8], rules: Rules) -> bool {
 
 /// Removes a field; returns whether it was there.
 pub fn remove(hash: &mut Value, field: &[u8]) -> bool {
+    remove_all(hash, &[field]) > 0
+}
+
+/// Removes fields; returns how many were there.
+pub(crate) fn remove_all<T: AsRef<[u8]>>(hash: &mut Value, all: &[T]) -> usize {
     let expiring = |expiring: &mut Expiring| {
-        expiring.persist(field);
-        remove(expiring.fields_mut(), field)
+        for field in all {
+            expiring.persist(field.as_ref());
+        }
+        remove_all(expiring.fields_mut(), all)
     };
-    if let Some(there) = change_expiring(hash, expiring) {
-        return there;
+    if let Some(removed) = change_expiring(hash, expiring) {
+        return removed;
     }
+    let all = all.iter().map(T::as_ref);
     match hash {
         Value::Packed(_, packed) => {
-            let Ok(range) = find(packed, field) else {
-                return false;
-            };
-            *packed = splice(packed, range, &[]);
-            true
+            let (mut bytes, mut removed) = (packed.draft(), 0);
+            for field in all {
+                if let Ok(range) = find(&bytes, field) {
+                    bytes.drain(range);
+                    removed += 1;
+                }
+            }
+            if removed > 0 {
+                *packed = Packed::from_bytes(&bytes);
+            }
+            removed
         }
-        Value::Large(large) => members_mut(large).remove(field).is_some(),
-        _ => false,
+        Value::Large(large) => {
+            let members = members_mut(large);
+            all.filter(|field| members.remove(field).is_some()).count()
+        }
+        _ => 0,
     }
 }
 
@@ -248,4 +285,10 @@ pub(super) fn drop_expired(hash: &mut Value, now: Millis) -> usize {
         return 0;
     }
     change_expiring(hash, |expiring| expiring.drop_expired(now)).unwrap_or(0)
+}
+
+/// How many fields [`Value::drop_expired`] would remove one by one, counted up to `most`.
+pub(crate) fn count_expired(hash: ValueRef<'_>, now: Millis, most: usize) -> usize {
+    let partly = expiring(hash).filter(|expiring| !expiring.has_expired(now));
+    partly.map_or(0, |expiring| expiring.expired(now).take(most).count())
 }

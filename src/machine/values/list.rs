@@ -8,6 +8,7 @@ use imbl::Vector;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::packed::{fits, insert_at};
 use super::{Blob, Item, Large, Packed, Value, ValueRef, diff};
 use crate::Rules;
 
@@ -132,6 +133,22 @@ impl Sequence {
         self.uncount(self.at(index), &old);
     }
 
+    /// Pops the other elements or copies the kept ones, whichever are fewer.
+    fn trim(&mut self, kept: Range<usize>) {
+        if kept.len() < self.len() / 2 {
+            let first = self.at(kept.start);
+            let rest = Sequence::new(first, self.elements.focus().narrow(kept).into_iter().cloned());
+            *self = rest;
+            return;
+        }
+        for _ in kept.end..self.len() {
+            self.pop(End::Right);
+        }
+        for _ in 0..kept.start {
+            self.pop(End::Left);
+        }
+    }
+
     /// Lets `edit` change the elements from `changed` to the nearer end, which are numbered anew. It also gets the index of the first.
     fn rewrite(&mut self, changed: Range<usize>, rules: Rules, edit: impl FnOnce(&mut Vec<Blob>, usize)) {
         let behind = self.len() - changed.start;
@@ -254,20 +271,27 @@ fn change<R>(
     packed: impl for<'a> FnOnce(&mut Vec<&'a [u8]>, &'a [u8]) -> R,
     large: impl FnOnce(&mut Sequence) -> R,
 ) -> R {
-    if let Value::Packed(kind, old) = list {
-        if old.fits(new.len()) {
-            let old = old.clone();
-            let mut items: Vec<&[u8]> = old.items().collect();
-            let result = packed(&mut items, new);
-            *list = Value::Packed(*kind, Packed::of(&items));
-            return result;
-        }
+    if let Value::Packed(kind, old) = list
+        && old.fits(new.len())
+    {
+        let old = old.clone();
+        let mut items: Vec<&[u8]> = old.items().collect();
+        let result = packed(&mut items, new);
+        *list = Value::Packed(*kind, Packed::of(&items));
+        return result;
+    }
+    large(sequence_mut(list))
+}
+
+/// Makes the list a [`Sequence`], if it isn't one.
+fn sequence_mut(list: &mut Value) -> &mut Sequence {
+    if let Value::Packed(_, old) = list {
         let elements = Sequence::new(0, old.items().map(Blob::from));
         *list = Value::Large(Arc::new(Large::List(elements)));
     }
     match list {
         Value::Large(it) => match Arc::make_mut(it) {
-            Large::List(sequence) => large(sequence),
+            Large::List(sequence) => sequence,
             other => unreachable!("expected a list, found {other:?}"),
         },
         other => unreachable!("expected a list, found {other:?}"),
@@ -319,15 +343,28 @@ pub fn iter(list: ValueRef<'_>, from: End) -> Box<dyn Iterator<Item = Item<'_>> 
 }
 
 pub fn push(list: &mut Value, end: End, element: &[u8]) {
-    change(
-        list,
-        element,
-        |items, new| match end {
-            End::Left => items.insert(0, new),
-            End::Right => items.push(new),
-        },
-        |sequence| sequence.push(end, Blob::from(element)),
-    );
+    push_all(list, end, &[element]);
+}
+
+/// Pushes elements one after another.
+pub fn push_all<T: AsRef<[u8]>>(list: &mut Value, end: End, mut elements: &[T]) {
+    if let Value::Packed(_, packed) = list {
+        let mut bytes = packed.draft();
+        while let [element, rest @ ..] = elements
+            && fits(&bytes, element.as_ref().len())
+        {
+            let at = if end == End::Left { 0 } else { bytes.len() };
+            insert_at(&mut bytes, at, &[element.as_ref()]);
+            elements = rest;
+        }
+        *packed = Packed::from_bytes(&bytes);
+    }
+    if !elements.is_empty() {
+        let sequence = sequence_mut(list);
+        for element in elements {
+            sequence.push(end, Blob::from(element.as_ref()));
+        }
+    }
 }
 
 /// Removes up to `count` elements from an end and returns them.
@@ -377,42 +414,53 @@ pub fn insert(list: &mut Value, index: usize, element: &[u8], rules: Rules) {
 
 /// Removes all elements outside of `kept`.
 pub fn trim(list: &mut Value, kept: Range<usize>) {
-    let right = list.len() - kept.end;
-    pop(list, End::Left, kept.start);
-    pop(list, End::Right, right);
+    change(
+        list,
+        &[],
+        |items, _| {
+            items.truncate(kept.end);
+            items.drain(..kept.start);
+        },
+        |sequence| sequence.trim(kept.clone()),
+    );
 }
 
 /// Removes up to `most` elements equal to `element`, beginning at an end; returns how many.
 pub fn remove(list: &mut Value, end: End, most: usize, element: &[u8], rules: Rules) -> usize {
     let len = list.len();
-    let found: Vec<usize> = iter(list.view(), end)
+    let mut found: Vec<usize> = iter(list.view(), end)
         .enumerate()
         .filter(|(_, item)| **item == *element)
         .take(most)
         .map(|(at, _)| if end == End::Left { at } else { len - 1 - at })
         .collect();
-    let (Some(&one), Some(&other)) = (found.first(), found.last()) else {
+    if end == End::Right {
+        found.reverse();
+    }
+    let (Some(&lowest), Some(&highest)) = (found.first(), found.last()) else {
         return 0;
-    };
-    let gone = |at: usize| match end {
-        End::Left => found.binary_search(&at).is_ok(),
-        End::Right => found.binary_search_by(|it| at.cmp(it)).is_ok(),
     };
     change(
         list,
         &[],
-        |items, _| {
-            let mut at = 0..;
-            items.retain(|_| !at.next().is_some_and(gone));
-        },
+        |items, _| remove_at(items, 0, &found),
         |sequence| {
-            sequence.rewrite(one.min(other)..one.max(other) + 1, rules, |part, first| {
-                let mut at = first..;
-                part.retain(|_| !at.next().is_some_and(gone));
+            sequence.rewrite(lowest..highest + 1, rules, |part, first| {
+                remove_at(part, first, &found)
             });
         },
     );
     found.len()
+}
+
+/// Removes the elements with these ascending indexes from a part of a list that begins at `first`.
+fn remove_at<T>(part: &mut Vec<T>, first: usize, indexes: &[usize]) {
+    let (mut at, mut gone) = (first, indexes.iter().copied().peekable());
+    part.retain(|_| {
+        let stays = gone.next_if_eq(&at).is_none();
+        at += 1;
+        stays
+    });
 }
 
 /// Converts a Redis index, which counts from the end if it is negative. `None` if it lies before the first element.

@@ -2,7 +2,9 @@
 //! hashes. A `SCAN` cursor is a position in that order, which stays valid whatever is added and removed, and a random
 //! member is found without counting.
 
+use std::borrow::Borrow;
 use std::cmp::Ordering;
+use std::ops::Bound;
 
 use imbl::OrdMap;
 use serde::de::{Error, SeqAccess, Visitor};
@@ -39,6 +41,68 @@ impl PartialOrd for Member {
     fn partial_cmp(&self, other: &Member) -> Option<Ordering> {
         Some(self.cmp(other))
     }
+}
+
+/// A stored or a borrowed name, in the order of [`Member`]. With it, a lookup needn't copy the name.
+trait Named {
+    fn place(&self) -> u64;
+    fn text(&self) -> &[u8];
+}
+
+impl Named for Member {
+    fn place(&self) -> u64 {
+        self.hash
+    }
+
+    fn text(&self) -> &[u8] {
+        &self.name
+    }
+}
+
+impl Named for (u64, &[u8]) {
+    fn place(&self) -> u64 {
+        self.0
+    }
+
+    fn text(&self) -> &[u8] {
+        self.1
+    }
+}
+
+impl<'a> Borrow<dyn Named + 'a> for Member {
+    fn borrow(&self) -> &(dyn Named + 'a) {
+        self
+    }
+}
+
+impl Ord for dyn Named + '_ {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let by_hash = self.place().cmp(&other.place());
+        by_hash.then_with(|| self.text().cmp(other.text()))
+    }
+}
+
+impl PartialOrd for dyn Named + '_ {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for dyn Named + '_ {
+    fn eq(&self, other: &Self) -> bool {
+        self.place() == other.place() && self.text() == other.text()
+    }
+}
+
+impl Eq for dyn Named + '_ {}
+
+/// Speeds up a series of [`Members::random`] on one collection, without changing what is drawn. No member may be added meanwhile.
+#[derive(Debug, Default)]
+pub struct Buckets {
+    /// How many members each had when they were counted.
+    sizes: Vec<u8>,
+    draws: usize,
 }
 
 impl From<Blob> for Member {
@@ -173,13 +237,15 @@ impl<V: MemberValue> Members<V> {
 
     #[must_use]
     pub fn get(&self, name: &[u8]) -> Option<&V> {
-        self.tree.get(&Member::from(Blob::from(name)))
+        let wanted: &dyn Named = &(xxh3_64(name), name);
+        self.tree.get(wanted)
     }
 
     /// The stored copy of a name, so that a second index (a sorted set's order by score) needs no copy of its own.
     #[must_use]
     pub fn name(&self, name: &[u8]) -> Option<&Blob> {
-        let (member, _) = self.tree.get_key_value(&Member::from(Blob::from(name)))?;
+        let wanted: &dyn Named = &(xxh3_64(name), name);
+        let (member, _) = self.tree.get_key_value(wanted)?;
         Some(&member.name)
     }
 
@@ -202,9 +268,9 @@ impl<V: MemberValue> Members<V> {
     }
 
     pub fn remove(&mut self, name: &[u8]) -> Option<V> {
-        let member = Member::from(Blob::from(name));
-        let old = self.tree.remove(&member)?;
-        self.uncount(member.hash, &old);
+        let wanted: &dyn Named = &(xxh3_64(name), name);
+        let old = self.tree.remove(wanted)?;
+        self.uncount(wanted.place(), &old);
         self.bytes -= name.len() + 16;
         Some(old)
     }
@@ -230,17 +296,13 @@ impl<V: MemberValue> Members<V> {
     /// Members from `cursor` on: at least `count`, unless the collection ends or the page reaches
     /// [`SCAN_PAGE_BYTES_MAX`] first. Members with the same cursor are always on the same page.
     pub fn page(&self, cursor: Cursor, count: usize) -> Page<(&Blob, &V)> {
-        let from = Member {
-            hash: cursor.first_hash(),
-            name: Blob::from(&[][..]),
-        };
         let bytes_max = match cursor {
             Cursor::Short(_) => SCAN_PAGE_BYTES_MAX,
             Cursor::Long(_) => usize::MAX,
         };
         let (mut page, mut bytes) = (Vec::new(), 0);
         let mut last = 0;
-        for (member, value) in self.tree.range(from..) {
+        for (member, value) in self.starting_at(cursor.first_hash()) {
             let at = cursor.at(member.hash);
             if (page.len() >= count || bytes >= bytes_max) && at != last {
                 return (page, at);
@@ -256,28 +318,48 @@ impl<V: MemberValue> Members<V> {
     ///
     /// The range of hashes is divided into buckets of about eight members. A bucket and one of 64 places in it are
     /// drawn, and drawn again if there is no member at that place.
-    pub fn random(&self, random: &mut dyn FnMut() -> u64) -> Option<(&Blob, &V)> {
+    pub fn random(&self, buckets: &mut Buckets, random: &mut dyn FnMut() -> u64) -> Option<(&Blob, &V)> {
         const PLACES: u64 = 64;
         const TRIES: usize = 1000;
+        /// Counting so many members costs about as much as the misses of one draw.
+        const COUNTED_PER_DRAW: usize = 128;
         let bits = (self.len() as u64 / 8).max(1).ilog2();
-        let at_hash = |hash| Member {
-            hash,
-            name: Blob::from(&[][..]),
-        };
         let width = u64::MAX.checked_shr(bits).unwrap_or(0);
+        let bucket_of = |hash: u64| hash.checked_shr(u64::BITS - bits).unwrap_or(0) as usize;
+        let count = 1_usize << bits;
+        // Once they were counted, that is repeated whenever removals have halved their number.
+        if buckets.sizes.len() != count && buckets.draws > self.len() / COUNTED_PER_DRAW {
+            buckets.sizes = vec![0; count];
+            for member in self.tree.keys() {
+                let size = &mut buckets.sizes[bucket_of(member.hash)];
+                *size = size.saturating_add(1);
+            }
+        }
+        buckets.draws += 1;
         for _ in 0..TRIES {
             let start = random() & !width;
             let place = usize::try_from(random() % PLACES).unwrap_or(0);
-            let range = self.tree.range(at_hash(start)..);
+            let size = buckets.sizes.get(bucket_of(start));
+            if size.is_some_and(|size| place >= usize::from(*size)) {
+                continue;
+            }
+            let range = self.starting_at(start);
             let mut bucket = range.take_while(|(member, _)| member.hash - start <= width);
             if let Some((member, value)) = bucket.nth(place) {
                 return Some((&member.name, value));
             }
         }
         // So many misses mean that somebody has chosen names with similar hashes. Any member will do.
-        let first = self.tree.range(at_hash(random())..).next();
+        let first = self.starting_at(random()).next();
         let (member, value) = first.or_else(|| self.tree.get_min().map(|(m, w)| (m, w)))?;
         Some((&member.name, value))
+    }
+
+    /// The members with this hash or a greater one.
+    fn starting_at(&self, hash: u64) -> impl Iterator<Item = (&Member, &V)> {
+        let first: &dyn Named = &(hash, &b""[..]);
+        self.tree
+            .range::<_, dyn Named>((Bound::Included(first), Bound::Unbounded::<&dyn Named>))
     }
 
     /// See [`super::Value::pieces`].
@@ -311,8 +393,14 @@ impl<V: MemberValue> Members<V> {
 
 impl<V: MemberValue> FromIterator<(Blob, V)> for Members<V> {
     fn from_iter<T: IntoIterator<Item = (Blob, V)>>(all: T) -> Self {
+        let mut all: Vec<(u64, Blob, V)> = all
+            .into_iter()
+            .map(|(name, value)| (Blob::hash(&name), name, value))
+            .collect();
+        // In the tree's order, each insert finds its nodes in the processor's cache.
+        all.sort_by_key(|(hash, ..)| *hash);
         let mut members = Members::default();
-        for (name, value) in all {
+        for (_, name, value) in all {
             members.insert(name, value);
         }
         members
@@ -440,7 +528,9 @@ mod tests {
         };
         let mut drawn = std::collections::BTreeMap::new();
         for _ in 0..300_000 {
-            let (name, ()) = members.random(&mut random).expect("there are some");
+            let (name, ()) = members
+                .random(&mut Buckets::default(), &mut random)
+                .expect("there are some");
             *drawn.entry(name.to_vec()).or_insert(0) += 1;
         }
         assert_eq!(drawn.len(), 300);

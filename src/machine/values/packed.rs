@@ -60,7 +60,14 @@ impl Packed {
     /// Whether another item of `more` bytes fits.
     #[must_use]
     pub fn fits(&self, more: usize) -> bool {
-        self.bytes() + more + 5 <= PACKED_BYTES_MAX
+        fits(&self.0, more)
+    }
+
+    /// A copy of the bytes to be edited, with capacity for a short item.
+    pub(super) fn draft(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.bytes() + 128);
+        bytes.extend_from_slice(&self.0);
+        bytes
     }
 
     #[must_use]
@@ -72,6 +79,21 @@ impl Packed {
     pub fn hash_by_bytes(&self) -> u64 {
         xxh3_64(&self.0)
     }
+}
+
+/// As [`Packed::fits`], for a draft.
+pub(super) fn fits(bytes: &[u8], more: usize) -> bool {
+    bytes.len() + more + 5 <= PACKED_BYTES_MAX
+}
+
+/// Inserts items at a position between two others.
+pub(super) fn insert_at(bytes: &mut Vec<u8>, at: usize, items: &[&[u8]]) {
+    let before = bytes.len();
+    for item in items {
+        push(bytes, item);
+    }
+    let added = bytes.len() - before;
+    bytes[at..].rotate_right(added);
 }
 
 /// Appends an item after its length.
@@ -143,6 +165,14 @@ pub enum Item<'a> {
 }
 
 impl Item<'_> {
+    /// The bytes for a large value. Those of another one are shared.
+    pub(super) fn to_blob(self) -> Blob {
+        match self {
+            Item::Blob(blob) => blob.clone(),
+            short => Blob::from(&short[..]),
+        }
+    }
+
     /// The bytes for a reply; long ones are shared, not copied.
     #[must_use]
     pub fn to_bytes(self) -> Bytes {

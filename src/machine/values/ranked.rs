@@ -55,7 +55,24 @@ fn key(entry: &Entry) -> (Score, &[u8]) {
     (entry.0, &entry.1)
 }
 
+/// The number of entries in these runs.
+fn total(runs: &[Run]) -> usize {
+    runs.iter().map(Run::len).sum()
+}
+
 impl Ranked {
+    /// From entries in any order.
+    pub(crate) fn of(mut entries: Vec<Entry>) -> Ranked {
+        entries.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1[..].cmp(&b.1[..])));
+        let len = entries.len();
+        let mut rest = entries.into_iter();
+        let runs = (0..len.div_ceil(RUN_MAX)).map(|_| Run::new(rest.by_ref().take(RUN_MAX).collect()));
+        Ranked {
+            runs: runs.collect(),
+            len,
+        }
+    }
+
     /// Number of entries before the first one for which `before` is false. It must be false for all later ones, too.
     pub(crate) fn partition_point(&self, before: impl Fn(&Entry) -> bool) -> usize {
         let (run, at) = self.place(before);
@@ -82,17 +99,15 @@ impl Ranked {
 
     /// Number of entries in the runs before this one, added up from the nearer end.
     fn ahead(&self, run: usize) -> usize {
-        if run > self.runs.len() / 2 {
-            let behind: usize = self
-                .runs
-                .iter()
-                .rev()
-                .take(self.runs.len() - run)
-                .map(Run::len)
-                .sum();
-            return self.len - behind;
+        let is_late = run > self.runs.len() / 2;
+        let mut wanted = if is_late { run..self.runs.len() } else { 0..run };
+        let (mut runs, mut sum) = (self.runs.focus(), 0);
+        while !wanted.is_empty() {
+            let (place, leaf) = runs.chunk_at(wanted.start);
+            sum += total(&leaf[wanted.start - place.start..wanted.end.min(place.end) - place.start]);
+            wanted.start = place.end;
         }
-        self.runs.iter().take(run).map(Run::len).sum()
+        if is_late { self.len - sum } else { sum }
     }
 
     /// Adds an entry, which must be new.
@@ -130,7 +145,34 @@ impl Ranked {
         Arc::make_mut(&mut found.entries).remove(at);
         found.len -= 1;
         self.len -= 1;
-        let len = found.len();
+        self.tidy(run);
+    }
+
+    /// Removes the entries at these ranks, which must lie within the set, and returns them.
+    pub(crate) fn drain(&mut self, ranks: Range<usize>) -> Vec<Entry> {
+        let mut gone = Vec::with_capacity(ranks.len());
+        let (mut run, mut from) = self.find(ranks.start);
+        while let Some(found) = self.runs.get_mut(run) {
+            let count = (found.len() - from).min(ranks.len() - gone.len());
+            gone.extend(Arc::make_mut(&mut found.entries).drain(from..from + count));
+            found.len -= count as u32;
+            if gone.len() == ranks.len() {
+                self.tidy(run);
+                break;
+            }
+            if from == 0 {
+                self.runs.remove(run);
+            } else {
+                (run, from) = (run + 1, 0);
+            }
+        }
+        self.len -= gone.len();
+        gone
+    }
+
+    /// Removes a run if it is empty, or joins it with the next one if both are short.
+    fn tidy(&mut self, run: usize) {
+        let len = self.runs[run].len();
         if len == 0 {
             self.runs.remove(run);
         } else if len < RUN_MAX / 8
@@ -159,16 +201,31 @@ impl Ranked {
         })
     }
 
-    /// The run of a rank, and the position in it.
+    /// The run of a rank, and the position in it. Searches from the nearer end, leaf by leaf of the vector.
     fn find(&self, rank: usize) -> (usize, usize) {
-        let mut left = rank;
-        for (at, run) in self.runs.iter().enumerate() {
-            if left < run.len() {
-                return (at, left);
-            }
-            left -= run.len();
+        if rank >= self.len {
+            return (self.runs.len(), 0);
         }
-        (self.runs.len(), 0)
+        let mut runs = self.runs.focus();
+        // A run, and the number of entries before it.
+        let (mut run, mut ahead) = if rank > self.len / 2 {
+            (self.runs.len(), self.len)
+        } else {
+            (0, 0)
+        };
+        while ahead > rank {
+            let (place, leaf) = runs.chunk_at(run - 1);
+            (run, ahead) = (place.start, ahead - total(leaf));
+        }
+        loop {
+            let (_, leaf) = runs.chunk_at(run);
+            for one in leaf {
+                if rank < ahead + one.len() {
+                    return (run, rank - ahead);
+                }
+                (run, ahead) = (run + 1, ahead + one.len());
+            }
+        }
     }
 }
 
@@ -209,6 +266,13 @@ mod tests {
             ranked.insert(entry(n));
         }
         check(&ranked, &model);
+        for ranks in [0..1, 0..3000, 700..15_000, 19_000..20_000] {
+            for mut ranked in [ranked.clone(), Ranked::of(model.clone())] {
+                let mut model = model.clone();
+                assert!(model.drain(ranks.clone()).eq(ranked.drain(ranks.clone())));
+                check(&ranked, &model);
+            }
+        }
         let kept = ranked.clone();
         for n in (0..count).map(|i| i * 6007 % count).take(19_900) {
             let at = model.partition_point(|other| key(other) < key(&entry(n)));

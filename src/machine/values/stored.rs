@@ -108,7 +108,8 @@ macro_rules! like_bytes {
 
         impl PartialEq for $name {
             fn eq(&self, other: &$name) -> bool {
-                self[..] == other[..]
+                let (one, other) = (&self[..], &other[..]);
+                std::ptr::eq(one, other) || one == other
             }
         }
 

@@ -87,6 +87,7 @@ impl PartialEq for Text<'_> {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Text::Chunks(one), Text::Chunks(other)) => one == other,
+            (Text::Blob(one), Text::Blob(other)) => one.hash() == other.hash() && one == other,
             _ => self.len() == other.len() && self.whole() == other.whole(),
         }
     }

@@ -8,7 +8,7 @@ use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::members::MemberValue;
-use super::packed::Items;
+use super::packed::{Items, push};
 use super::ranked::Ranked;
 use super::{Blob, Item, Kind, Large, Members, Packed, Value, ValueRef};
 
@@ -82,12 +82,20 @@ impl Scored {
     }
 
     fn of(all: impl IntoIterator<Item = (Score, Blob)>) -> Scored {
-        let mut scored = Scored::default();
-        for (score, name) in all {
-            scored.scores.insert(name.clone(), score);
-            scored.ranked.insert((score, name));
+        let all: Vec<(Score, Blob)> = all.into_iter().collect();
+        Scored {
+            scores: all.iter().map(|(score, name)| (name.clone(), *score)).collect(),
+            ranked: Ranked::of(all),
         }
-        scored
+    }
+
+    fn remove_range(&mut self, ranks: Range<usize>) {
+        let mut gone = self.ranked.drain(ranks);
+        // In the tree's order, each removal finds its nodes in the processor's cache.
+        gone.sort_by_cached_key(|(_, name)| Blob::hash(name));
+        for (_, name) in gone {
+            self.scores.remove(&name);
+        }
     }
 
     pub(super) fn pieces(&self, bytes: usize) -> impl Iterator<Item = Scored> {
@@ -142,17 +150,24 @@ impl<'de> Deserialize<'de> for Scored {
 }
 
 /// The scores and members of a packed sorted set.
-fn packed_entries(items: Items<'_>) -> Vec<(Score, &[u8])> {
+fn packed_entries(items: Items<'_>) -> impl Iterator<Item = (Score, &[u8])> {
     let score =
         |bytes: &[u8]| Score::new(bytes.try_into().map_or(0.0, f64::from_le_bytes)).unwrap_or_default();
-    items.pairs().map(|(bytes, name)| (score(bytes), name)).collect()
+    items.pairs().map(move |(bytes, name)| (score(bytes), name))
 }
 
 fn pack(entries: &[(Score, &[u8])]) -> Value {
-    let scores: Vec<[u8; 8]> = entries.iter().map(|(score, _)| score.to_le_bytes()).collect();
-    let pairs = scores.iter().zip(entries);
-    let items: Vec<&[u8]> = pairs.flat_map(|(score, (_, name))| [&score[..], *name]).collect();
-    Value::Packed(Kind::Zset, Packed::of(&items))
+    let mut bytes = Vec::with_capacity(entries.iter().map(|(_, name)| name.len() + 10).sum());
+    for (score, name) in entries {
+        push(&mut bytes, &score.to_le_bytes());
+        push(&mut bytes, name);
+    }
+    Value::Packed(Kind::Zset, Packed::from_bytes(&bytes))
+}
+
+/// Negative zero becomes zero, as in Redis's small sorted sets.
+fn stored(score: Score) -> Score {
+    Score::new(score.into_inner() + 0.0).unwrap_or(score)
 }
 
 enum View<'a> {
@@ -163,7 +178,7 @@ enum View<'a> {
 fn view(zset: ValueRef<'_>) -> View<'_> {
     match zset.large() {
         Some(Large::Zset(scored)) => View::Large(scored),
-        _ => View::Packed(packed_entries(zset.items())),
+        _ => View::Packed(packed_entries(zset.items()).collect()),
     }
 }
 
@@ -176,21 +191,20 @@ fn scored(large: &mut Arc<Large>) -> &mut Scored {
 
 #[must_use]
 pub fn score(zset: ValueRef<'_>, name: &[u8]) -> Option<Score> {
-    match view(zset) {
-        View::Packed(entries) => entries
-            .iter()
+    match large(zset) {
+        Some(scores) => scores.get(name).copied(),
+        None => packed_entries(zset.items())
             .find(|(_, other)| *other == name)
-            .map(|(score, _)| *score),
-        View::Large(scored) => scored.scores.get(name).copied(),
+            .map(|(score, _)| score),
     }
 }
 
-/// Adds a member or changes its score; returns the previous score. Negative zero becomes zero, as in Redis's small sorted sets.
+/// Adds a member or changes its score; returns the previous score.
 pub fn insert(zset: &mut Value, name: &[u8], score: Score) -> Option<Score> {
-    let score = Score::new(score.into_inner() + 0.0).unwrap_or(score);
+    let score = stored(score);
     if let Value::Packed(_, old) = zset {
         let old = old.clone();
-        let mut entries = packed_entries(old.items());
+        let mut entries: Vec<_> = packed_entries(old.items()).collect();
         if old.fits(name.len() + 9) {
             let before = entries.iter().position(|(_, other)| *other == name);
             let before = before.map(|at| entries.remove(at).0);
@@ -213,7 +227,7 @@ pub fn remove(zset: &mut Value, name: &[u8]) -> Option<Score> {
     match zset {
         Value::Packed(_, old) => {
             let old = old.clone();
-            let mut entries = packed_entries(old.items());
+            let mut entries: Vec<_> = packed_entries(old.items()).collect();
             let at = entries.iter().position(|(_, other)| *other == name)?;
             let (before, _) = entries.remove(at);
             *zset = pack(&entries);
@@ -221,6 +235,26 @@ pub fn remove(zset: &mut Value, name: &[u8]) -> Option<Score> {
         }
         Value::Large(large) => scored(large).remove(name),
         _ => None,
+    }
+}
+
+/// Removes the members at these ranks, which must lie within the set.
+pub fn remove_range(zset: &mut Value, ranks: Range<usize>) {
+    if ranks.is_empty() {
+        return;
+    }
+    match zset {
+        Value::Packed(_, old) => {
+            let old = old.clone();
+            let mut entries: Vec<_> = packed_entries(old.items()).collect();
+            entries.drain(ranks);
+            *zset = pack(&entries);
+        }
+        Value::Large(large) if ranks.len() == large.len() => {
+            *large = Arc::new(Large::Zset(Scored::default()))
+        }
+        Value::Large(large) => scored(large).remove_range(ranks),
+        _ => {}
     }
 }
 
@@ -267,21 +301,28 @@ pub fn iter(zset: ValueRef<'_>) -> Box<dyn DoubleEndedIterator<Item = (Item<'_>,
     range(zset, 0..zset.len())
 }
 
-/// Makes a sorted set, packed or large as its size requires.
+/// Makes a sorted set of different members, packed or large as its size requires.
 #[must_use]
-pub fn of<'a>(all: impl IntoIterator<Item = (&'a [u8], Score)>) -> Value {
-    let mut zset = Value::empty(Kind::Zset);
-    for (name, score) in all {
-        insert(&mut zset, name, score);
+pub fn of<'a>(all: impl IntoIterator<Item = (Item<'a>, Score)>) -> Value {
+    fn entry((name, score): (Item<'_>, Score)) -> (Score, Blob) {
+        (stored(score), name.to_blob())
     }
-    zset
+    let (mut zset, mut all) = (Value::empty(Kind::Zset), all.into_iter());
+    while matches!(zset, Value::Packed(..)) {
+        let Some((name, score)) = all.next() else {
+            return zset;
+        };
+        insert(&mut zset, &name, score);
+    }
+    let scored = Scored::of(iter(zset.view()).map(entry).chain(all.map(entry)));
+    Value::Large(Arc::new(Large::Zset(scored)))
 }
 
 /// The members of a large sorted set by name; `None` for a packed one.
 #[must_use]
 pub fn large(zset: ValueRef<'_>) -> Option<&Members<Score>> {
-    match view(zset) {
-        View::Large(scored) => Some(&scored.scores),
-        View::Packed(_) => None,
+    match zset.large()? {
+        Large::Zset(scored) => Some(&scored.scores),
+        _ => None,
     }
 }

@@ -20,18 +20,26 @@ pub(crate) struct Point {
     pub latitude: f64,
 }
 
+/// The mask at `n` has groups of 2^n ones and as many zeros in turns.
+const GROUPS: [u64; 6] = [
+    0x5555_5555_5555_5555,
+    0x3333_3333_3333_3333,
+    0x0f0f_0f0f_0f0f_0f0f,
+    0x00ff_00ff_00ff_00ff,
+    0x0000_ffff_0000_ffff,
+    0x0000_0000_ffff_ffff,
+];
+
 /// Inserts a zero in front of each bit of a number.
 fn spread(number: u32) -> u64 {
-    (0..32).fold(0, |spread, bit| {
-        spread | u64::from(number >> bit & 1) << (2 * bit)
-    })
+    let halve = |bits: u64, n: usize| (bits | (bits << (1_u32 << n))) & GROUPS[n];
+    (0..5).rev().fold(u64::from(number), halve)
 }
 
 /// The inverse of [`spread`]: drops every other bit.
 fn gather(bits: u64) -> u32 {
-    (0..32).fold(0, |number, bit| {
-        number | u32::from(bits >> (2 * bit) & 1 == 1) << bit
-    })
+    let join = |bits: u64, n: usize| (bits | (bits >> (1_u32 << n))) & GROUPS[n + 1];
+    (0..5).fold(bits & GROUPS[0], join) as u32
 }
 
 /// The number of the cell that contains a coordinate, if the range from -`most` to `most` has 2^`steps` cells.

@@ -1,5 +1,7 @@
 //! `GEOSEARCH`, `GEOSEARCHSTORE`, and the older `GEORADIUS…` commands.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 
@@ -8,17 +10,19 @@ use super::polygon::Polygon;
 use super::{coordinates, distance, float, place, point, unit};
 use crate::Rules;
 use crate::commands::args::{Args, parse_i64};
-use crate::commands::{Done, View, zsets};
+use crate::commands::work::items_for;
+use crate::commands::{Command, Done, View, bounded, zsets};
+use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
 use crate::overlay::room::size_of_new;
-use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
+use crate::values::{Item, ValueRef};
 use quorate_base::Reply;
 
 commands! {
     "geosearch" "Returns members within a circle, a box or a polygon." {
-        run: Called(geosearch), arity: -7, keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        run: Called(run), arity: -7, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(items),
         since: Rules::FIRST, version: "6.2.0", group: "geo", acl: &[Geo, Slow], tags: &[],
         docs: "arguments key,key,#0 from,oneof,?(member,string,=FROMMEMBER longitude_latitude,block,=FROMLONLAT(longitude,double \
             latitude,double)) by,oneof(circle,block(radius,double,=BYRADIUS unit,oneof(m,pure-token,=M km,pure-token,=KM \
@@ -29,8 +33,9 @@ commands! {
             withdist,pure-token,=WITHDIST,? withhash,pure-token,=WITHHASH,?",
     }
     "geosearchstore" "Stores members within a circle, a box or a polygon." {
-        run: Called(geosearchstore), arity: -8, keys: At(&[key_at(1, "OW update"), key_at(2, "RO access")]), across: WholeValues,
-        access: Writes(Amplifies, Stored(Events::ZSET, "geosearchstore"), Verbatim), misses: Sources, reply: AnySize, work: Visits(Whole),
+        run: Called(run), arity: -8, keys: At(&[key_at(1, "OW update"), key_at(2, "RO access")]), across: WholeValues,
+        access: Writes(Amplifies, Stored(Events::ZSET, "geosearchstore"), Verbatim), misses: Sources, reply: AnySize,
+        work: Computed(items),
         since: Rules::FIRST, version: "6.2.0", group: "geo", acl: &[Geo, Slow], tags: &[],
         docs: "arguments destination,key,#0 source,key,#1 from,oneof,?(member,string,=FROMMEMBER \
             longitude_latitude,block,=FROMLONLAT(longitude,double latitude,double)) by,oneof(circle,block(radius,double,=BYRADIUS \
@@ -41,29 +46,29 @@ commands! {
             storedist,pure-token,=STOREDIST,?",
     }
     "georadius" "Returns members around a place; may store them." {
-        run: Called(georadius), arity: -6,
+        run: Called(run), arity: -6,
         keys: FoundBy(keys, &[key_at(1, "RO access"), key_after("STORE", 6, "OW update"), key_after("STOREDIST", 6, "OW update")]),
         across: WholeValues,
         access: WritesIf(writes, Amplifies, Stored(Events::ZSET, "georadiusstore"), Verbatim), misses: FirstKey, reply: AnySize,
-        work: Visits(Whole),
+        work: Computed(items),
         since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
     "georadius_ro" "Returns members around a place." {
-        run: Called(georadius_ro), arity: -6, keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        run: Called(run), arity: -6, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(items),
         since: Rules::FIRST, version: "3.2.10", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
     "georadiusbymember" "Returns members around another; may store them." {
-        run: Called(georadiusbymember), arity: -5,
+        run: Called(run), arity: -5,
         keys: FoundBy(keys, &[key_at(1, "RO access"), key_after("STORE", 5, "OW update"), key_after("STOREDIST", 5, "OW update")]),
         across: WholeValues,
         access: WritesIf(writes, Amplifies, Stored(Events::ZSET, "georadiusstore"), Verbatim), misses: FirstKey, reply: AnySize,
-        work: Visits(Whole),
+        work: Computed(items),
         since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
     "georadiusbymember_ro" "Returns members around another." {
-        run: Called(georadiusbymember_ro), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        run: Called(run), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(items),
         since: Rules::FIRST, version: "3.2.10", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
 }
@@ -238,24 +243,20 @@ impl Search {
         Ok(())
     }
 
+    fn center(&self, value: ValueRef<'_>) -> Option<Point> {
+        match self.from.as_ref()? {
+            From::Point(point) => Some(*point),
+            From::Member(member) => place(Some(value), member),
+        }
+    }
+
     fn found(&self, value: ValueRef<'_>, center: Point) -> Vec<Found> {
         let (Some(by), enough) = (&self.by, self.count.filter(|_| self.any)) else {
             return Vec::new();
         };
-        // A box lies within the circle whose radius is half the sum of its sides.
-        let reach = match by {
-            By::Radius(radius) => *radius,
-            By::Box { width, height } => f64::midpoint(*width, *height),
-            By::Polygon(polygon) => polygon.reach(center),
-        };
         let mut found = Vec::new();
-        for (from, to) in center.scores_around(reach) {
-            let before = |limit: u64| {
-                #[expect(clippy::cast_precision_loss, reason = "it has 52 bits")]
-                let limit = limit as f64;
-                zset::partition_point(value, |score, _| score.into_inner() < limit)
-            };
-            for (member, score) in zset::range(value, before(from)..before(to)) {
+        for ranks in squares(value, by, center) {
+            for (member, score) in zset::range(value, ranks) {
                 let point = Point::of_score(score.into_inner());
                 let Some(distance) = within(by, center, point) else {
                     continue;
@@ -313,19 +314,15 @@ impl Search {
         let found = match zsets::read(view, &self.key)? {
             None => Vec::new(),
             Some(value) => {
-                let center = match &self.from {
-                    Some(From::Point(point)) => Some(*point),
-                    Some(From::Member(member)) => place(Some(value), member),
-                    None => None,
-                };
-                let center =
-                    center.ok_or_else(|| Reply::err("ERR could not decode requested zset member"))?;
+                let center = self
+                    .center(value)
+                    .ok_or_else(|| Reply::err("ERR could not decode requested zset member"))?;
                 self.sorted(self.found(value, center))
             }
         };
         let Some(to) = &self.store else {
             let found = found.into_iter().map(|found| self.reply(found));
-            return Ok(Reply::Array(found.collect()));
+            return bounded::replies(view.rules(), found).map(Reply::Array);
         };
         store(view, to, &found, self.store_distance.then_some(self.unit))
     }
@@ -347,7 +344,7 @@ fn store(view: View<'_, '_>, to: &Bytes, found: &[Found], unit: Option<f64>) -> 
             Some(unit) => Score::new(one.distance / unit).map_err(|_| super::super::float::not_a_float())?,
             None => one.score,
         };
-        all.push((&one.member[..], score));
+        all.push((Item::Slice(&one.member), score));
     }
     if !all.is_empty() {
         view.put(to, zset::of(all), None);
@@ -373,23 +370,57 @@ fn within(by: &By, center: Point, point: Point) -> Option<f64> {
     }
 }
 
-fn geosearch(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+/// Parses the arguments of any of these commands.
+fn parse(view: &Overlay<'_>, a: &mut Args<'_>) -> Result<Search, Reply> {
+    let name = a.name();
+    if name.starts_with("georadius") {
+        return around(view, a, !name.ends_with("_ro"), name.contains("bymember"));
+    }
+    let store = name == "geosearchstore";
+    let to = store.then(|| a.key()).transpose()?;
     let mut search = Search::new(a.key()?);
+    search.store = to;
     zsets::read(view, &search.key)?;
-    search.options(view, a, Form::Search { store: false })?;
-    search.run(view)
+    search.options(view, a, Form::Search { store })?;
+    Ok(search)
 }
 
-fn geosearchstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    let to = a.key()?;
-    let mut search = Search::new(a.key()?);
-    search.store = Some(to);
-    zsets::read(view, &search.key)?;
-    search.options(view, a, Form::Search { store: true })?;
-    search.run(view)
+fn run(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+    parse(view, a)?.run(view)
 }
 
-fn around(view: View<'_, '_>, a: &mut Args<'_>, may_store: bool, by_member: bool) -> Done {
+/// The items for the members in the squares that a search reads.
+fn items(command: &Command, keyspace: &Keyspace) -> usize {
+    /// A member is compared with each edge of a polygon. The edges of so many arguments double its cost.
+    const ITEM_ARGS: usize = 256;
+    let count = || {
+        let (view, args) = (Overlay::new(keyspace, 0, 0), command.args());
+        let search = parse(&view, &mut Args::new(command.spec()?.name, args)).ok()?;
+        let value = keyspace.get(&search.key)?.value();
+        let squares = squares(value, search.by.as_ref()?, search.center(value)?);
+        let members: usize = squares.iter().map(ExactSizeIterator::len).sum();
+        Some(items_for(members / 2, value).saturating_mul(1 + args.len() / ITEM_ARGS))
+    };
+    count().unwrap_or(0)
+}
+
+/// The ranks of the members in each of the squares that cover an area.
+fn squares(value: ValueRef<'_>, by: &By, center: Point) -> Vec<Range<usize>> {
+    // A box lies within the circle whose radius is half the sum of its sides.
+    let reach = match by {
+        By::Radius(radius) => *radius,
+        By::Box { width, height } => f64::midpoint(*width, *height),
+        By::Polygon(polygon) => polygon.reach(center),
+    };
+    let before = |limit: u64| zset::partition_point(value, |score, _| score.into_inner() < limit as f64);
+    let scores = center.scores_around(reach);
+    let adjacent = scores.chunk_by(|one, next| one.1 == next.0);
+    adjacent
+        .map(|all| before(all[0].0)..before(all[all.len() - 1].1))
+        .collect()
+}
+
+fn around(view: &Overlay<'_>, a: &mut Args<'_>, may_store: bool, by_member: bool) -> Result<Search, Reply> {
     let mut search = Search::new(a.key()?);
     // Like in Redis, the type of the key is checked before all other arguments.
     zsets::read(view, &search.key)?;
@@ -409,7 +440,7 @@ fn around(view: View<'_, '_>, a: &mut Args<'_>, may_store: bool, by_member: bool
         (search.by, search.unit) = (Some(by), unit);
     }
     search.options(view, a, Form::Radius { may_store })?;
-    search.run(view)
+    Ok(search)
 }
 
 /// An error if the member in the center of the search doesn't exist. Redis replies it before it checks the radius.
@@ -420,22 +451,6 @@ fn check_member(view: &Overlay<'_>, search: &Search) -> Result<(), Reply> {
         }
         _ => Ok(()),
     }
-}
-
-fn georadius(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    around(view, a, true, false)
-}
-
-fn georadius_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    around(view, a, false, false)
-}
-
-fn georadiusbymember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    around(view, a, true, true)
-}
-
-fn georadiusbymember_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    around(view, a, false, true)
 }
 
 /// The destination key of `GEORADIUS…`, if it stores its result.

@@ -8,7 +8,7 @@ use super::{View, bulk, read};
 use crate::Rules;
 use crate::commands::args::{Args, parse_i64, shown, wrong_arity};
 use crate::commands::work::magnitude;
-use crate::commands::{Done, expiry};
+use crate::commands::{Done, bounded, expiry};
 use crate::values::{Kind, Value, hash};
 use quorate_base::{Millis, Reply};
 
@@ -291,7 +291,7 @@ fn hgetdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 fn hgetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
-    read(view, &key)?;
+    let found = read(view, &key)?;
     let now = view.now();
     let mut word = a.word();
     let change = match word.as_deref() {
@@ -306,7 +306,14 @@ fn hgetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if change == Change::Keep {
         let value = read(view, &key)?;
         let one = |field: &Bytes| bulk(value.and_then(|value| hash::get(value, field)));
-        return Ok(Reply::Array(fields.iter().map(one).collect()));
+        return bounded::replies(view.rules(), fields.iter().map(one)).map(Reply::Array);
+    }
+    // A field that stays is replied as often as it is named.
+    if !matches!(change, Change::At(at) if at <= now)
+        && let Some(value) = found
+    {
+        let values = fields.iter().filter_map(|field| hash::get(value, field));
+        bounded::check(view.rules(), values.map(|item| item.len()).sum())?;
     }
     get_and(view, &key, &fields, |value, field| match change {
         Change::Keep => false,

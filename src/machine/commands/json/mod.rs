@@ -14,9 +14,11 @@ use bytes::Bytes;
 use super::args::Args;
 use super::{Command, Done, View};
 use crate::json::{Edits, Element, Path, Work};
+use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
 use crate::values::{Kind, Value, ValueRef};
 use quorate_base::Reply;
+use quorate_base::limits::LONG_WORK_ITEMS;
 
 /// The bytes of JSON that take about as long to parse as a key takes to be written.
 pub(crate) const ITEM_BYTES: usize = 256;
@@ -36,6 +38,22 @@ pub(super) fn work(command: &Command, first: isize, step: usize, bytes: usize) -
     };
     let paths = args.iter().skip(first).step_by(step).map(of_path);
     paths.fold(bytes / SKIPPED_ITEM_BYTES, usize::saturating_add)
+}
+
+/// The items of a command with one path that visits all members of what it selects.
+fn walking(command: &Command, keyspace: &Keyspace) -> usize {
+    let value = command.values(keyspace).next();
+    let selecting = work(command, 1, usize::MAX, value.map_or(0, ValueRef::weight));
+    let text = command.args().get(1).map_or(&b"."[..], |path| &path[..]);
+    if selecting > LONG_WORK_ITEMS || Path::may_be_wide(text) {
+        return selecting;
+    }
+    let (Some(root), Ok(path)) = (value.and_then(Element::root), Path::parse(text)) else {
+        return selecting;
+    };
+    let selected = path.select(root, &mut Work::default());
+    let bytes = selected.map_or(0, |all| all.first().map_or(0, Element::bytes));
+    selecting + bytes / SELECTED_ITEM_BYTES
 }
 
 fn no_key() -> Reply {

@@ -36,7 +36,7 @@ commands! {
     }
     "json.arrindex" "Returns the first index of a value in arrays." {
         run: Called(arr_index), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(super::walking),
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
         docs: "arguments key,key,#0 path,string value,string range,block,?(start,integer stop,integer,?)",
     }
@@ -47,7 +47,7 @@ commands! {
     }
     "json.objkeys" "Returns the keys of objects." {
         run: Called(obj_keys), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(super::walking),
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
     }
     "json.objlen" "Returns the numbers of keys in objects." {
@@ -57,7 +57,7 @@ commands! {
     }
     "json.resp" "Returns values as nested replies." {
         run: Called(resp), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(super::walking),
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
     }
     "json.debug" "MEMORY: returns the bytes that values take." {

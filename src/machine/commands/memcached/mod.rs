@@ -27,7 +27,7 @@ pub use delta::{Delta, NOT_A_NUMBER};
 pub use look::Look;
 pub use store::{Delete, Mode, Store};
 
-use super::{Done, View};
+use super::{Done, View, bounded};
 use crate::keyspace::{Blob, Value};
 use crate::overlay::Overlay;
 use crate::values::Flagged;
@@ -205,8 +205,9 @@ impl Memcached {
     pub(super) fn run(&self, view: View<'_, '_>) -> Done {
         match self {
             Memcached::Get { keys, cas } => {
+                let rules = view.rules();
                 let one = |key| look::get(view, key, *cas).unwrap_or_else(|error| error);
-                Ok(Reply::Array(keys.iter().map(one).collect()))
+                bounded::replies(rules, keys.iter().map(one)).map(Reply::Array)
             }
             Memcached::Look(look) => look.run(view),
             Memcached::Store(store) => store.run(view),

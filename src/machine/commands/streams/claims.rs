@@ -5,10 +5,10 @@ use bytes::Bytes;
 use super::work;
 use super::{View, edit_group, entry, id_reply, ids, no_group, read};
 use crate::Rules;
-use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64, shown};
+use crate::commands::{Done, bounded};
 use crate::values::Key;
-use crate::values::stream::{Group, Id, Pending, Stream};
+use crate::values::stream::{Fields, Group, Id, Pending, Stream};
 use quorate_base::{Millis, Reply};
 
 commands! {
@@ -136,6 +136,13 @@ fn past(at: Option<Millis>, now: Millis) -> Millis {
     at.filter(|at| *at <= now).unwrap_or(now)
 }
 
+/// What ids that are named again may add to a reply. The limit for writes allows only for the size of the stream.
+fn repeated_bytes(stream: &Stream, ids: &[Id]) -> usize {
+    let mut seen = std::collections::BTreeSet::new();
+    let repeated = ids.iter().filter(|id| !seen.insert(**id));
+    repeated.filter_map(|id| stream.get(*id)).map(Fields::bytes).sum()
+}
+
 fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group, consumer) = (a.key()?, a.key()?, a.key()?);
     check_group(&view, &key, &group)?;
@@ -160,6 +167,12 @@ fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         }
     };
     let options = options(first, a, &mut claim)?;
+    if !claim.ids_only && claimed.len() > 1 {
+        view.uncounted(|view| {
+            let repeated = read(view, &key)?.map_or(0, |stream| repeated_bytes(stream, &claimed));
+            bounded::check(view.rules(), repeated)
+        })?;
+    }
     let taken = edit_group(view, &key, &group, |stream, group| {
         claim.begin(group);
         group.delivered = group.delivered.max(options.last);

@@ -8,8 +8,8 @@ use super::producing::Idempotent;
 use super::work;
 use super::{View, edit, entry, id_reply, read};
 use crate::Rules;
-use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64, wrong_arity};
+use crate::commands::{Done, bounded};
 use crate::values::stream::{self, Id, References, Stream};
 use crate::values::{Kind, Packed};
 use quorate_base::Reply;
@@ -278,11 +278,12 @@ fn range(view: View<'_, '_>, a: &mut Args<'_>, reverse: bool) -> Done {
     }
     let most = count.unwrap_or(usize::MAX);
     let show = |(id, fields)| entry(id, fields);
-    Ok(Reply::Array(if reverse {
-        stream.range_back(from..=to).take(most).map(show).collect()
+    let entries = if reverse {
+        bounded::replies(view.rules(), stream.range_back(from..=to).take(most).map(show))
     } else {
-        stream.range(from..=to).take(most).map(show).collect()
-    }))
+        bounded::replies(view.rules(), stream.range(from..=to).take(most).map(show))
+    };
+    entries.map(Reply::Array)
 }
 
 fn xrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {

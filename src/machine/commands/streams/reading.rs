@@ -12,7 +12,7 @@ use crate::Rules;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::blocking::{Need, Waits};
 use crate::commands::table::spec::Shares;
-use crate::commands::{Command, Done};
+use crate::commands::{Command, Done, bounded};
 use crate::commands::{Spec, table};
 use crate::values::stream::{Id, Stream};
 use quorate_base::database::name_of;
@@ -389,7 +389,7 @@ fn xread(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         }
     }
     let mut room = Room::new(reading.most, reading.bytes);
-    let mut streams = Vec::new();
+    let (mut streams, mut weight) = (Vec::new(), 0);
     for (key, from) in reading.streams {
         let Some(stream) = read(view, &key)? else { continue };
         let newest = stream.newest_id().and_then(Id::prev);
@@ -405,7 +405,10 @@ fn xread(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
             if !room.is_open() {
                 break;
             }
-            room.put(entry(id, fields), &mut entries);
+            let entry = entry(id, fields);
+            weight += entry.weight();
+            bounded::check(view.rules(), weight)?;
+            room.put(entry, &mut entries);
         }
         if !entries.is_empty() {
             streams.push((Reply::Bulk(name_of(&key)), Reply::Array(entries)));

@@ -97,14 +97,33 @@ pub(super) fn claimed(args: &[Bytes], value: ValueRef<'_>) -> usize {
 
 /// `XGROUP`, which may drop all pending entries.
 pub(super) fn dropped(args: &[Bytes], value: ValueRef<'_>) -> usize {
-    pending(args.get(2), value)
+    let drops = args
+        .first()
+        .is_some_and(|word| is(word, "destroy") || is(word, "delconsumer"));
+    pending(args.get(2).filter(|_| drops), value)
 }
 
 /// `XINFO`
 pub(super) fn described(args: &[Bytes], value: ValueRef<'_>) -> usize {
-    match option(args, "count") {
-        Some(0) => value.len(),
-        count => count.unwrap_or(1).min(value.len()),
+    let (Some(stream), Some(word)) = (stream::of(value), args.first()) else {
+        return 0;
+    };
+    match args.get(2) {
+        None if is(word, "groups") => stream.groups().len(),
+        None => 1,
+        Some(name) if is(word, "consumers") => stream.group(name).map_or(0, |group| group.consumers().len()),
+        // `STREAM key FULL`
+        Some(_) => {
+            let most = match option(args, "count") {
+                Some(0) => usize::MAX,
+                count => count.unwrap_or(10),
+            };
+            let groups = stream.groups().take(LONG_WORK_ITEMS + 1).map(|(_, group)| {
+                let lists = 1 + group.consumers().len();
+                lists + group.pending_len().min(most.saturating_mul(lists))
+            });
+            stream.len().min(most) + groups.sum::<usize>()
+        }
     }
 }
 

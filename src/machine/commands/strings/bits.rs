@@ -4,10 +4,12 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::overwrite;
-use crate::Rules;
 use crate::commands::args::{Args, parse_i64};
+use crate::commands::work::ITEM_BYTES;
 use crate::commands::{Done, View};
-use crate::values::Text;
+use crate::keyspace::Keyspace;
+use crate::values::{Text, ValueRef};
+use crate::{Command, Rules};
 use quorate_base::Reply;
 
 commands! {
@@ -24,14 +26,14 @@ commands! {
     }
     "bitcount" "Counts the bits that are set in a string." {
         run: Called(bitcount), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| scanned(it, all, 1)),
         since: Rules::FIRST, version: "2.6.0", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[],
         docs: "arguments key,key,#0 range,block,?(start,integer until,block,?(end,integer unit,oneof,+7.0.0,?(byte,pure-token,=BYTE \
             bit,pure-token,=BIT)))",
     }
     "bitpos" "Finds the first bit that is set, or clear, in a string." {
         run: Called(bitpos), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| scanned(it, all, 2)),
         since: Rules::FIRST, version: "2.8.7", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[], docs: AS_REDIS,
     }
     "bitop" "Joins strings bit by bit, and stores the result." {
@@ -232,10 +234,17 @@ fn position(bytes: &[u8], wanted: bool, first: u64, beyond: u64) -> Option<u64> 
 }
 
 /// Changes each byte of `result` by the one at its place in `source`, which zeros follow.
-fn join_into(result: &mut [u8], source: &[u8], join: fn(u8, u8) -> u8) {
-    let padded = source.iter().chain(std::iter::repeat(&0));
-    for (byte, other) in result.iter_mut().zip(padded) {
-        *byte = join(*byte, *other);
+fn join_into(result: &mut [u8], source: Text<'_>, join: impl Fn(u8, u8) -> u8) {
+    const BLOCK_BYTES: usize = 16 << 10;
+    let (within, beyond) = result.split_at_mut(source.len());
+    for (at, block) in within.chunks_mut(BLOCK_BYTES).enumerate() {
+        let part = source.part(at * BLOCK_BYTES..(at + 1) * BLOCK_BYTES);
+        for (byte, other) in block.iter_mut().zip(part.iter()) {
+            *byte = join(*byte, *other);
+        }
+    }
+    for byte in beyond {
+        *byte = join(*byte, 0);
     }
 }
 
@@ -252,22 +261,22 @@ fn joined(op: &str, first: Text<'_>, others: &[Text<'_>], len: usize) -> Vec<u8>
         }
         return result;
     }
-    let join: fn(u8, u8) -> u8 = match op {
-        "AND" => |a, b| a & b,
-        "XOR" => |a, b| a ^ b,
-        _ => |a, b| a | b,
+    // Each operation gets a loop of its own, which the compiler can vectorize.
+    let join = |result: &mut [u8], source: Text<'_>| match op {
+        "AND" => join_into(result, source, |a, b| a & b),
+        "XOR" => join_into(result, source, |a, b| a ^ b),
+        _ => join_into(result, source, |a, b| a | b),
     };
     for source in others {
-        join_into(&mut result, &source.whole(), join);
+        join(&mut result, *source);
     }
-    let with_first: fn(u8, u8) -> u8 = match op {
-        "NOT" => |_, first| !first,
-        "DIFF" => |others, first| first & !others,
-        "DIFF1" => |others, first| others & !first,
-        "ANDOR" => |others, first| others & first,
-        _ => join,
-    };
-    join_into(&mut result, &first.whole(), with_first);
+    match op {
+        "NOT" => join_into(&mut result, first, |_, first| !first),
+        "DIFF" => join_into(&mut result, first, |others, first| first & !others),
+        "DIFF1" => join_into(&mut result, first, |others, first| others & !first),
+        "ANDOR" => join_into(&mut result, first, |others, first| others & first),
+        _ => join(&mut result, first),
+    }
     result
 }
 
@@ -296,4 +305,24 @@ fn bitop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         view.put_str(&to, &result, None);
     }
     Ok(Reply::count(len))
+}
+
+/// The items of `BITCOUNT` and `BITPOS`, whose range begins with the argument at `start`.
+fn scanned(command: &Command, keyspace: &Keyspace, start: usize) -> usize {
+    let args = command.args();
+    let len = command
+        .values(keyspace)
+        .find_map(ValueRef::as_str)
+        .map_or(0, Text::len);
+    let bound = |at: usize| parse_i64(args.get(at)?);
+    let in_bits = args
+        .get(start + 2)
+        .is_some_and(|word| word.eq_ignore_ascii_case(b"bit"));
+    let bits = span(
+        len,
+        bound(start).unwrap_or(0),
+        bound(start + 1).unwrap_or(-1),
+        in_bits,
+    );
+    bits.map_or(0, |(first, beyond)| byte_of(beyond - first) / ITEM_BYTES)
 }

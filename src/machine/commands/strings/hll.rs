@@ -4,6 +4,8 @@
 //! Flajolet, Fusy, Gandouet, Meunier, "HyperLogLog: the analysis of a near-optimal cardinality estimation algorithm",
 //! 2007. The estimate is algorithm 6 of Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", 2017.
 
+use std::cell::RefCell;
+
 use bytes::Bytes;
 use murmur2::murmur64a;
 
@@ -11,10 +13,11 @@ use super::current;
 use crate::commands::args::Args;
 use crate::commands::{Done, View};
 use crate::overlay::Overlay;
+use crate::values::{Blob, Text};
 use quorate_base::{Millis, Reply};
 
 /// The work to decode and merge the registers of one key.
-const REGISTERS_ITEMS: usize = 32;
+const REGISTERS_ITEMS: usize = 8;
 
 commands! {
     "pfadd" "Adds elements to those whose number is estimated." {
@@ -42,7 +45,7 @@ const RUN_BITS: usize = 50;
 const SEED: u64 = 0xadc8_3b19;
 
 /// Magic, encoding, three unused bytes, and eight bytes for a cached estimate. The last byte marks it as invalid:
-/// estimates are not cached here.
+/// estimates are not stored here.
 const HEADER: [u8; 16] = *b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80";
 const KIND_AT: usize = 4;
 const DENSE: u8 = 0;
@@ -75,7 +78,17 @@ fn decode(bytes: &[u8]) -> Result<(Registers, bool), Reply> {
     if body.len() != DENSE_BYTES {
         return Err(invalid());
     }
-    Ok(((0..REGISTERS).map(|n| register(body, n)).collect(), true))
+    let mut registers = vec![0_u8; REGISTERS];
+    let (fours, _) = registers.as_chunks_mut::<4>();
+    for (four, &[low, middle, high]) in fours.iter_mut().zip(body.as_chunks::<3>().0) {
+        *four = [
+            low & 0x3f,
+            ((low >> 6) | (middle << 2)) & 0x3f,
+            ((middle >> 4) | (high << 4)) & 0x3f,
+            high >> 2,
+        ];
+    }
+    Ok((registers, true))
 }
 
 /// A register of the dense encoding, which has six bits for each.
@@ -103,7 +116,7 @@ pub fn hll_registers(bytes: &[u8]) -> Option<Vec<u8>> {
 /// Decodes runs of equal registers: `00zzzzzz` and `01zzzzzz zzzzzzzz` are runs of zeros, `1vvvvvrr` is a run of
 /// another value. Lengths and values are stored minus one.
 fn decode_sparse(mut body: &[u8]) -> Result<Registers, Reply> {
-    let mut registers = Vec::with_capacity(REGISTERS);
+    let (mut registers, mut at) = (vec![0_u8; REGISTERS], 0_usize);
     while let Some((first, rest)) = body.split_first() {
         body = rest;
         let (value, run) = match first >> 6 {
@@ -115,24 +128,39 @@ fn decode_sparse(mut body: &[u8]) -> Result<Registers, Reply> {
             }
             _ => ((first >> 2 & 31) + 1, usize::from(first & 3)),
         };
-        if registers.len() + run + 1 > REGISTERS {
-            return Err(corrupted());
+        let equal = registers.get_mut(at..=at + run).ok_or_else(corrupted)?;
+        if value > 0 {
+            equal.fill(value);
         }
-        registers.resize(registers.len() + run + 1, value);
+        at += run + 1;
     }
-    if registers.len() == REGISTERS {
+    if at == REGISTERS {
         Ok(registers)
     } else {
         Err(corrupted())
     }
 }
 
+/// How many registers at the beginning have this value. Compares eight at a time.
+fn run_of(value: u8, registers: &[u8]) -> usize {
+    let (words, rest) = registers.as_chunks::<8>();
+    for (at, word) in words.iter().enumerate() {
+        let unequal = u64::from_le_bytes(*word) ^ u64::from_le_bytes([value; 8]);
+        if unequal != 0 {
+            return 8 * at + unequal.trailing_zeros() as usize / 8;
+        }
+    }
+    8 * words.len() + rest.iter().take_while(|other| **other == value).count()
+}
+
 /// `None` if the registers need the dense encoding.
 fn encode_sparse(registers: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = HEADER.to_vec();
     bytes[KIND_AT] = SPARSE;
-    for run in registers.chunk_by(|a, b| a == b) {
-        let (value, mut left) = (run[0], run.len());
+    let mut rest = registers;
+    while let Some(&value) = rest.first() {
+        let mut left = run_of(value, rest);
+        rest = &rest[left..];
         if value > SPARSE_VALUE_MAX {
             return None;
         }
@@ -163,9 +191,13 @@ fn encode(registers: &[u8], dense: bool) -> Vec<u8> {
         let mut bytes = HEADER.to_vec();
         bytes.resize(HEADER.len() + DENSE_BYTES, 0);
         bytes[KIND_AT] = DENSE;
-        let body = &mut bytes[HEADER.len()..];
-        for (n, register) in registers.iter().enumerate() {
-            set_register(body, n, *register);
+        let (threes, _) = bytes[HEADER.len()..].as_chunks_mut::<3>();
+        for (three, four) in threes.iter_mut().zip(registers.as_chunks::<4>().0) {
+            *three = [
+                four[0] | (four[1] << 6),
+                (four[1] >> 2) | (four[2] << 4),
+                (four[2] >> 4) | (four[3] << 2),
+            ];
         }
         bytes
     })
@@ -214,9 +246,19 @@ fn tau(mut x: f64) -> f64 {
 fn estimate(registers: &[u8]) -> i64 {
     /// 1 / (2 ln 2).
     const ALPHA: f64 = 0.721_347_520_444_481_7;
-    let mut histogram = [0_u32; 64];
-    for register in registers {
-        histogram[usize::from(*register & 63)] += 1;
+    // Neighbours are often equal. With counters of their own, they needn't wait for each other.
+    let (mut lanes, mut histogram) = ([[0_u32; 64]; 8], [0_u32; 64]);
+    for word in registers.as_chunks::<8>().0 {
+        if *word == [0; 8] {
+            histogram[0] += 8;
+            continue;
+        }
+        for (lane, register) in lanes.iter_mut().zip(word) {
+            lane[usize::from(*register & 63)] += 1;
+        }
+    }
+    for (value, count) in histogram.iter_mut().enumerate() {
+        *count += lanes.iter().map(|lane| lane[value]).sum::<u32>();
     }
     let m = f64::from(1_u32 << INDEX_BITS);
     let mut z = m * tau((m - f64::from(histogram[RUN_BITS + 1])) / m);
@@ -295,9 +337,32 @@ fn united(view: &Overlay<'_>, keys: &[Bytes]) -> Result<(Registers, bool), Reply
     Ok((all, any_dense))
 }
 
+/// The estimate for one string. A read can't store it in the header, so each thread remembers some strings with their estimates.
+fn estimate_of(text: Text<'_>) -> Result<i64, Reply> {
+    const REMEMBERED: usize = 32;
+    type Known = Option<(Blob, i64)>;
+    thread_local! {
+            static KNOWN: RefCell<[Known; REMEMBERED]> = const { RefCell::new([const { None }; REMEMBERED]) };
+    }
+    let compute = || decode(&text.whole()).map(|(registers, _)| estimate(&registers));
+    let Text::Blob(blob) = text else { return compute() };
+    KNOWN.with_borrow_mut(|known| {
+        let place = &mut known[blob.hash() as usize % REMEMBERED];
+        if let Some((_, count)) = place.as_ref().filter(|(other, _)| other == blob) {
+            return Ok(*count);
+        }
+        let count = compute()?;
+        *place = Some((blob.clone(), count));
+        Ok(count)
+    })
+}
+
 fn pfcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    let (registers, _) = united(view, a.all())?;
-    Ok(Reply::Int(estimate(&registers)))
+    let count = match a.all() {
+        [key] => view.get_str(key)?.map_or(Ok(0), estimate_of)?,
+        keys => estimate(&united(view, keys)?.0),
+    };
+    Ok(Reply::Int(count))
 }
 
 fn pfmerge(view: View<'_, '_>, a: &mut Args<'_>) -> Done {

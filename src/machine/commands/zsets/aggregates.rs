@@ -1,19 +1,19 @@
 //! `ZUNION`, `ZINTER`, `ZDIFF` and their variants: combine sorted sets, and also sets, whose members have the score 1.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
-use super::double;
+use super::ranges::listed;
 use crate::Rules;
 use crate::commands::Done;
+use crate::commands::algebra::{Algebra, Combination, Member};
 use crate::commands::args::{Args, parse_i64};
+use crate::commands::bounded::Out;
 use crate::commands::sets::{limit, replace};
 use crate::overlay::Overlay;
 use crate::overlay::room::size_of_new;
 use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
-use crate::values::{Item, Kind, set};
+use crate::values::{Item, Kind};
 use quorate_base::Reply;
 
 commands! {
@@ -33,7 +33,7 @@ commands! {
     }
     "zdiff" "Returns the difference of sorted sets." {
         run: Called(zdiff), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
-        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| subtracting(it, all, 0)),
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zunionstore" "Stores the union of sorted sets in a key." {
@@ -53,7 +53,8 @@ commands! {
     }
     "zdiffstore" "Stores the difference of sorted sets in a key." {
         run: Called(zdiffstore), arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
-        access: Writes(Amplifies, Stored(Events::ZSET, "zdiffstore"), Verbatim), misses: Sources, reply: AnySize, work: Handles(Whole),
+        access: Writes(Amplifies, Stored(Events::ZSET, "zdiffstore"), Verbatim), misses: Sources, reply: AnySize,
+        work: Computed(|it, all| subtracting(it, all, 1)),
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zintercard" "Returns the number of members of the intersection of sorted sets." {
@@ -64,13 +65,6 @@ commands! {
 }
 
 type View<'a, 'b> = &'a mut Overlay<'b>;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Algebra {
-    Union,
-    Inter,
-    Diff,
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Aggregate {
@@ -111,14 +105,7 @@ struct Wanted {
     scores: bool,
     /// The highest number that `ZINTERCARD` replies.
     most: usize,
-}
-
-/// What is done with the result.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Out {
-    Reply,
-    Store,
-    Count,
+    out: Out,
 }
 
 impl Wanted {
@@ -142,6 +129,7 @@ impl Wanted {
             aggregate: Aggregate::Sum,
             scores: false,
             most: usize::MAX,
+            out,
         };
         for key in &wanted.keys {
             source(view, key)?;
@@ -182,113 +170,63 @@ fn source<'a>(view: &'a Overlay<'_>, key: &[u8]) -> Result<Option<ValueRef<'a>>,
     }
 }
 
-fn score(value: ValueRef<'_>, member: &[u8]) -> Option<f64> {
-    match value.kind() {
-        Some(Kind::Set) => set::contains(value, member).then_some(1.0),
-        _ => zset::score(value, member).map(Score::into_inner),
-    }
-}
-
-fn iter(value: ValueRef<'_>) -> Box<dyn Iterator<Item = (Item<'_>, f64)> + '_> {
-    match value.kind() {
-        Some(Kind::Set) => Box::new(set::iter(value).map(|item| (item, 1.0))),
-        _ => Box::new(zset::iter(value).map(|(item, score)| (item, score.into_inner()))),
-    }
-}
-
 fn no_nan(share: f64) -> f64 {
     if share.is_nan() { 0.0 } else { share }
 }
 
 /// The members and scores of the result, in no particular order.
-fn combined(view: &Overlay<'_>, wanted: &Wanted, algebra: Algebra) -> Result<Vec<(Bytes, f64)>, Reply> {
-    let sources = wanted.keys.iter().map(|key| source(view, key));
-    let sources = sources.collect::<Result<Vec<Option<ValueRef<'_>>>, Reply>>()?;
-    // The smallest source comes first, as in Redis, because a sum of fractions depends on the order.
-    let mut weighted: Vec<(Option<ValueRef<'_>>, f64)> =
-        sources.iter().copied().zip(wanted.weights.clone()).collect();
-    weighted.sort_by_key(|(value, _)| value.map_or(0, ValueRef::len));
-    match algebra {
-        Algebra::Union => {
-            // The map is only for look-ups; `all` keeps the order in which members were found.
-            let (mut all, mut places) = (Vec::new(), BTreeMap::new());
-            for (value, weight) in weighted
-                .into_iter()
-                .filter_map(|(value, weight)| Some((value?, weight)))
-            {
-                for (item, score) in iter(value) {
-                    let (name, score) = (item.to_bytes(), no_nan(wanted.aggregate.share(score, weight)));
-                    let at = *places.entry(name.clone()).or_insert(all.len());
-                    match all.get_mut(at) {
-                        None => all.push((name, score)),
-                        Some((_, before)) => *before = wanted.aggregate.of(*before, score),
-                    }
-                }
-            }
-            Ok(all)
-        }
-        Algebra::Inter => {
-            let values = weighted.into_iter().map(|(value, weight)| Some((value?, weight)));
-            let Some(values) = values.collect::<Option<Vec<(ValueRef<'_>, f64)>>>() else {
-                return Ok(Vec::new());
-            };
-            let Some((smallest, _)) = values.first() else {
-                return Ok(Vec::new());
-            };
-            let common = iter(*smallest).filter_map(|(item, _)| {
-                let scores = values.iter();
-                let mut scores = scores
-                    .map(|(value, weight)| Some(wanted.aggregate.share(score(*value, &item)?, *weight)));
-                // If the first score is NaN, it becomes zero. If a later one is, the whole sum becomes zero.
-                let first = scores.next()??;
-                let total =
-                    scores.try_fold(no_nan(first), |sum, score| Some(wanted.aggregate.of(sum, score?)))?;
-                Some((item.to_bytes(), total))
-            });
-            Ok(common.collect())
-        }
-        Algebra::Diff => {
-            let Some((Some(first), others)) = sources.split_first() else {
-                return Ok(Vec::new());
-            };
-            let left = iter(*first)
-                .filter(|(item, _)| !others.iter().flatten().any(|&value| score(value, item).is_some()));
-            Ok(left.map(|(item, score)| (item.to_bytes(), score)).collect())
-        }
+fn combined<'a>(view: &'a Overlay<'_>, wanted: &Wanted, algebra: Algebra) -> Result<Vec<Member<'a>>, Reply> {
+    let mut weighted: Vec<(Option<ValueRef<'a>>, f64)> = Vec::with_capacity(wanted.keys.len());
+    for (key, weight) in wanted.keys.iter().zip(&wanted.weights) {
+        weighted.push((source(view, key)?, *weight));
     }
+    if algebra != Algebra::Diff {
+        // The smallest source comes first, as in Redis, because a sum of fractions depends on the order.
+        weighted.sort_by_cached_key(|(value, _)| value.map_or(0, ValueRef::len));
+    }
+    let (sets, weights): (Vec<Option<ValueRef<'a>>>, Vec<f64>) = weighted.into_iter().unzip();
+    let total = |at: usize, before: Option<f64>, score: f64| {
+        let share = wanted.aggregate.share(score, weights[at]);
+        match before {
+            None => no_nan(share),
+            // In an intersection, a later share that is NaN makes the whole sum zero.
+            Some(before) if algebra == Algebra::Inter => wanted.aggregate.of(before, share),
+            Some(before) => wanted.aggregate.of(before, no_nan(share)),
+        }
+    };
+    let combination = Combination {
+        algebra,
+        out: wanted.out,
+        most: wanted.most,
+        total: &total,
+    };
+    combination.of(view, &sets)
 }
 
-fn sorted(mut all: Vec<(Bytes, f64)>) -> Vec<(Bytes, Score)> {
-    let mut scored: Vec<(Score, Bytes)> = all
-        .drain(..)
-        .map(|(name, score)| (Score::new(score).unwrap_or_default(), name))
+fn sorted(all: Vec<Member<'_>>) -> Vec<(Item<'_>, Score)> {
+    let mut scored: Vec<(Item<'_>, Score)> = all
+        .into_iter()
+        .map(|(name, score)| (name, Score::new(score).unwrap_or_default()))
         .collect();
-    scored.sort();
-    scored.into_iter().map(|(score, name)| (name, score)).collect()
+    scored.sort_unstable_by(|a, b| a.1.cmp(&b.1).then_with(|| a.0[..].cmp(&b.0[..])));
+    scored
 }
 
 fn reply(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     let wanted = Wanted::parse(view, a, algebra, Out::Reply)?;
     let found = sorted(combined(view, &wanted, algebra)?);
-    let mut pairs = found
-        .into_iter()
-        .map(|(name, score)| (Reply::Bulk(name), double(score)));
-    Ok(if wanted.scores {
-        Reply::Pairs(pairs.collect())
-    } else {
-        Reply::Array(pairs.by_ref().map(|(name, _)| name).collect())
-    })
+    listed(view.rules(), found.into_iter(), wanted.scores)
 }
 
 fn store(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     let to = a.key()?;
-    let wanted = Wanted::parse(view, a, algebra, Out::Store)?;
+    let wanted = Wanted::parse(view, a, algebra, Out::Store(Kind::Zset))?;
     let found = sorted(combined(view, &wanted, algebra)?);
     view.claim(
         &to,
         size_of_new(Kind::Zset, found.iter().map(|(name, _)| name.len())),
     )?;
-    let result = zset::of(found.iter().map(|(name, score)| (&**name, *score)));
+    let result = zset::of(found);
     Ok(replace(view, &to, result))
 }
 
@@ -319,5 +257,5 @@ fn zdiffstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 fn zintercard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let wanted = Wanted::parse(view, a, Algebra::Inter, Out::Count)?;
     let common = combined(view, &wanted, Algebra::Inter)?;
-    Ok(Reply::count(common.len().min(wanted.most)))
+    Ok(Reply::count(common.len()))
 }

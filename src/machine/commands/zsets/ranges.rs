@@ -6,14 +6,15 @@ use bytes::Bytes;
 
 use super::pair;
 use super::read;
-use crate::commands::Done;
+use crate::Rules;
 use crate::commands::args::{Args, parse_f64, parse_i64};
 use crate::commands::sets::replace;
+use crate::commands::{Done, bounded};
 use crate::overlay::Overlay;
 use crate::overlay::room::size_of_new;
 use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
-use crate::values::{Kind, Value, list};
+use crate::values::{Item, Kind, Value, list};
 use quorate_base::Reply;
 
 commands! {
@@ -268,27 +269,27 @@ impl Wanted {
         }
     }
 
-    fn reply(&self, value: Option<ValueRef<'_>>) -> Reply {
-        let mut found = Vec::new();
-        if let Some(value) = value {
-            let range = zset::range(value, self.ranks(value));
-            if self.reverse {
-                found.extend(range.rev().map(pair));
-            } else {
-                found.extend(range.map(pair));
-            }
+    fn reply(&self, value: Option<ValueRef<'_>>, rules: Rules) -> Done {
+        match value.map(|value| zset::range(value, self.ranks(value))) {
+            None => listed(rules, std::iter::empty(), self.scores),
+            Some(range) if self.reverse => listed(rules, range.rev(), self.scores),
+            Some(range) => listed(rules, range, self.scores),
         }
-        if self.scores {
-            return Reply::Pairs(found);
-        }
-        Reply::Array(found.into_iter().map(|(member, _)| member).collect())
     }
+}
+
+/// Replies with members, and perhaps with their scores.
+pub(super) fn listed<'a>(rules: Rules, all: impl Iterator<Item = (Item<'a>, Score)>, scores: bool) -> Done {
+    if scores {
+        return bounded::pairs(rules, all.map(pair)).map(Reply::Pairs);
+    }
+    bounded::replies(rules, all.map(|(name, _)| Reply::Bulk(name.to_bytes()))).map(Reply::Array)
 }
 
 fn range(view: View<'_, '_>, a: &mut Args<'_>, older: Option<(By, bool)>) -> Done {
     let key = a.key()?;
     let wanted = Wanted::parse(a, older, false)?;
-    Ok(wanted.reply(read(view, &key)?))
+    wanted.reply(read(view, &key)?, view.rules())
 }
 
 fn zrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -321,12 +322,10 @@ fn zrangestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let result = match read(view, &from)? {
         None => Value::empty(Kind::Zset),
         Some(value) => {
-            let found: Vec<_> = zset::range(value, wanted.ranks(value)).collect();
-            view.claim(
-                &to,
-                size_of_new(Kind::Zset, found.iter().map(|(item, _)| item.len())),
-            )?;
-            zset::of(found.iter().map(|(item, score)| (&**item, *score)))
+            let ranks = wanted.ranks(value);
+            let lengths = zset::range(value, ranks.clone()).map(|(item, _)| item.len());
+            view.claim(&to, size_of_new(Kind::Zset, lengths))?;
+            zset::of(zset::range(value, ranks))
         }
     };
     Ok(replace(view, &to, result))
@@ -354,13 +353,9 @@ fn remove(view: View<'_, '_>, a: &mut Args<'_>, by: By) -> Done {
     let span = Span::parse(by, a.next()?, a.next()?)?;
     let removed = view.edit(&key, Kind::Zset, |value| {
         let ranks = span.ranks(value.view(), false);
-        let gone: Vec<Bytes> = zset::range(value.view(), ranks)
-            .map(|(item, _)| item.to_bytes())
-            .collect();
-        for member in &gone {
-            zset::remove(value, member);
-        }
-        (gone.len(), !gone.is_empty())
+        let count = ranks.len();
+        zset::remove_range(value, ranks);
+        (count, count > 0)
     })?;
     Ok(Reply::count(removed.unwrap_or(0)))
 }

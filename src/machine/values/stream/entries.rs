@@ -122,6 +122,23 @@ impl Entries {
         true
     }
 
+    /// Removes the oldest block if `goes` says so, and returns it.
+    pub(super) fn pop_block_if(&mut self, goes: impl FnOnce(&Block) -> bool) -> Option<Arc<Block>> {
+        let first = self.blocks.get_min().filter(|(_, block)| goes(block))?.0;
+        let block = self.blocks.remove(&first)?;
+        let mut names: &[u8] = &[];
+        for (_, fields) in block.iter_from(Id::ZERO) {
+            self.bytes -= size(names, fields);
+            names = fields.names;
+        }
+        // The next entry can't share its names any more.
+        let next = self.range(..).next();
+        let unshared = next.map_or(0, |(_, next)| size(&[], next) - size(names, next));
+        self.bytes += unshared;
+        self.len -= block.len();
+        Some(block)
+    }
+
     /// Removes an entry, and returns it.
     pub(super) fn remove(&mut self, id: Id) -> Option<Packed> {
         let (first, block) = self.block_from(id)?;

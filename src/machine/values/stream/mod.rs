@@ -22,6 +22,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::packed::push;
 use super::{Key, Large, Packed, Value, ValueRef};
 use crate::feed::Feed;
 use delayed::Delayed;
@@ -236,9 +237,23 @@ impl Stream {
     }
 
     /// Removes the oldest entry while `goes`, called with the length and the first id, is true, but at most `most`
-    /// entries. Returns how many were removed.
+    /// entries. Returns how many were removed. Once `goes` is false, it must be false for all later entries.
     pub fn trim(&mut self, most: usize, goes: impl Fn(usize, Id) -> bool) -> usize {
-        let mut gone = 0;
+        let (len, mut gone, mut packed) = (self.len(), 0_usize, Vec::new());
+        while let Some(block) = self.entries.pop_block_if(|block| {
+            let with_block = gone + block.len();
+            with_block <= most && goes(len + 1 - with_block, block.last().0)
+        }) {
+            for (id, fields) in block.iter_from(Id::ZERO) {
+                packed.clear();
+                for item in fields.items() {
+                    push(&mut packed, item);
+                }
+                self.bytes -= packed.len() + OVERHEAD_BYTES;
+                self.digest = self.digest.wrapping_sub(share(id, xxh3_64(&packed)));
+            }
+            gone += block.len();
+        }
         while gone < most
             && let Some((first, _)) = self.first()
             && goes(self.len(), first)
