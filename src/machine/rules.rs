@@ -104,6 +104,8 @@ impl Rules {
     pub const ROOM: Rules = Rules::RELEASE_0_3;
     /// A command stops with an error as soon as its reply is too large. Of the same release as [`Rules::RELEASE_0_3`].
     pub(crate) const LARGE_REPLIES_STOP: Rules = Rules::RELEASE_0_3;
+    /// A range of names in a sorted set with different scores depends only on the members. Of the same release as [`Rules::RELEASE_0_3`].
+    pub(crate) const NAMES_BY_RANK: Rules = Rules::RELEASE_0_3;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_3;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

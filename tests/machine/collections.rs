@@ -188,3 +188,27 @@ fn changes_near_the_head_of_a_large_list_leave_the_rest_alone_unless_the_rules_a
     assert_eq!(old(0, &["LREM l 1 0"]), old(1, &[]));
     assert_eq!(old(1, &["LINSERT l BEFORE 1 0"]), old(0, &[]));
 }
+
+/// A snapshot divides a large sorted set into other runs. With different scores the names aren't in order, so a search that follows the
+/// runs ends elsewhere.
+#[test]
+fn ranges_of_names_among_different_scores_are_the_same_after_a_snapshot() {
+    let mut talk = Talk::shard();
+    let members: Vec<String> = (0..1500).map(|n| format!("{} m{n}", n * 7919 % 1500)).collect();
+    talk.run(&format!("ZADD z {}", members.join(" ")));
+    let mut other = Talk {
+        machine: super::digest::thawed(&talk.machine),
+        ..talk
+    };
+    for n in 1..10 {
+        let text = format!(
+            "ZLEXCOUNT z - [m{n}; ZRANGEBYLEX z [m{n} + LIMIT 0 1; ZRANGESTORE y z [m{n} + BYLEX LIMIT 0 1"
+        );
+        assert_eq!(talk.run(&text), other.run(&text));
+    }
+    assert_eq!(
+        talk.run("ZREMRANGEBYLEX z - [m3"),
+        other.run("ZREMRANGEBYLEX z - [m3")
+    );
+    assert_eq!(talk.digest(), other.digest());
+}

@@ -446,7 +446,7 @@ pub fn remove(list: &mut Value, end: End, most: usize, element: &[u8], rules: Ru
         |items, _| remove_at(items, 0, &found),
         |sequence| {
             sequence.rewrite(lowest..highest + 1, rules, |part, first| {
-                remove_at(part, first, &found)
+                remove_at(part, first, &found);
             });
         },
     );

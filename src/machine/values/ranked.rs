@@ -79,6 +79,28 @@ impl Ranked {
         self.ahead(run) + at
     }
 
+    /// As [`Ranked::partition_point`], but slower, and for any `before`: the result doesn't depend on where runs end, which differs between
+    /// replicas.
+    pub(crate) fn bisect_ranks(&self, before: impl Fn(&Entry) -> bool) -> usize {
+        let (mut low, mut high) = (0, self.len);
+        while low < high {
+            let middle = low.midpoint(high);
+            let (run, at) = self.find(middle);
+            if before(&self.runs[run].entries[at]) {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        low
+    }
+
+    pub(crate) fn has_one_score(&self) -> bool {
+        let first = self.runs.front().and_then(|run| run.entries.first());
+        let last = self.runs.back().and_then(|run| run.entries.last());
+        first.map(|entry| entry.0) == last.map(|entry| entry.0)
+    }
+
     /// The run and the position in it of the first entry for which `before` is false.
     fn place(&self, before: impl Fn(&Entry) -> bool) -> (usize, usize) {
         let (mut low, mut high) = (0, self.runs.len());

@@ -11,6 +11,7 @@ use super::members::MemberValue;
 use super::packed::{Items, push};
 use super::ranked::Ranked;
 use super::{Blob, Item, Kind, Large, Members, Packed, Value, ValueRef};
+use crate::Rules;
 
 /// A score: any number except NaN, infinity included.
 pub type Score = NotNan<f64>;
@@ -251,7 +252,7 @@ pub fn remove_range(zset: &mut Value, ranks: Range<usize>) {
             *zset = pack(&entries);
         }
         Value::Large(large) if ranks.len() == large.len() => {
-            *large = Arc::new(Large::Zset(Scored::default()))
+            *large = Arc::new(Large::Zset(Scored::default()));
         }
         Value::Large(large) => scored(large).remove_range(ranks),
         _ => {}
@@ -265,6 +266,17 @@ pub fn partition_point(zset: ValueRef<'_>, before: impl Fn(Score, &[u8]) -> bool
         View::Large(scored) => scored
             .ranked
             .partition_point(|(score, name)| before(*score, name)),
+    }
+}
+
+/// As [`partition_point`], by names alone. They are in order only if all scores are equal. Otherwise the result is arbitrary, as in Redis,
+/// but all replicas must agree on it.
+pub(crate) fn names_before(zset: ValueRef<'_>, rules: Rules, before: impl Fn(&[u8]) -> bool) -> usize {
+    match zset.large() {
+        Some(Large::Zset(scored)) if rules >= Rules::NAMES_BY_RANK && !scored.ranked.has_one_score() => {
+            scored.ranked.bisect_ranks(|(_, name)| before(name))
+        }
+        _ => partition_point(zset, |_, name| before(name)),
     }
 }
 

@@ -151,7 +151,7 @@ impl Span {
     }
 
     /// The ranks of the members in this range.
-    fn ranks(&self, value: ValueRef<'_>, reverse: bool) -> Range<usize> {
+    fn ranks(&self, value: ValueRef<'_>, reverse: bool, rules: Rules) -> Range<usize> {
         let (start, end) = match self {
             Span::Ranks(start, stop) => {
                 let len = value.len();
@@ -175,13 +175,13 @@ impl Span {
                 }),
             ),
             Span::Names(low, high) => (
-                zset::partition_point(value, |_, name| match low {
+                zset::names_before(value, rules, |name| match low {
                     Limit::Lowest => false,
                     Limit::Included(low) => *name < **low,
                     Limit::Excluded(low) => *name <= **low,
                     Limit::Highest => true,
                 }),
-                zset::partition_point(value, |_, name| match high {
+                zset::names_before(value, rules, |name| match high {
                     Limit::Lowest => false,
                     Limit::Included(high) => *name <= **high,
                     Limit::Excluded(high) => *name < **high,
@@ -251,8 +251,8 @@ impl Wanted {
     }
 
     /// The ranks of the members to reply, from the lowest on.
-    fn ranks(&self, value: ValueRef<'_>) -> Range<usize> {
-        let ranks = self.span.ranks(value, self.reverse);
+    fn ranks(&self, value: ValueRef<'_>, rules: Rules) -> Range<usize> {
+        let ranks = self.span.ranks(value, self.reverse, rules);
         let Some((skip, take)) = self.limit else {
             return ranks;
         };
@@ -270,7 +270,7 @@ impl Wanted {
     }
 
     fn reply(&self, value: Option<ValueRef<'_>>, rules: Rules) -> Done {
-        match value.map(|value| zset::range(value, self.ranks(value))) {
+        match value.map(|value| zset::range(value, self.ranks(value, rules))) {
             None => listed(rules, std::iter::empty(), self.scores),
             Some(range) if self.reverse => listed(rules, range.rev(), self.scores),
             Some(range) => listed(rules, range, self.scores),
@@ -322,7 +322,7 @@ fn zrangestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let result = match read(view, &from)? {
         None => Value::empty(Kind::Zset),
         Some(value) => {
-            let ranks = wanted.ranks(value);
+            let ranks = wanted.ranks(value, view.rules());
             let lengths = zset::range(value, ranks.clone()).map(|(item, _)| item.len());
             view.claim(&to, size_of_new(Kind::Zset, lengths))?;
             zset::of(zset::range(value, ranks))
@@ -336,7 +336,7 @@ fn count(view: View<'_, '_>, a: &mut Args<'_>, by: By) -> Done {
     let span = Span::parse(by, a.next()?, a.next()?)?;
     let value = read(view, &key)?;
     Ok(Reply::count(
-        value.map_or(0, |value| span.ranks(value, false).len()),
+        value.map_or(0, |value| span.ranks(value, false, view.rules()).len()),
     ))
 }
 
@@ -351,8 +351,9 @@ fn zlexcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 fn remove(view: View<'_, '_>, a: &mut Args<'_>, by: By) -> Done {
     let key = a.key()?;
     let span = Span::parse(by, a.next()?, a.next()?)?;
+    let rules = view.rules();
     let removed = view.edit(&key, Kind::Zset, |value| {
-        let ranks = span.ranks(value.view(), false);
+        let ranks = span.ranks(value.view(), false, rules);
         let count = ranks.len();
         zset::remove_range(value, ranks);
         (count, count > 0)
@@ -382,5 +383,5 @@ fn size(args: &[Bytes], keys: usize, older: Option<(By, bool)>, value: ValueRef<
         older,
         false,
     );
-    wanted.map_or(0, |wanted| wanted.ranks(value).len())
+    wanted.map_or(0, |wanted| wanted.ranks(value, Rules::NEWEST).len())
 }
