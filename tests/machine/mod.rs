@@ -13,6 +13,7 @@ mod digest;
 mod direct;
 mod entries;
 mod eviction;
+mod examples;
 mod expiry;
 mod feeds;
 mod functions;

@@ -53,10 +53,14 @@ fn changed(old: Text<'_>, new: Text<'_>) -> Vec<Range<usize>> {
         if was == is || (was.is_empty() && ZEROS.starts_with(&is)) {
             continue;
         }
-        let padded = was.iter().chain(std::iter::repeat(&0));
-        for (at, (was, is)) in block.zip(padded.zip(is.iter())) {
-            if was != is {
-                include(at);
+        let (mut was, step) = (was.into_owned(), GAP_BYTES_MAX);
+        was.resize(is.len(), 0);
+        // All changes within a step end up in one range, so only the first and the last matter.
+        let steps = block.step_by(step).zip(was.chunks(step).zip(is.chunks(step)));
+        for (start, (was, is)) in steps.filter(|(_, (was, is))| was != is) {
+            let mut unequal = (0..is.len()).filter(|&at| was[at] != is[at]);
+            for at in [unequal.next(), unequal.next_back()].into_iter().flatten() {
+                include(start + at);
             }
         }
     }

@@ -22,48 +22,56 @@ commands! {
         run: Waits(blpop, lists_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_one(args, Side::Left)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        examples: "flat: list list2 0; linear: (none:#) list 0",
         since: Rules::FIRST, version: "2.0.0", group: "list", acl: &[Lists, Slow], tags: &[NoScript], docs: AS_REDIS,
     }
     "brpop" "Returns and removes the last element of a list, waiting for one." {
         run: Waits(brpop, lists_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_one(args, Side::Right)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        examples: "flat: list list2 0; linear: (none:#) list 0",
         since: Rules::FIRST, version: "2.0.0", group: "list", acl: &[Lists, Slow], tags: &[NoScript], docs: AS_REDIS,
     }
     "blmove" "Moves an element from one list to another and returns it, waiting for one." {
         run: Waits(blmove, source_then_timeout), arity: 6, keys: At(&[key_at(1, "RW access delete"), key_at(2, "RW insert")]),
         across: Elements(transfer::between_sides),
         access: Writes(Grows, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        examples: "flat: list list2 LEFT RIGHT 0",
         since: Rules::FIRST, version: "6.2.0", group: "list", acl: &[Lists, Slow], tags: &[NoScript], docs: AS_REDIS,
     }
     "brpoplpush" "Moves the last element of a list to the front of another, waiting for one." {
         run: Waits(brpoplpush, source_then_timeout), arity: 4, keys: At(&[key_at(1, "RW access delete"), key_at(2, "RW insert")]),
         across: Elements(transfer::right_to_left),
         access: Writes(Grows, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        examples: "flat: list list2 0",
         since: Rules::FIRST, version: "2.2.0", group: "list", acl: &[Lists, Slow], tags: &[NoScript], docs: AS_REDIS,
     }
     "blmpop" "Returns and removes elements of the first list that is not empty, waiting for one." {
         run: Waits(blmpop, timeout_then_lists), arity: -5, keys: At(&[numkeys_at(2, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_many(args.get(1..)?, transfer::OF_LISTS)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: AnySize, work: Visits(CountOption),
+        examples: "flat: 0 2 list list2 RIGHT; linear: 0 2 list list2 LEFT COUNT N/2; linear: 0 N (list:#) LEFT",
         since: Rules::FIRST, version: "7.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "bzpopmin" "Returns and removes the member with the lowest score, waiting for one." {
         run: Waits(bzpopmin, sorted_sets_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_one(args, Side::Lowest)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        examples: "flat: zset zset2 0; linear: (none:#) zset 0",
         since: Rules::FIRST, version: "5.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[NoScript], docs: AS_REDIS,
     }
     "bzpopmax" "Returns and removes the member with the highest score, waiting for one." {
         run: Waits(bzpopmax, sorted_sets_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_one(args, Side::Highest)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        examples: "flat: zset zset2 0; linear: (none:#) zset 0",
         since: Rules::FIRST, version: "5.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[NoScript], docs: AS_REDIS,
     }
     "bzmpop" "Returns and removes members of the first sorted set that is not empty, waiting for one." {
         run: Waits(bzmpop, timeout_then_sorted_sets), arity: -5, keys: At(&[numkeys_at(2, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_many(args.get(1..)?, transfer::OF_SORTED_SETS)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: AnySize, work: Handles(CountOption),
+        examples: "flat: 0 2 zset zset2 MIN; linear: 0 2 zset zset2 MAX COUNT N/2; linear: 0 N (zset:#) MIN",
         since: Rules::FIRST, version: "7.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
 }

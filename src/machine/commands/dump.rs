@@ -9,7 +9,7 @@ use crate::Rules;
 use crate::overlay::Overlay;
 use crate::overlay::room::size_of_copy;
 use crate::rdb::{self, Refused, form};
-use crate::values::{Kind, PACKED_BYTES_MAX, Value};
+use crate::values::{Kind, PACKED_BYTES_MAX, Value, ValueRef};
 use quorate_base::LARGE_DUMP;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
 use quorate_base::{Millis, Reply};
@@ -22,7 +22,8 @@ const LIST_ITEM_BYTES: usize = 2;
 commands! {
     "dump" "Returns what a key holds as bytes, in Redis's form." {
         run: Called(dump), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| it.values(all).map(packing).sum()),
+        examples: "linear: string; linear: list; linear: set; linear: zset; linear: hash; linear: stream; linear: json",
         since: Rules::FIRST, version: "2.6.0", group: "generic", acl: &[Keyspace, Slow], tags: &[Tip("nondeterministic_output")],
         docs: AS_REDIS,
     }
@@ -30,12 +31,15 @@ commands! {
         run: Called(restore), arity: -4, keys: At(&[key_at(1, "OW update")]), across: OneKey,
         access: Writes(Amplifies, Each(Events::GENERIC, "restore"), TimedIf(|it| again::has(it, &["absttl"]))), misses: NoKey,
         reply: AnySize, work: Computed(|it, _| unpacking(it.args())),
+        examples: "linear: new 0 <dump,list>; linear: new 0 <dump,zset>; linear: new 0 <dump,hash>; linear: new 0 <dump,stream>; \
+            linear: new 0 <dump,json>",
         since: Rules::FIRST, version: "2.6.0", group: "generic", acl: &[Keyspace, Slow, Dangerous], tags: &[Restores], docs: AS_REDIS,
     }
     "mrestore" "Replaces keys by what DUMP has returned, all or none; `MRESTORE key unix-ms payload …`." {
         run: Called(mrestore), arity: -4, keys: At(&[keys_from(1, -1, 3, "OW update")]), across: WholeValues,
         access: Writes(Amplifies, Each(Events::GENERIC, "restore"), Timed), misses: NoKey, reply: Short,
         work: Computed(|it, _| unpacking(it.args())),
+        examples: "linear: new 0 <dump,set>; linear: (new:# 0 <dump,number>)",
         since: Rules::MRESTORE, version: "quorate-0.1.0", group: "generic", acl: &[Keyspace, Slow, Dangerous], tags: &[Restores],
         docs: "complexity As RESTORE for each key.\n\
             arguments data,block,*(key,key,#0 unix-time-milliseconds,unix-time serialized-value,string)",
@@ -44,6 +48,7 @@ commands! {
         run: Called(restore), arity: -4, keys: At(&[key_at(1, "OW update")]), across: OneKey,
         access: Writes(Amplifies, Each(Events::GENERIC, "restore"), TimedIf(|it| again::has(it, &["absttl"]))), misses: NoKey,
         reply: AnySize, work: Computed(|it, _| unpacking(it.args())),
+        examples: "linear: new 0 <dump,string>",
         since: Rules::FIRST, version: "3.0.0", group: "server", acl: &[Keyspace, Slow, Dangerous], tags: &[Asking, Restores],
         docs: AS_REDIS,
     }
@@ -124,6 +129,12 @@ fn load<'a>(
         view.check_room(limit)?;
     }
     values.map_err(refusal)
+}
+
+/// The items of `DUMP`.
+fn packing(value: ValueRef<'_>) -> usize {
+    const COMPRESSED_ITEM_BYTES: usize = 256;
+    value.len() + value.weight() / COMPRESSED_ITEM_BYTES
 }
 
 /// The items for the payloads, which are every third argument.

@@ -18,84 +18,100 @@ commands! {
     "hset" "Sets fields of a hash." {
         run: Called(hset), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, Always(Events::HASH, "hset"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: hash x# v; linear: hash (x# v)",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
     }
     "hmset" "Sets fields of a hash." {
         run: Called(hmset), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, Always(Events::HASH, "hset"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: hash m# w; linear: hash (m# w)",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
     }
     "hsetnx" "Sets a field of a hash only when it does not exist." {
         run: Called(hsetnx), arity: 4, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::HASH, "hset"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: hash x# v",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
     }
     "hget" "Returns the value of a field of a hash." {
         run: Called(hget), arity: 3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: OneValue, work: Arguments,
+        examples: "flat: hash m#",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
     }
     "hmget" "Returns the values of fields of a hash." {
         run: Called(hmget), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: hash m#; linear: hash (m#)",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
     }
     "hdel" "Deletes fields of a hash; the hash goes with its last." {
         run: Called(hdel), arity: -3, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::HASH, "hdel"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: hash m#; linear: hash (m#)",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
     }
     "hlen" "Returns the number of fields of a hash." {
         run: Called(hlen), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: hash",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
     }
     "hstrlen" "Returns the length of the value of a field." {
         run: Called(hstrlen), arity: 3, keys: At(&[key_at(1, "RO")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: hash m#",
         since: Rules::FIRST, version: "3.2.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
     }
     "hexists" "Determines whether a field exists in a hash." {
         run: Called(hexists), arity: 3, keys: At(&[key_at(1, "RO")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: hash m#",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
     }
     "hgetall" "Returns all fields and values of a hash." {
         run: Called(hgetall), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        examples: "linear: hash",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Slow], tags: &[Tip("nondeterministic_output_order")],
         docs: AS_REDIS,
     }
     "hkeys" "Returns all fields of a hash." {
         run: Called(hkeys), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        examples: "linear: hash",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Slow], tags: &[Tip("nondeterministic_output_order")],
         docs: AS_REDIS,
     }
     "hvals" "Returns all values of a hash." {
         run: Called(hvals), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        examples: "linear: hash",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Slow], tags: &[Tip("nondeterministic_output_order")],
         docs: AS_REDIS,
     }
     "hincrby" "Increments the integer value of a field by a number." {
         run: Called(hincrby), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Grows, Each(Events::HASH, "hincrby"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: hash m# 1",
         since: Rules::FIRST, version: "2.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
     }
     "hincrbyfloat" "Increments the floating point value of a field by a number." {
         run: Called(hincrbyfloat), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Grows, Each(Events::HASH, "hincrbyfloat"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: hash m# 0.5",
         since: Rules::FIRST, version: "2.6.0", group: "hash", acl: &[Hashes, Fast], tags: &[], docs: AS_REDIS,
     }
     "hrandfield" "Returns one or more random fields of a hash." {
         run: Called(hrandfield), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Count),
+        examples: "flat: hash 20; linear: hash N/4 WITHVALUES; linear: hash -N",
         since: Rules::FIRST, version: "6.2.0", group: "hash", acl: &[Hashes, Slow], tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
     }
     "hscan" "Iterates over fields and values of a hash." {
         run: Paged(hscan), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(CountOption),
+        examples: "flat: hash 0; linear: hash 0 COUNT N",
         since: Rules::FIRST, version: "2.8.0", group: "hash", acl: &[Hashes, Slow], tags: &[Tip("nondeterministic_output")],
         docs: "arguments key,key,#0 cursor,integer pattern,pattern,=MATCH,? count,integer,=COUNT,? novalues,pure-token,=NOVALUES,+7.4.0,?",
     }

@@ -17,6 +17,7 @@ commands! {
         run: Own(|a| Ok(Command::Del { keys: a.all().to_vec() })), arity: -2, keys: At(&[keys_from(1, -1, 1, "RM delete")]),
         across: ByShard,
         access: Writes(Shrinks, OfVariant, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "linear: set; linear: (string:#)",
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Keyspace, Slow],
         tags: &[Tip("request_policy:multi_shard"), Tip("response_policy:agg_sum")], docs: AS_REDIS,
     }
@@ -24,50 +25,59 @@ commands! {
         run: Own(|a| Ok(Command::Del { keys: a.all().to_vec() })), arity: -2, keys: At(&[keys_from(1, -1, 1, "RM delete")]),
         across: ByShard,
         access: Writes(Shrinks, OfVariant, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: set zset; linear: (string:#)",
         since: Rules::FIRST, version: "4.0.0", group: "generic", acl: &[Keyspace, Fast],
         tags: &[Tip("request_policy:multi_shard"), Tip("response_policy:agg_sum")], docs: AS_REDIS,
     }
     "exists" "Determines whether one or more keys exist." {
         run: Own(|a| Ok(Command::Exists { keys: a.all().to_vec() })), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO")]), across: ByShard,
         access: Looks, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: set zset; linear: (string:#)",
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Keyspace, Fast],
         tags: &[Tip("request_policy:multi_shard"), Tip("response_policy:agg_sum")], docs: AS_REDIS,
     }
     "touch" "Returns the number of existing keys out of those specified." {
         run: Own(|a| Ok(Command::Touch { keys: a.all().to_vec() })), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO")]), across: ByShard,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: set zset; linear: (string:#)",
         since: Rules::FIRST, version: "3.2.1", group: "generic", acl: &[Keyspace, Fast],
         tags: &[Tip("request_policy:multi_shard"), Tip("response_policy:agg_sum")], docs: AS_REDIS,
     }
     "type" "Determines the type of value stored at a key." {
         run: Own(|a| Ok(Command::Type { key: a.key()? })), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
         access: Looks, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: list",
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Keyspace, Fast], tags: &[], docs: AS_REDIS,
     }
     "expire" "Sets the expiration time of a key in seconds." {
         run: Own(|a| parse_expire(a, true, false)), arity: -3, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Shrinks, OfVariant, TimedIf(again::compares_with_now)), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: zset 9000000",
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Keyspace, Fast], tags: &[], docs: AS_REDIS,
     }
     "pexpire" "Sets the expiration time of a key in milliseconds." {
         run: Own(|a| parse_expire(a, false, false)), arity: -3, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Shrinks, OfVariant, TimedIf(again::compares_with_now)), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: zset 9000000",
         since: Rules::FIRST, version: "2.6.0", group: "generic", acl: &[Keyspace, Fast], tags: &[], docs: AS_REDIS,
     }
     "expireat" "Sets the expiration time of a key to a Unix timestamp." {
         run: Own(|a| parse_expire(a, true, true)), arity: -3, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Shrinks, OfVariant, TimedIf(again::compares_with_now)), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: hash 9000000000",
         since: Rules::FIRST, version: "1.2.0", group: "generic", acl: &[Keyspace, Fast], tags: &[], docs: AS_REDIS,
     }
     "pexpireat" "Sets the expiration time of a key to a Unix milliseconds timestamp." {
         run: Own(|a| parse_expire(a, false, true)), arity: -3, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Shrinks, OfVariant, TimedIf(again::compares_with_now)), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: stream 9000000000000",
         since: Rules::FIRST, version: "2.6.0", group: "generic", acl: &[Keyspace, Fast], tags: &[], docs: AS_REDIS,
     }
     "ttl" "Returns the expiration time in seconds of a key." {
         run: Own(|a| Ok(Command::Ttl { key: a.key()?, kind: TtlKind::Seconds })), arity: 2, keys: At(&[key_at(1, "RO access")]),
         across: OneKey,
         access: Looks, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: string",
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Keyspace, Fast], tags: &[Tip("nondeterministic_output")],
         docs: AS_REDIS,
     }
@@ -75,6 +85,7 @@ commands! {
         run: Own(|a| Ok(Command::Ttl { key: a.key()?, kind: TtlKind::Millis })), arity: 2, keys: At(&[key_at(1, "RO access")]),
         across: OneKey,
         access: Looks, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: string",
         since: Rules::FIRST, version: "2.6.0", group: "generic", acl: &[Keyspace, Fast], tags: &[Tip("nondeterministic_output")],
         docs: AS_REDIS,
     }
@@ -82,73 +93,86 @@ commands! {
         run: Own(|a| Ok(Command::Ttl { key: a.key()?, kind: TtlKind::AtSeconds })), arity: 2, keys: At(&[key_at(1, "RO access")]),
         across: OneKey,
         access: Looks, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: string",
         since: Rules::FIRST, version: "7.0.0", group: "generic", acl: &[Keyspace, Fast], tags: &[], docs: AS_REDIS,
     }
     "pexpiretime" "Returns the expiration time of a key as a Unix milliseconds timestamp." {
         run: Own(|a| Ok(Command::Ttl { key: a.key()?, kind: TtlKind::AtMillis })), arity: 2, keys: At(&[key_at(1, "RO access")]),
         across: OneKey,
         access: Looks, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: string",
         since: Rules::FIRST, version: "7.0.0", group: "generic", acl: &[Keyspace, Fast], tags: &[], docs: AS_REDIS,
     }
     "persist" "Removes the expiration time of a key." {
         run: Own(|a| Ok(Command::Persist { key: a.key()? })), arity: 2, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::GENERIC, "persist"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: string",
         since: Rules::FIRST, version: "2.2.0", group: "generic", acl: &[Keyspace, Fast], tags: &[], docs: AS_REDIS,
     }
     "rename" "Renames a key and overwrites the destination." {
         run: Own(|a| Ok(Command::Rename { from: a.key()?, to: a.key()?, only_new: false })), arity: 3,
         keys: At(&[key_at(1, "RW access delete"), key_at(2, "OW update")]), across: WholeValues,
         access: Writes(Shrinks, OfVariant, Verbatim), misses: NoKey, reply: Short, work: Renames,
+        examples: "flat: zset {zset}new; flat: list new",
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Keyspace, Slow], tags: &[], docs: AS_REDIS,
     }
     "renamenx" "Renames a key only when the target key name doesn't exist." {
         run: Own(|a| Ok(Command::Rename { from: a.key()?, to: a.key()?, only_new: true })), arity: 3,
         keys: At(&[key_at(1, "RW access delete"), key_at(2, "OW insert")]), across: WholeValues,
         access: Writes(Shrinks, OfVariant, Verbatim), misses: NoKey, reply: Short, work: Renames,
+        examples: "flat: hash {hash}new; flat: set new",
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Keyspace, Fast], tags: &[], docs: AS_REDIS,
     }
     "copy" "Copies the value of a key to a new key." {
         run: Own(parse_copy), arity: -3, keys: At(&[key_at(1, "RO access"), key_at(2, "OW update")]), across: WholeValues,
         access: Writes(Amplifies, OfVariant, Verbatim), misses: FirstKey, reply: Short, work: Renames,
+        examples: "linear: zset {zset}new; linear: stream new",
         since: Rules::FIRST, version: "6.2.0", group: "generic", acl: &[Keyspace, Slow], tags: &[], docs: AS_REDIS,
     }
     "move" "Moves a key to another database." {
         run: Own(parse_move), arity: 3, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, OfVariant, Verbatim), misses: NoKey, reply: Short, work: Renames,
+        examples: "flat: set 1",
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Keyspace, Fast], tags: &[], docs: AS_REDIS,
     }
     "keys" "Returns all key names that match a pattern." {
         run: Own(|a| Ok(Command::Keys { pattern: a.key()? })), arity: 2, keys: At(&[]), across: AllKeys,
         access: Looks, misses: NoKey, reply: AnySize, work: Computed(|_, all| all.len()),
+        examples: "linear: string:*",
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Keyspace, Slow, Dangerous],
         tags: &[Tip("request_policy:all_shards"), Tip("nondeterministic_output_order")], docs: AS_REDIS,
     }
     "randomkey" "Returns a random key name from the database." {
         run: Own(|_| Ok(Command::RandomKey)), arity: 1, keys: At(&[]), across: AllKeys,
         access: Looks, misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat:",
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Keyspace, Slow],
         tags: &[Tip("request_policy:all_shards"), Tip("nondeterministic_output")], docs: AS_REDIS,
     }
     "dbsize" "Returns the number of keys in the database." {
         run: Own(|_| Ok(Command::DbSize)), arity: 1, keys: At(&[]), across: AllKeys,
         access: Reads, misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat:",
         since: Rules::FIRST, version: "1.0.0", group: "server", acl: &[Keyspace, Fast],
         tags: &[Tip("request_policy:all_shards"), Tip("response_policy:agg_sum")], docs: AS_REDIS,
     }
     "swapdb" "Exchanges two databases." {
         run: Own(parse_swap), arity: 3, keys: At(&[]), across: AllKeys,
         access: Writes(Shrinks, NoEvent, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: 0 1",
         since: Rules::FIRST, version: "4.0.0", group: "server", acl: &[Keyspace, Fast, Dangerous], tags: &[], docs: AS_REDIS,
     }
     "flushall" "Removes all keys from all databases." {
         run: Own(parse_flush), arity: -1, keys: At(&[]), across: AllKeys,
         access: Writes(Shrinks, NoEvent, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "linear:",
         since: Rules::FIRST, version: "1.0.0", group: "server", acl: &[Keyspace, Slow, Dangerous],
         tags: &[Tip("request_policy:all_shards"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
     }
     "flushdb" "Removes all keys from the current database." {
         run: Own(parse_flush), arity: -1, keys: At(&[]), across: AllKeys,
         access: Writes(Shrinks, NoEvent, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "linear:",
         since: Rules::FIRST, version: "1.0.0", group: "server", acl: &[Keyspace, Slow, Dangerous],
         tags: &[Tip("request_policy:all_shards"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::args::{Args, parse_i64};
-use super::work::{magnitude, option, visits_for};
+use super::work::{items_for, magnitude, option, visits_for};
 use super::{Command, Done, bounded};
 use crate::Rules;
 use crate::keyspace::Keyspace;
@@ -18,90 +18,107 @@ commands! {
     "lpush" "Prepends elements to a list." {
         run: Called(lpush), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::LIST, "lpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: list x; linear: list (m#)",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[Pushes, TakesNothing], docs: AS_REDIS,
     }
     "rpush" "Appends elements to a list." {
         run: Called(rpush), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::LIST, "rpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: list x; linear: list (m#)",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[Pushes, TakesNothing], docs: AS_REDIS,
     }
     "lpushx" "Prepends elements to a list only when it exists." {
         run: Called(lpushx), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::LIST, "lpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: list x; linear: list (m#)",
         since: Rules::FIRST, version: "2.2.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
     }
     "rpushx" "Appends elements to a list only when it exists." {
         run: Called(rpushx), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::LIST, "rpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: list x; linear: list (m#)",
         since: Rules::FIRST, version: "2.2.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
     }
     "lpop" "Returns and removes the first elements of a list." {
         run: Called(lpop), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::LIST, "lpop"), Verbatim), misses: NoKey, reply: OneOrCount, work: Visits(Count),
+        examples: "flat: list; linear: list N/2",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
     }
     "rpop" "Returns and removes the last elements of a list." {
         run: Called(rpop), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::LIST, "rpop"), Verbatim), misses: NoKey, reply: OneOrCount, work: Visits(Count),
+        examples: "flat: list; linear: list N/2",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
     }
     "llen" "Returns the length of a list." {
         run: Called(llen), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: list",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
     }
     "lindex" "Returns an element of a list by its index." {
         run: Called(lindex), arity: 3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: OneValue, work: Arguments,
+        examples: "flat: list -1; linear: list N/2",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "lrange" "Returns a range of elements of a list." {
         run: Called(lrange), arity: 4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(spanned)),
+        examples: "flat: list -10 -1; linear: list 0 -1",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "ltrim" "Removes elements from both ends of a list." {
         run: Called(ltrim), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Always(Events::LIST, "ltrim"), Verbatim), misses: NoKey, reply: Short,
         work: Visits(Part(|args, list| list.len() - spanned(args, list))),
+        examples: "flat: list 1 -1; linear: list N/4 N/2",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "lset" "Sets the value of an element of a list by its index." {
         run: Called(lset), arity: 4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, Always(Events::LIST, "lset"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: list 0 x#; linear: list N/2 x",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "linsert" "Inserts an element before or after another of a list." {
         run: Called(linsert), arity: 5, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::LIST, "linsert"), Verbatim), misses: NoKey, reply: Short, work: Computed(edited),
+        examples: "flat: list AFTER m1 x; linear: list BEFORE mN/2 x",
         since: Rules::FIRST, version: "2.2.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "lrem" "Removes elements equal to a value from a list." {
         run: Called(lrem), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::LIST, "lrem"), Verbatim), misses: NoKey, reply: Short, work: Computed(edited),
+        examples: "flat: list 1 m#; linear: list 0 mN/2; linear: mixed 0 x",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "lpos" "Returns the index of matching elements of a list." {
         run: Called(lpos), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(located)),
+        examples: "flat: list m1; linear: list mN; linear: mixed x RANK -1 COUNT 0",
         since: Rules::FIRST, version: "6.0.6", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "lmove" "Moves an element from one list to another and returns it." {
         run: Called(lmove), arity: 5, keys: At(&[key_at(1, "RW access delete"), key_at(2, "RW insert")]),
         across: Elements(transfer::between_sides),
         access: Writes(Grows, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        examples: "flat: list list2 LEFT RIGHT; flat: list list LEFT RIGHT",
         since: Rules::FIRST, version: "6.2.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "rpoplpush" "Moves the last element of a list to the front of another." {
         run: Called(rpoplpush), arity: 3, keys: At(&[key_at(1, "RW access delete"), key_at(2, "RW insert")]),
         across: Elements(transfer::right_to_left),
         access: Writes(Grows, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
+        examples: "flat: list list2",
         since: Rules::FIRST, version: "1.2.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "lmpop" "Returns and removes elements of the first list that is not empty." {
         run: Called(lmpop), arity: -4, keys: At(&[numkeys_at(1, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_many(args, transfer::OF_LISTS)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: AnySize, work: Visits(CountOption),
+        examples: "flat: 2 none list LEFT; linear: 2 list list2 RIGHT COUNT N/2; linear: N (list:#) LEFT",
         since: Rules::FIRST, version: "7.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
 }
@@ -439,7 +456,10 @@ fn edited(command: &Command, keyspace: &Keyspace) -> usize {
         return 0;
     };
     // A feed compares the whole list.
-    if !keyspace.queues.is_empty() || keyspace.rules < Rules::LISTS_SHIFT_NEARER_END {
+    if !keyspace.queues.is_empty() {
+        return items_for(value.len() / 2, value);
+    }
+    if keyspace.rules < Rules::LISTS_SHIFT_NEARER_END {
         return visits_for(value.len(), value);
     }
     let matches = magnitude(Some(count)).unwrap_or(1);

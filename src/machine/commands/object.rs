@@ -13,11 +13,13 @@ commands! {
     "memory|usage" "Bytes that a key and its value take; `MEMORY USAGE key`." {
         run: Called(memory_usage), arity: -2, keys: At(&[key_at(1, "RO")]), across: OneKey,
         access: Looks, misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: zset; flat: stream; linear: hash SAMPLES 0",
         since: Rules::FIRST, version: "4.0.0", group: "server", acl: &[Slow], tags: &[], docs: AS_REDIS,
     }
     "object" "ENCODING, REFCOUNT of what a key holds." {
         run: Container(object, OBJECT), arity: -2, keys: At(&[key_at(2, "RO")]), across: OneKey,
         access: Looks, misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: ENCODING set; flat: ENCODING string; flat: REFCOUNT list",
         since: Rules::FIRST, version: "2.2.3", group: "generic", acl: &[Slow], tags: &[], docs: AS_REDIS,
     }
 }

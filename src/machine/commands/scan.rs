@@ -36,6 +36,7 @@ commands! {
     "scan" "Iterates over the key names in the database." {
         run: Own(parse_scan), arity: -2, keys: At(&[]), across: AllKeys,
         access: Looks, misses: NoKey, reply: AnySize, work: Computed(|it, all| all.len().min(count_of(it))),
+        examples: "flat: 0; linear: 0 MATCH string:* COUNT N",
         since: Rules::FIRST, version: "2.8.0", group: "generic", acl: &[Keyspace, Slow],
         tags: &[Tip("nondeterministic_output"), Tip("request_policy:special")], docs: AS_REDIS,
     }

@@ -15,31 +15,37 @@ commands! {
     "eval" "Runs a script in Lua over any keys, as one transaction." {
         run: Own(parse_eval), arity: -3, keys: At(&[numkeys_at(2, 1, "RW access update")]), across: WholeValues,
         access: Writes(Shrinks, Recorded, OnlyValue), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "linear: SCRIPT 1 jobs; linear: SCRIPT N (list:#); linear: SCRIPT 0 (job#)",
         since: Rules::FIRST, version: "2.6.0", group: "scripting", acl: &[Slow, Scripting], tags: &[NoScript], docs: AS_REDIS,
     }
     "evalsha" "Runs a script that is known by its SHA-1." {
         run: Own(parse_eval), arity: -3, keys: At(&[numkeys_at(2, 1, "RW access update")]), across: WholeValues,
         access: Writes(Shrinks, Recorded, OnlyValue), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "linear: SHA 1 list; linear: SHA N (list:#) (m#)",
         since: Rules::FIRST, version: "2.6.0", group: "scripting", acl: &[Slow, Scripting], tags: &[NoScript], docs: AS_REDIS,
     }
     "eval_ro" "Runs a script that only reads." {
         run: Own(parse_eval), arity: -3, keys: At(&[numkeys_at(2, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "linear: SCRIPT 1 jobs; linear: SCRIPT N (list:#); linear: SCRIPT 0 (job#)",
         since: Rules::FIRST, version: "7.0.0", group: "scripting", acl: &[Slow, Scripting], tags: &[NoScript], docs: AS_REDIS,
     }
     "evalsha_ro" "Runs a script that only reads and is known by its SHA-1." {
         run: Own(parse_eval), arity: -3, keys: At(&[numkeys_at(2, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "linear: SHA 1 list; linear: SHA N (list:#) (m#)",
         since: Rules::FIRST, version: "7.0.0", group: "scripting", acl: &[Slow, Scripting], tags: &[NoScript], docs: AS_REDIS,
     }
     "fcall" "Calls a function of a library that was loaded, over any keys, as one transaction." {
         run: Own(parse_fcall), arity: -3, keys: At(&[numkeys_at(2, 1, "RW access update")]), across: WholeValues,
         access: Writes(Shrinks, Recorded, OnlyValue), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "linear: read 1 jobs; linear: read N (list:#) (m#)",
         since: Rules::FIRST, version: "7.0.0", group: "scripting", acl: &[Slow, Scripting], tags: &[NoScript], docs: AS_REDIS,
     }
     "fcall_ro" "Calls a function that only reads." {
         run: Own(parse_fcall), arity: -3, keys: At(&[numkeys_at(2, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "linear: read 1 jobs; linear: read N (list:#) (m#)",
         since: Rules::FIRST, version: "7.0.0", group: "scripting", acl: &[Slow, Scripting], tags: &[NoScript], docs: AS_REDIS,
     }
 }

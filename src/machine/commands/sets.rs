@@ -19,70 +19,83 @@ commands! {
     "sadd" "Adds members to a set." {
         run: Called(sadd), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::SET, "sadd"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: set x#; linear: set (x#); linear: new (m#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
     }
     "srem" "Removes members from a set." {
         run: Called(srem), arity: -3, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::SET, "srem"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: set m#; linear: set (m#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
     }
     "smove" "Moves a member from one set to another." {
         run: Called(smove), arity: 4, keys: At(&[key_at(1, "RW access delete"), key_at(2, "RW insert")]),
         across: Elements(transfer::member),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: set set2 m#",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
     }
     "sismember" "Determines whether a member belongs to a set." {
         run: Called(sismember), arity: 3, keys: At(&[key_at(1, "RO")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: set m#",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
     }
     "smismember" "Determines whether members belong to a set." {
         run: Called(smismember), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: set m#; linear: set (m#)",
         since: Rules::FIRST, version: "6.2.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
     }
     "scard" "Returns the number of members of a set." {
         run: Called(scard), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: set",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[], docs: AS_REDIS,
     }
     "smembers" "Returns all members of a set." {
         run: Called(smembers), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        examples: "linear: set",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
         docs: AS_REDIS,
     }
     "spop" "Returns and removes random members of a set." {
         run: Called(spop), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::SET, "spop"), Rewritten(again::spop)), misses: NoKey, reply: OneOrCount, work: Handles(Count),
+        examples: "flat: set 5; linear: set N/2",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Fast], tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
     }
     "srandmember" "Returns random members of a set." {
         run: Called(srandmember), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Count),
+        examples: "flat: set 20; linear: set N/4; linear: set -N",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
     }
     "sinter" "Returns the intersection of sets." {
         run: Called(sinter), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| intersecting(it, all, 0)),
+        examples: "flat: set few; linear: set set2; linear: (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
         docs: AS_REDIS,
     }
     "sintercard" "Returns the number of members of the intersection of sets." {
         run: Called(sintercard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| intersecting(it, all, 0)),
+        examples: "flat: 2 set set2 LIMIT 10; linear: 2 set set2; linear: N (set:#)",
         since: Rules::FIRST, version: "7.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sunion" "Returns the union of sets." {
         run: Called(sunion), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        examples: "linear: set set2; linear: (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
         docs: AS_REDIS,
     }
     "sdiff" "Returns the difference of sets." {
         run: Called(sdiff), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| subtracting(it, all, 0)),
+        examples: "flat: few set; linear: set set2; linear: set (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
         docs: AS_REDIS,
     }
@@ -90,32 +103,38 @@ commands! {
         run: Called(sinterstore), arity: -3, keys: At(&[key_at(1, "RW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::SET, "sinterstore"), Verbatim), misses: Sources, reply: AnySize,
         work: Computed(|it, all| intersecting(it, all, 1)),
+        examples: "flat: new set few; linear: new set set2; linear: new (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sunionstore" "Stores the union of sets in a key." {
         run: Called(sunionstore), arity: -3, keys: At(&[key_at(1, "OW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::SET, "sunionstore"), Verbatim), misses: Sources, reply: AnySize, work: Handles(Whole),
+        examples: "linear: new set set2; linear: new (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sdiffstore" "Stores the difference of sets in a key." {
         run: Called(sdiffstore), arity: -3, keys: At(&[key_at(1, "OW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::SET, "sdiffstore"), Verbatim), misses: Sources, reply: AnySize,
         work: Computed(|it, all| subtracting(it, all, 1)),
+        examples: "flat: new few set; linear: new set set2; linear: new set2 (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sdiffcard" "Returns the number of members of the difference of sets." {
         run: Called(sdiffcard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| subtracting(it, all, 0)),
+        examples: "linear: 2 set set2; linear: N+1 set (set:#)",
         since: Rules::FIRST, version: "8.10.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sunioncard" "Returns the number of members of the union of sets." {
         run: Called(sunioncard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        examples: "linear: 2 set set2; linear: N (set:#)",
         since: Rules::FIRST, version: "8.10.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sscan" "Iterates over members of a set." {
         run: Paged(sscan), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(CountOption),
+        examples: "flat: set 0; linear: set 0 COUNT N",
         since: Rules::FIRST, version: "2.8.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
     }
 }

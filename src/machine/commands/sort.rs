@@ -25,6 +25,7 @@ commands! {
         keys: FoundBy(keys, &[key_at(1, "RO access"), anywhere("RO access"), anywhere("OW update")]), across: WholeValues,
         access: WritesIf(writes, Amplifies, Stored(Events::LIST, "sortstore"), OnlyValue), misses: FirstKey, reply: AnySize,
         work: Handles(Part(handled)),
+        examples: "linear: set DESC STORE new; linear: list BY weight:* GET weight:*; linear: few ALPHA (GET x)",
         since: Rules::FIRST, version: "1.0.0", group: "generic", acl: &[Sets, SortedSets, Lists, Slow, Dangerous], tags: &[],
         docs: AS_REDIS,
     }
@@ -32,6 +33,7 @@ commands! {
         run: Scripted(sort, as_script), arity: -2, keys: FoundBy(keys, &[key_at(1, "RO access"), anywhere("RO access")]),
         across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(handled)),
+        examples: "flat: zset BY nosort LIMIT 0 10; linear: set ALPHA LIMIT 0 10; linear: few ALPHA (GET x)",
         since: Rules::FIRST, version: "7.0.0", group: "generic", acl: &[Sets, SortedSets, Lists, Slow, Dangerous], tags: &[],
         docs: AS_REDIS,
     }

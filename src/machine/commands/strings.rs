@@ -34,11 +34,13 @@ commands! {
     "get" "Returns the string value of a key." {
         run: Own(|a| Ok(Command::Get { key: a.key()? })), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: OneValue, work: Arguments,
+        examples: "linear: string",
         since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
     "set" "Sets the string value of a key, ignoring its type." {
         run: Own(parse_set), arity: -3, keys: At(&[key_at(1, "RW access update variable_flags")]), across: OneKey,
         access: Writes(Grows, OfVariant, TimedIf(again::compares_with_now)), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: string v; linear: new TEXT",
         since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Slow], tags: &[ComparesFrom(3)],
         docs: "arguments key,key,#0 value,string condition,oneof,+2.6.12,?(nx,pure-token,=NX xx,pure-token,=XX value,string,=IFEQ,+8.4.0 \
             value,string,=IFNE,+8.4.0 digest,string,=IFDEQ,+8.4.0 digest,string,=IFDNE,+8.4.0) get,pure-token,=GET,+6.2.0,? \
@@ -48,37 +50,44 @@ commands! {
     "setnx" "Sets the string value of a key only when it does not exist." {
         run: Own(parse_set_nx), arity: 3, keys: At(&[key_at(1, "OW insert")]), across: OneKey,
         access: Writes(Grows, OfVariant, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "linear: new TEXT",
         since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
     "setex" "Sets the string value and expiration time of a key." {
         run: Own(parse_set_ex), arity: 4, keys: At(&[key_at(1, "OW update")]), across: OneKey,
         access: Writes(Grows, OfVariant, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "linear: new 900000 TEXT",
         since: Rules::FIRST, version: "2.0.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
     }
     "psetex" "Sets both string value and expiration time in milliseconds of a key." {
         run: Own(parse_set_ex), arity: 4, keys: At(&[key_at(1, "OW update")]), across: OneKey,
         access: Writes(Grows, OfVariant, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "linear: new 900000 TEXT",
         since: Rules::FIRST, version: "2.6.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
     }
     "getset" "Returns the previous string value of a key after setting it." {
         run: Own(parse_get_set), arity: 3, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Grows, OfVariant, TimedIf(again::compares_with_now)), misses: EachKey, reply: OneValue, work: Arguments,
+        examples: "linear: string TEXT",
         since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
     "getdel" "Returns the string value of a key after deleting it." {
         run: Own(|a| Ok(Command::GetDel { key: a.key()? })), arity: 2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, OfVariant, Verbatim), misses: EachKey, reply: OneValue, work: Arguments,
+        examples: "linear: string",
         since: Rules::FIRST, version: "6.2.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
     "getex" "Returns the string value of a key after setting its expiration time." {
         run: Own(parse_get_ex), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, OfVariant, TimedIf(again::compares_with_now)), misses: EachKey, reply: OneValue, work: Arguments,
+        examples: "linear: string PERSIST",
         since: Rules::FIRST, version: "6.2.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
     "mget" "Atomically returns the string values of keys." {
         run: Own(|a| Ok(Command::MGet { keys: a.all().to_vec() })), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]),
         across: ByShard,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "linear: string string2; linear: (string:#)",
         since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[Tip("request_policy:multi_shard")],
         docs: AS_REDIS,
     }
@@ -86,6 +95,7 @@ commands! {
         run: Own(|a| Ok(Command::MSet { pairs: parse_pairs(a)? })), arity: -3, keys: At(&[keys_from(1, -1, 2, "OW update")]),
         across: ByShard,
         access: Writes(Grows, EachWrite(Events::STRING, "set"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "linear: new TEXT; linear: (new:# v)",
         since: Rules::FIRST, version: "1.0.1", group: "string", acl: &[Strings, Slow],
         tags: &[Tip("request_policy:multi_shard"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
     }
@@ -93,34 +103,40 @@ commands! {
         run: Own(|a| Ok(Command::MSetNx { pairs: parse_pairs(a)? })), arity: -3, keys: At(&[keys_from(1, -1, 2, "OW insert")]),
         across: WholeValues,
         access: Writes(Grows, EachWrite(Events::STRING, "set"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "linear: new TEXT; linear: (new:# v)",
         since: Rules::FIRST, version: "1.0.1", group: "string", acl: &[Strings, Slow],
         tags: &[Tip("request_policy:multi_shard"), Tip("response_policy:agg_min")], docs: AS_REDIS,
     }
     "append" "Appends a string to the value of a key." {
         run: Own(|a| Ok(Command::Append { key: a.key()?, value: a.key()? })), arity: 3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::STRING, "append"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: Extends(|_| 0),
+        examples: "flat: string x; linear: string TEXT",
         since: Rules::FIRST, version: "2.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
     "strlen" "Returns the length of a string value." {
         run: Own(|a| Ok(Command::StrLen { key: a.key()? })), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: string",
         since: Rules::FIRST, version: "2.2.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
     "getrange" "Returns a substring of the string stored at a key." {
         run: Own(|a| Ok(Command::GetRange { key: a.key()?, start: a.int()?, end: a.int()? })), arity: 4,
         keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: OneValue, work: Computed(copied),
+        examples: "flat: string N N+9; linear: string 1 -1",
         since: Rules::FIRST, version: "2.4.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
     }
     "substr" "Returns a substring from a string value." {
         run: Own(|a| Ok(Command::GetRange { key: a.key()?, start: a.int()?, end: a.int()? })), arity: 4,
         keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: OneValue, work: Computed(copied),
+        examples: "flat: string N N+9; linear: string 1 -1",
         since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
     }
     "setrange" "Overwrites a part of a string value with another by an offset." {
         run: Own(parse_set_range), arity: 4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Amplifies, Each(Events::STRING, "setrange"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: Extends(offset_of),
+        examples: "flat: string # y; linear: string 1 TEXT; linear: new N*64 x",
         since: Rules::FIRST, version: "2.2.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
     }
 }

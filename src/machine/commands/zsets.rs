@@ -25,70 +25,83 @@ commands! {
     "zadd" "Adds members to a sorted set, or updates their scores." {
         run: Called(zadd), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, Chosen(Events::ZSET, event_of_zadd), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: zset N/2 x#; linear: zset (# x#); linear: new (-# m#)",
         since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[Pushes], docs: AS_REDIS,
     }
     "zincrby" "Increments the score of a member of a sorted set." {
         run: Called(zincrby), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Grows, Each(Events::ZSET, "zincr"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: zset N/2 m#",
         since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[Pushes], docs: AS_REDIS,
     }
     "zrem" "Removes members from a sorted set." {
         run: Called(zrem), arity: -3, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::ZSET, "zrem"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: zset m#; linear: zset (m#)",
         since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zcard" "Returns the number of members of a sorted set." {
         run: Called(zcard), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: zset",
         since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zscore" "Returns the score of a member of a sorted set." {
         run: Called(zscore), arity: 3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: zset m#",
         since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zmscore" "Returns the scores of members of a sorted set." {
         run: Called(zmscore), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: zset m#; linear: zset (m#)",
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zrank" "Returns the rank of a member, from the lowest score on." {
         run: Called(zrank), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: zset mN/2",
         since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[],
         docs: "arguments key,key,#0 member,string withscore,pure-token,=WITHSCORE,+7.2.0,?",
     }
     "zrevrank" "Returns the rank of a member, from the highest score on." {
         run: Called(zrevrank), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: zset mN/2",
         since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[],
         docs: "arguments key,key,#0 member,string withscore,pure-token,=WITHSCORE,+7.2.0,?",
     }
     "zpopmin" "Returns and removes the members with the lowest scores." {
         run: Called(zpopmin), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::ZSET, "zpopmin"), Verbatim), misses: NoKey, reply: OneOrCount, work: Handles(Count),
+        examples: "flat: zset; linear: zset N/2",
         since: Rules::FIRST, version: "5.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zpopmax" "Returns and removes the members with the highest scores." {
         run: Called(zpopmax), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::ZSET, "zpopmax"), Verbatim), misses: NoKey, reply: OneOrCount, work: Handles(Count),
+        examples: "flat: zset; linear: zset N/2",
         since: Rules::FIRST, version: "5.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zmpop" "Returns and removes members of the first sorted set that is not empty." {
         run: Called(zmpop), arity: -4, keys: At(&[numkeys_at(1, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_many(args, transfer::OF_SORTED_SETS)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: AnySize, work: Handles(CountOption),
+        examples: "flat: 2 none zset MAX; linear: 2 zset zset2 MIN COUNT N/2; linear: N (zset:#) MIN",
         since: Rules::FIRST, version: "7.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrandmember" "Returns random members of a sorted set." {
         run: Called(zrandmember), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Count),
+        examples: "flat: zset 20; linear: zset N/4 WITHSCORES; linear: zset -N",
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[Tip("nondeterministic_output")],
         docs: AS_REDIS,
     }
     "zscan" "Iterates over members and scores of a sorted set." {
         run: Paged(zscan), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(CountOption),
+        examples: "flat: zset 0; linear: zset 0 COUNT N",
         since: Rules::FIRST, version: "2.8.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[Tip("nondeterministic_output")],
         docs: "arguments key,key,#0 cursor,integer pattern,pattern,=MATCH,? count,integer,=COUNT,? noscores,pure-token,=NOSCORES,+8.0.0,?",
     }

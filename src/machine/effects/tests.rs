@@ -1,5 +1,5 @@
 use super::*;
-use crate::commands::{COMMANDS, parsed};
+use crate::commands::parsed;
 
 /// The time at the gateway. The shard's is later.
 const NOW: Millis = 1_000_000;
@@ -65,7 +65,6 @@ fn large_values(rules: Rules) -> Keyspace {
             ),
             format!("XADD x{n} 3-1 f v; XGROUP CREATE x{n} g 0; XREADGROUP GROUP g c COUNT 1 STREAMS x{n} >"),
             format!("XDELAY x{n} AT 1 f v; XDELAY x{n} AFTER 50 f v"),
-            format!(r#"JSON.SET j{n} $ {{"long":"{long}","a":[1,2],"n":1,"s":"x","t":true}}"#),
         ];
         run(&mut keyspace, &lines.each_ref().map(String::as_str));
     }
@@ -73,52 +72,18 @@ fn large_values(rules: Rules) -> Keyspace {
     keyspace
 }
 
-/// Each changes a little of a large value.
-#[rustfmt::skip]
-const EDITS: &[&str] = &[
-    "APPEND b x", "SETRANGE b 5 x", "SETBIT b 7 1", "BITFIELD b SET u8 0 1", "GETEX b PXAT 1900000", "GETEX b PERSIST", "PERSIST b",
-    "EXPIRE b 100 GT", "PEXPIRE z 100 NX", "EXPIREAT z 2000", "PEXPIREAT z 1000050", "RENAME z {z}a", "RENAMENX z {z}a", "MOVE z 1",
-    "COPY z {z}a", "HSET h b 1", "HMSET h b 1", "HSETNX h b 1", "HDEL h n", "HINCRBY h n 1", "HINCRBYFLOAT h n 0.5",
-    "HEXPIRE h 60 GT FIELDS 1 n", "HPEXPIRE h 50 FIELDS 1 n", "HEXPIREAT h 2000 FIELDS 1 n", "HPEXPIREAT h 1000050 FIELDS 1 n",
-    "HPERSIST h FIELDS 1 n", "HGETEX h PXAT 1000050 FIELDS 1 n", "HSETEX h EXAT 2000 FIELDS 1 b 1", "HGETDEL h FIELDS 1 n",
-    "LPUSH l x", "RPUSH l x", "LPUSHX l x", "RPUSHX l x", "LPOP l", "RPOP l 2", "LTRIM l 1 -1", "LSET l 0 x", "LINSERT l AFTER a x",
-    "LREM l 0 a", "LMOVE l l2 LEFT RIGHT", "LMOVE l l LEFT RIGHT", "RPOPLPUSH l l2", "LMPOP 2 none l LEFT", "BLPOP none l 0",
-    "BRPOP l l2 0", "BLMOVE l l2 RIGHT LEFT 0", "BRPOPLPUSH l l2 0", "BLMPOP 0 2 l l2 RIGHT COUNT 2", "SADD s x", "SREM s 1",
-    "SMOVE s s2 2", "SPOP s", "ZADD z 9 x", "ZINCRBY z 1 a", "ZREM z a", "ZPOPMIN z", "ZPOPMAX z", "ZMPOP 2 none z MAX COUNT 2",
-    "BZPOPMIN none z 0", "BZPOPMAX z 0", "BZMPOP 0 2 z z2 MIN", "ZREMRANGEBYRANK z 0 0", "ZREMRANGEBYSCORE z 1 1",
-    "ZREMRANGEBYLEX z [a [a", "GEOADD z 1 1 x", "XADD x * f v", "XADD x IDMPAUTO p * f v", "XDEL x 1-1", "XTRIM x MAXLEN 2",
-    "XSETID x 9-9", "XACK x g 1-1", "XCLAIM x g d 0 1-1", "XAUTOCLAIM x g d 0 0", "XACKDEL x g IDS 1 1-1", "XDELEX x IDS 1 1-1",
-    "XNACK x g FAIL IDS 1 1-1", "XCFGSET x IDMP-MAXSIZE 5", "XIDMPRECORD x p m 1-1", "XGROUP CREATE x other $",
-    "XREADGROUP GROUP g d STREAMS x x2 > >", "XREADGROUP GROUP g d CLAIM 0 STREAMS x >",
-    "XACKCHECK x g c 1-1", "XDELAY x AFTER 5 f v", "XPROMOTE x", "XDEADLETTER x g TO d MAXDELIVERIES 1",
-    "JSON.SET j $.b 1", "JSON.MSET j $.b 1 j2 $.n 2 j $.c 3", "JSON.MERGE j $ {\"n\":null}", "JSON.DEL j $.n", "JSON.FORGET j $.n",
-    "JSON.CLEAR j $.a", "JSON.TOGGLE j $.t", "JSON.NUMINCRBY j $.n 1", "JSON.NUMMULTBY j $.n 2", "JSON.NUMPOWBY j $.a[1] 2",
-    "JSON.STRAPPEND j $.s \"y\"", "JSON.ARRAPPEND j $.a 3", "JSON.ARRINSERT j $.a 0 3", "JSON.ARRPOP j $.a", "JSON.ARRTRIM j $.a 0 0",
-];
-
-/// Their results are new values, which take as long to make as to commit; or their values are always small; or they only remove keys.
-#[rustfmt::skip]
-const REPLACE: &[&str] = &[
-    "set", "setnx", "setex", "psetex", "getset", "mset", "msetnx", "msetex", "restore", "mrestore", "restore-asking", "sort", "bitop",
-    "geosearchstore", "georadius", "georadiusbymember", "sinterstore", "sunionstore", "sdiffstore", "zrangestore", "zunionstore",
-    "zinterstore", "zdiffstore", "incr", "incrby", "incrbyfloat", "decr", "decrby", "increx", "pfadd", "pfmerge", "lock", "lockrenew",
-    "unlock", "getdel", "del", "unlink", "delex", "delifeq", "swapdb", "flushall", "flushdb",
-];
-
+/// `tests/machine/examples.rs` checks an ordinary edit by each command.
 #[test]
-fn every_command_that_edits_a_large_value_is_committed_without_it() {
-    let writes = COMMANDS
-        .iter()
-        .filter(|spec| spec.may_write() && spec.group != "scripting");
-    for name in writes
-        .map(|spec| spec.name)
-        .filter(|name| !REPLACE.contains(name))
-    {
-        let is_edited = |edit: &&str| edit.to_lowercase().starts_with(&format!("{name} "));
-        assert!(EDITS.iter().any(is_edited), "add {name} to EDITS or to REPLACE");
-    }
+fn edits_are_committed_without_the_value_when_they_expire_meanwhile_and_during_an_upgrade() {
     let (keyspace, during_upgrade) = (large_values(Rules::NEWEST), large_values(Rules::STAMPS));
-    for edit in EDITS {
+    for edit in [
+        "PEXPIREAT z 1000050",
+        "HPEXPIRE h 50 FIELDS 1 n",
+        "HGETEX h PXAT 1000050 FIELDS 1 n",
+        "XDELAY x AFTER 5 f v",
+        "XPROMOTE x",
+        "GETEX b PXAT 1900000",
+    ] {
         assert!(committed(&keyspace, &[edit]) < 400, "{edit}");
     }
     for edit in ["HSET h b 1", "LMOVE l l2 LEFT RIGHT", "XADD x * f v", "SPOP s"] {

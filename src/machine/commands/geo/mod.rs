@@ -17,21 +17,25 @@ commands! {
     "geoadd" "Adds members with their places." {
         run: Called(geoadd), arity: -5, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, Each(Events::ZSET, "zadd"), Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: geo 1 1 x#; linear: geo (11.# 51.# x#)",
         since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
     "geodist" "Returns the distance between two members." {
         run: Called(geodist), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: geo m1 mN",
         since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
     "geohash" "Returns the geohashes of members." {
         run: Called(geohash), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: geo m#; linear: geo (m#)",
         since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
     "geopos" "Returns longitude and latitude of members." {
         run: Called(geopos), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: geo m#; linear: geo (m#)",
         since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
 }

@@ -23,6 +23,8 @@ commands! {
     "geosearch" "Returns members within a circle, a box or a polygon." {
         run: Called(run), arity: -7, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(items),
+        examples: "flat: geo FROMMEMBER far BYRADIUS 1 km; linear: geo FROMLONLAT 10 50 BYBOX 500 500 km ASC WITHDIST; \
+            linear: geo BYPOLYGON N (60.# 10.#)",
         since: Rules::FIRST, version: "6.2.0", group: "geo", acl: &[Geo, Slow], tags: &[],
         docs: "arguments key,key,#0 from,oneof,?(member,string,=FROMMEMBER longitude_latitude,block,=FROMLONLAT(longitude,double \
             latitude,double)) by,oneof(circle,block(radius,double,=BYRADIUS unit,oneof(m,pure-token,=M km,pure-token,=KM \
@@ -36,6 +38,7 @@ commands! {
         run: Called(run), arity: -8, keys: At(&[key_at(1, "OW update"), key_at(2, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::ZSET, "geosearchstore"), Verbatim), misses: Sources, reply: AnySize,
         work: Computed(items),
+        examples: "flat: new geo FROMMEMBER far BYRADIUS 1 km; linear: new geo FROMMEMBER m1 BYRADIUS 500 km",
         since: Rules::FIRST, version: "6.2.0", group: "geo", acl: &[Geo, Slow], tags: &[],
         docs: "arguments destination,key,#0 source,key,#1 from,oneof,?(member,string,=FROMMEMBER \
             longitude_latitude,block,=FROMLONLAT(longitude,double latitude,double)) by,oneof(circle,block(radius,double,=BYRADIUS \
@@ -51,11 +54,13 @@ commands! {
         across: WholeValues,
         access: WritesIf(writes, Amplifies, Stored(Events::ZSET, "georadiusstore"), Verbatim), misses: FirstKey, reply: AnySize,
         work: Computed(items),
+        examples: "flat: geo 60 10 1 km; linear: geo 10 50 500 km STORE new",
         since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
     "georadius_ro" "Returns members around a place." {
         run: Called(run), arity: -6, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(items),
+        examples: "flat: geo 60 10 1 km; linear: geo 10 50 500 km WITHCOORD",
         since: Rules::FIRST, version: "3.2.10", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
     "georadiusbymember" "Returns members around another; may store them." {
@@ -64,11 +69,13 @@ commands! {
         across: WholeValues,
         access: WritesIf(writes, Amplifies, Stored(Events::ZSET, "georadiusstore"), Verbatim), misses: FirstKey, reply: AnySize,
         work: Computed(items),
+        examples: "flat: geo far 1 km STOREDIST new; linear: geo m1 500 km COUNT 5",
         since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
     "georadiusbymember_ro" "Returns members around another." {
         run: Called(run), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(items),
+        examples: "flat: geo far 1 km; linear: geo m1 500 km DESC",
         since: Rules::FIRST, version: "3.2.10", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
 }

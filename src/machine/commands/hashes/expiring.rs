@@ -16,6 +16,7 @@ commands! {
     "hexpire" "Lets fields of a hash expire after some seconds." {
         run: Reordered(hexpire, |args| fields_last(args, 1)), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, OfFields(events::of_hexpire), Rewritten(again::hexpire)), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: timed 900000 GT FIELDS 1 m#; linear: hash 9000 FIELDS N (m#)",
         since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 seconds,integer condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX gt,pure-token,=GT \
             lt,pure-token,=LT) fields,block,=FIELDS(numfields,integer field,string,*)",
@@ -23,6 +24,7 @@ commands! {
     "hpexpire" "Lets fields of a hash expire after some milliseconds." {
         run: Reordered(hexpire, |args| fields_last(args, 1)), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, OfFields(events::of_hexpire), Rewritten(again::hexpire)), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: hash 900000 FIELDS 1 m#; linear: timed 900000 FIELDS N (m#)",
         since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 milliseconds,integer condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX gt,pure-token,=GT \
             lt,pure-token,=LT) fields,block,=FIELDS(numfields,integer field,string,*)",
@@ -30,6 +32,7 @@ commands! {
     "hexpireat" "Lets fields of a hash expire at a Unix time in seconds." {
         run: Reordered(hexpire, |args| fields_last(args, 1)), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, OfFields(events::of_hexpire), Rewritten(again::hexpire)), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: timed 9000000000 FIELDS 1 m#; linear: timed 0 FIELDS N (m#)",
         since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 unix-time-seconds,unix-time condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX gt,pure-token,=GT \
             lt,pure-token,=LT) fields,block,=FIELDS(numfields,integer field,string,*)",
@@ -37,6 +40,7 @@ commands! {
     "hpexpireat" "Lets fields of a hash expire at a Unix time in milliseconds." {
         run: Reordered(hexpire, |args| fields_last(args, 1)), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, OfFields(events::of_hexpire), Rewritten(again::hexpire)), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: timed 9000000000000 FIELDS 1 m#; linear: hash 9000000000000 FIELDS N (m#)",
         since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 unix-time-milliseconds,unix-time condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX \
             gt,pure-token,=GT lt,pure-token,=LT) fields,block,=FIELDS(numfields,integer field,string,*)",
@@ -44,30 +48,35 @@ commands! {
     "httl" "Returns in how many seconds fields of a hash expire." {
         run: Called(httl), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: timed FIELDS 1 m#; linear: timed FIELDS N (m#)",
         since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
     }
     "hpttl" "Returns in how many milliseconds fields of a hash expire." {
         run: Called(httl), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: timed FIELDS 1 m#; linear: timed FIELDS N (m#)",
         since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
     }
     "hexpiretime" "Returns the Unix time at which fields of a hash expire, in seconds." {
         run: Called(httl), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: timed FIELDS 1 m#; linear: timed FIELDS N (m#)",
         since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
     }
     "hpexpiretime" "Returns the Unix time at which fields of a hash expire, in milliseconds." {
         run: Called(httl), arity: -5, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: timed FIELDS 1 m#; linear: timed FIELDS N (m#)",
         since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
     }
     "hpersist" "Removes the expiry of fields of a hash." {
         run: Called(hpersist), arity: -5, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::HASH, "hpersist"), Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: timed FIELDS 1 m#; linear: timed FIELDS N (m#)",
         since: Rules::FIRST, version: "7.4.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
     }
@@ -75,6 +84,7 @@ commands! {
         run: Reordered(hgetex, |args| fields_last(args, 1)), arity: -5, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: WritesIf(|args| !only_gets(args), Shrinks, OfFields(events::of_hgetex), TimedIf(|it| again::has(it, &["exat", "pxat"]))),
         misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: timed EX 900 FIELDS 1 m#; linear: timed PERSIST FIELDS N (m#)",
         since: Rules::FIRST, version: "8.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 expiration,oneof,?(seconds,integer,=EX milliseconds,integer,=PX unix-time-seconds,unix-time,=EXAT \
             unix-time-milliseconds,unix-time,=PXAT persist,pure-token,=PERSIST) fields,block,=FIELDS(numfields,integer field,string,*)",
@@ -83,6 +93,7 @@ commands! {
         run: Reordered(hsetex, |args| fields_last(args, 2)), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, OfFields(events::of_hsetex), TimedIf(|it| again::has(it, &["exat", "pxat"]))), misses: NoKey, reply: AnySize,
         work: Arguments,
+        examples: "flat: timed EX 900 FIELDS 1 x# v; linear: hash EX 900 FIELDS N (x# v)",
         since: Rules::FIRST, version: "8.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 key-condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX) \
             field-condition,oneof,?(fnx,pure-token,=FNX fxx,pure-token,=FXX) expiration,oneof,?(seconds,integer,=EX \
@@ -92,6 +103,7 @@ commands! {
     "hgetdel" "Returns the values of fields of a hash and deletes the fields." {
         run: Called(hgetdel), arity: -5, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::HASH, "hdel"), Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: timed FIELDS 1 m#; linear: hash FIELDS N (m#)",
         since: Rules::FIRST, version: "8.0.0", group: "hash", acl: &[Hashes, Fast], tags: &[],
         docs: "arguments key,key,#0 fields,block,=FIELDS(numfields,integer field,string,*)",
     }

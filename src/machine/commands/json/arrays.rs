@@ -12,24 +12,28 @@ commands! {
     "json.arrappend" "Appends values to arrays." {
         run: Called(append), arity: -3, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Amplifies, Module("json.arrappend"), Verbatim), misses: NoKey, reply: AnySize, work: ONE_PATH,
+        examples: "flat: json $.a 1; linear: json $.a (#); linear: json $.rows.*.a 1",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
         docs: "arguments key,key,#0 path,string value,string,*",
     }
     "json.arrinsert" "Inserts values into arrays." {
         run: Called(insert), arity: -5, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Amplifies, Module("json.arrinsert"), Verbatim), misses: NoKey, reply: AnySize, work: ONE_PATH,
+        examples: "flat: json $.a -1 1; linear: json $.a 0 (#)",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
         docs: "arguments key,key,#0 path,string index,integer value,string,*",
     }
     "json.arrpop" "Returns and removes one value of each array." {
         run: Called(pop), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.arrpop"), Verbatim), misses: NoKey, reply: ByProtocol, work: Paths { first: 1, step: 1 },
+        examples: "flat: json $.a; linear: json $.rows.*.a 0",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
         docs: "arguments key,key,#0 format,string,=FORMAT,? place,block,?(path,string index,integer,?)",
     }
     "json.arrtrim" "Keeps only a range of each array." {
         run: Called(trim), arity: 5, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.arrtrim"), Verbatim), misses: NoKey, reply: AnySize, work: ONE_PATH,
+        examples: "flat: json $.pair 0 0; linear: json $.a 1 N/2",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
         docs: "arguments key,key,#0 path,string start,integer stop,integer",
     }

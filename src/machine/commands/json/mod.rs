@@ -21,7 +21,7 @@ use quorate_base::Reply;
 use quorate_base::limits::LONG_WORK_ITEMS;
 
 /// The bytes of JSON that take about as long to parse as a key takes to be written.
-pub(crate) const ITEM_BYTES: usize = 256;
+pub(crate) const ITEM_BYTES: usize = 128;
 /// The same for bytes among which a path selects many values, and for those that are only skipped or copied.
 const SELECTED_ITEM_BYTES: usize = 16;
 const SKIPPED_ITEM_BYTES: usize = 4 << 10;
@@ -54,6 +54,13 @@ fn walking(command: &Command, keyspace: &Keyspace) -> usize {
     let selected = path.select(root, &mut Work::default());
     let bytes = selected.map_or(0, |all| all.first().map_or(0, Element::bytes));
     selecting + bytes / SELECTED_ITEM_BYTES
+}
+
+/// The items of `JSON.MERGE`, which looks up each member of its patch.
+fn merging(command: &Command, keyspace: &Keyspace) -> usize {
+    const PATCH_ITEM_BYTES: usize = 4;
+    let bytes = command.values(keyspace).next().map_or(0, ValueRef::weight);
+    work(command, 1, usize::MAX, bytes).saturating_add(command.weight() / PATCH_ITEM_BYTES)
 }
 
 fn no_key() -> Reply {

@@ -15,6 +15,7 @@ commands! {
     "json.get" "Returns a document, or values in it, as JSON text." {
         run: Called(get), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: ByProtocol, work: Paths { first: 1, step: 1 },
+        examples: "flat: json $.o.km#; linear: json; linear: json $..n; linear: json ($.o.km#)",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
         docs: "arguments key,key,#0 indent,string,=INDENT,? newline,string,=NEWLINE,? space,string,=SPACE,? format,string,=FORMAT,? \
             path,string,?,*",
@@ -22,47 +23,56 @@ commands! {
     "json.mget" "Atomically returns the values at a path in several documents." {
         run: Called(mget), arity: -3, keys: At(&[keys_from(1, -2, 1, "RO access")]), across: ByKey(mget_shares, Join::Concat),
         access: Reads, misses: EachKey, reply: AnySize, work: Paths { first: -1, step: 1 },
+        examples: "flat: json json2 $.n; linear: (json:#) $",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0,* path,string",
     }
     "json.type" "Returns the types of values." {
         run: Called(kind), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: ByProtocol, work: ONE_PATH,
+        examples: "flat: json $.a; linear: json $.o.*",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
     }
     "json.strlen" "Returns the lengths of strings in bytes." {
         run: Called(str_len), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        examples: "flat: json $.s; linear: json $.rows.*.s",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
     }
     "json.arrindex" "Returns the first index of a value in arrays." {
         run: Called(arr_index), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(super::walking),
+        examples: "linear: json $.a N",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
         docs: "arguments key,key,#0 path,string value,string range,block,?(start,integer stop,integer,?)",
     }
     "json.arrlen" "Returns the lengths of arrays." {
         run: Called(arr_len), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        examples: "flat: json $.a; linear: json $.rows.*.a",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
     }
     "json.objkeys" "Returns the keys of objects." {
         run: Called(obj_keys), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(super::walking),
+        examples: "linear: json $.o",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
     }
     "json.objlen" "Returns the numbers of keys in objects." {
         run: Called(obj_len), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: ONE_PATH,
+        examples: "flat: json $.o; linear: json $.rows.*",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
     }
     "json.resp" "Returns values as nested replies." {
         run: Called(resp), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(super::walking),
+        examples: "linear: json $.o",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
     }
     "json.debug" "MEMORY: returns the bytes that values take." {
         run: Container(debug, DEBUG), arity: -2, keys: At(&[key_at(2, "RO")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Paths { first: 1, step: 1 },
+        examples: "linear: MEMORY json",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: AS_REDIS,
     }
 }

@@ -9,26 +9,31 @@ commands! {
     "json.toggle" "Negates booleans." {
         run: Called(toggle), arity: 3, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.toggle"), Verbatim), misses: NoKey, reply: AnySize, work: ONE_PATH,
+        examples: "flat: json $.t; linear: json $.rows.*.t",
         since: Rules::JSON, version: "2.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string",
     }
     "json.numincrby" "Adds to numbers." {
         run: Called(num_incr_by), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.numincrby"), Verbatim), misses: NoKey, reply: ByProtocol, work: ONE_PATH,
+        examples: "flat: json $.n 1; linear: json $.o.* 1",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,double",
     }
     "json.nummultby" "Multiplies numbers." {
         run: Called(num_mult_by), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.nummultby"), Verbatim), misses: NoKey, reply: ByProtocol, work: ONE_PATH,
+        examples: "flat: json $.n -1; linear: json $.o.* 2",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,double",
     }
     "json.numpowby" "Raises numbers to a power." {
         run: Called(num_pow_by), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.numpowby"), Verbatim), misses: NoKey, reply: ByProtocol, work: ONE_PATH,
+        examples: "flat: json $.n 0.5; linear: json $.o.* 2",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,double",
     }
     "json.strappend" "Appends to strings." {
         run: Called(str_append), arity: -3, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Amplifies, Module("json.strappend"), Verbatim), misses: NoKey, reply: AnySize, work: ONE_PATH,
+        examples: "flat: json $.s \"y\"; linear: json $.rows.*.s <json.get,json,.long>",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
         docs: "arguments key,key,#0 path,string,? value,string",
     }

@@ -16,6 +16,7 @@ commands! {
     "json.set" "Sets a JSON document, or values in it." {
         run: Called(set), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Amplifies, Module("json.set"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: ONE_PATH,
+        examples: "flat: json $.o.x# 1; linear: new $ DOCUMENT; linear: json $.o.* <json.get,json,.long>",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
         docs: "arguments key,key,#0 path,string value,string condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX) type,string,=FPHA,?",
     }
@@ -23,27 +24,33 @@ commands! {
         run: Called(mset), arity: -4, keys: At(&[keys_from(1, -1, 3, "RW update")]),
         across: ByKey(|args| Some(mset_shares(args)), Join::Ok),
         access: Writes(Amplifies, Module("json.mset"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: Paths { first: 1, step: 3 },
+        examples: "flat: json $.n 1 json2 $.n 1; linear: (json:# $.n 1); linear: (json $.n -#)/10",
         since: Rules::JSON, version: "2.6.0", group: "json", acl: &[Json], tags: &[],
         docs: "arguments triple,block,*(key,key,#0 path,string value,string)",
     }
     "json.merge" "Applies a merge patch (RFC 7396) to values in a document." {
         run: Called(merge), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
-        access: Writes(Amplifies, Module("json.merge"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: ONE_PATH,
+        access: Writes(Amplifies, Module("json.merge"), Verbatim), misses: NoKey, reply: ShortOrLimit,
+        work: Computed(super::merging),
+        examples: "flat: json $.o {\"x#\":1}; linear: json $ <json.get,json,.o>",
         since: Rules::JSON, version: "2.6.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,string",
     }
     "json.del" "Removes a document, or values in it." {
         run: Called(del), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.del"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: ONE_PATH,
+        examples: "flat: json $.o.km#; linear: json $.rows.*.n",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
     }
     "json.forget" "Another name for JSON.DEL." {
         run: Called(del), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.del"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: ONE_PATH,
+        examples: "flat: json $.a[-1]; linear: json $.o.*",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
     }
     "json.clear" "Empties objects and arrays, and sets numbers to 0." {
         run: Called(clear), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.clear"), Verbatim), misses: NoKey, reply: ShortOrLimit, work: ONE_PATH,
+        examples: "flat: json $.n; linear: json $.rows.*",
         since: Rules::JSON, version: "2.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string,?",
     }
 }

@@ -17,6 +17,7 @@ commands! {
         run: Check(xackcheck, |args| Some(required_by_ack(args.first()?, args.get(1..)?))), arity: -5, keys: At(&[key_at(1, "RW update")]),
         across: OneKey,
         access: Writes(Shrinks, NoEvent, Verbatim), misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: stream busy c #-1",
         since: Rules::QUEUES, version: "quorate-0.2.0", group: "stream", acl: &[Streams, Fast], tags: &[],
         docs: "complexity O(log N) for N pending entries.\n\
             arguments key,key,#0 group,string consumer,string id,string count,integer,=DELIVERIES,?",

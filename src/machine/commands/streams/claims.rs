@@ -15,12 +15,14 @@ commands! {
     "xclaim" "Gives a consumer what is pending for another." {
         run: Guarded(xclaim, super::feeds::refuse_dropped), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Shrinks, OfStream(Compared::Consumers), Timed), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: stream busy d 0 #-1; linear: stream busy d 0 (#-1)",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast], tags: &[Tip("nondeterministic_output")],
         docs: AS_REDIS,
     }
     "xautoclaim" "Gives a consumer what has been pending for others for too long." {
         run: Guarded(xautoclaim, super::feeds::refuse_dropped), arity: -6, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, OfStream(Compared::Consumers), Timed), misses: NoKey, reply: AnySize, work: Handles(Part(work::claimed)),
+        examples: "flat: stream busy d 0 #-1 COUNT 2; linear: stream busy d 0 0 COUNT N",
         since: Rules::FIRST, version: "6.2.0", group: "stream", acl: &[Streams, Fast], tags: &[Tip("nondeterministic_output")],
         docs: AS_REDIS,
     }

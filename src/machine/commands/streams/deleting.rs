@@ -12,6 +12,7 @@ commands! {
     "xackdel" "Acknowledges entries and deletes them." {
         run: Guarded(xackdel, super::feeds::refuse_change), arity: -6, keys: At(&[key_at(1, "RW update delete")]), across: OneKey,
         access: Writes(Shrinks, OfStream(Compared::Deleted), Verbatim), misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: stream busy IDS 1 #-1; linear: stream busy DELREF IDS N (#-1)",
         since: Rules::FIRST, version: "8.2.0", group: "stream", acl: &[Streams, Fast], tags: &[],
         docs: "arguments key,key,#0 group,string references,oneof,?(keepref,pure-token,=KEEPREF delref,pure-token,=DELREF \
             acked,pure-token,=ACKED) ids,block,=IDS(numids,integer id,string,*)",
@@ -19,6 +20,7 @@ commands! {
     "xdelex" "Deletes entries, with or without those that groups refer to." {
         run: Guarded(xdelex, super::feeds::refuse_change), arity: -5, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, OfStream(Compared::Deleted), Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: stream IDS 1 #-1; linear: stream DELREF IDS N (#-1)",
         since: Rules::FIRST, version: "8.2.0", group: "stream", acl: &[Streams, Fast], tags: &[],
         docs: "arguments key,key,#0 references,oneof,?(keepref,pure-token,=KEEPREF delref,pure-token,=DELREF acked,pure-token,=ACKED) \
             ids,block,=IDS(numids,integer id,string,*)",

@@ -19,6 +19,7 @@ commands! {
         run: Guarded(xadd, super::feeds::refuse_change), arity: -5, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, OfStream(Compared::Added), Rewritten(again::xadd)), misses: NoKey, reply: Short,
         work: Handles(Part(work::trimmed)),
+        examples: "flat: stream MAXLEN N * f v; flat: stream IDMPAUTO p * f #; linear: stream * (m# v); linear: stream MAXLEN 1 * f v",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast],
         tags: &[Tip("nondeterministic_output"), Pushes, TakesNothing],
         docs: "arguments key,key,#0 nomkstream,pure-token,=NOMKSTREAM,+6.2.0,? references,oneof,+8.2.0,?(keepref,pure-token,=KEEPREF \
@@ -31,26 +32,31 @@ commands! {
     "xlen" "Returns the number of entries of a stream." {
         run: Called(xlen), arity: 2, keys: At(&[key_at(1, "RO")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: stream",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast], tags: &[], docs: AS_REDIS,
     }
     "xrange" "Returns entries within a range of ids." {
         run: Called(xrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(|args, all| work::between(1, 2, args, all))),
+        examples: "flat: stream N/2 + COUNT 10; linear: stream - +",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[], docs: AS_REDIS,
     }
     "xrevrange" "Returns entries within a range of ids, from the last on." {
         run: Called(xrevrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(|args, all| work::between(2, 1, args, all))),
+        examples: "flat: stream + - COUNT 10; linear: stream + -",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[], docs: AS_REDIS,
     }
     "xdel" "Deletes entries of a stream." {
         run: Guarded(xdel, super::feeds::refuse_change), arity: -3, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::STREAM, "xdel"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: stream #-1; linear: stream (#-1)",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast], tags: &[], docs: AS_REDIS,
     }
     "xtrim" "Drops the oldest entries of a stream." {
         run: Guarded(xtrim, super::feeds::refuse_change), arity: -4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::STREAM, "xtrim"), Verbatim), misses: NoKey, reply: Short, work: Handles(Part(work::trimmed)),
+        examples: "flat: stream MINID #-2; linear: stream MAXLEN N/2",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[Tip("nondeterministic_output")],
         docs: "arguments key,key,#0 trim,block(strategy,oneof(maxlen,pure-token,=MAXLEN minid,pure-token,=MINID,+6.2.0) \
             operator,oneof,?(equal,pure-token,== approximately,pure-token,=~) threshold,string count,integer,=LIMIT,+6.2.0,?) \
@@ -59,6 +65,7 @@ commands! {
     "xsetid" "Sets the last id of a stream." {
         run: Guarded(xsetid, super::feeds::refuse_change), arity: -3, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, Always(Events::STREAM, "xsetid"), Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: stream N+1",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast], tags: &[], docs: AS_REDIS,
     }
 }

@@ -16,17 +16,21 @@ commands! {
     "xack" "Acknowledges entries that were delivered to a group." {
         run: Called(xack), arity: -4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Shrinks, NoEvent, Verbatim), misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: stream busy #-1; linear: stream busy (#-1)",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast], tags: &[TakesNothing], docs: AS_REDIS,
     }
     "xpending" "Returns what was delivered to a group and is not acknowledged." {
         run: Called(xpending), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(work::listed)),
+        examples: "flat: stream busy; flat: stream busy - + 10 c; linear: stream busy - + N; linear: crowd busy",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[Tip("nondeterministic_output")],
         docs: AS_REDIS,
     }
     "xgroup" "CREATE, SETID, DESTROY a group; CREATECONSUMER, DELCONSUMER in it." {
         run: Container(xgroup, XGROUP), arity: -2, keys: At(&[key_at(2, "RW")]), across: OneKey,
         access: Writes(Grows, OfStream(Compared::Groups), Verbatim), misses: NoKey, reply: AnySize, work: Handles(Part(work::dropped)),
+        examples: "flat: CREATE stream g# $; flat: SETID stream busy 0; flat: CREATECONSUMER stream busy d#; \
+            linear: DELCONSUMER stream busy c; linear: DESTROY stream busy",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Slow], tags: &[], docs: AS_REDIS,
     }
 }

@@ -16,6 +16,7 @@ commands! {
     "xinfo" "STREAM, GROUPS, CONSUMERS: returns all that is known of a stream." {
         run: Container(xinfo, XINFO), arity: -2, keys: At(&[key_at(2, "RO")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(work::described)),
+        examples: "flat: STREAM stream; linear: STREAM stream FULL COUNT 0; linear: GROUPS groups; linear: CONSUMERS crowd busy",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Slow], tags: &[], docs: AS_REDIS,
     }
 }

@@ -15,12 +15,14 @@ commands! {
     "xcfgset" "Sets how long the messages of idempotent producers are remembered." {
         run: Called(xcfgset), arity: -2, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Shrinks, NoEvent, Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: stream IDMP-MAXSIZE 5",
         since: Rules::FIRST, version: "8.6.0", group: "stream", acl: &[Streams, Fast], tags: &[],
         docs: "arguments key,key,#0 seconds,integer,=IDMP-DURATION,? count,integer,=IDMP-MAXSIZE,?",
     }
     "xidmprecord" "Records that an entry is the message of an idempotent producer." {
         run: Called(xidmprecord), arity: 5, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, NoEvent, Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: stream p x# #-1",
         since: Rules::FIRST, version: "8.8.0", group: "stream", acl: &[Streams, Fast], tags: &[],
         docs: "arguments key,key,#0 producer,string message,string id,string",
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::claims::check_group;
 use super::ids::New;
-use super::{View, edit, edit_group, needs_queues, read, times};
+use super::{View, edit, edit_group, needs_queues, read, times, work};
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64, wrong_arity};
 use crate::values::stream::{self, DeadLetters};
@@ -17,6 +17,7 @@ commands! {
     "xdelay" "Adds an entry that readers get at a later time." {
         run: Guarded(xdelay, super::feeds::refuse_change), arity: -6, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, Each(Events::STREAM, "xdelay"), Timed), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: delayed AFTER 900000 f v; linear: stream AFTER 900000 (m# v)",
         since: Rules::QUEUES, version: "quorate-0.2.0", group: "stream", acl: &[Streams, Fast], tags: &[],
         docs: "complexity O(log N) for N delayed entries.\n\
             arguments key,key,#0 time,oneof(milliseconds,integer,=AFTER unix-time-milliseconds,unix-time,=AT) \
@@ -24,7 +25,9 @@ commands! {
     }
     "xpromote" "Appends the delayed entries that are due. Leaders do that by themselves." {
         run: Called(xpromote), arity: 2, keys: At(&[key_at(1, "RW update")]), across: OneKey,
-        access: Writes(Shrinks, Each(Events::STREAM, "xadd"), Timed), misses: NoKey, reply: Short, work: Arguments,
+        access: Writes(Shrinks, Each(Events::STREAM, "xadd"), Timed), misses: NoKey, reply: Short,
+        work: Computed(work::promoted),
+        examples: "flat: delayed; linear: due",
         since: Rules::QUEUES, version: "quorate-0.2.0", group: "stream", acl: &[Streams, Slow], tags: &[],
         docs: "complexity O(log N) for each entry that is added, of N delayed entries.\n\
             arguments key,key,#0",
@@ -32,6 +35,7 @@ commands! {
     "xdeadletter" "Sets how often a group delivers an entry, and the stream to which it moves then." {
         run: Called(xdeadletter), arity: -4, keys: At(&[key_at(1, "RW access update"), key_after("TO", 3, "RW insert")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::STREAM, "xdeadletter"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: stream busy TO new MAXDELIVERIES 9",
         since: Rules::QUEUES, version: "quorate-0.2.0", group: "stream", acl: &[Streams, Fast], tags: &[],
         docs: "complexity O(1)\n\
             arguments key,key,#0 group,string setting,oneof(to,block,=TO(destination,key,#1 count,integer,=MAXDELIVERIES) \
@@ -39,7 +43,8 @@ commands! {
     }
     "xqueueinfo" "Returns the number of delayed entries, and the groups with dead letters." {
         run: Called(xqueueinfo), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
-        access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(work::groups)),
+        examples: "flat: delayed; linear: groups",
         since: Rules::QUEUES, version: "quorate-0.2.0", group: "stream", acl: &[Streams, Slow], tags: &[],
         docs: "complexity O(N) for N groups.\n\
             arguments key,key,#0",

@@ -23,6 +23,7 @@ commands! {
         run: Waits(xread, |args| waits("xread", args)), arity: -4, keys: FoundBy(keys, &[half_after("STREAMS", 1, "RO access")]),
         across: ByKey(shares, Join::Keyed),
         access: Reads, misses: EachKeyTwice, reply: AnySize, work: Computed(work::delivered),
+        examples: "flat: COUNT 10 STREAMS stream none 0 0; linear: STREAMS stream 0; linear: STREAMS (stream:#) (0)",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[],
         docs: "arguments count,integer,=COUNT,? count,integer,=MAXCOUNT,? bytes,integer,=MAXSIZE,? milliseconds,integer,=BLOCK,? \
             streams,block,=STREAMS(key,key,#0,* id,string,*)",
@@ -32,6 +33,9 @@ commands! {
         across: ByKey(shares, Join::Keyed),
         access: Writes(Shrinks, OfStream(Compared::Consumers), TimedIf(|it| selects_by_time(it.args()))), misses: EachKey, reply: AnySize,
         work: Computed(work::delivered),
+        examples: "flat: GROUP idle c COUNT 2 STREAMS stream >; linear: GROUP idle c STREAMS stream >; \
+            linear: GROUP busy c STREAMS stream 0; linear: GROUP busy d CLAIM 0 STREAMS stream >; \
+            linear: GROUP idle c STREAMS (stream:#) (>)",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[],
         docs: "arguments group_consumer,block,=GROUP(group,string consumer,string) count,integer,=COUNT,? count,integer,=MAXCOUNT,? \
             bytes,integer,=MAXSIZE,? milliseconds,integer,=BLOCK,? min-idle-time,integer,=CLAIM,+8.4.0,? noack,pure-token,=NOACK,? \

@@ -11,6 +11,7 @@ commands! {
     "xnack" "Lets any consumer claim what was delivered to others." {
         run: Called(xnack), arity: -7, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Shrinks, NoEvent, Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: stream busy FAIL IDS 1 #-1; linear: stream busy FAIL IDS N (#-1)",
         since: Rules::FIRST, version: "8.8.0", group: "stream", acl: &[Streams, Fast], tags: &[],
         docs: "arguments key,key,#0 group,string mode,oneof(silent,pure-token,=SILENT fail,pure-token,=FAIL fatal,pure-token,=FATAL) \
             ids,block,=IDS(numids,integer id,string,*) count,integer,=RETRYCOUNT,? force,pure-token,=FORCE,?",

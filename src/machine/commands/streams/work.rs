@@ -9,7 +9,7 @@ use crate::commands::work::{items_for, magnitude, option};
 use crate::keyspace::Keyspace;
 use crate::values::ValueRef;
 use crate::values::stream::{self, Group, Id};
-use quorate_base::limits::LONG_WORK_ITEMS;
+use quorate_base::limits::{CHORE_ENTRIES_MAX, LONG_WORK_ITEMS};
 
 /// A limit up to this is taken as it is.
 const FEW: usize = 128;
@@ -80,8 +80,12 @@ fn pending(group: Option<&Bytes>, value: ValueRef<'_>) -> usize {
     group.map_or(0, Group::pending_len)
 }
 
-/// `XPENDING`. With `IDLE`, it may skip any number of entries.
+/// `XPENDING`. Its summary lists the consumers. With `IDLE`, it may skip any number of entries.
 pub(super) fn listed(args: &[Bytes], value: ValueRef<'_>) -> usize {
+    if let [_, name] = args {
+        let group = stream::of(value).and_then(|stream| stream.group(name));
+        return group.map_or(0, |group| group.consumers().len());
+    }
     let skips = args.get(2).is_some_and(|word| is(word, "idle"));
     pending(args.get(1), value).min(if skips {
         usize::MAX
@@ -101,6 +105,17 @@ pub(super) fn dropped(args: &[Bytes], value: ValueRef<'_>) -> usize {
         .first()
         .is_some_and(|word| is(word, "destroy") || is(word, "delconsumer"));
     pending(args.get(2).filter(|_| drops), value)
+}
+
+/// `XQUEUEINFO`
+pub(super) fn groups(_: &[Bytes], value: ValueRef<'_>) -> usize {
+    stream::of(value).map_or(0, |stream| stream.groups().len())
+}
+
+/// The items of `XPROMOTE`, if all delayed entries are due.
+pub(super) fn promoted(command: &Command, keyspace: &Keyspace) -> usize {
+    let stream = command.values(keyspace).find_map(stream::of);
+    stream.map_or(0, |stream| stream.delayed().len().min(CHORE_ENTRIES_MAX))
 }
 
 /// `XINFO`

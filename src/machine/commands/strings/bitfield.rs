@@ -15,11 +15,13 @@ commands! {
         run: Called(bitfield), arity: -2, keys: At(&[key_at(1, "RW access update variable_flags")]), across: OneKey,
         access: Writes(Amplifies, IfChanged(Events::STRING, "setbit"), Verbatim), misses: EachKeyIf(only_gets), reply: ShortOrLimit,
         work: Extends(|it| written_len(it.args()).unwrap_or(0)),
+        examples: "flat: string INCRBY u8 N 1; linear: string (SET u8 # 1); linear: new SET u8 N*512 1",
         since: Rules::FIRST, version: "3.2.0", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[], docs: AS_REDIS,
     }
     "bitfield_ro" "Reads numbers of any width in a string." {
         run: Called(bitfield_ro), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: string GET u8 N; linear: string (GET u8 #)",
         since: Rules::FIRST, version: "6.0.0", group: "bitmap", acl: &[Bitmaps, Fast], tags: &[], docs: AS_REDIS,
     }
 }

@@ -17,16 +17,19 @@ commands! {
         run: Called(setbit), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Amplifies, IfChanged(Events::STRING, "setbit"), Verbatim), misses: NoKey, reply: ShortOrLimit,
         work: Extends(|it| magnitude(it.args().get(1)).unwrap_or(0) / 8),
+        examples: "flat: zeros # 1; linear: new N*512 1",
         since: Rules::FIRST, version: "2.2.0", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[], docs: AS_REDIS,
     }
     "getbit" "Returns the bit at an offset of a string." {
         run: Called(getbit), arity: 3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: string N",
         since: Rules::FIRST, version: "2.2.0", group: "bitmap", acl: &[Bitmaps, Fast], tags: &[], docs: AS_REDIS,
     }
     "bitcount" "Counts the bits that are set in a string." {
         run: Called(bitcount), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| scanned(it, all, 1)),
+        examples: "flat: string 0 9; linear: string",
         since: Rules::FIRST, version: "2.6.0", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[],
         docs: "arguments key,key,#0 range,block,?(start,integer until,block,?(end,integer unit,oneof,+7.0.0,?(byte,pure-token,=BYTE \
             bit,pure-token,=BIT)))",
@@ -34,11 +37,13 @@ commands! {
     "bitpos" "Finds the first bit that is set, or clear, in a string." {
         run: Called(bitpos), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| scanned(it, all, 2)),
+        examples: "flat: string 1; linear: zeros 1",
         since: Rules::FIRST, version: "2.8.7", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[], docs: AS_REDIS,
     }
     "bitop" "Joins strings bit by bit, and stores the result." {
         run: Called(bitop), arity: -4, keys: At(&[key_at(2, "OW update"), keys_from(3, -1, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::STRING, "set"), Verbatim), misses: Sources, reply: AnySize, work: Visits(Whole),
+        examples: "linear: XOR new string string2; linear: OR new (string:#)",
         since: Rules::FIRST, version: "2.6.0", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[],
         docs: "arguments operation,oneof(and,pure-token,=AND or,pure-token,=OR xor,pure-token,=XOR not,pure-token,=NOT \
             diff,pure-token,=DIFF diff1,pure-token,=DIFF1 andor,pure-token,=ANDOR one,pure-token,=ONE) destkey,key,#0 key,key,#1,*",

@@ -16,18 +16,21 @@ commands! {
     "digest" "Returns a hash of the string value of a key." {
         run: Called(digest_of), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Whole),
+        examples: "linear: string",
         since: Rules::FIRST, version: "8.4.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: "arguments key,key,#0",
     }
     "delex" "Deletes a key only when its value matches." {
         run: Called(delex), arity: -2, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Recorded, Verbatim), misses: NoKey, reply: AnySize,
         work: Visits(Part(|args, _| usize::from(args.len() > 1))),
+        examples: "linear: string IFDEQ <digest,string>",
         since: Rules::FIRST, version: "8.4.0", group: "string", acl: &[Strings, Fast], tags: &[ComparesFrom(2)],
         docs: "arguments key,key,#0 condition,oneof,?(value,string,=IFEQ value,string,=IFNE digest,string,=IFDEQ digest,string,=IFDNE)",
     }
     "delifeq" "Deletes a key only when it has this value." {
         run: Called(delifeq), arity: 3, keys: At(&[key_at(1, "RM access delete")]), across: OneKey,
         access: Writes(Shrinks, Recorded, Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "linear: string <get,string>",
         since: Rules::FIRST, version: "9.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: "arguments key,key,#0 value,string",
     }
 }

@@ -14,27 +14,32 @@ commands! {
     "incr" "Increments the integer value of a key by one." {
         run: Own(|a| Ok(Command::IncrBy { key: a.key()?, by: 1 })), arity: 2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Grows, Each(Events::STRING, "incrby"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: number",
         since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
     "incrby" "Increments the integer value of a key by a number." {
         run: Own(|a| Ok(Command::IncrBy { key: a.key()?, by: a.int()? })), arity: 3, keys: At(&[key_at(1, "RW access update")]),
         across: OneKey,
         access: Writes(Grows, Each(Events::STRING, "incrby"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: number N",
         since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
     "incrbyfloat" "Increments the floating point value of a key by a number." {
         run: Own(parse_incr_by_float), arity: 3, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Grows, Each(Events::STRING, "incrbyfloat"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: number 0.5",
         since: Rules::FIRST, version: "2.6.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
     "decr" "Decrements the integer value of a key by one." {
         run: Own(|a| Ok(Command::IncrBy { key: a.key()?, by: -1 })), arity: 2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Grows, Each(Events::STRING, "incrby"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: number",
         since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
     "decrby" "Decrements a number from the integer value of a key." {
         run: Own(parse_decr_by), arity: 3, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Grows, Each(Events::STRING, "incrby"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: number N",
         since: Rules::FIRST, version: "1.0.0", group: "string", acl: &[Strings, Fast], tags: &[], docs: AS_REDIS,
     }
 }

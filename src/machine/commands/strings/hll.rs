@@ -17,23 +17,26 @@ use crate::values::{Blob, Text};
 use quorate_base::{Millis, Reply};
 
 /// The work to decode and merge the registers of one key.
-const REGISTERS_ITEMS: usize = 8;
+const REGISTERS_ITEMS: usize = 16;
 
 commands! {
     "pfadd" "Adds elements to those whose number is estimated." {
         run: Called(pfadd), arity: -2, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::STRING, "pfadd"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: hll x#; linear: hll (x#)",
         since: Rules::FIRST, version: "2.8.9", group: "hyperloglog", acl: &[HyperLogLog, Fast], tags: &[], docs: AS_REDIS,
     }
     "pfcount" "Estimates how many different elements were added to any of the keys." {
         run: Called(pfcount), arity: -2, keys: At(&[keys_from(1, -1, 1, "RW access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, _| it.keys() * REGISTERS_ITEMS),
+        examples: "flat: hll; linear: (hll:#)/10",
         since: Rules::FIRST, version: "2.8.9", group: "hyperloglog", acl: &[HyperLogLog, Slow], tags: &[], docs: AS_REDIS,
     }
     "pfmerge" "Adds to the first key what was added to the others." {
         run: Called(pfmerge), arity: -2, keys: At(&[key_at(1, "RW access insert"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Always(Events::STRING, "pfadd"), Verbatim), misses: EachKey, reply: AnySize,
         work: Computed(|it, _| it.keys() * REGISTERS_ITEMS),
+        examples: "flat: new hll; linear: new (hll:#)/10",
         since: Rules::FIRST, version: "2.8.9", group: "hyperloglog", acl: &[HyperLogLog, Slow], tags: &[], docs: AS_REDIS,
     }
 }
@@ -342,7 +345,7 @@ fn estimate_of(text: Text<'_>) -> Result<i64, Reply> {
     const REMEMBERED: usize = 32;
     type Known = Option<(Blob, i64)>;
     thread_local! {
-            static KNOWN: RefCell<[Known; REMEMBERED]> = const { RefCell::new([const { None }; REMEMBERED]) };
+        static KNOWN: RefCell<[Known; REMEMBERED]> = const { RefCell::new([const { None }; REMEMBERED]) };
     }
     let compute = || decode(&text.whole()).map(|(registers, _)| estimate(&registers));
     let Text::Blob(blob) = text else { return compute() };

@@ -17,6 +17,7 @@ commands! {
     "increx" "Increments a number within bounds, and sets the expiration time of its key." {
         run: Called(increx), arity: -2, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Grows, Recorded, TimedIf(|it| again::has(it, &["exat", "pxat"]))), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: number BYINT N EX 900",
         since: Rules::FIRST, version: "8.8.0", group: "string", acl: &[Strings, Fast], tags: &[],
         docs: "arguments key,key,#0 increment,oneof,?(float,double,=BYFLOAT integer,integer,=BYINT) saturate,pure-token,=SATURATE,? \
             lower,string,=LBOUND,? upper,string,=UBOUND,? expiration,oneof,?(seconds,integer,=EX milliseconds,integer,=PX \

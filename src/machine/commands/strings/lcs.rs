@@ -13,6 +13,7 @@ commands! {
     "lcs" "Returns the longest common subsequence of two strings." {
         run: Called(lcs), arity: -3, keys: At(&[keys_from(1, 1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(items),
+        examples: "square: short short2 IDX",
         since: Rules::FIRST, version: "7.0.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
     }
 }

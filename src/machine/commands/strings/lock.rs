@@ -20,6 +20,7 @@ commands! {
     "lock" "Takes a lock for an owner and some milliseconds, waiting for it if wished, and returns its fencing token." {
         run: Waits(lock, waiting), arity: -4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Grows, Recorded, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: new:# me 900000",
         since: Rules::FIRST, version: "quorate-0.1.0", group: "lock", acl: &[Strings, Slow], tags: &[NoScript],
         docs: "complexity O(1)\n\
             arguments key,key,#0 owner,string milliseconds,integer wait-milliseconds,integer,=WAIT,? session,pure-token,=SESSION,?",
@@ -27,6 +28,7 @@ commands! {
     "lockrenew" "Extends the lease of a lock that the owner still holds." {
         run: Called(renew), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Recorded, Verbatim), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "flat: lock me 90000000",
         since: Rules::FIRST, version: "quorate-0.1.0", group: "lock", acl: &[Strings, Fast], tags: &[],
         docs: "complexity O(1)\n\
             arguments key,key,#0 owner,string milliseconds,integer",
@@ -34,6 +36,7 @@ commands! {
     "unlock" "Releases a lock that the owner holds." {
         run: Called(unlock), arity: 3, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, Recorded, Verbatim), misses: NoKey, reply: Short, work: Arguments,
+        examples: "flat: lock me",
         since: Rules::FIRST, version: "quorate-0.1.0", group: "lock", acl: &[Strings, Fast], tags: &[],
         docs: "complexity O(1)\n\
             arguments key,key,#0 owner,string",
@@ -41,6 +44,7 @@ commands! {
     "lockinfo" "Returns the owner of a lock, its fencing token and the rest of its lease." {
         run: Called(info), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: lock",
         since: Rules::FIRST, version: "quorate-0.1.0", group: "lock", acl: &[Strings, Fast], tags: &[],
         docs: "complexity O(1)\n\
             arguments key,key,#0",
@@ -49,6 +53,7 @@ commands! {
         run: Check(check, |args| Some(required(args.first()?, args.get(1)?))), arity: 3, keys: At(&[key_at(1, "RO access")]),
         across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: lock <lock,lock,me,1>",
         since: Rules::FIRST, version: "quorate-0.1.0", group: "lock", acl: &[Strings, Fast], tags: &[],
         docs: "complexity O(1)\n\
             arguments key,key,#0 token,integer",

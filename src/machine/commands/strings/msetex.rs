@@ -16,6 +16,7 @@ commands! {
     "msetex" "Sets the string values of keys, with one condition and one expiration time for all." {
         run: Called(msetex), arity: -4, keys: FoundBy(keys, &[numkeys_at(1, 2, "OW update")]), across: WholeValues,
         access: Writes(Grows, Recorded, TimedIf(|it| again::has(it, &["exat", "pxat"]))), misses: NoKey, reply: AnySize, work: Arguments,
+        examples: "linear: 1 new TEXT EX 900; linear: N (new:# v) NX EX 900",
         since: Rules::FIRST, version: "8.4.0", group: "string", acl: &[Strings, Slow],
         tags: &[Tip("request_policy:multi_shard"), Tip("response_policy:all_succeeded")],
         docs: "arguments numkeys,integer data,block,*(key,key,#0 value,string) condition,oneof,?(nx,pure-token,=NX xx,pure-token,=XX) \

@@ -33,6 +33,9 @@ pub struct Spec {
     pub(crate) misses: Misses,
     pub(crate) reply: Replies,
     pub(crate) work: Work,
+    /// Arguments for tests and benchmarks, with Redis's order of growth; `test-support/examples.rs` describes the format. Together they
+    /// must grow each input of the command: the size of its values, the number of keys and the number of arguments.
+    pub examples: &'static str,
     /// The first rules under which logs may contain it. Never [`Rules::NEWEST`], which rises with each release.
     pub since: Rules,
     /// The release of Redis, Valkey or Quorate that has introduced it.

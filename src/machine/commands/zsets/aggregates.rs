@@ -20,6 +20,7 @@ commands! {
     "zunion" "Returns the union of sorted sets." {
         run: Called(zunion), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
+        examples: "linear: 2 zset set2 WITHSCORES; linear: N (zset:#) WEIGHTS (#)",
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[],
         docs: "arguments numkeys,integer key,key,#0,* weight,integer,=WEIGHTS,?,* aggregate,oneof,=AGGREGATE,?(sum,pure-token,=SUM \
             min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0) withscores,pure-token,=WITHSCORES,?",
@@ -27,6 +28,7 @@ commands! {
     "zinter" "Returns the intersection of sorted sets." {
         run: Called(zinter), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| intersecting(it, all, 0)),
+        examples: "flat: 2 zset few; linear: 2 zset zset2; linear: N (zset:#)",
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[],
         docs: "arguments numkeys,integer key,key,#0,* weight,integer,=WEIGHTS,?,* aggregate,oneof,=AGGREGATE,?(sum,pure-token,=SUM \
             min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0) withscores,pure-token,=WITHSCORES,?",
@@ -34,11 +36,13 @@ commands! {
     "zdiff" "Returns the difference of sorted sets." {
         run: Called(zdiff), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| subtracting(it, all, 0)),
+        examples: "flat: 2 few zset; linear: 2 zset zset2; linear: N+1 zset (zset:#)",
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zunionstore" "Stores the union of sorted sets in a key." {
         run: Called(zunionstore), arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::ZSET, "zunionstore"), Verbatim), misses: Sources, reply: AnySize, work: Handles(Whole),
+        examples: "linear: new 2 zset zset2; linear: new N (zset:#)",
         since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[],
         docs: "arguments destination,key,#0 numkeys,integer key,key,#1,* weight,integer,=WEIGHTS,?,* \
             aggregate,oneof,=AGGREGATE,?(sum,pure-token,=SUM min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0)",
@@ -47,6 +51,7 @@ commands! {
         run: Called(zinterstore), arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::ZSET, "zinterstore"), Verbatim), misses: Sources, reply: AnySize,
         work: Computed(|it, all| intersecting(it, all, 1)),
+        examples: "flat: new 2 zset few; linear: new 2 zset zset2; linear: new N (zset:#)",
         since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[],
         docs: "arguments destination,key,#0 numkeys,integer key,key,#1,* weight,integer,=WEIGHTS,?,* \
             aggregate,oneof,=AGGREGATE,?(sum,pure-token,=SUM min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0)",
@@ -55,11 +60,13 @@ commands! {
         run: Called(zdiffstore), arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::ZSET, "zdiffstore"), Verbatim), misses: Sources, reply: AnySize,
         work: Computed(|it, all| subtracting(it, all, 1)),
+        examples: "linear: new 2 zset zset2; linear: new N+1 zset2 (zset:#)",
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zintercard" "Returns the number of members of the intersection of sorted sets." {
         run: Called(zintercard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| intersecting(it, all, 0)),
+        examples: "flat: 2 zset zset2 LIMIT 10; linear: 2 zset zset2; linear: N (zset:#)",
         since: Rules::FIRST, version: "7.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
 }

@@ -21,65 +21,77 @@ commands! {
     "zrange" "Returns members of a sorted set within a range." {
         run: Called(zrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, None, set))),
+        examples: "flat: zset N/2 +inf BYSCORE LIMIT 0 10; linear: zset 0 -1 WITHSCORES",
         since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrangestore" "Stores members of a sorted set within a range in a key." {
         run: Called(zrangestore), arity: -5, keys: At(&[key_at(1, "OW update"), key_at(2, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::ZSET, "zrangestore"), Verbatim), misses: Sources, reply: AnySize,
         work: Handles(Part(|args, set| size(args, 2, None, set))),
+        examples: "flat: new zset 0 2; linear: new zset 0 -1",
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrevrange" "Returns members within a range of ranks, from the highest score on." {
         run: Called(zrevrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Rank, true)), set))),
+        examples: "flat: zset 0 9; linear: zset 0 -1",
         since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrangebyscore" "Returns members within a range of scores." {
         run: Called(zrangebyscore), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Score, false)), set))),
+        examples: "flat: zset 1 10; linear: zset -inf +inf",
         since: Rules::FIRST, version: "1.0.5", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrevrangebyscore" "Returns members within a range of scores, from the highest on." {
         run: Called(zrevrangebyscore), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Score, true)), set))),
+        examples: "flat: zset N/2 0 LIMIT 0 10; linear: zset +inf -inf",
         since: Rules::FIRST, version: "2.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrangebylex" "Returns members within a range of names." {
         run: Called(zrangebylex), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Name, false)), set))),
+        examples: "flat: lex [mN/2 + LIMIT 0 10; linear: lex - +",
         since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrevrangebylex" "Returns members within a range of names, from the last on." {
         run: Called(zrevrangebylex), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Name, true)), set))),
+        examples: "flat: lex [mN/2 - LIMIT 0 10; linear: lex + -",
         since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zcount" "Returns the number of members within a range of scores." {
         run: Called(zcount), arity: 4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
+        examples: "flat: zset 2 N/2",
         since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zlexcount" "Returns the number of members within a range of names." {
         run: Called(zlexcount), arity: 4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
+        examples: "flat: lex [m2 [mN/2; flat: zset [m2 [mN/2",
         since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zremrangebyrank" "Removes members within a range of ranks." {
         run: Called(zremrangebyrank), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::ZSET, "zremrangebyrank"), Verbatim), misses: NoKey, reply: Short,
         work: Handles(Part(|args, set| size(args, 1, Some((By::Rank, false)), set))),
+        examples: "flat: zset 0 0; linear: zset 1 N/2",
         since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zremrangebyscore" "Removes members within a range of scores." {
         run: Called(zremrangebyscore), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::ZSET, "zremrangebyscore"), Verbatim), misses: NoKey, reply: Short,
         work: Handles(Part(|args, set| size(args, 1, Some((By::Score, false)), set))),
+        examples: "flat: zset # #; linear: zset 2 N/2",
         since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zremrangebylex" "Removes members within a range of names." {
         run: Called(zremrangebylex), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::ZSET, "zremrangebylex"), Verbatim), misses: NoKey, reply: Short,
         work: Handles(Part(|args, set| size(args, 1, Some((By::Name, false)), set))),
+        examples: "flat: lex [m# [m#; linear: lex [m2 [mN/2",
         since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
 }
