@@ -93,14 +93,18 @@ impl Shard {
     }
 
     fn work_of(&self, batch: &Batch) -> Option<usize> {
+        let mut estimate = Estimate::new(&self.keyspace).at(batch.time.max(self.time()));
         let mut unlocks = false;
         for request in &batch.requests {
             if let Body::Finish(finish) = &request.body {
                 unlocks = true;
-                let intent = self.head.prepared.get(&finish.attempt);
-                if intent.is_some_and(|intent| intent.scope.is_long() || intent.is_long_for_feeds) {
+                let Some(intent) = self.head.prepared.get(&finish.attempt) else {
+                    continue;
+                };
+                if intent.scope.is_long() || intent.is_long_for_feeds {
                     return None;
                 }
+                estimate.after(&intent.writes);
             }
         }
         let woken = self
@@ -109,7 +113,6 @@ impl Shard {
             .iter()
             .take_while(|_| unlocks)
             .map(|parked| &parked.request);
-        let mut estimate = Estimate::new(&self.keyspace).at(batch.time.max(self.time()));
         let each = woken.chain(&batch.requests);
         unless_long(each.map(|request| (request.is_long(), items_of(request, &mut estimate))))
     }

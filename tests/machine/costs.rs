@@ -147,6 +147,36 @@ fn values_decide_whether_an_entry_is_long() {
     assert!(is_long(&talk, finish(attempt(1, 1), true)));
 }
 
+#[test]
+fn values_that_appear_earlier_in_the_entry_count() {
+    let mut talk = Talk::shard();
+    talk.run(&format!("SADD s {}", repeated("m#", 3000).replace(';', " ")));
+    talk.ask(first_phase(prepare(attempt(1, 1), "COPY s copy")));
+    let both = vec![finish(attempt(1, 1), true), run("SUNIONSTORE u copy")];
+    assert_eq!(talk.machine.work_of(&batch(0, 0, both)), None);
+    let strings = format!("MSET a {0} b {0}; LCS a b", "x".repeat(10_000));
+    for text in [
+        "SWAPDB 0 1; SUNIONSTORE u other",
+        "SADD new x; SRANDMEMBER new -1000000",
+        &strings,
+    ] {
+        assert!(is_long(&talk, run(text)), "{text:.40}");
+    }
+}
+
+#[test]
+fn a_transaction_that_stays_undecided_doesnt_hold_up_other_keys() {
+    let mut talk = with_bitmap();
+    talk.ask(first_phase(prepare(attempt(1, 1), "BITOP NOT night day")));
+    for expected in [refused(Refusal::Moved), int(0)] {
+        assert_eq!(
+            within(&mut talk, BITMAP / 2, u64::MAX, vec![run("SETBIT other 9 1")]),
+            [expected]
+        );
+        talk.now += 1000;
+    }
+}
+
 /// Draws requests whose results are far larger than they are. `open` has the prepared attempts.
 fn draw(rng: &mut Rng, next: &mut u64, open: &mut Vec<u64>) -> Request {
     const WRITES: [&str; 5] = [

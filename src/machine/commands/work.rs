@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::{Call, Command, Memcached, Touches, json, parse_i64};
+use crate::Writes;
 use crate::key_table::KeySet;
 use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
@@ -116,10 +117,7 @@ impl Extent {
         match self {
             // An empty stream may have large groups.
             Extent::Whole => value.len().max(1),
-            Extent::Count => match args.get(1) {
-                Some(count) if count.starts_with(b"-") => magnitude(Some(count)).unwrap_or(0),
-                count => magnitude(count).unwrap_or(1).min(value.len()),
-            },
+            Extent::Count => magnitude(args.get(1)).unwrap_or(1).min(value.len()),
             Extent::CountOption => option(args, "count").unwrap_or(1).min(value.len()),
             Extent::Part(part) => part(args, value),
         }
@@ -236,6 +234,22 @@ impl<'a> Estimate<'a> {
         self.of_expired(&keys)
     }
 
+    /// Takes note of prepared writes that are committed before the next commands.
+    pub(crate) fn after(&mut self, writes: &Writes) {
+        let size = |value: ValueRef<'_>| items_for(value.len(), value);
+        if !writes.databases.is_unchanged() {
+            self.unseen = usize::MAX;
+        }
+        for (key, write) in &writes.keys {
+            if let Some((value, _)) = write
+                && value.weight() > ITEM_BYTES
+            {
+                let seen = self.keyspace.get(key).map_or(0, |old| size(old.value()));
+                self.unseen = self.unseen.max(size(value.view()).saturating_sub(seen));
+            }
+        }
+    }
+
     /// The items of the next commands, beyond [`Command::items`].
     pub fn of(&mut self, commands: &[Command]) -> usize {
         commands
@@ -255,6 +269,10 @@ impl<'a> Estimate<'a> {
     fn declared(&mut self, command: &Command) -> usize {
         let work = match command {
             Command::Redo(redo) => return self.of(&redo.commands),
+            Command::Arrange(_) => {
+                self.unseen = usize::MAX;
+                return 0;
+            }
             _ => command.spec().map_or(Work::Arguments, |spec| spec.work),
         };
         let (keyspace, args) = (self.keyspace, command.args());
@@ -273,6 +291,11 @@ impl<'a> Estimate<'a> {
                 } else {
                     self.unseen
                 };
+            }
+            // It draws so many even from a key that an earlier command creates.
+            Work::Handles(Extent::Count) if args.get(1).is_some_and(|count| count.starts_with(b"-")) => {
+                let count = magnitude(args.get(1)).unwrap_or(0);
+                count.max(sum(&|value| items_for(count, value)))
             }
             Work::Visits(extent) => sum(&|value| visits_for(extent.of(args, value), value)),
             Work::Handles(extent) => sum(&|value| items_for(extent.of(args, value), value)),

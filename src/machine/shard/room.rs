@@ -9,7 +9,11 @@
 use super::{Applying, Shard};
 use crate::overlay::Overlay;
 use crate::{Command, Condition, Room};
-use quorate_base::{Mutant, mutant};
+use quorate_base::{Millis, Mutant, mutant};
+
+/// How long a prepared transaction counts. By then the leader's measurement of free memory includes it, and one that stays undecided must not
+/// hold up other keys.
+const UNMEASURED_MS: Millis = 1000;
 
 /// The room of the entry that is being applied.
 #[derive(Debug, Clone, Copy)]
@@ -51,6 +55,7 @@ impl Shard {
                 .head
                 .prepared
                 .values()
+                .filter(|intent| self.head.time < intent.since + UNMEASURED_MS)
                 .flat_map(|intent| intent.writes.growths(&self.keyspace));
             (self.bytes() + prepared.map(|(_, bytes)| bytes).sum::<u64>()).saturating_sub(budget.from)
         });

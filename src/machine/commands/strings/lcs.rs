@@ -2,17 +2,16 @@
 
 use bytes::Bytes;
 
-use crate::Command;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::{Done, View};
-use crate::keyspace::{Keyspace, ValueRef};
 use crate::values::Text;
 use quorate_base::Reply;
 
 commands! {
+    // Its work is the product of two lengths, so even strings that were set just before may take long.
     "lcs" "Returns the longest common subsequence of two strings." {
         run: Called(lcs), arity: -3, keys: At(&[keys_from(1, 1, 1, "RO access")]), across: WholeValues,
-        access: Reads, misses: EachKey, reply: AnySize, work: Computed(items),
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|_, _| usize::MAX),
         examples: "square: short short2 IDX",
         since: Rules::FIRST, version: "7.0.0", group: "string", acl: &[Strings, Slow], tags: &[], docs: AS_REDIS,
     }
@@ -155,14 +154,4 @@ fn lcs(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         (Reply::bulk("matches"), Reply::Array(matches)),
         (Reply::bulk("len"), Reply::count(common.len())),
     ]))
-}
-
-/// The table has a cell for each pair of bytes.
-fn items(command: &Command, keyspace: &Keyspace) -> usize {
-    const ITEM_CELLS: usize = 256;
-    command
-        .values(keyspace)
-        .map(ValueRef::weight)
-        .fold(1, usize::saturating_mul)
-        / ITEM_CELLS
 }
