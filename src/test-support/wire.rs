@@ -137,8 +137,10 @@ impl Client {
     }
 
     pub fn receive(&mut self) -> io::Result<Reply> {
-        let mut line = String::new();
-        self.reader.read_line(&mut line)?;
+        let mut line = Vec::new();
+        self.reader.read_until(b'\n', &mut line)?;
+        // An error may quote binary arguments.
+        let line = String::from_utf8_lossy(&line);
         let Some(line) = line.strip_suffix("\r\n") else {
             return Err(Error::new(ErrorKind::UnexpectedEof, "the connection was closed"));
         };
