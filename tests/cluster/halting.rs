@@ -84,14 +84,16 @@ fn restart_until_halted(nodes: &mut Nodes, replicas: usize) -> i64 {
 #[test]
 fn an_entry_that_kills_all_replicas_is_named_and_skipped() {
     let mut nodes = Nodes::prepare(one_coordinator);
-    set_failpoints(&mut nodes, 1, "apply-panics=return(fatal)");
-    set_failpoints(&mut nodes, 2, "apply-aborts=return(fatal)");
+    let leader = preferred(&nodes, GroupId::Shard(0));
+    // The leader aborts. After a panic, its gateway would have time to log the command again.
+    let (aborts, panics) = if leader == 1 { (1, 2) } else { (2, 1) };
+    set_failpoints(&mut nodes, panics, "apply-panics=return(fatal)");
+    set_failpoints(&mut nodes, aborts, "apply-aborts=return(fatal)");
     set_failpoints(&mut nodes, 3, "apply-aborts=return(fatal);entry-held=return");
     nodes.start_all();
     let (keys, fatal) = (nodes.key_per_shard("k"), nodes.key_per_shard("fatal").remove(0));
     until_ok(&nodes, 1, &format!("SET {} before", keys[0]));
     // Another gateway would outlive the leader, and log the command again.
-    let leader = preferred(&nodes, GroupId::Shard(0));
     wait_leading(&nodes, leader, GroupId::Shard(0));
     assert!(!call(&nodes, leader, &format!("SET {fatal} secret")).is_some_and(|reply| reply.is_ok()));
     let index = restart_until_halted(&mut nodes, 2);
@@ -194,7 +196,15 @@ fn a_single_node_skips_entries_of_its_only_shard_and_coordinator_and_archives_th
         assert!(!call(&nodes, 1, line).is_some_and(|reply| reply.is_ok()));
         let index = restart_until_halted(&mut nodes, 1);
         until_ok(&nodes, 1, &format!("QUORATE SKIP {group} {index}"));
-        until_ok(&nodes, 1, &format!("SET after-{group} 1"));
+        // The gateway may have repeated the request before the node ended. Each copy is another entry to skip.
+        eventually("the node serves again", CRASH_LOOP, || {
+            if nodes.try_end(1).is_some() {
+                nodes.launch(1, None);
+                let index = restart_until_halted(&mut nodes, 1);
+                until_ok(&nodes, 1, &format!("QUORATE SKIP {group} {index}"));
+            }
+            call(&nodes, 1, &format!("SET after-{group} 1")).filter(Reply::is_ok)
+        });
     }
     let archived = eventually("the last write is archived", READY, || {
         let cluster = fs::read_dir(archive.path()).ok()?.next()?.ok()?.path();
