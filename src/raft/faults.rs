@@ -3,7 +3,7 @@
 
 use quorate_base::fail_point;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
-use quorate_machine::{Batch, Body, Command, Request, Touches};
+use quorate_machine::{Batch, Body, Command, Fate, Machine, Request, Touches};
 
 /// The mutant spoils one entry of this many.
 const ONE_IN: u64 = 32;
@@ -45,8 +45,8 @@ fn fatal_prefix() -> Option<(String, bool)> {
 }
 
 /// Dies like a command with a bug, or like one that takes all memory. The prefix `users` also stands for changes of the users, which
-/// reach a coordinator.
-pub(crate) fn die(batch: &Batch) {
+/// reach a coordinator. A request that is answered by its number doesn't run, so it is harmless.
+pub(crate) fn die(machine: &Machine, batch: &Batch) {
     let Some((prefix, panics)) = fatal_prefix() else {
         return;
     };
@@ -57,7 +57,12 @@ pub(crate) fn die(batch: &Batch) {
             .iter()
             .any(|command| has_key_with(command, &prefix)),
     };
-    if batch.requests.iter().any(is_fatal) {
+    let is_new = |id| match machine {
+        Machine::Shard(shard) => shard.fate(id) == Fate::Unknown,
+        Machine::Coordinator(coordinator) => coordinator.decision(id).is_none(),
+    };
+    let kills = |request: &Request| is_fatal(request) && request.id.is_none_or(is_new);
+    if batch.requests.iter().any(kills) {
         assert!(!panics, "failpoint apply-panics");
         std::process::abort();
     }

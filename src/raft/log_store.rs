@@ -156,10 +156,10 @@ impl LogStore {
         self.purged_reads.clone()
     }
 
-    /// Reads the entries of the range that `choose` returns, with skipped ones as blank.
+    /// Reads the entries of the range that `choose` returns, with substitutes for skipped ones.
     async fn read(&self, choose: impl Fn(&GroupLog) -> Range<u64>) -> io::Result<Vec<Entry>> {
         let mut entries = self.read_stored(choose).await?;
-        self.gate.blank(&mut entries);
+        self.gate.replace_skipped(&mut entries).await?;
         Ok(entries)
     }
 

@@ -85,17 +85,15 @@ fn restart_until_halted(nodes: &mut Nodes, replicas: usize) -> i64 {
 fn an_entry_that_kills_all_replicas_is_named_and_skipped() {
     let mut nodes = Nodes::prepare(one_coordinator);
     let leader = preferred(&nodes, GroupId::Shard(0));
-    // The leader aborts. After a panic, its gateway would have time to log the command again.
-    let (aborts, panics) = if leader == 1 { (1, 2) } else { (2, 1) };
-    set_failpoints(&mut nodes, panics, "apply-panics=return(fatal)");
-    set_failpoints(&mut nodes, aborts, "apply-aborts=return(fatal)");
+    set_failpoints(&mut nodes, 1, "apply-panics=return(fatal)");
+    set_failpoints(&mut nodes, 2, "apply-aborts=return(fatal)");
     set_failpoints(&mut nodes, 3, "apply-aborts=return(fatal);entry-held=return");
     nodes.start_all();
     let (keys, fatal) = (nodes.key_per_shard("k"), nodes.key_per_shard("fatal").remove(0));
     until_ok(&nodes, 1, &format!("SET {} before", keys[0]));
-    // Another gateway would outlive the leader, and log the command again.
     wait_leading(&nodes, leader, GroupId::Shard(0));
-    assert!(!call(&nodes, leader, &format!("SET {fatal} secret")).is_some_and(|reply| reply.is_ok()));
+    let request = format!("QUORATE CALL abc 1 1 SET {fatal} secret");
+    assert!(!call(&nodes, leader, &request).is_some_and(|reply| reply.is_ok()));
     let index = restart_until_halted(&mut nodes, 2);
 
     let named = format!("at log entry {index}");
@@ -126,6 +124,9 @@ fn an_entry_that_kills_all_replicas_is_named_and_skipped() {
     assert_eq!(restart_until_halted(&mut nodes, 3), index, "holds are durable");
     let (code, said) = quorate(&nodes, &format!("halted skip shard-0 {index}"));
     assert_eq!(code, Some(0), "{said}");
+    assert_eq!(get(&nodes, 1, &keys[0]).as_deref(), Some("before"));
+    // A copy of the request reaches the log, and is refused by its number.
+    assert_refused(&nodes, 1, &request, "this request number was given up");
     assert_eq!(get(&nodes, 1, &fatal), None);
     assert_refused(
         &nodes,
@@ -171,7 +172,7 @@ fn an_entry_that_others_have_applied_can_only_be_retried() {
 }
 
 #[test]
-fn a_single_node_skips_entries_of_its_only_shard_and_coordinator_and_archives_them_as_blank() {
+fn a_single_node_skips_entries_of_its_only_shard_and_coordinator_and_archives_none_of_their_commands() {
     let archive = tempfile::tempdir().expect("a directory can be made");
     let mut nodes = Nodes::prepare(|config| {
         let first = config
@@ -187,7 +188,8 @@ fn a_single_node_skips_entries_of_its_only_shard_and_coordinator_and_archives_th
             &format!("dir = \"{}", archive.path().display()),
         )
     });
-    set_failpoints(&mut nodes, 1, "apply-panics=return(users)");
+    // After a panic, the gateway may log a copy of the request, which is archived although it has no effect.
+    set_failpoints(&mut nodes, 1, "apply-aborts=return(users)");
     nodes.start_node(1);
     for (group, line) in [
         ("shard-0", "SET users dropped"),
@@ -196,15 +198,7 @@ fn a_single_node_skips_entries_of_its_only_shard_and_coordinator_and_archives_th
         assert!(!call(&nodes, 1, line).is_some_and(|reply| reply.is_ok()));
         let index = restart_until_halted(&mut nodes, 1);
         until_ok(&nodes, 1, &format!("QUORATE SKIP {group} {index}"));
-        // The gateway may have repeated the request before the node ended. Each copy is another entry to skip.
-        eventually("the node serves again", CRASH_LOOP, || {
-            if nodes.try_end(1).is_some() {
-                nodes.launch(1, None);
-                let index = restart_until_halted(&mut nodes, 1);
-                until_ok(&nodes, 1, &format!("QUORATE SKIP {group} {index}"));
-            }
-            call(&nodes, 1, &format!("SET after-{group} 1")).filter(Reply::is_ok)
-        });
+        until_ok(&nodes, 1, &format!("SET after-{group} 1"));
     }
     let archived = eventually("the last write is archived", READY, || {
         let cluster = fs::read_dir(archive.path()).ok()?.next()?.ok()?.path();

@@ -26,7 +26,7 @@ pub fn halted(node: &Node) -> Vec<Absence> {
     all
 }
 
-/// Has all replicas of a group treat an entry as blank. May be repeated, which finishes an interrupted call.
+/// Has all replicas of a group skip an entry. May be repeated, which finishes an interrupted call.
 ///
 /// # Errors
 /// The text says why not, and what to do.
@@ -163,7 +163,7 @@ impl Driver<'_> {
         &self,
         entry: EntryId,
         seen: &Standings,
-        wish: Ruling,
+        proposal: Ruling,
     ) -> Result<(Ruling, Standings), String> {
         let unfinished = |why: String| {
             format!("the command is unfinished, because {why}. Repeat it: replicas may wait until then")
@@ -173,7 +173,7 @@ impl Driver<'_> {
             .ask_all(EntryRequest::Take(entry, Step::Hold(ballot)))
             .await
             .map_err(unfinished)?;
-        let ruling = rule(wish, &held.values().copied().collect::<Vec<_>>());
+        let ruling = rule(proposal, &held.values().copied().collect::<Vec<_>>());
         quorate_base::fail_point!("entry-held", |_| Err(unfinished("of a failpoint".into())));
         self.ask_all(EntryRequest::Take(entry, Step::Decide(ballot, ruling)))
             .await

@@ -38,7 +38,7 @@ pub(crate) fn halted(node: &Node) -> Reply {
 }
 
 /// `QUORATE SKIP group index` and `QUORATE RETRY group index`.
-pub(crate) async fn decide(node: &Node, wish: Ruling, group: &[u8], index: &[u8]) -> Reply {
+pub(crate) async fn decide(node: &Node, proposal: Ruling, group: &[u8], index: &[u8]) -> Reply {
     let (map, name) = (node.known_map(), String::from_utf8_lossy(group));
     let Some(&group) = map.groups.keys().find(|group| group.to_string() == name) else {
         return Reply::err(format!("ERR there is no group '{}'", name.escape_debug()));
@@ -46,7 +46,7 @@ pub(crate) async fn decide(node: &Node, wish: Ruling, group: &[u8], index: &[u8]
     let Ok(index) = String::from_utf8_lossy(index).parse() else {
         return Reply::err("ERR the index of the log entry must be a number, as QUORATE HALTED shows it");
     };
-    let done = match wish {
+    let done = match proposal {
         Ruling::Skip => status::skip_entry(node, group, index).await,
         Ruling::Run => status::retry_entry(node, group, index).await,
     };

@@ -73,7 +73,7 @@ impl Promise {
 pub enum Progress {
     Before,
     Applying,
-    /// Also if it has passed the entry as a blank one, or by a snapshot.
+    /// Also if it has skipped the entry, or passed it by a snapshot.
     Applied,
 }
 
@@ -86,7 +86,7 @@ pub struct Standing {
 
 /// The decision, from the answers of all nodes to one hold.
 #[must_use]
-pub fn rule(wish: Ruling, all: &[Standing]) -> Ruling {
+pub fn rule(proposal: Ruling, all: &[Standing]) -> Ruling {
     let is_skipped = all.iter().any(|one| one.promise.stance == Stance::Skipped);
     let is_begun = all.iter().any(|one| one.progress != Progress::Before);
     if is_skipped && !mutant::is(Mutant::RetryIgnoresSkipped) {
@@ -94,6 +94,6 @@ pub fn rule(wish: Ruling, all: &[Standing]) -> Ruling {
     } else if is_begun && !mutant::is(Mutant::SkipIgnoresApplied) {
         Ruling::Run
     } else {
-        wish
+        proposal
     }
 }

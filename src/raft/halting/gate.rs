@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::agreement::{Progress, Promise, Stance, Standing};
-use super::entry_id;
+use super::{entry_id, substitute};
 use crate::{Entry, SnapshotMeta, format};
+use quorate_host::elsewhere;
 use quorate_storage::{EntryId, Journal, ProgressFile, ProgressNote};
 
 /// A replica is halted after so many noted deaths on one entry. One alone may have any cause.
@@ -113,6 +114,8 @@ impl State {
 pub(crate) struct Pass<'a> {
     gate: &'a Gate,
     entry: EntryId,
+    /// Only the entry's substitute may be applied.
+    pub(crate) is_skipped: bool,
     _turn: Option<tokio::sync::MutexGuard<'a, ()>>,
 }
 
@@ -234,8 +237,8 @@ impl Gate {
         }
     }
 
-    /// Waits until the replica may begin the entry. `None`: it is skipped.
-    pub(crate) async fn enter(&self, entry: EntryId) -> Option<Pass<'_>> {
+    /// Waits until the replica may begin the entry.
+    pub(crate) async fn enter(&self, entry: EntryId) -> Pass<'_> {
         loop {
             let has_deaths = self.state.lock().deaths_on(entry) > 0;
             let turn = if has_deaths {
@@ -243,17 +246,16 @@ impl Gate {
             } else {
                 None
             };
-            match self.try_to_enter(entry) {
-                Stance::Open => {
-                    return Some(Pass {
-                        gate: self,
-                        entry,
-                        _turn: turn,
-                    });
-                }
-                Stance::Skipped => return None,
-                Stance::Held => drop(turn),
+            let stance = self.try_to_enter(entry);
+            if stance != Stance::Held {
+                return Pass {
+                    gate: self,
+                    entry,
+                    is_skipped: stance == Stance::Skipped,
+                    _turn: turn,
+                };
             }
+            drop(turn);
             sleep(LOOK).await;
         }
     }
@@ -311,15 +313,16 @@ impl Gate {
         }
     }
 
-    /// Makes the skipped ones among these entries blank.
-    pub(crate) fn blank(&self, entries: &mut [Entry]) {
-        let state = self.state.lock();
+    /// Replaces the skipped ones among these entries by their substitutes.
+    pub(crate) async fn replace_skipped(&self, entries: &mut [Entry]) -> io::Result<()> {
         for entry in entries {
-            let is_skipped = state.promise(entry_id(entry.log_id)).stance == Stance::Skipped;
-            if is_skipped && matches!(entry.payload, EntryPayload::Normal(_)) {
-                entry.payload = EntryPayload::Blank;
+            let stance = self.state.lock().promise(entry_id(entry.log_id)).stance;
+            if let (Stance::Skipped, EntryPayload::Normal(payload)) = (stance, &mut entry.payload) {
+                let skipped = payload.0.clone();
+                payload.0 = elsewhere(async move { substitute(&skipped) }).await?;
             }
         }
+        Ok(())
     }
 
     pub(super) fn is_unsaved(&self) -> bool {
@@ -400,7 +403,7 @@ mod tests {
                 .take(GROUPS[0], ENTRY, Step::Decide(1, Ruling::Skip))
                 .unwrap()
         );
-        assert!(entering.await.is_none());
-        assert!(gate.enter(EntryId { term: 3, ..ENTRY }).await.is_some());
+        assert!(entering.await.is_skipped);
+        assert!(!gate.enter(EntryId { term: 3, ..ENTRY }).await.is_skipped);
     }
 }

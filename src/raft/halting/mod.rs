@@ -6,12 +6,14 @@
 //!                                          └──────────── an operator retries the entry, or all nodes skip it ◀───┘
 //! ```
 //!
-//! Each entry with requests passes its replica's [`Gate`]. The log store reads a skipped entry as a blank one, so replicas that are added later
-//! never see it. No request of an entry that nobody has applied was answered, so skipping it is like losing those requests on their way.
+//! Each entry with requests passes its replica's [`Gate`]. The log store replaces a skipped entry by withdrawals of its requests
+//! (`substitute.rs`), so replicas that are added later never see it. No request of an entry that nobody has applied was answered, so
+//! skipping it is like losing those requests on their way, and then withdrawing them.
 
 mod agreement;
 mod contents;
 mod gate;
+mod substitute;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,6 +25,7 @@ pub use agreement::{Progress, Promise, Ruling, Stance, Standing, Step, rule};
 pub use contents::{Contents, contents};
 pub use gate::{Gate, Obstacle};
 pub use quorate_storage::EntryId;
+pub(crate) use substitute::substitute;
 
 use self::gate::Common;
 use crate::LogId;

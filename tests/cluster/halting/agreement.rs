@@ -13,7 +13,7 @@ struct Node {
 }
 
 struct Driver {
-    wish: Ruling,
+    proposal: Ruling,
     answers: [Option<Standing>; NODES],
 }
 
@@ -25,11 +25,11 @@ struct World {
 }
 
 impl World {
-    fn begin(&mut self, wish: Ruling) {
+    fn begin(&mut self, proposal: Ruling) {
         let seen = self.nodes.iter().map(|node| node.standing.promise.ballot).max();
         self.send(self.drivers.len(), Step::Hold(seen.unwrap_or(0) + 1));
         self.drivers.push(Driver {
-            wish,
+            proposal,
             answers: [None; NODES],
         });
     }
@@ -49,7 +49,7 @@ impl World {
         };
         driver.answers[to] = Some(*standing);
         if let Some(all) = driver.answers.into_iter().collect::<Option<Vec<_>>>() {
-            let ruling = rule(driver.wish, &all);
+            let ruling = rule(driver.proposal, &all);
             self.send(from, Step::Decide(ballot, ruling));
         }
     }

@@ -13,7 +13,7 @@ use parking_lot::MutexGuard;
 use tokio::time::Instant;
 
 use super::{Heard, Proposed, Shared, State};
-use crate::halting::entry_id;
+use crate::halting::{entry_id, substitute};
 use crate::state::slow::Timed;
 use crate::{LogId, faults};
 use quorate_base::codec::{self, CodecError};
@@ -37,7 +37,7 @@ struct Executed {
 
 impl Opened {
     fn execute(&self, machine: &mut Machine, batch: Batch) -> io::Result<Executed> {
-        faults::die(&batch);
+        faults::die(machine, &batch);
         let own = self.proposed.is_some();
         if let Some(interest) = machine.interest() {
             interest.notices.begin_entry(own, batch.time);
@@ -61,9 +61,13 @@ impl Shared {
     /// # Errors
     /// This program cannot decode or apply the entry, so the replica must stop.
     pub(crate) async fn apply(self: &Arc<Self>, id: LogId, payload: &Bytes) -> io::Result<usize> {
-        let Some(pass) = self.gate.enter(entry_id(id)).await else {
-            self.skip(id, None);
-            return Ok(0);
+        let pass = self.gate.enter(entry_id(id)).await;
+        // The entry may have been read from the log before it was skipped.
+        let payload = if pass.is_skipped {
+            let skipped = payload.clone();
+            &elsewhere(async move { substitute(&skipped) }).await?
+        } else {
+            payload
         };
         match AssertUnwindSafe(self.run(id, payload)).catch_unwind().await {
             Ok(result) => result,
