@@ -64,6 +64,8 @@ pub struct Listener {
     overflowed: Arc<Notify>,
     /// The channels and patterns of its subscriptions.
     pub to: BTreeSet<(Kind, Bytes)>,
+    /// How many of them each [`Kind`] has.
+    counts: [usize; 3],
     hub: PubSub,
     id: u64,
 }
@@ -94,7 +96,7 @@ impl Listener {
     /// Number of subscriptions of these kinds.
     #[must_use]
     pub fn count(&self, kinds: &[Kind]) -> usize {
-        self.to.iter().filter(|(kind, _)| kinds.contains(kind)).count()
+        kinds.iter().map(|&kind| self.counts[kind as usize]).sum()
     }
 
     /// Subscribes to a channel or pattern. Returns false if the node has no memory left for its name.
@@ -110,12 +112,14 @@ impl Listener {
         state.bytes += cost(name);
         state.names.entry(key.clone()).or_default().insert(self.id);
         state.directory.note_change(&key, true);
+        self.counts[kind as usize] += 1;
         self.to.insert(key)
     }
 
     pub fn unsubscribe(&mut self, kind: Kind, name: &Bytes) {
         let key = (kind, name.clone());
         if self.to.remove(&key) {
+            self.counts[kind as usize] -= 1;
             self.hub.inner.lock().forget(&key, self.id);
         }
     }
@@ -280,6 +284,7 @@ impl PubSub {
             bytes,
             overflowed,
             to: BTreeSet::new(),
+            counts: [0; 3],
             hub: self.clone(),
             id,
         }
@@ -381,6 +386,22 @@ mod tests {
             let heard = listener.next().await.map(|message| message.message);
             assert_eq!(heard.as_deref(), Some(first.as_bytes()));
         }
+    }
+
+    #[test]
+    fn subscriptions_are_counted_once_and_by_kind() {
+        let mut listener = PubSub::default().listen(1);
+        let kinds = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
+        for kind in kinds {
+            for name in ["a", "b", "a"] {
+                assert!(listener.subscribe(kind, &name.into()));
+            }
+        }
+        for name in ["a", "a", "c"] {
+            listener.unsubscribe(Kind::Pattern, &name.into());
+        }
+        assert_eq!(kinds.map(|kind| listener.count(&[kind])), [2, 1, 2]);
+        assert_eq!(listener.count(&kinds), listener.to.len());
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::ordered::Ordered;
 use crate::catalogue::facts::{self, CATEGORIES, Fact};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,7 +14,7 @@ pub(crate) struct Allowed {
     /// Whether commands that come with later releases are allowed, too.
     future: bool,
     /// First arguments with which a command is allowed that is not allowed otherwise (`+select|0`), by the command's place.
-    first_args: BTreeMap<usize, Vec<Bytes>>,
+    first_args: BTreeMap<usize, Ordered<Bytes>>,
 }
 
 impl Allowed {
@@ -42,8 +43,9 @@ impl Allowed {
     #[must_use]
     pub(crate) fn allows(&self, entry: &Fact, request: &[Bytes]) -> bool {
         let with_arg = self.first_args.get(&entry.place).zip(request.get(1));
-        let is_listed =
-            |(listed, given): (&Vec<Bytes>, &Bytes)| listed.iter().any(|arg| arg.eq_ignore_ascii_case(given));
+        let is_listed = |(listed, given): (&Ordered<Bytes>, &Bytes)| {
+            listed.iter().any(|arg| arg.eq_ignore_ascii_case(given))
+        };
         self.has(entry) || with_arg.is_some_and(is_listed)
     }
 
@@ -64,9 +66,7 @@ impl Allowed {
     /// Allows a command with this first argument.
     pub(crate) fn add_first_arg(&mut self, entry: &Fact, arg: &[u8]) {
         let listed = self.first_args.entry(entry.place).or_default();
-        if !listed.iter().any(|other| other.eq_ignore_ascii_case(arg)) {
-            listed.push(Bytes::copy_from_slice(arg));
-        }
+        listed.add(&arg.to_ascii_lowercase(), Bytes::copy_from_slice(arg));
     }
 
     /// Rules that give this set. As in Redis 7.0, they begin with `+@all` or `-@all`, go on with the categories that fit best, and end with
@@ -93,7 +93,7 @@ impl Allowed {
             }
             let listed = self.first_args.get(&entry.place).filter(|_| !allowed);
             let with = |arg: &Bytes| Bytes::from([&b"+"[..], entry.name.as_bytes(), b"|", arg].concat());
-            rules.extend(listed.into_iter().flatten().map(with));
+            rules.extend(listed.into_iter().flat_map(Ordered::iter).map(with));
         }
         rules
     }

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `allowed` | a set of commands, and its shortest description |
 //! | `selector`, `user` | what rules do |
+//! | `ordered` | the lists that rules add to |
 //! | `check` | whether a user may run a request |
 //! | `accounts` | the users of one version, and the user of a connection |
 //! | `doors` | what a node's connections share: its accounts, and the log of refusals |
@@ -27,6 +28,7 @@ pub(crate) mod configured;
 pub(crate) mod doors;
 pub(crate) mod file;
 pub(crate) mod limits;
+mod ordered;
 pub(crate) mod refusals;
 pub(crate) mod selector;
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::allowed::Allowed;
+use super::ordered::Ordered;
 use crate::catalogue::facts::{self, CATEGORIES};
 use quorate_base::database::name_of;
 use quorate_machine::glob::matches;
@@ -74,9 +75,9 @@ impl Access {
 pub(crate) struct Selector {
     pub commands: Allowed,
     /// `None`: all keys.
-    keys: Option<Vec<KeyPattern>>,
+    keys: Option<Ordered<KeyPattern>>,
     /// `None`: all channels.
-    channels: Option<Vec<Bytes>>,
+    channels: Option<Ordered<Bytes>>,
     /// The names of feeds with changes of keys that may not be read.
     hidden: Vec<Bytes>,
 }
@@ -101,8 +102,8 @@ impl Selector {
     pub(crate) fn of_nothing() -> Selector {
         Selector {
             commands: Allowed::all(false),
-            keys: Some(Vec::new()),
-            channels: Some(Vec::new()),
+            keys: Some(Ordered::default()),
+            channels: Some(Ordered::default()),
             hidden: Vec::new(),
         }
     }
@@ -146,11 +147,11 @@ impl Selector {
         if is(&["allkeys", "~*"]) {
             self.keys = None;
         } else if is(&["resetkeys"]) {
-            self.keys = Some(Vec::new());
+            self.keys = Some(Ordered::default());
         } else if is(&["allchannels", "&*"]) {
             self.channels = None;
         } else if is(&["resetchannels"]) {
-            self.channels = Some(Vec::new());
+            self.channels = Some(Ordered::default());
         } else if is(&["allcommands", "+@all"]) {
             self.commands = Allowed::all(true);
         } else if is(&["nocommands", "-@all"]) {
@@ -204,16 +205,13 @@ impl Selector {
         if has_space(pattern) {
             return Err(RuleError::Syntax);
         }
-        match patterns.iter_mut().find(|known| known.pattern == pattern) {
-            Some(known) => {
-                known.access.reads |= access.reads;
-                known.access.writes |= access.writes;
-            }
-            None => patterns.push(KeyPattern {
-                pattern: Bytes::copy_from_slice(pattern),
-                access,
-            }),
-        }
+        let new = KeyPattern {
+            pattern: Bytes::copy_from_slice(pattern),
+            access,
+        };
+        let known = patterns.add(pattern, new);
+        known.access.reads |= access.reads;
+        known.access.writes |= access.writes;
         Ok(())
     }
 
@@ -222,9 +220,7 @@ impl Selector {
         if has_space(pattern) {
             return Err(RuleError::Syntax);
         }
-        if !patterns.iter().any(|known| known == pattern) {
-            patterns.push(Bytes::copy_from_slice(pattern));
-        }
+        patterns.add(pattern, Bytes::copy_from_slice(pattern));
         Ok(())
     }
 

@@ -391,3 +391,19 @@ fn stored_rules_forbid_no_category_that_the_release_before_lacks() {
         assert_eq!(User::of(&stored), user(rules));
     }
 }
+
+#[test]
+fn many_rules_keep_their_order_and_count_once() {
+    let many = |prefix: &str| {
+        let rules: Vec<String> = (0..2000).rev().map(|n| format!("{prefix}{n:064}")).collect();
+        rules.join(" ")
+    };
+    let [hashes, keys, channels, args] = ["#", "~", "&", "+select|a"].map(many);
+    let rules = format!("off {hashes} {keys} resetchannels {channels} -@all {args}");
+    let again = ["#", "%R~", "&", "+select|A"].map(many).join(" ");
+    assert_eq!(shown(&user(&format!("{rules} {again}"))), rules);
+    assert_eq!(
+        user(&format!("{hashes} >a >b {} <a >a", many("!"))),
+        user(">b >a")
+    );
+}

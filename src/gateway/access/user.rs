@@ -7,6 +7,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 use super::limits::{self, Limits};
+use super::ordered::Ordered;
 use super::selector::{RuleError, Selector};
 use quorate_machine::users::UserRules;
 
@@ -28,7 +29,7 @@ pub(crate) struct User {
     pub nopass: bool,
     sanitize: Sanitize,
     /// SHA-256 in hexadecimal digits.
-    passwords: Vec<Bytes>,
+    passwords: Ordered<Bytes>,
     pub limits: Limits,
     /// The first has the rules outside of parentheses.
     pub selectors: Vec<Selector>,
@@ -37,7 +38,7 @@ pub(crate) struct User {
 impl std::fmt::Debug for User {
     /// Without the passwords' hashes.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "User({} passwords)", self.passwords.len())
+        write!(f, "User({} passwords)", self.passwords.iter().count())
     }
 }
 
@@ -78,7 +79,7 @@ impl User {
             on: false,
             nopass: false,
             sanitize: Sanitize::Unsaid,
-            passwords: Vec::new(),
+            passwords: Ordered::default(),
             limits: Limits::default(),
             selectors: vec![Selector::of_nothing()],
         }
@@ -140,7 +141,7 @@ impl User {
     }
 
     #[must_use]
-    pub(crate) fn hashes(&self) -> &[Bytes] {
+    pub(crate) fn hashes(&self) -> &Ordered<Bytes> {
         &self.passwords
     }
 
@@ -197,11 +198,11 @@ impl User {
             b"sanitize-payload" => self.sanitize = Sanitize::Always,
             b"nopass" => {
                 self.nopass = true;
-                self.passwords.clear();
+                self.passwords = Ordered::default();
             }
             b"resetpass" => {
                 self.nopass = false;
-                self.passwords.clear();
+                self.passwords = Ordered::default();
             }
             b"clearselectors" => self.selectors.truncate(1),
             b"reset" => {
@@ -217,8 +218,8 @@ impl User {
 
     fn apply_longer(&mut self, rule: &[u8], is_stored: bool) -> Result<(), RuleError> {
         match rule {
-            [b'>', password @ ..] => self.add_password(hashed(password)),
-            [b'#', digits @ ..] => self.add_password(hash_of(digits)?),
+            [b'>', password @ ..] => self.add_password(&hashed(password)),
+            [b'#', digits @ ..] => self.add_password(&hash_of(digits)?),
             [b'<', password @ ..] => self.remove_password(&hashed(password))?,
             [b'!', digits @ ..] => self.remove_password(&hash_of(digits)?)?,
             [b'(', inner @ .., b')'] => {
@@ -233,16 +234,13 @@ impl User {
         Ok(())
     }
 
-    fn add_password(&mut self, hash: Bytes) {
-        if !self.passwords.contains(&hash) {
-            self.passwords.push(hash);
-        }
+    fn add_password(&mut self, hash: &Bytes) {
+        self.passwords.add(hash, hash.clone());
         self.nopass = false;
     }
 
     fn remove_password(&mut self, hash: &Bytes) -> Result<(), RuleError> {
-        let known = self.passwords.iter().position(|known| known == hash);
-        self.passwords.remove(known.ok_or(RuleError::NoSuchPassword)?);
+        self.passwords.remove(hash).ok_or(RuleError::NoSuchPassword)?;
         Ok(())
     }
 
