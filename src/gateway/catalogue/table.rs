@@ -29,7 +29,7 @@ pub(crate) fn data_name(spec: &Spec, args: &[Bytes]) -> &'static str {
     }
 }
 
-fn is_among(arg: &[u8], words: &[&str]) -> bool {
+pub(crate) fn is_among(arg: &[u8], words: &[&str]) -> bool {
     words.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes()))
 }
 
@@ -124,6 +124,15 @@ mod tests {
         ] {
             assert_eq!(effect(&request(text)), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn only_changes_of_feeds_count_as_writes() {
+        let all = ["FEED CREATE f", "feed drop f", "FEED INFO f", "FEED LIST"];
+        assert_eq!(
+            all.map(|text| effect(&request(text)).is_write()),
+            [true, true, false, false]
+        );
     }
 
     #[test]

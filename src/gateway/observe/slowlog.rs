@@ -13,12 +13,13 @@ use tokio::time::Instant;
 
 use super::breakdown::{self, Part, Told, int};
 use crate::catalogue::errors::{self, text};
-use crate::catalogue::help;
+use crate::catalogue::{facts, help, table};
 use quorate_base::limits::{EXPLAINED_MAX, SLOWLOG_ARG_BYTES_MAX, SLOWLOG_ARGS_MAX, SLOWLOG_LEN_MAX};
 use quorate_base::{Millis, NodeId, Reply};
 use quorate_cluster::SlowRequests;
 use quorate_cluster::sent::Sent;
 use quorate_machine::commands::parse_i64;
+use quorate_machine::gateway_commands::Tag;
 use quorate_raft::SlowStep;
 
 #[derive(Debug)]
@@ -59,32 +60,16 @@ struct Inner {
     entries: VecDeque<Entry>,
 }
 
-/// Settings whose values are passwords. Quorate has only the first one, but gets the others from tools for Redis.
-const SECRET_SETTINGS: &[&[u8]] = &[
-    b"requirepass",
-    b"masterauth",
-    b"tls-key-file-pass",
-    b"tls-client-key-file-pass",
-];
-
 /// Hides the arguments that are secrets: passwords, users and their rules.
 fn redacted(request: &[Bytes]) -> Cow<'_, [Bytes]> {
-    let is = |arg: &Bytes, word: &[u8]| arg.eq_ignore_ascii_case(word);
-    let from = match request {
-        [name, ..] if is(name, b"auth") => 1,
-        [name, sub, ..] if is(name, b"acl") && is(sub, b"setuser") => 2,
-        [name, sub, args @ ..] if is(name, b"config") && is(sub, b"set") => {
-            let is_secret = |arg| SECRET_SETTINGS.iter().any(|name| is(arg, name));
-            match args.iter().position(is_secret) {
-                Some(at) => at + 3,
-                None => return Cow::Borrowed(request),
-            }
-        }
-        [name, args @ ..] if is(name, b"hello") => match args.iter().position(|arg| is(arg, b"auth")) {
-            Some(at) => at + 2,
-            None => return Cow::Borrowed(request),
-        },
-        _ => return Cow::Borrowed(request),
+    let first_secret = |tag: &Tag| match *tag {
+        Tag::SecretFrom(at) => Some(at),
+        Tag::SecretAfter(words) => Some(request.iter().position(|arg| table::is_among(arg, words))? + 1),
+        _ => None,
+    };
+    let Some(from) = facts::called(request).and_then(|fact| fact.own?.tags.iter().find_map(first_secret))
+    else {
+        return Cow::Borrowed(request);
     };
     let secret = |(at, arg): (usize, &Bytes)| match at {
         at if at >= from => Bytes::from_static(b"(redacted)"),

@@ -25,6 +25,7 @@ use quorate_base::limits::INLINE_BYTES_MAX;
 use quorate_base::resp::RequestReader;
 use quorate_cluster::{Node, status};
 use quorate_host::Stream;
+use quorate_machine::gateway_commands::{GatewayCommand, Tag};
 use quorate_raft::{Links, Missing};
 
 /// Clients that connect within this time after the start wait instead of getting errors. A restart in a healthy cluster takes less time,
@@ -248,12 +249,13 @@ impl Starting {
             let mut ends = false;
             while !ends {
                 match reader.next(&mut buffer) {
-                    Ok(Some(request)) if subscribes(&request) => {
-                        stream.write_all(out.as_bytes()).await?;
-                        return self.hold(stream).await.map(|()| false);
-                    }
                     Ok(Some(request)) => {
-                        lacks_state |= may_set_state(&request);
+                        let own = request.first().and_then(|name| table::find(name));
+                        if own.is_some_and(GatewayCommand::subscribes) {
+                            stream.write_all(out.as_bytes()).await?;
+                            return self.hold(stream).await.map(|()| false);
+                        }
+                        lacks_state |= own.is_some_and(|own| !own.has(Tag::Probe));
                         ends = answer(&request, mode, &why, &mut out);
                     }
                     Ok(None) => break,
@@ -287,16 +289,6 @@ impl Starting {
         }
         stream.shutdown().await
     }
-}
-
-fn subscribes(request: &[bytes::Bytes]) -> bool {
-    let own = request.first().and_then(|name| table::find(name));
-    own.is_some_and(|own| ["psubscribe", "ssubscribe", "subscribe"].contains(&own.name))
-}
-
-fn may_set_state(request: &[bytes::Bytes]) -> bool {
-    let own = request.first().and_then(|name| table::find(name));
-    own.is_some_and(|own| !["echo", "info", "ping", "time"].contains(&own.name))
 }
 
 /// Answers a request as Redis does while it loads its data. Returns `true` after `QUIT`.

@@ -44,7 +44,7 @@ subcommands! {
     }
     "acl|setuser" {
         arity: -3, flags: [Admin, NoScript, Loading, Stale], acl: [Admin, Slow, Dangerous], keys: &[],
-        effect: ChangesServer, cut_off: Refuses, listed: Since("6.0.0"), tags: &[], docs: AS_REDIS,
+        effect: ChangesServer, cut_off: Refuses, listed: Since("6.0.0"), tags: &[SecretFrom(2)], docs: AS_REDIS,
     }
     "acl|users" {
         arity: 2, flags: [Admin, NoScript, Loading, Stale], acl: [Admin, Slow, Dangerous], keys: &[],

@@ -28,22 +28,22 @@ gateway_commands! {
         group: "connection", in_multi: Queued, in_scripts: BuiltIn, monitored: true, subcommands: NoSubcommands,
         arity: -1, flags: [], acl: [Fast, Connection], keys: &[],
         effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("1.0.0"),
-        tags: &[WhileListening, Tip("request_policy:all_shards"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
+        tags: &[Probe, WhileListening, Tip("request_policy:all_shards"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
     }
     "echo" "Returns the given string." {
         group: "connection", in_multi: Queued, in_scripts: BuiltIn, monitored: true, subcommands: NoSubcommands,
         arity: 2, flags: [Loading, Stale], acl: [Fast, Connection], keys: &[],
-        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("1.0.0"), tags: &[Probe], docs: AS_REDIS,
     }
     "hello" "Handshakes with the server." {
         group: "connection", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
         arity: -1, flags: [NoScript, Loading, Stale, NoAuth, AllowBusy], acl: [Fast, Connection], keys: &[],
-        effect: Ordinary, cut_off: Answers, listed: Since("6.0.0"), tags: &[], docs: AS_REDIS,
+        effect: Ordinary, cut_off: Answers, listed: Since("6.0.0"), tags: &[SecretAfter(&["auth"])], docs: AS_REDIS,
     }
     "auth" "Authenticates the connection." {
         group: "connection", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
         arity: -2, flags: [NoScript, Loading, Stale, NoAuth, AllowBusy], acl: [Fast, Connection], keys: &[],
-        effect: Ordinary, cut_off: Answers, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+        effect: Ordinary, cut_off: Answers, listed: Since("1.0.0"), tags: &[SecretFrom(1)], docs: AS_REDIS,
     }
     "select" "Changes the selected database." {
         group: "connection", in_multi: Queued, in_scripts: BuiltIn, monitored: true, subcommands: NoSubcommands,
@@ -65,7 +65,7 @@ gateway_commands! {
         group: "server", in_multi: Queued, in_scripts: PassedOn, monitored: true, subcommands: NoSubcommands,
         arity: -1, flags: [Loading, Stale], acl: [Slow, Dangerous], keys: &[],
         effect: Ordinary, cut_off: Answers, listed: Since("1.0.0"),
-        tags: &[Tip("nondeterministic_output"), Tip("request_policy:all_shards"), Tip("response_policy:special")], docs: AS_REDIS,
+        tags: &[Probe, Tip("nondeterministic_output"), Tip("request_policy:all_shards"), Tip("response_policy:special")], docs: AS_REDIS,
     }
     "script" "LOAD, EXISTS, FLUSH scripts by their SHA-1; KILL ends those that run on this node." {
         group: "scripting", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: Checked(clients::SCRIPT),
@@ -81,7 +81,8 @@ gateway_commands! {
     "time" "Returns the server's time." {
         group: "server", in_multi: Queued, in_scripts: BuiltIn, monitored: true, subcommands: NoSubcommands,
         arity: 1, flags: [Loading, Stale], acl: [Fast], keys: &[],
-        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("2.6.0"), tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("2.6.0"), tags: &[Probe, Tip("nondeterministic_output")],
+        docs: AS_REDIS,
     }
     "publish" "Publishes a message to a channel's subscribers on all nodes; returns how many received it." {
         group: "pubsub", in_multi: Queued, in_scripts: BuiltIn, monitored: true, subcommands: NoSubcommands,

@@ -92,6 +92,8 @@ pub enum Effect {
     Publishes,
     /// Counts as a write, and `MULTI STRICT` refuses it.
     ChangesFunctions,
+    /// Counts as a write. No transaction may have it.
+    ChangesFeeds,
     /// `MULTI STRICT` refuses it.
     ChangesServer,
     /// As [`Effect::ChangesServer`] if the subcommand has arguments, unless they begin with one of these words.
@@ -102,7 +104,10 @@ impl Effect {
     /// Whether `CLIENT PAUSE WRITE` holds it up, and an earlier failure in its pipeline prevents it.
     #[must_use]
     pub fn is_write(self) -> bool {
-        matches!(self, Effect::Publishes | Effect::ChangesFunctions)
+        matches!(
+            self,
+            Effect::Publishes | Effect::ChangesFunctions | Effect::ChangesFeeds
+        )
     }
 }
 
@@ -153,6 +158,12 @@ pub enum Tag {
     UsesDatabaseWith(&'static [&'static str]),
     /// The arguments after its key are the options of a feed, which gets the changes of other keys.
     CreatesFeed,
+    /// Sets no state, so its connection stays open if a starting node has refused it.
+    Probe,
+    /// The slow log hides the arguments from this position on.
+    SecretFrom(usize),
+    /// The slow log hides all arguments after one of these words.
+    SecretAfter(&'static [&'static str]),
 }
 
 /// A flag of `COMMAND INFO`, in the order in which Redis lists them. Only [`Flag::NoAuth`] decides anything.

@@ -1,5 +1,13 @@
 //! The subcommands about settings, measurements, modules and feeds.
 
+/// Settings whose values are passwords. Quorate has only the first one, but gets the others from tools for Redis.
+const SECRET_SETTINGS: &[&str] = &[
+    "requirepass",
+    "masterauth",
+    "tls-key-file-pass",
+    "tls-client-key-file-pass",
+];
+
 subcommands! {
     CONFIG:
     "config|get" {
@@ -21,7 +29,7 @@ subcommands! {
     "config|set" {
         arity: -4, flags: [Admin, NoScript, Loading, Stale], acl: [Admin, Slow, Dangerous], keys: &[],
         effect: ChangesServer, cut_off: Refuses, listed: Since("2.0.0"),
-        tags: &[Tip("request_policy:all_nodes"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
+        tags: &[SecretAfter(SECRET_SETTINGS), Tip("request_policy:all_nodes"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
     }
 }
 
@@ -29,13 +37,13 @@ subcommands! {
     FEED:
     "feed|create" {
         arity: -3, flags: [Write, DenyOom, Admin, NoScript], acl: [Admin, Slow, Dangerous], keys: &[key_at(2, "OW insert")],
-        effect: ChangesServer, cut_off: Refuses, listed: Since("quorate-0.2.0"), tags: &[CreatesFeed],
+        effect: ChangesFeeds, cut_off: Refuses, listed: Since("quorate-0.2.0"), tags: &[CreatesFeed],
         docs: "summary Makes a key a stream that gets every committed change of matching keys.\n\
             arguments key,key,#0 prefix,string,=PREFIX,?,* db,integer,=DB,? milliseconds,integer,=MAXAGE,? bytes,integer,=MAXBYTES,?",
     }
     "feed|drop" {
         arity: 3, flags: [Write, Admin, NoScript], acl: [Admin, Slow, Dangerous], keys: &[key_at(2, "RM delete")],
-        effect: ChangesServer, cut_off: Refuses, listed: Since("quorate-0.2.0"), tags: &[],
+        effect: ChangesFeeds, cut_off: Refuses, listed: Since("quorate-0.2.0"), tags: &[],
         docs: "summary Removes a feed with its entries.\n\
             arguments key,key,#0",
     }
