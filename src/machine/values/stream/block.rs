@@ -21,6 +21,10 @@ const ENTRIES_MAX: usize = 256;
 const NUMBERS_BYTES: usize = 32;
 /// With the numbers of the last entry, this is one of the allocator's size classes.
 const BYTES_MAX: usize = (4 << 10) - NUMBERS_BYTES;
+/// Memory of an entry besides its names and values: its id, and a share of its block.
+const ENTRY_BYTES: usize = 4;
+/// Longer names count for each entry, since few entries may share a block with them.
+const SHARED_NAMES_BYTES_MAX: usize = 256;
 
 /// The fields and values of an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -67,11 +71,34 @@ impl<'a> Fields<'a> {
     }
 }
 
+/// The memory of an entry that follows one with these names.
+pub(super) fn size(before: &[u8], fields: Fields<'_>) -> usize {
+    let is_shared = fields.names == before && before.len() <= SHARED_NAMES_BYTES_MAX;
+    ENTRY_BYTES
+        + if is_shared {
+            fields.values.len()
+        } else {
+            fields.bytes()
+        }
+}
+
+/// Sums over the entries of a block, so that trimming drops it without decoding it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Sums {
+    /// Of [`Fields::bytes`].
+    pub(super) bytes: usize,
+    /// Of [`size`], as if this were the oldest block.
+    pub(super) memory: usize,
+    /// Of their shares of the stream's digest.
+    pub(super) digest: u64,
+}
+
 /// At least one entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Block {
     bytes: Vec<u8>,
     count: usize,
+    sums: Sums,
     /// The id of the last entry, and where its names are.
     last: Id,
     last_names: Range<usize>,
@@ -103,19 +130,24 @@ fn encode(bytes: &mut Vec<u8>, before: Id, has_names: bool, id: Id, fields: Fiel
 }
 
 impl Block {
-    pub(super) fn of(id: Id, fields: Fields<'_>) -> Block {
+    pub(super) fn of(id: Id, fields: Fields<'_>, share: u64) -> Block {
         let mut block = Block {
             bytes: Vec::new(),
             count: 0,
+            sums: Sums::default(),
             last: Id::ZERO,
             last_names: 0..0,
         };
-        block.push(id, fields);
+        block.push(id, fields, share);
         block
     }
 
     pub(super) fn len(&self) -> usize {
         self.count
+    }
+
+    pub(super) fn sums(&self) -> Sums {
+        self.sums
     }
 
     pub(super) fn last(&self) -> (Id, &[u8]) {
@@ -127,7 +159,12 @@ impl Block {
     }
 
     /// Appends an entry, whose id must be above the last one.
-    pub(super) fn push(&mut self, id: Id, fields: Fields<'_>) {
+    pub(super) fn push(&mut self, id: Id, fields: Fields<'_>, share: u64) {
+        self.sums = Sums {
+            bytes: self.sums.bytes + fields.bytes(),
+            memory: self.sums.memory + size(self.last().1, fields),
+            digest: self.sums.digest.wrapping_add(share),
+        };
         let has_names = fields.names != self.last().1;
         self.bytes.reserve_exact(fields.bytes() + NUMBERS_BYTES);
         encode(&mut self.bytes, self.last, has_names, id, fields);
@@ -197,13 +234,24 @@ impl Block {
     }
 
     /// Removes an entry, which must not be the only one.
-    pub(super) fn remove(&mut self, id: Id) {
+    pub(super) fn remove(&mut self, id: Id, share: u64) {
         let before = self.before(id);
         let Some(entry) = self.after(&before).filter(|entry| entry.id == id) else {
             return;
         };
+        let (names, gone, next) = (
+            self.fields(&before).names,
+            self.fields(&entry),
+            self.after(&entry),
+        );
+        let next_after = |names| next.as_ref().map_or(0, |next| size(names, self.fields(next)));
+        self.sums = Sums {
+            bytes: self.sums.bytes - gone.bytes(),
+            memory: self.sums.memory + next_after(names) - next_after(gone.names) - size(names, gone),
+            digest: self.sums.digest.wrapping_sub(share),
+        };
         self.count -= 1;
-        let Some(next) = self.after(&entry) else {
+        let Some(next) = next else {
             self.bytes.truncate(entry.at.start);
             self.bytes.shrink_to_fit();
             (self.last, self.last_names) = (before.id, before.names);

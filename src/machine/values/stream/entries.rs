@@ -8,14 +8,9 @@ use imbl::OrdMap;
 use serde::ser::SerializeSeq;
 use serde::{Serialize, Serializer};
 
-use super::Id;
-use super::block::{Block, Fields};
+use super::block::{Block, Fields, size};
+use super::{Id, share};
 use crate::values::{Packed, allocated};
-
-/// Memory of an entry besides its names and values: its id, and a share of its block.
-const ENTRY_BYTES: usize = 4;
-/// Longer names count for each entry, since few entries may share a block with them.
-const SHARED_NAMES_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Entries {
@@ -24,17 +19,6 @@ pub(super) struct Entries {
     len: usize,
     /// Sum of [`size`] for all entries.
     bytes: usize,
-}
-
-/// The memory of an entry that follows one with these names.
-fn size(before: &[u8], fields: Fields<'_>) -> usize {
-    let is_shared = fields.names == before && before.len() <= SHARED_NAMES_BYTES_MAX;
-    ENTRY_BYTES
-        + if is_shared {
-            fields.values.len()
-        } else {
-            fields.bytes()
-        }
 }
 
 impl Entries {
@@ -103,7 +87,7 @@ impl Entries {
 
     /// Appends an entry. Returns `false`, and does nothing, unless its id is above all others.
     pub(super) fn push(&mut self, id: Id, fields: &Packed) -> bool {
-        let mut buffer = Vec::new();
+        let (share, mut buffer) = (share(id, fields.hash()), Vec::new());
         let fields = Fields::split(fields, &mut buffer);
         let last = self.blocks.get_max();
         let (last_id, names) = last.map(|(_, block)| block.last()).unzip();
@@ -116,8 +100,8 @@ impl Entries {
             .filter(|(_, block)| block.has_room(fields))
             .map(|(first, _)| *first);
         match open.and_then(|first| self.blocks.get_mut(&first)) {
-            Some(block) => Arc::make_mut(block).push(id, fields),
-            None => drop(self.blocks.insert(id, Arc::new(Block::of(id, fields)))),
+            Some(block) => Arc::make_mut(block).push(id, fields, share),
+            None => drop(self.blocks.insert(id, Arc::new(Block::of(id, fields, share)))),
         }
         true
     }
@@ -126,15 +110,11 @@ impl Entries {
     pub(super) fn pop_block_if(&mut self, goes: impl FnOnce(&Block) -> bool) -> Option<Arc<Block>> {
         let first = self.blocks.get_min().filter(|(_, block)| goes(block))?.0;
         let block = self.blocks.remove(&first)?;
-        let mut names: &[u8] = &[];
-        for (_, fields) in block.iter_from(Id::ZERO) {
-            self.bytes -= size(names, fields);
-            names = fields.names;
-        }
+        let (_, names) = block.last();
         // The next entry can't share its names any more.
         let next = self.range(..).next();
         let unshared = next.map_or(0, |(_, next)| size(&[], next) - size(names, next));
-        self.bytes += unshared;
+        self.bytes = self.bytes + unshared - block.sums().memory;
         self.len -= block.len();
         Some(block)
     }
@@ -164,7 +144,7 @@ impl Entries {
         if is_only {
             self.blocks.remove(&first);
         } else if let Some(block) = self.blocks.get_mut(&first) {
-            Arc::make_mut(block).remove(id);
+            Arc::make_mut(block).remove(id, share(id, removed.hash()));
         }
         Some(removed)
     }
@@ -244,7 +224,17 @@ mod tests {
             let mut fresh = Entries::default();
             prop_assert!(model.iter().all(|(id, fields)| fresh.push(*id, fields)));
             prop_assert_eq!(entries.memory(), fresh.memory(), "the size doesn't depend on the history");
-            prop_assert_eq!(entries, fresh);
+            prop_assert_eq!(&entries, &fresh);
+            while let Some(block) = entries.pop_block_if(|_| true) {
+                let (mut bytes, mut digest) = (0, 0_u64);
+                for (id, fields) in owned(block.iter_from(Id::ZERO)) {
+                    bytes += fields.bytes();
+                    digest = digest.wrapping_add(share(id, fields.hash()));
+                    prop_assert_eq!(fresh.remove(id), Some(fields));
+                }
+                prop_assert_eq!((block.sums().bytes, block.sums().digest), (bytes, digest));
+                prop_assert_eq!((entries.len, entries.bytes), (fresh.len, fresh.bytes));
+            }
         }
     }
 }

@@ -22,7 +22,6 @@ use imbl::OrdMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::packed::push;
 use super::{Key, Large, Packed, Value, ValueRef};
 use crate::feed::Feed;
 use delayed::Delayed;
@@ -239,19 +238,13 @@ impl Stream {
     /// Removes the oldest entry while `goes`, called with the length and the first id, is true, but at most `most`
     /// entries. Returns how many were removed. Once `goes` is false, it must be false for all later entries.
     pub fn trim(&mut self, most: usize, goes: impl Fn(usize, Id) -> bool) -> usize {
-        let (len, mut gone, mut packed) = (self.len(), 0_usize, Vec::new());
+        let (len, mut gone) = (self.len(), 0_usize);
         while let Some(block) = self.entries.pop_block_if(|block| {
             let with_block = gone + block.len();
             with_block <= most && goes(len + 1 - with_block, block.last().0)
         }) {
-            for (id, fields) in block.iter_from(Id::ZERO) {
-                packed.clear();
-                for item in fields.items() {
-                    push(&mut packed, item);
-                }
-                self.bytes -= packed.len() + OVERHEAD_BYTES;
-                self.digest = self.digest.wrapping_sub(share(id, xxh3_64(&packed)));
-            }
+            self.bytes -= block.sums().bytes + block.len() * OVERHEAD_BYTES;
+            self.digest = self.digest.wrapping_sub(block.sums().digest);
             gone += block.len();
         }
         while gone < most
@@ -455,6 +448,17 @@ mod tests {
             }
             assert_eq!((&together, together.weight()), (&stream, stream.weight()));
         }
+    }
+
+    #[test]
+    fn trimming_whole_blocks_equals_removing_each_entry() {
+        let mut trimmed = stream(1000);
+        assert!([1, 100, 256, 257].into_iter().all(|ms| trimmed.delete(id(ms))));
+        let mut each = trimmed.clone();
+        let removed = (1..800).filter(|ms| each.remove(id(*ms))).count();
+        assert_eq!(trimmed.trim(usize::MAX, |_, first| first < id(800)), removed);
+        assert_eq!((&trimmed, trimmed.memory()), (&each, each.memory()));
+        assert_eq!(trimmed.digest(), trimmed.digest_by_walk());
     }
 
     #[test]
