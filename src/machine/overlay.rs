@@ -5,6 +5,7 @@
 mod collections;
 mod recording;
 pub(crate) mod room;
+mod strings;
 
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
@@ -23,7 +24,7 @@ use super::notices::{Publication, Touched};
 use super::read::Held;
 use super::rules::Rules;
 use super::shard::removals::bucket_of;
-use super::values::{Draft, Text, stream};
+use super::values::{Text, stream};
 use super::writes::{Writes, version_after, write_key};
 use quorate_base::{Millis, Mutant, Reply, mutant};
 
@@ -361,14 +362,6 @@ impl<'a> Overlay<'a> {
             return keyspace.put_str(key, value, expires, version_after(keyspace, key, *version));
         }
         self.put(key, Value::Str(Blob::from(value)), expires);
-    }
-
-    /// Stores a string of which parts were changed.
-    pub(crate) fn put_draft(&mut self, key: &Bytes, draft: Draft, expires: Option<Millis>) {
-        match draft {
-            Draft::Flat(bytes) => self.put_str(key, &bytes, expires),
-            Draft::Chunked(chunks) => self.put(key, Value::Chunked(chunks.into()), expires),
-        }
     }
 
     /// Removes a key, and returns whether it existed.

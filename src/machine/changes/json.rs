@@ -51,19 +51,54 @@ fn indexed(parent: &[u8], index: impl std::fmt::Display) -> Vec<u8> {
     [parent, format!("[{index}]").as_bytes()].concat()
 }
 
-/// How many bytes two objects or arrays have in common from the members with these indexes on.
-fn common_bytes((old, from): (&Element<'_>, usize), (new, to): (&Element<'_>, usize)) -> usize {
-    let members = old.nth(from).zip(new.nth(to));
-    members.map_or(0, |(one, other)| {
-        old.common(one.member_start(), new, other.member_start())
+/// A place in an object or array. A step from it reads one member, whereas a lookup by index may read hundreds.
+#[derive(Clone, Copy)]
+struct Cursor<'a> {
+    parent: &'a Element<'a>,
+    index: usize,
+    /// `None` behind the last one.
+    member: Option<Element<'a>>,
+}
+
+impl<'a> Cursor<'a> {
+    fn at(parent: &'a Element<'a>, index: usize) -> Cursor<'a> {
+        Cursor {
+            parent,
+            index,
+            member: parent.nth(index),
+        }
+    }
+
+    fn skip(self, count: usize) -> Cursor<'a> {
+        match count {
+            0 => self,
+            1 => Cursor {
+                index: self.index + 1,
+                member: self.member.and_then(|it| self.parent.after(&it)),
+                ..self
+            },
+            _ => Cursor::at(self.parent, self.index + count),
+        }
+    }
+}
+
+/// How many bytes two objects or arrays have in common from these places on.
+fn common_bytes(from: &Cursor<'_>, to: &Cursor<'_>) -> usize {
+    from.member.zip(to.member).map_or(0, |(one, other)| {
+        from.parent
+            .common(one.member_start(), to.parent, other.member_start())
     })
 }
 
-/// How many members are equal from these indexes on, at least.
-fn common_members((old, from): (&Element<'_>, usize), (new, to): (&Element<'_>, usize)) -> usize {
-    let bytes = common_bytes((old, from), (new, to));
-    old.nth(from)
-        .map_or(0, |first| old.index_at(first.member_start() + bytes) - from)
+/// How many members are equal from these places on, at least.
+fn common_members(from: &Cursor<'_>, to: &Cursor<'_>) -> usize {
+    let Some(first) = from.member else { return 0 };
+    let end = first.member_start() + common_bytes(from, to);
+    if end <= first.range().end {
+        0
+    } else {
+        from.parent.index_at(end) - from.index
+    }
 }
 
 fn is_same(old: &Element<'_>, new: &Element<'_>) -> bool {
@@ -72,29 +107,31 @@ fn is_same(old: &Element<'_>, new: &Element<'_>) -> bool {
 
 /// How many members were removed and added where two arrays differ, judged by how much is equal behind them. `(0, 0)`: a member was changed.
 /// It tries `rest`, which evens out their lengths, and all numbers up to `reach`.
-fn best_shift(
-    (old, from): (&Element<'_>, usize),
-    (new, to): (&Element<'_>, usize),
-    rest: (usize, usize),
-    reach: usize,
-) -> (usize, usize) {
-    let equal = |(removed, added): (usize, usize)| common_bytes((old, from + removed), (new, to + added));
-    let mut best = (equal((1, 1)) + equal((0, 0)), (0, 0));
-    for shift in [rest]
-        .into_iter()
-        .chain((1..=reach).flat_map(|count| [(count, 0), (0, count)]))
-    {
+fn best_shift(from: Cursor<'_>, to: Cursor<'_>, rest: (usize, usize), reach: usize) -> (usize, usize) {
+    let mut best = (
+        common_bytes(&from.skip(1), &to.skip(1)) + common_bytes(&from, &to),
+        (0, 0),
+    );
+    let mut consider = |old: &Cursor<'_>, new: &Cursor<'_>| {
+        let shift = (old.index - from.index, new.index - to.index);
         // Any other shift needs a second one.
         let cost = if shift == rest { 0 } else { 2 * COMMAND_BYTES };
         if old
-            .nth(from + shift.0)
-            .is_some_and(|first| old.range().end - first.range().start > best.0 + cost)
+            .member
+            .is_some_and(|first| old.parent.range().end - first.range().start > best.0 + cost)
         {
-            let gain = equal(shift).saturating_sub(cost);
+            let gain = common_bytes(old, new).saturating_sub(cost);
             if gain > best.0 {
                 best = (gain, shift);
             }
         }
+    };
+    consider(&from.skip(rest.0), &to.skip(rest.1));
+    let (mut old, mut new) = (from, to);
+    for _ in 0..reach {
+        (old, new) = (old.skip(1), new.skip(1));
+        consider(&old, &to);
+        consider(&from, &new);
     }
     best.1
 }
@@ -135,24 +172,24 @@ impl Commands {
     /// A new key can only be added at the end, so a key that is out of order is deleted and added again. `None` if the commands exceed
     /// `most` bytes, or would empty the object on the way, for which Redis removes a document.
     fn object(&mut self, old: &Element<'_>, new: &Element<'_>, path: &[u8], most: usize) -> Option<()> {
-        let (mut from, mut to) = (0, 0);
+        let (mut from, mut to) = (Cursor::at(old, 0), Cursor::at(new, 0));
         while self.bytes <= most {
-            let same = common_members((old, from), (new, to));
-            (from, to) = (from + same, to + same);
-            match (old.nth(from), new.nth(to)) {
+            let same = common_members(&from, &to);
+            (from, to) = (from.skip(same), to.skip(same));
+            match (from.member, to.member) {
                 (None, None) => return Some(()),
-                (None, Some(_)) if to == 0 => return None,
+                (None, Some(_)) if to.index == 0 => return None,
                 (None, Some(added)) => {
                     self.add("JSON.SET", &member_path(path, &added)?, [text(&added)]);
-                    to += 1;
+                    to = to.skip(1);
                 }
                 (Some(before), Some(after)) if before.key() == after.key() => {
                     self.value(&before, &after, &member_path(path, &after)?);
-                    (from, to) = (from + 1, to + 1);
+                    (from, to) = (from.skip(1), to.skip(1));
                 }
                 (Some(gone), _) => {
                     self.add("JSON.DEL", &member_path(path, &gone)?, []);
-                    from += 1;
+                    from = from.skip(1);
                 }
             }
         }
@@ -162,16 +199,16 @@ impl Commands {
     /// Finds changes of members, and places where members were inserted or removed. `None` if the commands exceed `most` bytes.
     fn array(&mut self, old: &Element<'_>, new: &Element<'_>, path: &[u8], most: usize) -> Option<()> {
         let (old_len, new_len) = (old.len(), new.len());
-        let (mut from, mut to) = (0, 0);
+        let (mut from, mut to) = (Cursor::at(old, 0), Cursor::at(new, 0));
         while self.bytes <= most {
-            let same = common_members((old, from), (new, to));
-            (from, to) = (from + same, to + same);
-            let (old_left, new_left) = (old_len - from, new_len - to);
+            let same = common_members(&from, &to);
+            (from, to) = (from.skip(same), to.skip(same));
+            let (old_left, new_left) = (old_len - from.index, new_len - to.index);
             let rest = (
                 old_left.saturating_sub(new_left),
                 new_left.saturating_sub(old_left),
             );
-            let members = (old.nth(from), new.nth(to));
+            let members = (from.member, to.member);
             let (removed, added) = match members {
                 (Some(before), Some(after)) if is_same(&before, &after) => (0, 0),
                 (Some(_), Some(_)) => {
@@ -181,36 +218,36 @@ impl Commands {
                     } else {
                         0
                     };
-                    best_shift((old, from), (new, to), rest, reach)
+                    best_shift(from, to, rest, reach)
                 }
                 _ => rest,
             };
             match members {
                 (None, None) => return Some(()),
                 (Some(before), Some(after)) if removed + added == 0 => {
-                    self.value(&before, &after, &indexed(path, to));
-                    (from, to) = (from + 1, to + 1);
+                    self.value(&before, &after, &indexed(path, to.index));
+                    (from, to) = (from.skip(1), to.skip(1));
                 }
                 _ if removed > 0 => {
                     self.add(
                         "JSON.DEL",
-                        &indexed(path, format_args!("{to}:{}", to + removed)),
+                        &indexed(path, format_args!("{}:{}", to.index, to.index + removed)),
                         [],
                     );
-                    from += removed;
+                    from = from.skip(removed);
                 }
                 (next, _) => {
                     let count = added.min(ELEMENTS_MAX);
-                    let values = new.members_from(to).take(count).map(|member| text(&member));
+                    let values = new.members_from(to.index).take(count).map(|member| text(&member));
                     match next {
                         Some(_) => self.add(
                             "JSON.ARRINSERT",
                             path,
-                            [super::text(&to)].into_iter().chain(values),
+                            [super::text(&to.index)].into_iter().chain(values),
                         ),
                         None => self.add("JSON.ARRAPPEND", path, values),
                     }
-                    to += count;
+                    to = to.skip(count);
                 }
             }
         }

@@ -26,7 +26,7 @@ use super::work::ITEM_BYTES;
 use super::{Command, Done, bounded};
 use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
-use crate::values::{Draft, Text, list};
+use crate::values::{Text, list};
 use quorate_base::limits::BULK_BYTES_MAX;
 use quorate_base::{Millis, Reply, codec};
 
@@ -397,17 +397,14 @@ pub(super) fn current<'a>(
 
 /// Overwrites a part of a string, or of an empty one if the key is absent. Without an offset, it appends. Replies the new length.
 pub(super) fn overwrite(view: &mut Overlay<'_>, key: &Bytes, offset: Option<usize>, bytes: &[u8]) -> Done {
-    let (text, expires) = current(view, key)?;
-    let text = text.unwrap_or_default();
+    let text = view.get_str(key)?.unwrap_or_default();
     let at = offset.unwrap_or(text.len());
     let Some(end) = at.checked_add(bytes.len()).filter(|end| *end <= BULK_BYTES_MAX) else {
         return Err(too_long());
     };
     view.claim(key, at.saturating_sub(text.len()))?;
-    let mut draft = Draft::of(text, end, view.rules());
-    draft.write(at, bytes);
-    let len = draft.text().len();
-    view.put_draft(key, draft, expires);
+    let len = end.max(text.len());
+    view.patch_str(key, len, &[(at, bytes)]);
     Ok(Reply::count(len))
 }
 

@@ -116,8 +116,7 @@ fn take_string(rest: &mut &[u8], most: usize) -> Option<Bytes> {
         let (compressed, length) = (take_length(rest)?, take_length(rest)?);
         let compressed = take(rest, compressed)?;
         let mut text = vec![0; Some(length).filter(|&length| length <= most)?];
-        let written = lzf_rust::decompress(compressed, &mut text).ok()?;
-        return (written == length).then_some(text.into());
+        return crate::rdb::lzf::decompress(compressed, &mut text).map(|()| text.into());
     }
     let length = take_length(rest)?;
     let text = take(rest, length).filter(|text| text.len() <= most)?;

@@ -229,6 +229,11 @@ impl<'a> Element<'a> {
         })
     }
 
+    /// The member that follows one of its members.
+    pub(crate) fn after(&self, member: &Element<'_>) -> Option<Element<'a>> {
+        self.member_at(member.range().end + 1)
+    }
+
     pub(crate) fn nth(&self, index: usize) -> Option<Element<'a>> {
         self.members_from(index).next()
     }

@@ -111,7 +111,7 @@ impl Overlay<'_> {
         }
     }
 
-    fn edit_in_place(&mut self, key: &Bytes, edit: Edit<'_>) {
+    pub(super) fn edit_in_place(&mut self, key: &Bytes, edit: Edit<'_>) {
         let Base::Direct {
             keyspace,
             version,

@@ -22,6 +22,7 @@ mod intset;
 mod json;
 mod listpack;
 mod lists;
+pub(crate) mod lzf;
 mod packing;
 mod reader;
 mod sets;
@@ -34,7 +35,7 @@ mod zsets;
 use std::borrow::Cow;
 
 use super::Rules;
-use super::values::{Blob, Kind, Value, stream as streams};
+use super::values::{Kind, Value, stream as streams};
 use crate::values::ValueRef;
 pub use json::is_json;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
@@ -202,9 +203,9 @@ fn load_from(payload: &[u8], budget: &mut Budget, rules: Rules) -> Result<Value,
     (r.budget, r.rules) = (*budget, rules);
     let value = match r.byte()? {
         form::STRING => {
-            let string = r.string()?;
+            let string = r.blob()?;
             r.budget.take(string.len())?;
-            Value::Str(Blob::from(&string[..]))
+            Value::Str(string)
         }
         form @ (form::LIST | form::LIST_ZIPLIST | form::LIST_QUICKLIST | form::LIST_QUICKLIST_2) => {
             lists::load(&mut r, form)?

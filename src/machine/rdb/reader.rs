@@ -3,12 +3,15 @@
 use std::borrow::Cow;
 
 use super::packing::{Items, Packing};
-use super::{Budget, Refused};
+use super::{Budget, Refused, lzf};
 use crate::Rules;
+use crate::values::Blob;
 use quorate_base::limits::BULK_BYTES_MAX;
 
 /// The highest ratio of decompressed to compressed bytes in LZF: a back reference of three bytes copies at most 264.
 const LZF_EXPANSION_MAX: usize = 264 / 3;
+/// The special encoding of a string in LZF.
+const COMPRESSED: u8 = 3;
 
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
@@ -19,6 +22,7 @@ pub(crate) struct Reader<'a> {
 }
 
 /// What precedes a string: its length, or the code of a special encoding.
+#[derive(Clone, Copy)]
 enum Prefix {
     Length(u64),
     Special(u8),
@@ -84,7 +88,23 @@ impl<'a> Reader<'a> {
 
     /// A string, which may be stored as plain bytes, as an integer or compressed.
     pub(crate) fn string(&mut self) -> Result<Cow<'a, [u8]>, Refused> {
-        let number = match self.prefix()? {
+        let prefix = self.prefix()?;
+        self.string_after(prefix)
+    }
+
+    /// As [`Reader::string`], but decompresses straight into the stored form.
+    pub(crate) fn blob(&mut self) -> Result<Blob, Refused> {
+        match self.prefix()? {
+            Prefix::Special(COMPRESSED) => {
+                let (input, len) = self.compressed()?;
+                Blob::filled(len, |out| lzf::decompress(input, out)).ok_or(Refused::Format)
+            }
+            prefix => Ok(Blob::from(&self.string_after(prefix)?[..])),
+        }
+    }
+
+    fn string_after(&mut self, prefix: Prefix) -> Result<Cow<'a, [u8]>, Refused> {
+        let number = match prefix {
             Prefix::Length(len) => {
                 let len = usize::try_from(len).map_err(|_| Refused::Format)?;
                 return Ok(Cow::Borrowed(self.bytes(len)?));
@@ -92,7 +112,12 @@ impl<'a> Reader<'a> {
             Prefix::Special(0) => i32::from(i8::from_le_bytes(self.array()?)),
             Prefix::Special(1) => i32::from(i16::from_le_bytes(self.array()?)),
             Prefix::Special(2) => i32::from_le_bytes(self.array()?),
-            Prefix::Special(3) => return self.compressed().map(Cow::Owned),
+            Prefix::Special(COMPRESSED) => {
+                let (input, len) = self.compressed()?;
+                let mut out = vec![0; len];
+                lzf::decompress(input, &mut out).ok_or(Refused::Format)?;
+                return Ok(Cow::Owned(out));
+            }
             Prefix::Special(_) => return Err(Refused::Format),
         };
         Ok(Cow::Owned(number.to_string().into_bytes()))
@@ -120,7 +145,8 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn compressed(&mut self) -> Result<Vec<u8>, Refused> {
+    /// Compressed bytes, and how many they stand for.
+    fn compressed(&mut self) -> Result<(&'a [u8], usize), Refused> {
         let (length, whole) = (self.size()?, self.size()?);
         let compressed = self.bytes(length)?;
         if whole > compressed.len().saturating_mul(LZF_EXPANSION_MAX) {
@@ -130,6 +156,6 @@ impl<'a> Reader<'a> {
         if whole > most {
             return Err(Refused::TooLarge(most));
         }
-        lzf_rust::decompress_into_vec(compressed, whole).map_err(|_| Refused::Format)
+        Ok((compressed, whole))
     }
 }

@@ -9,6 +9,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Blob, diff};
+use crate::rules::Rules;
+
+/// Copying this much costs as little as changing a chunk, and a HyperLogLog fits.
+const FLAT_BYTES_MAX: usize = 16 << 10;
 
 /// With the header of its [`Blob`], a chunk takes 4 KiB. Snapshots and digests depend on this number.
 const CHUNK_BYTES: usize = 4072;
@@ -41,6 +45,11 @@ fn parts(range: Range<usize>) -> impl Iterator<Item = (usize, Range<usize>)> {
 }
 
 impl Chunks {
+    /// Whether a string of this length is divided into chunks when a part of it is changed.
+    pub(crate) fn suit(len: usize, rules: Rules) -> bool {
+        len > FLAT_BYTES_MAX && rules >= Rules::COMPACT_VALUES
+    }
+
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -61,7 +70,7 @@ impl Chunks {
     }
 
     /// Appends zeros until the string has at least this length.
-    pub(super) fn extend(&mut self, len: usize) {
+    pub(crate) fn extend(&mut self, len: usize) {
         self.len = self.len.max(len);
         while self.all.len() * CHUNK_BYTES < self.len {
             self.push(ZEROS.clone());
@@ -79,18 +88,14 @@ impl Chunks {
 
     /// The ranges of this string outside of which it equals `before`, padded with zeros. `before` must not be longer.
     pub(crate) fn changed_since(&self, before: &Chunks) -> Vec<Range<usize>> {
-        let (mut positions, common) = (Vec::new(), before.all.len());
-        diff::of_vectors((&before.all, 0), (&self.all, 0), 0..common, |position, _, _| {
-            positions.push(position);
-            true
-        });
+        let (mut positions, common) = (diff::of_vectors(&before.all, &self.all), before.all.len());
         positions.extend((common..self.all.len()).filter(|&at| !diff::is_same(&self.all[at], &ZEROS)));
         let range = |position| position * CHUNK_BYTES..self.len.min((position + 1) * CHUNK_BYTES);
         positions.into_iter().map(range).collect()
     }
 
     /// Overwrites bytes, and extends the string if it ends before them.
-    pub(super) fn write(&mut self, at: usize, mut bytes: &[u8]) {
+    pub(crate) fn write(&mut self, at: usize, mut bytes: &[u8]) {
         self.extend(at + bytes.len());
         for (position, part) in parts(at..at + bytes.len()) {
             let (here, later) = bytes.split_at(part.len());

@@ -1,7 +1,5 @@
 //! Compares persistent maps and vectors, and skips the parts that they share. The results don't depend on what is shared.
 
-use std::ops::Range;
-
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, Vector};
 
@@ -27,28 +25,20 @@ pub(super) fn is_same(one: &Blob, other: &Blob) -> bool {
     one.as_ptr() == other.as_ptr() || (one.hash() == other.hash() && one == other)
 }
 
-/// Calls `unequal` for each of these offsets at which two vectors differ, until it returns `false`. Each vector comes with the index
-/// from which offsets count. A shared leaf of 64 elements takes one step.
-pub(super) fn of_vectors(
-    (before, before_start): (&Vector<Blob>, usize),
-    (after, after_start): (&Vector<Blob>, usize),
-    mut offsets: Range<usize>,
-    mut unequal: impl FnMut(usize, &Blob, &Blob) -> bool,
-) {
+/// The indexes of `before` at which `after`, which must not be shorter, differs. A shared leaf of 64 elements takes one step.
+pub(super) fn of_vectors(before: &Vector<Blob>, after: &Vector<Blob>) -> Vec<usize> {
+    let (mut unequal, mut at) = (Vec::new(), 0);
     let (mut before, mut after) = (before.focus(), after.focus());
-    while !offsets.is_empty() {
-        let (old_at, new_at) = (before_start + offsets.start, after_start + offsets.start);
-        let ((old_range, old), (new_range, new)) = (before.chunk_at(old_at), after.chunk_at(new_at));
-        let (old, new) = (&old[old_at - old_range.start..], &new[new_at - new_range.start..]);
+    while at < before.len() {
+        let ((old_range, old), (new_range, new)) = (before.chunk_at(at), after.chunk_at(at));
+        let (old, new) = (&old[at - old_range.start..], &new[at - new_range.start..]);
+        let len = old.len().min(new.len());
         if old.as_ptr() != new.as_ptr() {
-            for (offset, (old, new)) in offsets.clone().zip(old.iter().zip(new)) {
-                if !is_same(old, new) && !unequal(offset, old, new) {
-                    return;
-                }
-            }
+            unequal.extend((0..len).filter(|&n| !is_same(&old[n], &new[n])).map(|n| at + n));
         }
-        offsets.start += old.len().min(new.len());
+        at += len;
     }
+    unequal
 }
 
 #[cfg(test)]

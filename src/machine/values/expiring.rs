@@ -10,8 +10,8 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::members::MemberValue;
-use super::{Blob, Key, Kind, Large, Members, Packed, Value, hash};
+use super::members::{Member, MemberValue};
+use super::{Blob, Kind, Large, Members, Packed, Value, hash};
 use quorate_base::Millis;
 
 /// When a field expires.
@@ -37,7 +37,8 @@ pub struct Expiring {
     /// All fields with their values: a packed or a large hash.
     fields: Value,
     times: Members<Until>,
-    in_order: OrdSet<(Millis, Key)>,
+    /// Fields with the same time are in the order of their hashes, so a search needn't read their names.
+    in_order: OrdSet<(Millis, Member)>,
     /// The first of these times.
     next: Option<Millis>,
 }
@@ -69,7 +70,7 @@ impl Expiring {
 
     /// See [`ValueRef::next_expiry_after`](super::ValueRef::next_expiry_after).
     pub(super) fn next_expiry_after(&self, time: Millis) -> Option<Millis> {
-        let first = (time.checked_add(1)?, Key::from(&[][..]));
+        let first = (time.checked_add(1)?, Member::lowest());
         self.in_order.range(first..).next().map(|(at, _)| *at)
     }
 
@@ -89,50 +90,34 @@ impl Expiring {
         let Some(name) = hash::name(self.fields.view(), field) else {
             return false;
         };
+        let mut entry = (at, Member::from(name.clone()));
         if let Some(Until(before)) = self.times.insert(name, Until(at)) {
-            self.in_order.remove(&(before, Key::from(field)));
+            entry.0 = before;
+            self.in_order.remove(&entry);
         }
-        self.in_order.insert((at, Key::from(field)));
+        self.in_order.insert((at, entry.1));
         self.note_next();
         true
     }
 
-    /// As [`Expiring::expire`] for each of these fields; returns which of them exist. Each index is changed in its own order, because its
-    /// next node is mostly in the processor's cache then.
+    /// As [`Expiring::expire`] for each of these fields; returns which of them exist. They are taken in the order of their hashes, because
+    /// the next node of each index is mostly in the processor's cache then.
     pub(super) fn expire_all(&mut self, fields: &[Bytes], at: Millis) -> Vec<bool> {
         let mut by_hash: Vec<(u64, usize)> = fields.iter().map(|field| xxh3_64(field)).zip(0..).collect();
         by_hash.sort_unstable();
         let mut there = vec![false; fields.len()];
-        let (mut before, mut now) = (Vec::new(), Vec::new());
         for (_, place) in by_hash {
-            let field = &fields[place][..];
-            let Some(name) = hash::name(self.fields.view(), field) else {
-                continue;
-            };
-            there[place] = true;
-            if let Some(Until(old)) = self.times.insert(name, Until(at)) {
-                before.push((old, Key::from(field)));
-            }
-            now.push((at, Key::from(field)));
+            there[place] = self.expire(&fields[place], at);
         }
-        before.sort_unstable();
-        for entry in &before {
-            self.in_order.remove(entry);
-        }
-        now.sort_unstable();
-        for entry in now {
-            self.in_order.insert(entry);
-        }
-        self.note_next();
         there
     }
 
     /// Lets a field stay for good; returns whether it had a time.
     pub(super) fn persist(&mut self, field: &[u8]) -> bool {
-        let Some(Until(at)) = self.times.remove(field) else {
+        let Some((member, Until(at))) = self.times.take(field) else {
             return false;
         };
-        self.in_order.remove(&(at, Key::from(field)));
+        self.in_order.remove(&(at, member));
         self.note_next();
         true
     }
@@ -148,9 +133,9 @@ impl Expiring {
     }
 
     /// The fields that expire at `now` or before.
-    pub(super) fn expired(&self, now: Millis) -> impl Iterator<Item = &Key> {
+    pub(super) fn expired(&self, now: Millis) -> impl Iterator<Item = &Blob> {
         let due = self.in_order.iter().take_while(move |(at, _)| *at <= now);
-        due.map(|(_, field)| field)
+        due.map(|(_, field)| &field.name)
     }
 
     /// Removes the fields that expire at `now` or before; returns how many.
@@ -161,7 +146,7 @@ impl Expiring {
             *self = Expiring::of(Value::empty(Kind::Hash));
             return before;
         }
-        let expired: Vec<Key> = self.expired(now).cloned().collect();
+        let expired: Vec<Blob> = self.expired(now).cloned().collect();
         for field in &expired {
             self.persist(field);
         }
@@ -185,7 +170,7 @@ impl Expiring {
     pub(super) fn digest_by_walk(&self) -> u64 {
         let in_order = self.in_order.iter();
         let times: Members<Until> = in_order
-            .map(|(at, field)| (Blob::from(&field[..]), Until(*at)))
+            .map(|(at, field)| (Blob::from(&field.name[..]), Until(*at)))
             .collect();
         joined(self.fields.hash_by_bytes(), times.digest_by_walk())
     }

@@ -1,15 +1,17 @@
-//! Lists. A large one is a persistent vector: changes at its ends are cheap, access to its middle takes O(log n).
+//! Lists. A large one is a persistent vector of blocks: changes at its ends are cheap, access to its middle takes O(log n).
+
+mod elements;
 
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
-use imbl::Vector;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use self::elements::{Element, Elements};
 use super::packed::{fits, insert_at};
-use super::{Blob, Item, Large, Packed, Value, ValueRef, diff};
+use super::{Blob, Item, Large, Packed, Value, ValueRef};
 use crate::Rules;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,29 +26,29 @@ pub enum End {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sequence {
     first: i64,
-    elements: Vector<Blob>,
     bytes: usize,
     digest: u64,
+    elements: Elements,
 }
 
 fn mixed(at: i64, element: u64) -> u64 {
     xxh3_64_with_seed(&at.to_le_bytes(), element)
 }
 
-fn weight(element: &Blob) -> usize {
-    element.len() + 8
+fn weight(element: Element<'_>) -> usize {
+    element.item.len() + 8
 }
 
 impl Sequence {
     pub(super) fn new(first: i64, elements: impl IntoIterator<Item = Blob>) -> Sequence {
         let mut sequence = Sequence {
             first,
-            elements: Vector::new(),
+            elements: Elements::default(),
             bytes: 0,
             digest: 0,
         };
         for element in elements {
-            sequence.push(End::Right, element);
+            sequence.push(End::Right, [Element::from(&element)]);
         }
         sequence
     }
@@ -58,7 +60,7 @@ impl Sequence {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.elements.is_empty()
+        self.len() == 0
     }
 
     pub(super) fn weight(&self) -> usize {
@@ -71,29 +73,34 @@ impl Sequence {
 
     pub(super) fn digest_by_walk(&self) -> u64 {
         let shares = (self.first..)
-            .zip(&self.elements)
-            .map(|(at, element)| mixed(at, xxh3_64(element)));
+            .zip(self.elements.iter())
+            .map(|(at, element)| mixed(at, xxh3_64(&element.item)));
         shares.fold(0, u64::wrapping_add)
     }
 
-    /// The share of these elements in the digest. Costs as much as there are others.
-    fn digest_of(&self, range: Range<usize>) -> u64 {
-        let left = self.elements.iter().zip(0..range.start);
-        let right = self.elements.iter().rev().zip((range.end..self.len()).rev());
-        let shares = left
-            .chain(right)
-            .map(|(element, index)| mixed(self.at(index), element.hash()));
-        shares.fold(self.digest, u64::wrapping_sub)
-    }
-
-    fn count(&mut self, at: i64, element: &Blob) {
-        self.bytes += weight(element);
-        self.digest = self.digest.wrapping_add(mixed(at, element.hash()));
-    }
-
-    fn uncount(&mut self, at: i64, element: &Blob) {
-        self.bytes -= weight(element);
-        self.digest = self.digest.wrapping_sub(mixed(at, element.hash()));
+    /// The shares of these elements in the digest and the weight. Visits them or the others, whichever are fewer.
+    fn shares(&self, range: Range<usize>) -> (u64, usize) {
+        let sum = |range: Range<usize>| {
+            let start = range.start;
+            self.elements
+                .range(range)
+                .enumerate()
+                .fold((0_u64, 0), |(digest, bytes), (offset, element)| {
+                    (
+                        digest.wrapping_add(mixed(self.at(start + offset), element.hash)),
+                        bytes + weight(element),
+                    )
+                })
+        };
+        if range.len() <= self.len() / 2 {
+            return sum(range);
+        }
+        let others = [0..range.start, range.end..self.len()]
+            .into_iter()
+            .filter(|it| !it.is_empty());
+        others.map(sum).fold((self.digest, self.bytes), |all, part| {
+            (all.0.wrapping_sub(part.0), all.1 - part.1)
+        })
     }
 
     /// The number of the element at `index`.
@@ -101,93 +108,89 @@ impl Sequence {
         self.first.wrapping_add_unsigned(index as u64)
     }
 
-    fn push(&mut self, end: End, element: Blob) {
-        if end == End::Left {
-            self.first = self.first.wrapping_sub(1);
-            self.count(self.first, &element);
-            self.elements.push_front(element);
-        } else {
-            self.count(self.at(self.len()), &element);
-            self.elements.push_back(element);
-        }
-    }
-
-    fn pop(&mut self, end: End) -> Option<Blob> {
-        let (at, element) = match end {
-            End::Left => (self.first, self.elements.pop_front()?),
-            End::Right => {
-                let element = self.elements.pop_back()?;
-                (self.at(self.len()), element)
-            }
+    fn push<'a>(&mut self, end: End, elements: impl IntoIterator<Item = Element<'a>>) {
+        let mut last = self.at(self.len()).wrapping_sub(1);
+        let (at, step) = match end {
+            End::Left => (&mut self.first, -1),
+            End::Right => (&mut last, 1),
         };
-        self.uncount(at, &element);
-        if end == End::Left {
-            self.first = self.first.wrapping_add(1);
-        }
-        Some(element)
+        let counted = elements.into_iter().inspect(|element| {
+            *at = at.wrapping_add(step);
+            self.bytes += weight(*element);
+            self.digest = self.digest.wrapping_add(mixed(*at, element.hash));
+        });
+        self.elements.extend(end, counted);
     }
 
-    fn set(&mut self, index: usize, element: Blob) {
-        self.count(self.at(index), &element);
-        let old = self.elements.set(index, element);
-        self.uncount(self.at(index), &old);
+    fn set(&mut self, index: usize, element: Element<'_>) {
+        let (digest, bytes) = self.shares(index..index + 1);
+        self.digest = self
+            .digest
+            .wrapping_sub(digest)
+            .wrapping_add(mixed(self.at(index), element.hash));
+        self.bytes = self.bytes - bytes + weight(element);
+        self.elements.set(index, element);
     }
 
-    /// Pops the other elements or copies the kept ones, whichever are fewer.
     fn trim(&mut self, kept: Range<usize>) {
-        if kept.len() < self.len() / 2 {
-            let first = self.at(kept.start);
-            let rest = Sequence::new(first, self.elements.focus().narrow(kept).into_iter().cloned());
-            *self = rest;
-            return;
-        }
-        for _ in kept.end..self.len() {
-            self.pop(End::Right);
-        }
-        for _ in 0..kept.start {
-            self.pop(End::Left);
+        (self.digest, self.bytes) = self.shares(kept.clone());
+        self.first = self.at(kept.start);
+        self.elements.shorten(End::Right, self.len() - kept.end);
+        self.elements.shorten(End::Left, kept.start);
+    }
+
+    /// Removes and returns the elements from `changed` to the nearer end, with that end. They are numbered anew when they are pushed again.
+    fn detach(&mut self, changed: Range<usize>, rules: Rules) -> (Elements, End) {
+        let len = self.len();
+        let (end, taken, kept) =
+            if changed.end < len - changed.start && rules >= Rules::LISTS_SHIFT_NEARER_END {
+                (End::Left, 0..changed.end, changed.end..len)
+            } else {
+                (End::Right, changed.start..len, 0..changed.start)
+            };
+        let part = self.elements.part(taken);
+        self.trim(kept);
+        (part, end)
+    }
+
+    fn insert(&mut self, index: usize, element: Element<'_>, rules: Rules) {
+        let (part, end) = self.detach(index..index, rules);
+        self.push(end, [element]);
+        match end {
+            End::Left => self.push(end, part.iter().rev()),
+            End::Right => self.push(end, part.iter()),
         }
     }
 
-    /// Lets `edit` change the elements from `changed` to the nearer end, which are numbered anew. It also gets the index of the first.
-    fn rewrite(&mut self, changed: Range<usize>, rules: Rules, edit: impl FnOnce(&mut Vec<Blob>, usize)) {
-        let behind = self.len() - changed.start;
-        if changed.end < behind && rules >= Rules::LISTS_SHIFT_NEARER_END {
-            let mut part = (0..changed.end).filter_map(|_| self.pop(End::Left)).collect();
-            edit(&mut part, 0);
-            part.into_iter()
-                .rev()
-                .for_each(|element| self.push(End::Left, element));
-        } else {
-            let mut part: Vec<Blob> = (0..behind).filter_map(|_| self.pop(End::Right)).collect();
-            part.reverse();
-            edit(&mut part, changed.start);
-            for element in part {
-                self.push(End::Right, element);
-            }
+    /// Removes the elements in a range that equal `unwanted`.
+    fn remove(&mut self, range: Range<usize>, unwanted: &[u8], rules: Rules) {
+        let (part, end) = self.detach(range.clone(), rules);
+        // Seen from the rest of the list, the range comes first.
+        let kept = |(at, element): &(usize, Element<'_>)| *at >= range.len() || *element.item != *unwanted;
+        match end {
+            End::Left => self.push(end, part.iter().rev().enumerate().filter(kept).map(|(_, it)| it)),
+            End::Right => self.push(end, part.iter().enumerate().filter(kept).map(|(_, it)| it)),
         }
     }
 
     pub(super) fn pieces(&self, bytes: usize) -> impl Iterator<Item = Sequence> {
-        let mut rest = (self.first..).zip(&self.elements).peekable();
+        let mut rest = (self.first..).zip(self.elements.iter()).peekable();
         std::iter::from_fn(move || {
             let mut piece = Sequence::new(rest.peek()?.0, []);
             while piece.bytes < bytes
                 && let Some((_, element)) = rest.next()
             {
-                piece.push(End::Right, element.clone());
+                piece.push(End::Right, [element]);
             }
             Some(piece)
         })
     }
 
-    pub(super) fn absorb(&mut self, piece: Sequence) -> Result<(), &'static str> {
+    pub(super) fn absorb(&mut self, piece: &Sequence) -> Result<(), &'static str> {
         if piece.first != self.at(self.len()) {
             return Err("elements of a list are missing");
         }
-        for element in piece.elements {
-            self.push(End::Right, element);
-        }
+        self.push(End::Right, piece.elements.iter());
         Ok(())
     }
 }
@@ -220,20 +223,20 @@ pub(crate) fn overlap(before: ValueRef<'_>, after: ValueRef<'_>, most: usize) ->
         return None;
     }
     let mut unexplained = new
-        .digest_of(after..after + len)
-        .wrapping_sub(old.digest_of(before..before + len));
+        .shares(after..after + len)
+        .0
+        .wrapping_sub(old.shares(before..before + len).0);
     let (mut unequal, tail) = (Vec::new(), len.saturating_sub(TAIL));
     for (offsets, is_tail) in [(tail..len, true), (0..tail, false)] {
         if is_tail || unexplained != 0 {
-            diff::of_vectors(
-                (&old.elements, before),
-                (&new.elements, after),
+            Elements::compare(
+                [(&old.elements, before), (&new.elements, after)],
                 offsets,
                 |offset, was, is| {
                     let at = new.at(after + offset);
                     unexplained = unexplained
-                        .wrapping_add(mixed(at, was.hash()))
-                        .wrapping_sub(mixed(at, is.hash()));
+                        .wrapping_add(mixed(at, was))
+                        .wrapping_sub(mixed(at, is));
                     unequal.push(offset);
                     unequal.len() <= most && (is_tail || unexplained != 0)
                 },
@@ -257,7 +260,6 @@ impl Serialize for Sequence {
 
 impl<'de> Deserialize<'de> for Sequence {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // Decoded as a `Vec`, because imbl's own decoder allocates whatever length the input claims.
         let (first, elements) = <(i64, Vec<Blob>)>::deserialize(deserializer)?;
         Ok(Sequence::new(first, elements))
     }
@@ -309,13 +311,13 @@ fn sequence(list: ValueRef<'_>) -> Option<&Sequence> {
 #[must_use]
 pub fn range(list: ValueRef<'_>, range: Range<usize>) -> Vec<Item<'_>> {
     match sequence(list) {
-        Some(it) => it
-            .elements
-            .focus()
-            .narrow(range)
-            .into_iter()
-            .map(Item::Blob)
-            .collect(),
+        Some(it) => {
+            let mut items = Vec::with_capacity(range.len());
+            it.elements
+                .range(range)
+                .for_each(|element| items.push(element.item));
+            items
+        }
         None => {
             let wanted = list.items().skip(range.start).take(range.len());
             wanted.map(Item::Slice).collect()
@@ -326,7 +328,7 @@ pub fn range(list: ValueRef<'_>, range: Range<usize>) -> Vec<Item<'_>> {
 #[must_use]
 pub fn get(list: ValueRef<'_>, index: usize) -> Option<Item<'_>> {
     match sequence(list) {
-        Some(it) => it.elements.get(index).map(Item::Blob),
+        Some(it) => it.elements.get(index).map(|element| element.item),
         None => list.items().nth(index).map(Item::Slice),
     }
 }
@@ -335,8 +337,8 @@ pub fn get(list: ValueRef<'_>, index: usize) -> Option<Item<'_>> {
 #[must_use]
 pub fn iter(list: ValueRef<'_>, from: End) -> Box<dyn Iterator<Item = Item<'_>> + '_> {
     match (sequence(list), from) {
-        (Some(it), End::Left) => Box::new(it.elements.iter().map(Item::Blob)),
-        (Some(it), End::Right) => Box::new(it.elements.iter().rev().map(Item::Blob)),
+        (Some(it), End::Left) => Box::new(it.elements.iter().map(|element| element.item)),
+        (Some(it), End::Right) => Box::new(it.elements.iter().rev().map(|element| element.item)),
         (None, End::Left) => Box::new(list.items().map(Item::Slice)),
         (None, End::Right) => Box::new(range(list, 0..list.len()).into_iter().rev()),
     }
@@ -362,7 +364,7 @@ pub fn push_all<T: AsRef<[u8]>>(list: &mut Value, end: End, mut elements: &[T]) 
     if !elements.is_empty() {
         let sequence = sequence_mut(list);
         for element in elements {
-            sequence.push(end, Blob::from(element.as_ref()));
+            Element::with(element.as_ref(), |element| sequence.push(end, [element]));
         }
     }
 }
@@ -382,8 +384,22 @@ pub fn pop(list: &mut Value, end: End, count: usize) -> Vec<bytes::Bytes> {
             }
         },
         |sequence| {
-            let popped = (0..count).filter_map(|_| sequence.pop(end));
-            popped.map(|element| element.to_bytes()).collect()
+            let (taken, kept) = match end {
+                End::Left => (0..count, count..len),
+                End::Right => (len - count..len, 0..len - count),
+            };
+            let mut popped = Vec::with_capacity(count);
+            popped.extend(
+                sequence
+                    .elements
+                    .range(taken)
+                    .map(|element| element.item.to_bytes()),
+            );
+            if end == End::Right {
+                popped.reverse();
+            }
+            sequence.trim(kept);
+            popped
         },
     )
 }
@@ -394,7 +410,7 @@ pub fn set(list: &mut Value, index: usize, element: &[u8]) {
         list,
         element,
         |items, new| items[index] = new,
-        |sequence| sequence.set(index, Blob::from(element)),
+        |sequence| Element::with(element, |element| sequence.set(index, element)),
     );
 }
 
@@ -404,11 +420,7 @@ pub fn insert(list: &mut Value, index: usize, element: &[u8], rules: Rules) {
         list,
         element,
         |items, new| items.insert(index, new),
-        |sequence| {
-            sequence.rewrite(index..index, rules, |part, first| {
-                part.insert(index - first, Blob::from(element));
-            });
-        },
+        |sequence| Element::with(element, |element| sequence.insert(index, element, rules)),
     );
 }
 
@@ -443,24 +455,13 @@ pub fn remove(list: &mut Value, end: End, most: usize, element: &[u8], rules: Ru
     change(
         list,
         &[],
-        |items, _| remove_at(items, 0, &found),
-        |sequence| {
-            sequence.rewrite(lowest..highest + 1, rules, |part, first| {
-                remove_at(part, first, &found);
-            });
+        |items, _| {
+            let mut indexes = 0..;
+            items.retain(|_| indexes.next().is_some_and(|at| found.binary_search(&at).is_err()));
         },
+        |sequence| sequence.remove(lowest..highest + 1, element, rules),
     );
     found.len()
-}
-
-/// Removes the elements with these ascending indexes from a part of a list that begins at `first`.
-fn remove_at<T>(part: &mut Vec<T>, first: usize, indexes: &[usize]) {
-    let (mut at, mut gone) = (first, indexes.iter().copied().peekable());
-    part.retain(|_| {
-        let stays = gone.next_if_eq(&at).is_none();
-        at += 1;
-        stays
-    });
 }
 
 /// Converts a Redis index, which counts from the end if it is negative. `None` if it lies before the first element.

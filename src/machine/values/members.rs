@@ -25,9 +25,19 @@ const CURSOR_FIRST: u64 = CURSORS_END - (1 << CURSOR_BITS);
 
 /// The name of a member. Ordered by hash, then by bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Member {
+pub(super) struct Member {
     hash: u64,
-    name: Blob,
+    pub(super) name: Blob,
+}
+
+impl Member {
+    /// No member comes before this bound.
+    pub(super) fn lowest() -> Member {
+        Member {
+            hash: 0,
+            name: Blob::from(&[][..]),
+        }
+    }
 }
 
 impl Ord for Member {
@@ -268,11 +278,16 @@ impl<V: MemberValue> Members<V> {
     }
 
     pub fn remove(&mut self, name: &[u8]) -> Option<V> {
+        self.take(name).map(|(_, old)| old)
+    }
+
+    /// Removes a member, and returns it with its value.
+    pub(super) fn take(&mut self, name: &[u8]) -> Option<(Member, V)> {
         let wanted: &dyn Named = &(xxh3_64(name), name);
-        let old = self.tree.remove(wanted)?;
+        let (member, old) = self.tree.remove_with_key(wanted)?;
         self.uncount(wanted.place(), &old);
         self.bytes -= name.len() + 16;
-        Some(old)
+        Some((member, old))
     }
 
     fn uncount(&mut self, hash: u64, old: &V) {

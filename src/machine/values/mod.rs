@@ -51,7 +51,6 @@ pub use locked::Locked;
 pub use members::{Cursor, Members, Page};
 pub use packed::{Item, PACKED_BYTES_MAX, Packed};
 pub use stored::{Blob, Key};
-pub(crate) use text::Draft;
 pub use text::Text;
 
 use list::Sequence;
@@ -313,7 +312,7 @@ impl Large {
 
     fn absorb(&mut self, piece: Large) -> Result<(), &'static str> {
         match (self, piece) {
-            (Large::List(it), Large::List(piece)) => it.absorb(piece),
+            (Large::List(it), Large::List(piece)) => it.absorb(&piece),
             (Large::Set(it), Large::Set(piece)) => it.absorb(piece),
             (Large::Zset(it), Large::Zset(piece)) => it.absorb(&piece),
             (Large::Hash(it), Large::Hash(piece)) => it.absorb(piece),

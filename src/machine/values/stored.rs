@@ -33,6 +33,18 @@ impl Blob {
     /// The reference count, the hash and the length.
     pub(crate) const HEADER_BYTES: usize = 24;
 
+    /// A string of this length that `fill` writes in place. `None` if that fails.
+    pub(crate) fn filled(len: usize, fill: impl FnOnce(&mut [u8]) -> Option<()>) -> Option<Blob> {
+        let mut new = ThinArc::from_header_and_iter(0, std::iter::repeat_n(0, len));
+        new.with_arc_mut(|shared| {
+            let own = triomphe::Arc::get_mut(shared)?;
+            fill(own.slice_mut())?;
+            *own.header_mut() = xxh3_64(own.slice());
+            Some(())
+        })?;
+        Some(Blob(new))
+    }
+
     /// XXH3 of the bytes, computed when they were stored.
     #[must_use]
     pub fn hash(&self) -> u64 {
@@ -167,6 +179,14 @@ mod tests {
                 assert_eq!(key.cmp(&Key::from(&b[..])), a.cmp(b));
             }
             assert_eq!(blob.to_bytes(), bytes);
+            let filled = Blob::filled(a.len(), |out| {
+                out.copy_from_slice(a);
+                Some(())
+            });
+            assert_eq!(
+                filled.map(|it| (it.hash(), it)),
+                Some((blob.hash(), blob.clone()))
+            );
             let encoded = codec::encode(&bytes).expect("it encodes");
             assert_eq!(codec::encode(&key).expect("it encodes"), encoded);
             assert_eq!(codec::encode(&blob).expect("it encodes"), encoded);

@@ -1,4 +1,4 @@
-//! Reads ([`Text`]) and changes ([`Draft`]) strings, however they are stored.
+//! Reads strings, however they are stored.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -7,11 +7,6 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
 use super::{Blob, Chunks};
-use crate::rules::Rules;
-
-/// A longer string is divided into chunks when a part of it is changed. Copying this much costs as little as changing a chunk, and a
-/// HyperLogLog fits.
-const FLAT_BYTES_MAX: usize = 16 << 10;
 
 /// A borrowed string.
 #[derive(Debug, Clone, Copy)]
@@ -76,6 +71,15 @@ impl<'a> Text<'a> {
         }
     }
 
+    pub(crate) fn to_chunks(self) -> Chunks {
+        let mut chunks = Chunks::default();
+        match self {
+            Text::Chunks(own) => chunks.clone_from(own),
+            flat => chunks.write(0, &flat.whole()),
+        }
+        chunks
+    }
+
     /// Whether the string consists of these bytes.
     #[must_use]
     pub fn is(self, bytes: &[u8]) -> bool {
@@ -96,47 +100,5 @@ impl PartialEq for Text<'_> {
 impl Serialize for Text<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.whole())
-    }
-}
-
-/// A copy of a string, of which parts can be overwritten.
-#[derive(Debug)]
-pub(crate) enum Draft {
-    Flat(Vec<u8>),
-    Chunked(Chunks),
-}
-
-impl Draft {
-    /// Copies a string, and appends zeros until it has at least this length.
-    pub(crate) fn of(text: Text<'_>, len: usize, rules: Rules) -> Draft {
-        let len = len.max(text.len());
-        if len <= FLAT_BYTES_MAX || rules < Rules::COMPACT_VALUES {
-            let mut bytes = Vec::with_capacity(len);
-            bytes.extend_from_slice(&text.whole());
-            bytes.resize(len, 0);
-            return Draft::Flat(bytes);
-        }
-        let mut chunks = Chunks::default();
-        match text {
-            Text::Chunks(own) => chunks.clone_from(own),
-            flat => chunks.write(0, &flat.whole()),
-        }
-        chunks.extend(len);
-        Draft::Chunked(chunks)
-    }
-
-    pub(crate) fn text(&self) -> Text<'_> {
-        match self {
-            Draft::Flat(bytes) => Text::Slice(bytes),
-            Draft::Chunked(chunks) => Text::Chunks(chunks),
-        }
-    }
-
-    /// Overwrites bytes, which must lie within the string.
-    pub(crate) fn write(&mut self, at: usize, new: &[u8]) {
-        match self {
-            Draft::Flat(bytes) => bytes[at..at + new.len()].copy_from_slice(new),
-            Draft::Chunked(chunks) => chunks.write(at, new),
-        }
     }
 }

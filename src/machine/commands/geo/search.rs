@@ -24,7 +24,7 @@ commands! {
         run: Called(run), arity: -7, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(items),
         examples: "flat: geo FROMMEMBER far BYRADIUS 1 km; linear: geo FROMLONLAT 10 50 BYBOX 500 500 km ASC WITHDIST; \
-            linear: geo BYPOLYGON N (60.# 10.#)",
+            linear: geo BYPOLYGON N/10+1 60 11 (60.# 10.#)/10",
         since: Rules::FIRST, version: "6.2.0", group: "geo", acl: &[Geo, Slow], tags: &[],
         docs: "arguments key,key,#0 from,oneof,?(member,string,=FROMMEMBER longitude_latitude,block,=FROMLONLAT(longitude,double \
             latitude,double)) by,oneof(circle,block(radius,double,=BYRADIUS unit,oneof(m,pure-token,=M km,pure-token,=KM \

@@ -272,18 +272,13 @@ fn hpersist(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(ints(done.unwrap_or_else(|| vec![NO_FIELD; fields.len()])))
 }
 
-/// Replies the values of fields, and calls `change` for each that exists. `change` returns whether it has changed anything.
-fn get_and(
-    view: View<'_, '_>,
-    key: &Bytes,
-    fields: &[Bytes],
-    change: impl Fn(&mut Value, &Bytes) -> bool,
-) -> Done {
+/// Replies the values of fields, and removes them.
+fn take(view: View<'_, '_>, key: &Bytes, fields: &[Bytes]) -> Done {
     let values = view.edit(key, Kind::Hash, |value| {
         let mut changed = false;
         let one = |field: &Bytes| {
             let reply = bulk(hash::get(value.view(), field));
-            changed |= reply != Reply::Nil && change(value, field);
+            changed |= reply != Reply::Nil && hash::remove(value, field);
             reply
         };
         let values: Vec<Reply> = fields.iter().map(one).collect();
@@ -298,7 +293,7 @@ fn hgetdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     read(view, &key)?;
     let fields = fields(a.word().as_deref(), a, NOT_POSITIVE)?;
-    get_and(view, &key, &fields, |value, field| hash::remove(value, field))
+    take(view, &key, &fields)
 }
 
 fn hgetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -320,18 +315,21 @@ fn hgetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         let one = |field: &Bytes| bulk(value.and_then(|value| hash::get(value, field)));
         return bounded::replies(view.rules(), fields.iter().map(one)).map(Reply::Array);
     }
-    // A field that stays is replied as often as it is named.
-    if !matches!(change, Change::At(at) if at <= now)
-        && let Some(value) = found
-    {
-        let values = fields.iter().filter_map(|field| hash::get(value, field));
-        bounded::check(view.rules(), values.map(|item| item.len()).sum())?;
+    if matches!(change, Change::At(at) if at <= now) {
+        return take(view, &key, &fields);
     }
-    get_and(view, &key, &fields, |value, field| match change {
-        Change::Keep => false,
-        Change::Persist => hash::persist(value, field),
-        Change::At(at) => expire_or_remove(value, field, at, now) > REFUSED,
-    })
+    // A field that stays is replied as often as it is named.
+    let values: Vec<_> = fields.iter().map(|field| hash::get(found?, field)).collect();
+    bounded::check(view.rules(), values.iter().flatten().map(|item| item.len()).sum())?;
+    let values = values.into_iter().map(bulk).collect();
+    view.edit(&key, Kind::Hash, |value| match change {
+        Change::At(at) => ((), hash::expire_all(value, &fields, at).contains(&true)),
+        _ => (
+            (),
+            fields.iter().filter(|field| hash::persist(value, field)).count() > 0,
+        ),
+    })?;
+    Ok(Reply::Array(values))
 }
 
 /// The options of `HSETEX`.

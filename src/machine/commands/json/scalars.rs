@@ -15,7 +15,7 @@ commands! {
     "json.numincrby" "Adds to numbers." {
         run: Called(num_incr_by), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.numincrby"), Verbatim), misses: NoKey, reply: ByProtocol, work: ONE_PATH,
-        examples: "flat: json $.n 1; linear: json $.o.* 1",
+        examples: "flat: json $.n 1; linear: json $.o.* 1; linear: json $.a[*] N",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,double",
     }
     "json.nummultby" "Multiplies numbers." {

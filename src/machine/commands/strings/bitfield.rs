@@ -1,12 +1,15 @@
 //! `BITFIELD`: reads and changes integers of any width within a string.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use bytes::Bytes;
 
-use super::bits::{bit, byte_of, offset, set_bit, window};
-use super::{current, too_long};
+use super::bits::{bit, byte_of, offset, set_bit};
+use super::too_long;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::{Done, View};
-use crate::values::{Draft, Text};
+use crate::values::Text;
 use quorate_base::Reply;
 use quorate_base::limits::BULK_BYTES_MAX;
 
@@ -102,23 +105,56 @@ impl Field {
         }
     }
 
-    fn read(self, text: Text<'_>) -> i128 {
-        let (bytes, before) = window(text, self.at, self.end());
-        let bits = (self.at..self.end()).map(|at| i128::from(bit(&bytes, at - before)));
+    fn read(self, draft: &Draft<'_>) -> i128 {
+        let (bytes, first) = (draft.window(self), self.at % 8);
+        let bits = (first..first + self.width).map(|at| i128::from(bit(&bytes, at)));
         self.wrapped(bits.fold(0, |number, bit| number << 1 | bit))
     }
 
-    fn write(self, draft: &mut Draft, number: i128) {
-        let (bytes, before) = window(draft.text(), self.at, self.end());
-        let mut bytes = bytes.into_owned();
+    fn write(self, draft: &mut Draft<'_>, number: i128) {
+        let mut bytes = draft.window(self);
         for n in 0..self.width {
             set_bit(
                 &mut bytes,
-                self.at - before + n,
+                self.at % 8 + n,
                 number >> (self.width - 1 - n) & 1 == 1,
             );
         }
-        draft.write(byte_of(self.at), &bytes);
+        draft.written.extend(self.bytes().zip(bytes));
+    }
+
+    fn bytes(self) -> Range<usize> {
+        byte_of(self.at)..byte_of(self.end() + 7)
+    }
+}
+
+/// A string, and the bytes that the steps so far have written, by their offsets.
+struct Draft<'a> {
+    text: Text<'a>,
+    written: BTreeMap<usize, u8>,
+}
+
+impl Draft<'_> {
+    /// The bytes that a field touches, padded with zeros.
+    fn window(&self, field: Field) -> [u8; 9] {
+        let (mut bytes, stored) = ([0; 9], self.text.part(field.bytes()));
+        bytes[..stored.len()].copy_from_slice(&stored);
+        for (at, byte) in self.written.range(field.bytes()) {
+            bytes[at - field.bytes().start] = *byte;
+        }
+        bytes
+    }
+
+    /// The runs of written bytes, with their offsets.
+    fn into_parts(self) -> Vec<(usize, Vec<u8>)> {
+        let mut parts: Vec<(usize, Vec<u8>)> = Vec::new();
+        for (at, byte) in self.written {
+            match parts.last_mut() {
+                Some((start, run)) if *start + run.len() == at => run.push(byte),
+                _ => parts.push((at, vec![byte])),
+            }
+        }
+        parts
     }
 }
 
@@ -156,22 +192,20 @@ fn steps(a: &mut Args<'_>, read_only: bool) -> Result<Vec<(Step, Overflow)>, Rep
 fn run(view: View<'_, '_>, a: &mut Args<'_>, read_only: bool) -> Done {
     let key = a.key()?;
     let steps = steps(a, read_only)?;
-    let (text, expires) = current(view, &key)?;
-    let text = text.unwrap_or_default();
+    let text = view.get_str(&key)?.unwrap_or_default();
     let len = needed_len(&steps);
     if len.is_some_and(|len| len > BULK_BYTES_MAX) {
         return Err(too_long());
     }
     view.claim(&key, len.unwrap_or(0).saturating_sub(text.len()))?;
-    let mut draft = len.map(|len| Draft::of(text, len, view.rules()));
-    // Like in Redis, the string is extended even if none of the numbers fits.
-    let mut changed = len.is_some_and(|len| len > text.len());
+    let mut draft = Draft {
+        text,
+        written: BTreeMap::new(),
+    };
     let mut replies = Vec::new();
     for (step, overflow) in steps {
         let (field, old) = match step {
-            Step::Get(field) | Step::Set(field, _) | Step::Add(field, ..) => {
-                (field, field.read(draft.as_ref().map_or(text, Draft::text)))
-            }
+            Step::Get(field) | Step::Set(field, _) | Step::Add(field, ..) => (field, field.read(&draft)),
         };
         let (new, shown) = match step {
             Step::Get(_) => (None, Some(old)),
@@ -190,15 +224,16 @@ fn run(view: View<'_, '_>, a: &mut Args<'_>, read_only: bool) -> Done {
                 (new, new)
             }
         };
-        if let (Some(new), Some(draft)) = (new, &mut draft) {
-            field.write(draft, new);
-            changed = true;
+        if let Some(new) = new {
+            field.write(&mut draft, new);
         }
         let shown = shown.and_then(|number| i64::try_from(number).ok());
         replies.push(shown.map_or(Reply::Nil, Reply::Int));
     }
-    if let Some(draft) = draft.filter(|_| changed) {
-        view.put_draft(&key, draft, expires);
+    let parts = draft.into_parts();
+    // Like in Redis, the string is extended even if none of the numbers fits.
+    if let Some(len) = len.filter(|len| *len > text.len() || !parts.is_empty()) {
+        view.patch_str(&key, len, &parts);
     }
     Ok(Reply::Array(replies))
 }

@@ -73,7 +73,7 @@ pub(super) fn byte_of(at: u64) -> usize {
 }
 
 /// The bytes that have a range of bits, as far as the string reaches, and the number of bits before them.
-pub(super) fn window(text: Text<'_>, first: u64, beyond: u64) -> (Cow<'_, [u8]>, u64) {
+fn window(text: Text<'_>, first: u64, beyond: u64) -> (Cow<'_, [u8]>, u64) {
     (text.part(byte_of(first)..byte_of(beyond + 7)), first / 8 * 8)
 }
 

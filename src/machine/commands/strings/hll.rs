@@ -11,12 +11,13 @@ use murmur2::murmur64a;
 
 use super::current;
 use crate::commands::args::Args;
-use crate::commands::{Done, View};
+use crate::commands::{Command, Done, View};
+use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
 use crate::values::{Blob, Text};
 use quorate_base::{Millis, Reply};
 
-/// The work to decode and merge the registers of one key.
+/// The work to decode, encode or count all registers.
 const REGISTERS_ITEMS: usize = 16;
 
 commands! {
@@ -28,14 +29,14 @@ commands! {
     }
     "pfcount" "Estimates how many different elements were added to any of the keys." {
         run: Called(pfcount), arity: -2, keys: At(&[keys_from(1, -1, 1, "RW access")]), across: WholeValues,
-        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, _| it.keys() * REGISTERS_ITEMS),
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(items),
         examples: "flat: hll; linear: (hll:#)/10",
         since: Rules::FIRST, version: "2.8.9", group: "hyperloglog", acl: &[HyperLogLog, Slow], tags: &[], docs: AS_REDIS,
     }
     "pfmerge" "Adds to the first key what was added to the others." {
         run: Called(pfmerge), arity: -2, keys: At(&[key_at(1, "RW access insert"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Always(Events::STRING, "pfadd"), Verbatim), misses: EachKey, reply: AnySize,
-        work: Computed(|it, _| it.keys() * REGISTERS_ITEMS),
+        work: Computed(items),
         examples: "flat: new hll; linear: new (hll:#)/10",
         since: Rules::FIRST, version: "2.8.9", group: "hyperloglog", acl: &[HyperLogLog, Slow], tags: &[], docs: AS_REDIS,
     }
@@ -61,6 +62,14 @@ const SPARSE_VALUE_MAX: u8 = 32;
 
 type Registers = Vec<u8>;
 
+/// The items for merging the keys. The longest sparse encoding takes as long as the dense one.
+fn items(command: &Command, keyspace: &Keyspace) -> usize {
+    let bytes = command
+        .values(keyspace)
+        .map(|value| value.weight().min(SPARSE_BYTES_MAX));
+    REGISTERS_ITEMS + bytes.sum::<usize>() * REGISTERS_ITEMS / SPARSE_BYTES_MAX
+}
+
 fn invalid() -> Reply {
     Reply::err("WRONGTYPE Key is not a valid HyperLogLog string value.")
 }
@@ -71,27 +80,58 @@ fn corrupted() -> Reply {
 
 /// Decodes the registers in a string; also returns whether their encoding is dense.
 fn decode(bytes: &[u8]) -> Result<(Registers, bool), Reply> {
+    let mut registers = vec![0; REGISTERS];
+    let is_dense = merge(&mut registers, bytes)?;
+    Ok((registers, is_dense))
+}
+
+/// Raises registers to those in a string; returns whether its encoding is dense.
+fn merge(registers: &mut [u8], bytes: &[u8]) -> Result<bool, Reply> {
     let (header, body) = bytes.split_at_checked(HEADER.len()).ok_or_else(invalid)?;
     if header[..KIND_AT] != HEADER[..KIND_AT] || header[KIND_AT] > SPARSE {
         return Err(invalid());
     }
     if header[KIND_AT] == SPARSE {
-        return Ok((decode_sparse(body)?, false));
+        return merge_sparse(registers, body).map(|()| false);
     }
     if body.len() != DENSE_BYTES {
         return Err(invalid());
     }
-    let mut registers = vec![0_u8; REGISTERS];
-    let (fours, _) = registers.as_chunks_mut::<4>();
-    for (four, &[low, middle, high]) in fours.iter_mut().zip(body.as_chunks::<3>().0) {
-        *four = [
-            low & 0x3f,
-            ((low >> 6) | (middle << 2)) & 0x3f,
-            ((middle >> 4) | (high << 4)) & 0x3f,
-            high >> 2,
-        ];
+    let (eights, _) = registers.as_chunks_mut::<8>();
+    for (eight, six) in eights.iter_mut().zip(body.as_chunks::<6>().0) {
+        let bits = u64::from_le_bytes([six[0], six[1], six[2], six[3], six[4], six[5], 0, 0]);
+        *eight = higher_bytes(u64::from_le_bytes(*eight), spread(bits)).to_le_bytes();
     }
-    Ok((registers, true))
+    Ok(true)
+}
+
+/// The steps from eight registers of six bits to eight bytes: which bits move up, and how far.
+const SPREADING: [(u64, u32); 3] = [
+    (0xffff_ff00_0000, 8),
+    (0x00ff_f000_00ff_f000, 4),
+    (0x0fc0_0fc0_0fc0_0fc0, 2),
+];
+
+fn spread(bits: u64) -> u64 {
+    SPREADING
+        .iter()
+        .fold(bits, |word, (mask, by)| (word & !mask) | ((word & mask) << by))
+}
+
+/// The reverse of [`spread`].
+fn gathered(bytes: u64) -> u64 {
+    SPREADING.iter().rfold(bytes, |word, (mask, by)| {
+        (word & !(mask << by)) | ((word >> by) & mask)
+    })
+}
+
+/// The higher of each pair of bytes, which must be below 128.
+fn higher_bytes(one: u64, other: u64) -> u64 {
+    const TOPS: u64 = u64::from_le_bytes([0x80; 8]);
+    // A byte keeps its top bit unless the other one is higher.
+    let leads = (one | TOPS).wrapping_sub(other);
+    let tops = leads & TOPS;
+    other.wrapping_add(leads & tops.wrapping_sub(tops >> 7))
 }
 
 /// A register of the dense encoding, which has six bits for each.
@@ -116,10 +156,10 @@ pub fn hll_registers(bytes: &[u8]) -> Option<Vec<u8>> {
     decode(bytes).ok().map(|(registers, _)| registers)
 }
 
-/// Decodes runs of equal registers: `00zzzzzz` and `01zzzzzz zzzzzzzz` are runs of zeros, `1vvvvvrr` is a run of
+/// Merges runs of equal registers: `00zzzzzz` and `01zzzzzz zzzzzzzz` are runs of zeros, `1vvvvvrr` is a run of
 /// another value. Lengths and values are stored minus one.
-fn decode_sparse(mut body: &[u8]) -> Result<Registers, Reply> {
-    let (mut registers, mut at) = (vec![0_u8; REGISTERS], 0_usize);
+fn merge_sparse(registers: &mut [u8], mut body: &[u8]) -> Result<(), Reply> {
+    let mut at = 0;
     while let Some((first, rest)) = body.split_first() {
         body = rest;
         let (value, run) = match first >> 6 {
@@ -133,15 +173,13 @@ fn decode_sparse(mut body: &[u8]) -> Result<Registers, Reply> {
         };
         let equal = registers.get_mut(at..=at + run).ok_or_else(corrupted)?;
         if value > 0 {
-            equal.fill(value);
+            for most in equal {
+                *most = value.max(*most);
+            }
         }
         at += run + 1;
     }
-    if at == REGISTERS {
-        Ok(registers)
-    } else {
-        Err(corrupted())
-    }
+    if at == REGISTERS { Ok(()) } else { Err(corrupted()) }
 }
 
 /// How many registers at the beginning have this value. Compares eight at a time.
@@ -194,13 +232,10 @@ fn encode(registers: &[u8], dense: bool) -> Vec<u8> {
         let mut bytes = HEADER.to_vec();
         bytes.resize(HEADER.len() + DENSE_BYTES, 0);
         bytes[KIND_AT] = DENSE;
-        let (threes, _) = bytes[HEADER.len()..].as_chunks_mut::<3>();
-        for (three, four) in threes.iter_mut().zip(registers.as_chunks::<4>().0) {
-            *three = [
-                four[0] | (four[1] << 6),
-                (four[1] >> 2) | (four[2] << 4),
-                (four[2] >> 4) | (four[3] << 2),
-            ];
+        let (sixes, _) = bytes[HEADER.len()..].as_chunks_mut::<6>();
+        for (six, eight) in sixes.iter_mut().zip(registers.as_chunks::<8>().0) {
+            let [low @ .., _, _] = gathered(u64::from_le_bytes(*eight)).to_le_bytes();
+            *six = low;
         }
         bytes
     })
@@ -329,12 +364,8 @@ fn pfadd(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 fn united(view: &Overlay<'_>, keys: &[Bytes]) -> Result<(Registers, bool), Reply> {
     let (mut all, mut any_dense) = (vec![0; REGISTERS], false);
     for key in keys {
-        let Some((registers, dense, _)) = read(view, key)? else {
-            continue;
-        };
-        any_dense |= dense;
-        for (most, other) in all.iter_mut().zip(registers) {
-            *most = other.max(*most);
+        if let Some(text) = view.get_str(key)? {
+            any_dense |= merge(&mut all, &text.whole())?;
         }
     }
     Ok((all, any_dense))
@@ -429,6 +460,25 @@ mod tests {
             assert_eq!(changed.is_some(), batch % 2 == 0);
             bytes = changed.unwrap_or(bytes);
             assert!(decode(&bytes) == Ok((registers.clone(), true)) && bytes[..HEADER.len()] == HEADER);
+        }
+    }
+
+    #[test]
+    fn merging_keeps_the_higher_of_each_register() {
+        let every = |step: usize| -> Registers {
+            (0..REGISTERS)
+                .map(|n| if n % step < 3 { (n / step % 30) as u8 } else { 0 })
+                .collect()
+        };
+        let highest: Registers = every(7)
+            .into_iter()
+            .zip(every(100))
+            .map(|(a, b)| a.max(b))
+            .collect();
+        for dense in [false, true] {
+            let mut all = every(7);
+            assert_eq!(merge(&mut all, &encode(&every(100), dense)), Ok(dense));
+            assert_eq!(all, highest);
         }
     }
 
