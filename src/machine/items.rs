@@ -114,7 +114,7 @@ impl Shard {
             .take_while(|_| unlocks)
             .map(|parked| &parked.request);
         let each = woken.chain(&batch.requests);
-        unless_long(each.map(|request| (request.is_long(), items_of(request, &mut estimate))))
+        unless_long(each.map(|request| (!request.is_long()).then(|| items_of(request, &mut estimate))))
     }
 }
 
@@ -130,10 +130,10 @@ fn items_of(request: &Request, estimate: &mut Estimate<'_>) -> usize {
     estimate.of(request.commands()).saturating_add(expired)
 }
 
-/// The sum of the items that values cause, unless it is long. Each also tells whether its arguments are long.
-fn unless_long(mut each: impl Iterator<Item = (bool, usize)>) -> Option<usize> {
-    each.try_fold(0, |sum, (is_long, items)| {
-        (!is_long && items <= LONG_WORK_ITEMS && sum + items <= TOGETHER_ITEMS).then(|| sum + items)
+/// The sum of the items that values cause, unless it is long. `None` stands for long arguments.
+fn unless_long(mut each: impl Iterator<Item = Option<usize>>) -> Option<usize> {
+    each.try_fold(0, |sum, items| {
+        Some(sum + items.filter(|items| *items <= LONG_WORK_ITEMS)?).filter(|sum| *sum <= TOGETHER_ITEMS)
     })
 }
 
@@ -148,7 +148,12 @@ impl Machine {
             Read::Values { keys, .. } => estimate().of_expired(keys),
             _ => 0,
         };
-        unless_long(reads.into_iter().map(|read| (read.is_long(), items(read)))).is_none()
+        unless_long(
+            reads
+                .into_iter()
+                .map(|read| (!read.is_long()).then(|| items(read))),
+        )
+        .is_none()
     }
 
     /// The items that values cause in the next log entry, with the requests that it may wake. `None`: the entry takes long.

@@ -48,7 +48,7 @@ pub(crate) enum Extent {
     Whole,
     /// As many as the argument after the key says. A negative count may exceed the size.
     Count,
-    /// As many as the option `COUNT` says. Without it, only a few.
+    /// As many as the option `COUNT` says, of the first value that exists. Without it, only a few.
     CountOption,
     /// The function gets the arguments, and a value that may have any type.
     Part(fn(&[Bytes], ValueRef<'_>) -> usize),
@@ -279,6 +279,13 @@ impl<'a> Estimate<'a> {
         let sum = |each: &dyn Fn(ValueRef<'_>) -> usize| {
             command.values(keyspace).map(each).fold(0, usize::saturating_add)
         };
+        let within = |extent: Extent, items: fn(usize, ValueRef<'_>) -> usize| {
+            let each = |value: ValueRef<'_>| items(extent.of(args, value), value);
+            match extent {
+                Extent::CountOption => command.values(keyspace).next().map_or(0, each),
+                _ => sum(&each),
+            }
+        };
         let own = match work {
             Work::Arguments => {
                 self.unseen = self.unseen.max(command.items() / ITEM_VISITS);
@@ -297,8 +304,8 @@ impl<'a> Estimate<'a> {
                 let count = magnitude(args.get(1)).unwrap_or(0);
                 count.max(sum(&|value| items_for(count, value)))
             }
-            Work::Visits(extent) => sum(&|value| visits_for(extent.of(args, value), value)),
-            Work::Handles(extent) => sum(&|value| items_for(extent.of(args, value), value)),
+            Work::Visits(extent) => within(extent, visits_for),
+            Work::Handles(extent) => within(extent, items_for),
             // A flat string is copied. Of one in chunks, only the new ones are written.
             Work::Extends(end) => match command.values(keyspace).find_map(ValueRef::as_str) {
                 Some(text @ Text::Chunks(_)) => end(command).saturating_sub(text.len()) / ITEM_BYTES,

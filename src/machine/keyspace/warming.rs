@@ -16,12 +16,14 @@ use quorate_base::slot::slot_of_name;
 
 /// With fewer keys it doesn't pay.
 const KEYS_MIN: usize = 4;
+/// More keys would displace each other from the cache.
+const KEYS_MAX: usize = 16 << 10;
 
 type Some64<T> = SmallVec<[T; 64]>;
 
 impl Keyspace {
     pub(crate) fn warm(&self, keys: &[&Bytes]) {
-        if keys.len() < KEYS_MIN {
+        if !(KEYS_MIN..=KEYS_MAX).contains(&keys.len()) {
             return;
         }
         let slots = keys.iter().filter_map(|key| {

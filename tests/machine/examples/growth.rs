@@ -46,8 +46,8 @@ fn factor(growth: Growth) -> f64 {
 }
 
 #[inline(never)]
-fn counted(world: &mut World, case: &Case) -> Reply {
-    std::hint::black_box(world.run(case))
+fn counted(work: &mut dyn FnMut() -> Reply) -> Reply {
+    std::hint::black_box(work())
 }
 
 /// Runs a case once. Returns the estimate, if a node relies on it in this context.
@@ -59,7 +59,7 @@ fn run_case(world: &mut World, case: &Case, context: Context) -> Option<usize> {
     }
     world.within(context, case, |world| {
         let items = (!is_lua && context != Context::Across).then(|| world.estimate(case));
-        let reply = counted(world, case);
+        let reply = counted(&mut || world.run(case));
         assert!(!reply.is_error(), "{}, {context:?}: {reply:?}", case.example);
         items
     })
@@ -106,6 +106,17 @@ fn run_examples() {
     for example in chosen() {
         let cases_in = |worlds: &[World; 2]| worlds.each_ref().map(|world| world.case(example));
         let (of_small, of_large) = (cases_in(&small), is_flat(&example).then(|| cases_in(&large)));
+        // A node's own thread makes the estimate for each key, and at these sizes the command would hide its cost.
+        if of_small[1].command.keys() >= UNPACKED {
+            for (world, case) in small.iter().zip(&of_small) {
+                counted(&mut || Reply::count(world.estimate(case)));
+            }
+            println!(
+                "\n{MARK}{example}, its estimate\t{}\t{}",
+                factor(Growth::Linear),
+                usize::MAX
+            );
+        }
         for context in contexts(&of_small[0]) {
             let growth = allowed(&mut small[1], &of_small[1], context);
             let (worlds, cases) = match &of_large {
