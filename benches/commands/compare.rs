@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use test_support::examples::{self, Example, UNPACKED};
+use test_support::examples::{self, Example, Growth, UNPACKED};
 use test_support::nodes::NODES;
 
 use meter::Meter;
@@ -21,8 +21,10 @@ use servers::{Cluster, Redis};
 const USAGE: &str = "usage: cargo bench --profile extended --bench commands -- QUORATE [--redis PROGRAM] [--n N] [--filter TEXT]… [--no-cgroup]";
 const PROBE_EVERY: Duration = Duration::from_millis(250);
 const RATIO_AIM: f64 = 3.0;
-/// An example with a higher ratio is measured three times, since a snapshot or a probe may have fallen into its interval.
+/// An example with a higher ratio is measured five more times, since a snapshot or a probe may have fallen into its interval.
 const RATIO_MAX: f64 = 10.0;
+/// About the processor time for a round of consensus. If Redis needs less for a single request, those five turns have ten times the input.
+const ROUND_S: f64 = 0.0005;
 
 struct Options {
     quorate: Option<PathBuf>,
@@ -107,14 +109,18 @@ fn measure_all(options: &Options, cluster: &Cluster, current: &Mutex<String>) ->
         }
         eprintln!("{name}");
         *current.lock().expect("no holder panics") = name;
-        let mut turn = || Row {
+        let mut turn = |n| Row {
             example,
-            quorate: quorate.measure(example, options.n),
-            redis: redis.measure(example, options.n),
+            quorate: quorate.measure(example, n),
+            redis: redis.measure(example, n),
         };
-        let mut turns = vec![turn()];
+        let mut turns = vec![turn(options.n)];
         if turns[0].ratio() > RATIO_MAX {
-            turns.extend([turn(), turn()]);
+            let is_brief =
+                example.growth == Growth::Linear && turns[0].redis.as_ref().is_ok_and(|took| *took < ROUND_S);
+            turns = [if is_brief { 10 * options.n } else { options.n }; 5]
+                .map(turn)
+                .into();
             turns.sort_by(|a, b| a.ratio().total_cmp(&b.ratio()));
         }
         let failed = turns.iter().position(|row| row.quorate.is_err());

@@ -132,6 +132,8 @@ impl Meter {
             for requests in examples::setup(&names, n).chunks(PIPELINE) {
                 self.send(&encode(requests), requests.len())?;
             }
+            // A write frees the recorded reply to the one before, which isn't the example's work.
+            self.call(vec!["DEL".into(), "none".into()])?;
         }
         self.loaded = (!example.spec.may_write()).then_some((names, n));
         Ok(())
@@ -155,14 +157,18 @@ impl Meter {
                 Bytes::new()
             }
         };
-        let requests: Vec<Words> = (1..=rounds)
+        let mut requests: Vec<Words> = (1..=rounds)
             .map(|round| example.request(n, round, &mut ask))
             .collect();
         asked?;
+        if rounds > 1 && example.ends_pipeline() {
+            requests.insert(0, vec!["MULTI".into()]);
+            requests.push(vec!["EXEC".into()]);
+        }
         let (bytes, mut reply) = (encode(&requests), Ok(Reply::Nil));
         self.settle();
         let (used, seconds) = during(&self.pids.clone(), || {
-            reply = self.send(&bytes, rounds);
+            reply = self.send(&bytes, requests.len());
             self.settle();
         });
         reply?;

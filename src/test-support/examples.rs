@@ -5,7 +5,7 @@
 //! | word | stands for |
 //! |---|---|
 //! | `list`, `set2`, `set:#` … | a key of [`FIXTURES`]. Other keys, such as `new` and `none`, don't exist. |
-//! | `N`, `-N`, `N+1`, `N/2`, `N*64` | a number |
+//! | `N`, `-N`, `N+1`, `N/2`, `N/10+1` | a number, computed from left to right |
 //! | `(a b)`, `(a b)/10` | these words N times, or a tenth as often |
 //! | `#` within a word | the number of the repetition, from 1: of the group, or else of the whole command |
 //! | `m7`, `m#`, `mN/2`, `[m7` | that member of the fixtures: the number in 56 digits |
@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_machine::commands::{Across, COMMANDS, Spec};
+use quorate_machine::commands::{Across, COMMANDS, Command, Spec, Touches, parse};
 
 /// From this N on, no fixture of N elements is packed.
 pub const UNPACKED: usize = 20;
@@ -135,6 +135,14 @@ impl Example {
             .collect()
     }
 
+    /// Whether a pipeline of such requests takes a round of consensus for each: they may block, or write to all shards.
+    pub fn ends_pipeline(&self) -> bool {
+        let words = self.request(UNPACKED, 1, |_| Bytes::new());
+        let is_alone =
+            |command: Command| command.waits().is_some() || command.touches() == Touches::Everything;
+        self.spec.may_write() && parse(self.spec, &words[1..]).is_ok_and(is_alone)
+    }
+
     /// The request for its repetition `round`, from 1. `ask` runs a command on the fixtures, and returns the reply as text.
     pub fn request(&self, n: usize, round: usize, mut ask: impl FnMut(Words) -> Bytes) -> Words {
         let (mut words, mut replies) = (expand(&self.to_string(), n, round), BTreeMap::new());
@@ -222,10 +230,10 @@ fn word(text: String, n: usize) -> String {
 
 fn number(text: &str, n: usize) -> Option<usize> {
     let term = |text: &str| if text == "N" { Some(n) } else { text.parse().ok() };
-    let Some(at) = text.bytes().position(|byte| matches!(byte, b'+' | b'*' | b'/')) else {
+    let Some(at) = text.bytes().rposition(|byte| matches!(byte, b'+' | b'*' | b'/')) else {
         return term(text);
     };
-    let (left, right) = (term(&text[..at])?, term(&text[at + 1..])?);
+    let (left, right) = (number(&text[..at], n)?, term(&text[at + 1..])?);
     Some(match &text[at..=at] {
         "+" => left + right,
         "*" => left * right,
