@@ -63,13 +63,12 @@ impl BlockedClients {
     }
 
     /// Adds a client to the wait queues of these keys, and returns when it is called. `waited` is how long it has
-    /// waited already. With `anew`, the client is also called at once if a key has a value of the wrong type, so that
-    /// its command returns the error, or is a lock that it holds already.
+    /// waited already. With `anew`, the client is called at once if one of the keys [answers](quorate_machine::Shard::answers) it.
     pub(crate) async fn wait(
         &self,
         group: Group,
         id: WaiterId,
-        keys: Vec<(Bytes, Need)>,
+        mut keys: Vec<(Bytes, Need)>,
         waited: Duration,
         anew: bool,
     ) -> PeerReply {
@@ -84,17 +83,20 @@ impl BlockedClients {
             let mut all = self.inner.queues.lock();
             let queues = all.entry(group.id()).or_default();
             let time = (self.inner.clock)();
-            let refused = anew
-                && group.peek(|machine| {
-                    let shard = machine.as_shard();
-                    let refuses = |(key, need): &(Bytes, Need)| {
-                        shard.is_some_and(|shard| shard.refuses(key, need, time))
-                    };
-                    keys.iter().any(refuses)
-                });
+            let ready = group.peek(|machine| {
+                let shard = machine.as_shard().filter(|_| anew)?;
+                keys.iter()
+                    .position(|(key, need)| shard.answers(key, need, time, || queues.clients(key).is_empty()))
+            });
+            // If its command finds nothing after all, the client joins all queues then.
+            if let Some(at) = ready {
+                keys = vec![keys.swap_remove(at)];
+            }
             let changed = queues.join(id, keys, since, call);
             serve(queues, &group, &changed, time);
-            if refused && let Some(call) = queues.call_now(id, now) {
+            if ready.is_some()
+                && let Some(call) = queues.call_now(id, now)
+            {
                 // Fails if the client is just leaving. Its `Leave` request follows.
                 let _ = call.send(());
             }

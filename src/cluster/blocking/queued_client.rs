@@ -44,7 +44,7 @@ pub struct QueuedClient {
 }
 
 struct At {
-    keys: Vec<(Bytes, Need)>,
+    keys: Arc<Vec<(Bytes, Need)>>,
     /// The node that was asked last.
     node: Arc<Mutex<NodeId>>,
 }
@@ -54,15 +54,21 @@ impl QueuedClient {
     #[must_use]
     pub fn join(waits: &Waits, since: Instant, id: WaiterId, ring: &Ring, router: &Router) -> QueuedClient {
         let mut shards: BTreeMap<GroupId, At> = BTreeMap::new();
+        // Copied: a slice would keep the request's whole buffer in memory during the wait.
+        let mut names = Vec::with_capacity(waits.keys.iter().map(|(key, _)| key.len()).sum());
+        waits
+            .keys
+            .iter()
+            .for_each(|(key, _)| names.extend_from_slice(key));
+        let mut names = Bytes::from(names);
         for (key, need) in &waits.keys {
             let group = GroupId::Shard(ring.shard_of(key));
             let leader = || Arc::new(Mutex::new(router.leader(group)));
             let at = shards.entry(group).or_insert_with(|| At {
-                keys: Vec::new(),
+                keys: Arc::default(),
                 node: leader(),
             });
-            // Copied: a slice would keep the request's whole buffer in memory during the wait.
-            at.keys.push((Bytes::copy_from_slice(key), need.clone()));
+            Arc::make_mut(&mut at.keys).push((names.split_to(key.len()), need.clone()));
         }
         let mut maps = router.map().watch();
         // The ring may be older than this map.
@@ -86,7 +92,7 @@ impl QueuedClient {
                 id: self.id,
                 since: self.since,
                 group,
-                keys: at.keys.clone(),
+                keys: Arc::clone(&at.keys),
                 node: Arc::clone(&at.node),
                 anew,
             };
@@ -126,14 +132,14 @@ impl QueuedClient {
         self.asked.clear();
         let before = std::mem::take(&mut self.shards);
         for (&group, at) in &before {
-            for (key, need) in &at.keys {
+            for (key, need) in at.keys.iter() {
                 let group = shard_of(key, group);
                 let node = before.get(&group).map(|at| Arc::clone(&at.node));
                 let at = self.shards.entry(group).or_insert_with(|| At {
-                    keys: Vec::new(),
+                    keys: Arc::default(),
                     node: node.unwrap_or_else(|| Arc::new(Mutex::new(self.router.leader(group)))),
                 });
-                at.keys.push((key.clone(), need.clone()));
+                Arc::make_mut(&mut at.keys).push((key.clone(), need.clone()));
             }
         }
         for (group, at) in before {
@@ -182,7 +188,7 @@ struct Waiting {
     id: WaiterId,
     since: Instant,
     group: GroupId,
-    keys: Vec<(Bytes, Need)>,
+    keys: Arc<Vec<(Bytes, Need)>>,
     node: Arc<Mutex<NodeId>>,
     /// True until a leader has probably put the client into its queue.
     anew: bool,
@@ -213,7 +219,7 @@ impl Waiting {
     async fn wait_at(&mut self, node: NodeId) -> Option<Result<PeerReply, (Failure, bool)>> {
         let request = PeerRequest::Wait {
             waiter: self.id,
-            keys: self.keys.clone(),
+            keys: self.keys.to_vec(),
             waited_us: u64::try_from(self.since.elapsed().as_micros()).unwrap_or(u64::MAX),
             anew: self.anew,
         };

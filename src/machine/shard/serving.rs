@@ -8,13 +8,14 @@ use bytes::Bytes;
 
 use super::Shard;
 use super::yielding::{ENTRY_DELETED, Yield, elements};
-use crate::commands::{CALLED_MAX, Call, Command, Need, Tag, Touches};
+use crate::commands::{CALLED_MAX, Call, Command, Estimate, Need, Tag, Touches};
 use crate::keyspace::Stored;
 use crate::overlay::Overlay;
 use crate::request::{Body, Condition, Mode, Request};
 use crate::rules::Rules;
 use crate::values::ValueRef;
 use crate::writes::{Writes, Written};
+use quorate_base::limits::LONG_WORK_ITEMS;
 use quorate_base::{Millis, Mutant, mutant};
 
 /// A key that expires sooner may be gone before a woken client has run its command.
@@ -27,10 +28,13 @@ impl Shard {
         need.served_by(self.live(key, now), now.max(self.head.time))
     }
 
-    /// Whether a command with this need doesn't wait: the key has a value of the wrong type, or is a lock that its owner holds already.
+    /// Whether a command with this need doesn't wait: the key has a value of the wrong type, is a lock that its owner holds already, or has
+    /// something for it while it `is_first` in the queue.
     #[must_use]
-    pub fn refuses(&self, key: &[u8], need: &Need, now: Millis) -> bool {
-        self.live(key, now).is_some_and(|value| !need.suits(value))
+    pub fn answers(&self, key: &[u8], need: &Need, now: Millis, is_first: impl Fn() -> bool) -> bool {
+        let serves = |value| *need != Need::Turn && need.served_by(Some(value), now.max(self.head.time)) > 0;
+        self.live(key, now)
+            .is_some_and(|value| !need.suits(value) || serves(value) && is_first())
     }
 
     /// `None` if no client waits for any key.
@@ -41,6 +45,8 @@ impl Shard {
             view: Overlay::new(&self.keyspace, self.head.time, 0),
             served: BTreeMap::new(),
             sources: BTreeSet::new(),
+            estimate: Estimate::new(&self.keyspace).at(self.head.time),
+            work: 0,
         })
     }
 
@@ -60,6 +66,9 @@ pub struct Preview<'a> {
     served: BTreeMap<Bytes, usize>,
     /// All keys of the commands that write a wanted key, such as the source of an `LMOVE`.
     sources: BTreeSet<Bytes>,
+    estimate: Estimate<'a>,
+    /// The items that values have caused in the current request.
+    work: usize,
 }
 
 /// The clients that a write has to let go first: it waits until the number of those that have left the key is no longer in the range.
@@ -147,9 +156,10 @@ impl Preview<'_> {
     ///
     /// A prepare or a request with conditions never waits. It gets a [`Yield`] that refuses it, if its gateway has offered that.
     pub fn add(&mut self, request: &mut Request) -> Option<Ahead> {
-        if request.is_long() || self.shard.takes_long(request.commands()) {
+        if request.is_long() {
             return None;
         }
+        self.work = 0;
         match &mut request.body {
             Body::Run {
                 commands,
@@ -274,14 +284,11 @@ impl Preview<'_> {
         let before: Vec<(Due, Bytes)> = before.filter(|(due, _)| due.is_any()).collect();
         // While this copy exists, the commands have to copy what they change.
         let writes = (!before.is_empty()).then(|| self.view.writes.clone());
-        for command in commands {
-            if self.matters(command) {
-                command.run(&mut self.view);
-            }
-        }
+        let unseen = self.run_short(commands);
         let has_lost = |(before, key): &(Due, Bytes)| {
             let due = self.due(key);
-            due.is_less_than(before)
+            unseen.contains(key)
+                || due.is_less_than(before)
                 || due.has_not_grown(before) && commands.iter().any(|one| pushes_to(one, key))
         };
         let (due, key) = before.into_iter().find(has_lost)?;
@@ -292,6 +299,27 @@ impl Preview<'_> {
             key,
             left: left..left + served + due.clients.iter().sum::<usize>(),
         })
+    }
+
+    /// Runs the commands that matter. This is the node's own thread, so it leaves out those that would take long, and returns the wanted
+    /// keys from which these may take something.
+    fn run_short(&mut self, commands: &[Command]) -> BTreeSet<Bytes> {
+        let mut unseen = BTreeSet::new();
+        for command in commands {
+            if !self.matters(command) {
+                continue;
+            }
+            let work = self
+                .work
+                .saturating_add(self.estimate.of(std::slice::from_ref(command)));
+            if work <= LONG_WORK_ITEMS {
+                self.work = work;
+                command.run(&mut self.view);
+            } else if !only_adds(command) {
+                unseen.extend(self.wanted_by(command));
+            }
+        }
+        unseen
     }
 
     /// Shows the key as the transaction that has locked it will leave it. But one that takes something is mostly a woken client's, and may
