@@ -75,14 +75,23 @@ pub struct Keyspace {
     pub(crate) open: Open,
 }
 
-/// Large values that were removed, and whole databases: their slots and indexes. Freeing one takes milliseconds, so another thread does it.
+/// Large values and replies that were removed, and the slots and indexes of databases. Freeing one takes milliseconds, so another thread does it.
 #[derive(Debug, Clone, Default)]
-pub struct Garbage(Vec<Value>, Vec<Arc<Slot>>, Vec<Expiries>);
+pub struct Garbage(
+    Vec<Value>,
+    Vec<Arc<Slot>>,
+    Vec<Expiries>,
+    Vec<Arc<crate::Response>>,
+);
 
 impl Garbage {
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty() && self.1.is_empty()
+        self.0.is_empty() && self.1.is_empty() && self.3.is_empty()
+    }
+
+    pub(crate) fn add_replies(&mut self, replies: impl Iterator<Item = Arc<crate::Response>>) {
+        self.3.extend(replies);
     }
 
     fn add(&mut self, old: Option<Value>) {

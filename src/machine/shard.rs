@@ -25,6 +25,7 @@ mod first_phase;
 mod head;
 pub(crate) mod listing;
 pub(crate) mod parked;
+mod recorded;
 pub(crate) mod recovery;
 pub(crate) mod removals;
 pub(crate) mod replies;
@@ -46,12 +47,13 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::head::Head;
 use self::parked::Parked;
+use self::recorded::Answered;
 use self::warming::warm;
 use super::Command;
 use super::functions::Libraries;
+use super::keyspace::Keyspace;
 use super::keyspace::interest::WriteWatch;
 use super::keyspace::tally::Tally;
-use super::keyspace::{Garbage, Keyspace};
 use super::locks::{Locks, Scope, scope_of};
 use super::request::{Age, Batch, Body, Condition, No, Prepared, Refusal, Request, Response, Ticket, Vote};
 use super::rules::Rules;
@@ -89,13 +91,6 @@ pub enum Fate {
     Refused,
 }
 
-/// The state of a request in the reply table.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) enum Answered {
-    Done(Response),
-    Parked(Ticket),
-}
-
 #[derive(Debug, Clone, Default)]
 pub struct Shard {
     pub(super) keyspace: Keyspace,
@@ -107,6 +102,8 @@ pub struct Shard {
     is_partial: bool,
     /// See `script_time.rs`.
     script_time: Micros,
+    /// Keeps them when the reply table forgets them, until they are taken as garbage.
+    large_replies: Vec<Arc<Response>>,
 }
 
 /// The log entry that is being applied, and the responses so far.
@@ -131,6 +128,7 @@ impl Shard {
         Shard {
             is_partial: slots.are_partial(),
             script_time: script_time::end_of(head.time),
+            large_replies: Vec::new(),
             keyspace,
             head,
             libraries,
@@ -141,10 +139,6 @@ impl Shard {
     #[must_use]
     pub fn parts(&self) -> (&Keyspace, &Head) {
         (&self.keyspace, &self.head)
-    }
-
-    pub(super) fn take_garbage(&mut self) -> Garbage {
-        self.keyspace.take_garbage()
     }
 
     #[must_use]
@@ -228,7 +222,7 @@ impl Shard {
         match self.head.sessions.get(id) {
             None => Fate::Unknown,
             Some(Answered::Parked(_)) => Fate::Waits,
-            Some(Answered::Done(Response::Replies(_))) => Fate::Executed,
+            Some(Answered::Done(response)) if matches!(**response, Response::Replies(_)) => Fate::Executed,
             // Remembered, so that no copy of the request is executed later.
             Some(Answered::Done(_)) => Fate::Refused,
         }
@@ -346,7 +340,7 @@ impl Shard {
         let Some(id) = request.id else { return false };
         let response = match self.head.sessions.look_up(id, request.below, self.head.time) {
             Known::New => return false,
-            Known::Seen(Answered::Done(response)) => response.clone(),
+            Known::Seen(Answered::Done(response)) => Response::clone(response),
             Known::Seen(&Answered::Parked(first)) => {
                 self.head.parked.join(first, ticket);
                 if matches!(request.body, Body::Withdraw) && self.keyspace.rules >= Rules::PARKED_WITHDRAWN {
@@ -398,7 +392,7 @@ impl Shard {
             {
                 self.head.sessions.forget(id);
             }
-            Some(id) => self.head.sessions.record(id, Answered::Done(response)),
+            Some(id) => self.record(id, response),
             None => {}
         }
     }

@@ -61,7 +61,7 @@ impl Shard {
                 Answered::Done(response) => Some(Arrival::Reply {
                     id: RequestId { session, seq },
                     below,
-                    response: response.clone(),
+                    response: (**response).clone(),
                 }),
                 // It is refused, and may be executed by the new shard.
                 Answered::Parked(_) => None,

@@ -286,7 +286,7 @@ impl Shard {
             Known::Seen(Answered::Parked(_)) | Known::Finished => false,
         };
         if is_news {
-            self.head.sessions.record(id, Answered::Done(response));
+            self.record(id, response);
         }
     }
 
