@@ -146,8 +146,8 @@ pub enum Left {
     NeedsAll,
     /// It has written something, and then met a limit that Redis doesn't have. Tells which.
     Limit(&'static str),
-    /// Its results don't fit into [`RunContext::room`].
-    Memory,
+    /// Its results don't fit into [`RunContext::room`]. Has [`Overlay::deferred`].
+    Memory(Option<u64>),
 }
 
 /// Runs a script or a function on `view`, which has the values of all [`RunContext::known`] keys and takes the writes.
@@ -191,7 +191,7 @@ fn perform(command: &Command, view: &mut Overlay<'_>, around: &RunContext<'_>) -
     }
     let reply = command.run(view);
     if view.is_out_of_room() {
-        return Ran::Left(Left::Memory);
+        return Ran::Left(Left::Memory(view.deferred()));
     }
     around.effects.borrow_mut().note(&command, &reply, view);
     let reply = match command.plain() {

@@ -31,6 +31,7 @@ pub struct Scratch {
     records: bool,
     effects: Effects,
     published: Vec<Publication>,
+    claimed: u64,
 }
 
 impl Scratch {
@@ -48,6 +49,7 @@ impl Scratch {
             records,
             effects: Effects::default(),
             published: Vec::new(),
+            claimed: 0,
         }
     }
 
@@ -78,6 +80,7 @@ impl Scratch {
         let replies: Vec<Reply> = commands.into_iter().map(run).collect::<Option<_>>()?;
         let failed = Optimistic::rolls_back(strict, &replies);
         if failed.is_none() {
+            self.claimed += view.claimed();
             self.published.extend(view.take_published());
             let writes = std::mem::take(&mut view.writes);
             self.effects.extend(effects.take(), &writes);
@@ -94,6 +97,12 @@ impl Scratch {
     pub fn may_run(&self, conditions: &[Condition]) -> bool {
         let mut keys = conditions.iter().filter_map(Condition::key);
         mutant::is(Mutant::WatchedWritesUnseen) || !keys.any(|key| self.effects.includes(key))
+    }
+
+    /// The memory that the transactions have claimed for their results.
+    #[must_use]
+    pub fn claimed(&self) -> u64 {
+        self.claimed
     }
 
     /// Whether any transaction has written something.

@@ -121,6 +121,63 @@ fn without_maxmemory_writes_are_refused_before_a_nodes_memory_is_full_and_taken_
 }
 
 #[test]
+fn a_cache_in_a_full_machine_evicts_for_a_large_result() {
+    let (nodes, root) = start("allkeys-lru");
+    let mut client = nodes.client_for_slow_scripts(3);
+    let fill = |client: &mut Client| {
+        for n in 0..60 {
+            assert!(
+                call(client, &["SETRANGE", &format!("k{n}"), "1000000", "x"])
+                    .number()
+                    .is_some()
+            );
+        }
+    };
+    fill(&mut client);
+    left(root.path(), CONTAINER / 5);
+    eventually("the cache is at its limit", TIMEOUT, || {
+        call(&mut client, &["SETRANGE", "more", "1000000", "x"]);
+        call(&mut client, &["APPEND", "more", "x"]);
+        (info(&mut client, "evicted_keys") > 0).then_some(())
+    });
+    let script = "return redis.call('SETRANGE', KEYS[1], 9999999, 'x')";
+    for request in [
+        ["SETRANGE", "large", "9999999", "x"],
+        ["EVAL", script, "1", "large"],
+    ] {
+        assert_eq!(call(&mut client, &request), Reply::Int(10_000_000), "{request:?}");
+        call(&mut client, &["DEL", "large"]);
+        eventually("the cache is full again", TIMEOUT, || {
+            fill(&mut client);
+            (call(&mut client, &["DBSIZE"]).number() > Some(55)).then_some(())
+        });
+    }
+    let reply = call(&mut client, &["SETRANGE", "large", "30000000", "x"]);
+    assert_eq!(
+        reply,
+        Reply::Error(OOM.into()),
+        "most of the cache would have to go"
+    );
+}
+
+#[test]
+fn a_result_has_to_fit_into_the_smallest_machine_also_below_maxmemory() {
+    let (nodes, root) = start("noeviction");
+    let mut client = nodes.client(1);
+    assert!(call(&mut client, &["CONFIG", "SET", "maxmemory", "4mb"]).is_ok());
+    assert!(call(&mut client, &["SET", "other", &"v".repeat(10_000)]).is_ok());
+    left(root.path(), CONTAINER / 4 + 32 * MB);
+    for key in nodes.key_per_shard("k") {
+        eventually("each leader knows of the third machine", TIMEOUT, || {
+            let reply = call(&mut client, &["SETRANGE", &key, "30000000", "x"]);
+            call(&mut client, &["DEL", &key]);
+            let has_room = call(&mut client, &["SET", "small", "v"]).is_ok();
+            (has_room && matches!(reply, Reply::Error(why) if why.starts_with("OOM"))).then_some(())
+        });
+    }
+}
+
+#[test]
 fn what_was_deleted_may_be_written_again_although_no_more_memory_is_left_than_before() {
     // As much as is to stay free, and a little more.
     for free in [CONTAINER / 4 + 4096, CONTAINER / 5] {

@@ -172,6 +172,7 @@ fn a_result_that_outgrows_the_room_has_no_effect() {
     view.room = Room {
         soft: u64::MAX,
         hard: 100_000,
+        later: 100_000,
     };
     for command in commands {
         assert!(matches!(command.run(view), Reply::Error(why) if why.starts_with("OOM")));

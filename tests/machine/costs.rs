@@ -8,7 +8,7 @@ use quorate_machine::{
 use test_support::mutants::mutate;
 use test_support::rng::Rng;
 use test_support::talk::{
-    SHARD, Talk, attempt, batch, commands_of, finish, first_phase, int, prepare, refused, run, run_if,
+    SHARD, Talk, attempt, batch, commands_of, finish, first_phase, int, prepare, refused, run, run_if, txn,
 };
 
 const BITMAP: u64 = 100_000;
@@ -21,7 +21,11 @@ fn with_bitmap() -> Talk {
 
 fn room(talk: &Talk, soft: u64, hard: u64) -> Request {
     Request::anonymous(Body::Room {
-        room: Room { soft, hard },
+        room: Room {
+            soft,
+            hard,
+            later: hard,
+        },
         from: talk.state().bytes(),
     })
 }
@@ -100,6 +104,61 @@ fn results_that_a_transaction_has_dropped_again_dont_count() {
             "{text}: {responses:?}"
         );
     }
+}
+
+#[test]
+fn a_result_that_others_have_left_no_room_for_comes_again() {
+    let (small, large) = ("BITOP NOT first day", "SETRANGE second 250000 x");
+    let after_small = |request| {
+        within(
+            &mut with_bitmap(),
+            u64::MAX,
+            3 * BITMAP,
+            vec![run(small), request],
+        )
+        .remove(1)
+    };
+    assert_eq!(after_small(run(large)), refused(Refusal::Moved));
+    assert_eq!(after_small(pipeline(large)), refused(Refusal::Moved));
+    assert_eq!(after_small(pipeline(&format!("INCR n; {large}; INCR n"))), int(1));
+    assert_eq!(
+        after_small(first_phase(prepare(attempt(1, 1), large))),
+        Response::Vote(Vote::No(No::Moved))
+    );
+    assert!(is_out_of_memory(&after_small(run("SETRANGE second 350000 x"))));
+}
+
+#[test]
+fn a_long_write_waits_for_the_clients_whose_elements_it_may_take() {
+    let mut talk = Talk::shard();
+    talk.run(&format!("ZADD z {}", repeated("# m#", 3000).replace(';', " ")));
+    let interest = talk.machine.interest().expect("a shard");
+    interest.want(&"z".into(), vec![(quorate_machine::commands::Need::SortedSet, 1)]);
+    for (text, waits) in [
+        ("ZPOPMIN z 3000", true),
+        ("SETBIT b 100000000 1; DEL z", true),
+        ("SETBIT b 100000000 1; ZPOPMIN z", false),
+    ] {
+        let mut preview = talk.state().preview().expect("a client waits");
+        assert_eq!(preview.add(&mut run(text)).is_some(), waits, "{text}");
+    }
+}
+
+#[test]
+fn a_large_reply_becomes_garbage_when_it_is_forgotten() {
+    let mut talk = Talk::shard();
+    talk.run(&format!("RPUSH list {}", repeated("#", 20_001).replace(';', " ")));
+    let mut has_garbage = |seq, text| {
+        talk.ask(Request {
+            id: Some(txn(seq)),
+            below: seq,
+            ..pipeline(text)
+        });
+        !talk.machine.take_garbage().is_empty()
+    };
+    has_garbage(1, "LPOP list 20000");
+    assert!(has_garbage(2, "INCR n"));
+    assert!(!has_garbage(3, "INCR n"));
 }
 
 #[test]

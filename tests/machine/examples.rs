@@ -82,6 +82,7 @@ fn a_write_stays_within_its_arguments_and_the_room_or_has_no_effect() {
             Room {
                 soft: ROOM,
                 hard: ROOM,
+                later: ROOM,
             },
             before.bytes(),
         );

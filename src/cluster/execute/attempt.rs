@@ -187,7 +187,11 @@ impl Node {
             Done::Waits => Tried::Skipped,
             Done::Left(Left::NeedsAll) => Tried::NeedsAll,
             Done::Left(Left::Limit(why)) if job.is_alone => failed(why),
-            Done::Left(Left::Memory) if job.is_alone => Tried::Failed(Error::OutOfMemory),
+            Done::Left(Left::Memory(Some(bytes))) if job.is_alone => {
+                self.node_state().memory.make_room_for(bytes);
+                Tried::Error(Error::moved())
+            }
+            Done::Left(Left::Memory(None)) if job.is_alone => Tried::Failed(Error::OutOfMemory),
             Done::Left(_) => Tried::Unfinished,
             Done::Killed => {
                 let ms = self.settings().script_time_limit().as_millis();

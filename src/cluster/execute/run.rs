@@ -81,7 +81,7 @@ pub(super) enum Done {
     Left(Left),
     /// Its script was killed, or has taken too long.
     Killed,
-    /// The batch had no time for it, or has written a key that it watches.
+    /// The batch had no time or memory for it, or has written a key that it watches.
     Waits,
 }
 
@@ -288,10 +288,12 @@ impl Run {
         for task in &self.tasks {
             let began = Instant::now();
             let last_start = *last_start.get_or_insert(began + START_MAX);
-            if spent > BATCH_INSTRUCTIONS_MAX || began > last_start || !scratch.may_run(&task.conditions) {
+            let may_run =
+                spent <= BATCH_INSTRUCTIONS_MAX && began <= last_start && scratch.may_run(&task.conditions);
+            let Some(room) = self.room.after(scratch.claimed()).filter(|_| may_run) else {
                 done.push((Done::Waits, Vec::new()));
                 continue;
-            }
+            };
             let budget = self.budget(task, values, place, began);
             let most = budget.left();
             let around = RunContext {
@@ -304,7 +306,7 @@ impl Run {
                 random: Cell::new(Random::at(task.seed)),
                 effects: RefCell::default(),
                 needs_memory: Cell::default(),
-                room: self.room,
+                room,
             };
             let ran = run_one(task, &around, values, scratch, peaks, last_start);
             // One that had to leave has nothing left of its budget.

@@ -133,12 +133,13 @@ impl Evictor {
         let older = map.nodes.keys().filter(|node| !is_current(&self.router, **node));
         let older =
             older.filter_map(|node| Some((*node, inner.fullnesses.tightest_other([node].into_iter())?)));
-        let mut all = inner
-            .fullnesses
-            .mine()
-            .map(|mine| (inner.me, mine))
-            .into_iter()
-            .chain(older);
+        let own = inner.fullnesses.own().map(|mut mine| {
+            if mine.by_machine {
+                mine.used += self.memory.kept_free();
+            }
+            (inner.me, mine)
+        });
+        let mut all = own.chain(older);
         all.find_map(|(node, fullness)| Some((node, self.need_of(fullness, wanted)?)))
     }
 

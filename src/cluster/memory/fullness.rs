@@ -85,7 +85,8 @@ pub(crate) struct Fullnesses {
     settings: Settings,
     used: Used,
     guard: Guard,
-    heard: Arc<Mutex<BTreeMap<NodeId, Heard>>>,
+    /// By node and [`Fullness::by_machine`].
+    heard: Arc<Mutex<BTreeMap<(NodeId, bool), Heard>>>,
     acting: Arc<RwLock<()>>,
     /// The log says that `maxmemory` is reached, and not yet that there is room again.
     told: Arc<AtomicBool>,
@@ -151,7 +152,9 @@ impl Fullnesses {
     pub(super) fn of_others<'a>(&self, members: impl Iterator<Item = &'a NodeId>) -> Vec<Fullness> {
         let here = self.used.get();
         let heard = self.heard.lock();
-        let others = members.filter_map(|node| heard.get(node));
+        let others = members
+            .flat_map(|&node| heard.range((node, false)..=(node, true)))
+            .map(|(_, heard)| heard);
         let others = others.filter(|heard| heard.at.elapsed() < HEARD_LASTS && heard.report.limit > 0);
         others.map(|heard| heard.by_now(here)).collect()
     }
@@ -159,13 +162,14 @@ impl Fullnesses {
     /// Takes in a report of another node.
     pub(crate) fn hear(&self, node: NodeId, report: Fullness) {
         let mut all = self.heard.lock();
-        let heard = Heard::new(report, self.used.get(), all.get(&node));
-        all.insert(node, heard);
+        let key = (node, report.by_machine);
+        let heard = Heard::new(report, self.used.get(), all.get(&key));
+        all.insert(key, heard);
     }
 
-    /// Drops the last report of another node.
-    pub(crate) fn forget(&self, node: NodeId) {
-        self.heard.lock().remove(&node);
+    /// Drops the last report of another node about its `maxmemory`.
+    pub(crate) fn forget_maxmemory(&self, node: NodeId) {
+        self.heard.lock().remove(&(node, false));
     }
 
     /// Must be held by evictions and reports, which follow the settings. `None`: the settings are changing.
@@ -173,19 +177,18 @@ impl Fullnesses {
         Arc::clone(&self.acting).try_read_owned().ok()
     }
 
-    async fn tell(&self, nodes: &[NodeId], me: NodeId, router: &Router) {
-        let none = Fullness {
-            used: 0,
-            limit: 0,
-            by_machine: false,
-        };
-        let mine = self.mine().unwrap_or(none);
-        let request = PeerRequest::Memory(MemoryRequest::Full(me, mine));
+    async fn tell(mut reports: Vec<Fullness>, nodes: &[NodeId], me: NodeId, router: &Router) {
+        // A node of 0.2.0 keeps only the last one.
+        reports.sort_by_key(Fullness::share);
+        let request = |report| PeerRequest::Memory(MemoryRequest::Full(me, report));
+        let requests: Vec<_> = reports.into_iter().map(request).collect();
         let until = Instant::now() + HEARD_LASTS;
-        let reply = nodes
-            .iter()
-            .map(|&node| router.ask_member(node, GroupId::Coordinator(0), &request, until));
-        join_all(reply).await;
+        let to_all = |request| {
+            nodes
+                .iter()
+                .map(move |&node| router.ask_member(node, GroupId::Coordinator(0), request, until))
+        };
+        join_all(requests.iter().flat_map(to_all).collect::<Vec<_>>()).await;
     }
 
     /// Logs when `maxmemory` has writes refused, and when that is over. `guard.rs` logs the same of the machine's memory.
@@ -219,14 +222,16 @@ impl Fullnesses {
 
     /// Reports to these nodes if this one is nearly full. To be called often.
     pub(crate) fn warn(&self, nodes: &[NodeId], me: NodeId, router: &Router) {
-        if self
-            .mine()
-            .is_some_and(|mine| mine.is_near() || self.is_small(mine))
+        let due: Vec<_> = self
+            .own()
+            .filter(|own| own.is_near() || self.is_small(*own))
+            .collect();
+        if !due.is_empty()
             && let Some(acting) = self.act()
         {
-            let (fullnesses, nodes, router) = (self.clone(), nodes.to_vec(), router.clone());
+            let (nodes, router) = (nodes.to_vec(), router.clone());
             quorate_host::spawn(async move {
-                fullnesses.tell(&nodes, me, &router).await;
+                Self::tell(due, &nodes, me, &router).await;
                 drop(acting);
             });
         }
@@ -238,7 +243,15 @@ impl Fullnesses {
         // Reports to nodes that don't answer in time expire after `HEARD_LASTS`.
         let settled = timeout(SETTLES_IN, async {
             drop(self.acting.write().await);
-            self.tell(nodes, me, router).await;
+            let mut reports: Vec<_> = self.own().collect();
+            if reports.iter().all(|report| report.by_machine) {
+                reports.push(Fullness {
+                    used: 0,
+                    limit: 0,
+                    by_machine: false,
+                });
+            }
+            Self::tell(reports, nodes, me, router).await;
         });
         if settled.await.is_err() {
             tracing::debug!("a node has not heard yet what the new settings come to");

@@ -161,6 +161,10 @@ impl Guard {
         self.inner.evicts.store(evicts, Ordering::Relaxed);
     }
 
+    pub(super) fn can_evict(&self) -> bool {
+        self.inner.evicts.load(Ordering::Relaxed)
+    }
+
     /// Whether memory is short and the keys have reached their limit.
     #[must_use]
     pub(crate) fn refuses(&self) -> bool {

@@ -17,6 +17,7 @@ mod uses;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -56,6 +57,8 @@ struct Inner {
     clock: Clock,
     map: KnownMap,
     waits: Mutex<Waits>,
+    /// See [`Memory::kept_free`].
+    for_results: Mutex<Option<(u64, Instant)>>,
     /// Notified when keys may have to be evicted.
     wake: Notify,
     fullnesses: Fullnesses,
@@ -85,6 +88,7 @@ impl Memory {
                 clock,
                 map,
                 waits: Mutex::default(),
+                for_results: Mutex::default(),
                 wake: Notify::new(),
                 guard,
                 linked: Mutex::default(),
@@ -154,7 +158,7 @@ impl Memory {
     fn hear(&self, node: NodeId, report: Fullness) {
         let is_same = !report.by_machine && report.limit == self.inner.settings.maxmemory();
         if is_same && self.has_shards_of(self.inner.me, node) {
-            self.inner.fullnesses.forget(node);
+            self.inner.fullnesses.forget_maxmemory(node);
         } else {
             self.inner.fullnesses.hear(node, report);
         }
@@ -180,6 +184,10 @@ impl Memory {
         let counted = self.counted();
         for group in groups {
             group.access(|access| access.count(counted, (self.inner.clock)()));
+            let deferred = |shard: &Shard| shard.tally().deferred.swap(0, Ordering::Relaxed);
+            if let Some(bytes @ 1..) = group.peek(|machine| machine.as_shard().map(deferred)) {
+                self.make_room_for(bytes);
+            }
         }
         let can_evict = self.can_evict(groups);
         self.inner.guard.evicts(can_evict);

@@ -1,5 +1,9 @@
 //! Determines what the commands of one log entry, or of one transaction at the gateway, may claim (`machine/overlay/room.rs`).
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use super::Memory;
 use crate::rpc::payloads::Fullness;
 use quorate_base::NodeId;
@@ -10,6 +14,15 @@ use quorate_machine::Room;
 /// Shards have different leaders, which can't agree for each entry, so each gets a share of a machine's free memory. With more shares than
 /// this, ordinary results would be refused on an empty machine.
 const SHARES_MAX: u64 = 16;
+
+/// At most this part of a cache is evicted for one result.
+const EVICTED_SHARE: u64 = 2;
+/// How long memory is kept free for a result. Its gateway tries again much sooner.
+const KEPT_FREE_FOR: Duration = Duration::from_secs(1);
+
+fn shares(shards: u64) -> u64 {
+    shards.clamp(2, SHARES_MAX)
+}
 
 fn room(limits: impl IntoIterator<Item = Fullness>, evicts: bool, shards: u64) -> Room {
     let mut room = Room::UNLIMITED;
@@ -23,8 +36,10 @@ fn room(limits: impl IntoIterator<Item = Fullness>, evicts: bool, shards: u64) -
         if by_machine {
             // The limit leaves half of the free memory for log entries and buffers, which results don't need. A cache that evicts is always at
             // its limit, so it takes a little of the reserve.
-            let share = left / shards.clamp(2, SHARES_MAX) * 2;
-            room.hard = room.hard.min(share.max(MEMORY_RESERVE_BYTES_MIN / SHARES_MAX));
+            let share = |left: u64| (left / shares(shards) * 2).max(MEMORY_RESERVE_BYTES_MIN / SHARES_MAX);
+            let evicted = if evicts { limit / EVICTED_SHARE } else { 0 };
+            room.hard = room.hard.min(share(left));
+            room.later = room.later.min(share(left.max(evicted)));
         } else {
             // Eviction can free all but the new values, and may still be behind. Small transactions finish above the limit, as in Redis.
             let free = if evicts {
@@ -39,10 +54,30 @@ fn room(limits: impl IntoIterator<Item = Fullness>, evicts: bool, shards: u64) -
 }
 
 impl Memory {
+    /// Has keys evicted until a result of this size fits into the machine. It may still have been growing, so it gets twice that.
+    pub(crate) fn make_room_for(&self, bytes: u64) {
+        let inner = &self.inner;
+        let free = bytes.saturating_mul(shares(inner.map.ring().shards().into()));
+        let free = free
+            .min(inner.guard.bound().unwrap_or(0) / EVICTED_SHARE)
+            .max(self.kept_free());
+        *inner.for_results.lock() = Some((free, Instant::now()));
+        inner.wake.notify_one();
+    }
+
+    /// The bytes that should be free in this machine for results that wait.
+    pub(super) fn kept_free(&self) -> u64 {
+        let wanted = *self.inner.for_results.lock();
+        wanted
+            .filter(|(_, since)| since.elapsed() < KEPT_FREE_FOR)
+            .map_or(0, |(bytes, _)| bytes)
+    }
+
     /// The room on this node and on those others.
     pub(crate) fn room_on(&self, others: &[NodeId]) -> Room {
         let inner = &self.inner;
-        let evicts = inner.settings.maxmemory_policy() != Policy::NoEviction;
+        let policy = inner.settings.maxmemory_policy();
+        let evicts = policy != Policy::NoEviction && (!policy.only_volatile() || inner.guard.can_evict());
         let limits = inner
             .fullnesses
             .own()
@@ -70,18 +105,21 @@ mod tests {
             room(limits, false, 4),
             Room {
                 soft: 13 << 20,
-                hard: 200 << 20
+                hard: 200 << 20,
+                later: 200 << 20
             }
         );
         assert_eq!(
             room(limits, true, 256),
             Room {
                 soft: 33 << 20,
-                hard: 50 << 20
+                hard: 50 << 20,
+                later: 50 << 20
             }
         );
         assert_eq!(room([mib(90, 80, true)], true, 1).hard, 8 << 20);
         assert_eq!(room([mib(60, 32, false)], true, 4).soft, 5 << 20);
+        assert_eq!(room([mib(400, 400, true)], true, 4).later, 100 << 20);
         assert_eq!(room([], false, 4), Room::UNLIMITED);
     }
 }

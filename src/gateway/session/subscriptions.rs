@@ -142,9 +142,8 @@ impl Subscriptions {
         let id = self.id;
         let listener = self.listener.get_or_insert_with(|| node.pubsub().listen(id));
         let (mut confirmations, mut full) = (Vec::new(), None);
-        let uncounted = listener.to.len() - listener.count(counted(kind));
         let mut confirm = |listener: &Listener, name: Reply| {
-            confirmations.push(push(word, [name, Reply::count(listener.to.len() - uncounted)]));
+            confirmations.push(push(word, [name, Reply::count(listener.count(counted(kind)))]));
         };
         if subscribes {
             for name in args {

@@ -1,5 +1,7 @@
-//! Counters of a replica for `INFO`. They aren't part of the replicated state: replicas differ in them, and digests and snapshots leave
+//! Counters of a replica, mostly for `INFO`. They aren't part of the replicated state: replicas differ in them, and digests and snapshots leave
 //! them out.
+
+use std::sync::atomic::AtomicU64;
 
 use quorate_base::measures::Count;
 
@@ -18,6 +20,8 @@ pub struct Tally {
     pub waits: Count,
     /// Attempts of transactions that were refused for the same reason, because waiting could have led to a deadlock.
     pub refused: Count,
+    /// The size of the largest result that has had to wait for room, until the node's evictor takes note of it.
+    pub deferred: AtomicU64,
 }
 
 impl Tally {

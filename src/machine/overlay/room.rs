@@ -23,17 +23,30 @@ pub struct Room {
     pub soft: u64,
     /// By the memory of the machine or container. No command exceeds it.
     pub hard: u64,
+    /// What `hard` can be for a later try, when no other request shares it and keys have been evicted.
+    pub later: u64,
 }
 
 impl Room {
     pub const UNLIMITED: Room = Room {
         soft: u64::MAX,
         hard: u64::MAX,
+        later: u64::MAX,
     };
 
     /// Whether independent commands should wait for a new look at the memory, after others have taken so much.
-    pub(crate) fn is_used_up_by(self, taken: u64) -> bool {
+    fn is_used_up_by(self, taken: u64) -> bool {
         taken > self.soft.min(self.hard / 2)
+    }
+
+    /// The room for the next request, after others have taken so much. `None`: it should wait for a new look at the memory.
+    #[must_use]
+    pub fn after(self, taken: u64) -> Option<Room> {
+        (!self.is_used_up_by(taken)).then(|| Room {
+            soft: self.soft - taken,
+            hard: self.hard - taken,
+            ..self
+        })
     }
 }
 
@@ -44,6 +57,8 @@ pub(super) struct Claims {
     bytes: Cell<u64>,
     large: RefCell<BTreeMap<Bytes, u64>>,
     was_refused: Cell<bool>,
+    /// See [`Overlay::deferred`].
+    deferred: Cell<Option<u64>>,
 }
 
 /// What an element takes beside its bytes: its allocation and its places in trees.
@@ -102,6 +117,11 @@ impl Overlay<'_> {
         }
         if !fits(added) {
             claims.was_refused.set(true);
+            // Direct writes are of independent commands, and those before this one aren't repeated.
+            let needed = bytes.saturating_add(if self.entry().is_some() { 0 } else { added.1 });
+            if added.0 <= self.room.soft && needed <= self.room.later {
+                claims.deferred.set(Some(needed));
+            }
             return Err(out_of_memory());
         }
         claims.bytes.set(added.1);
@@ -120,7 +140,15 @@ impl Overlay<'_> {
         sums
     }
 
-    pub(crate) fn claimed(&self) -> u64 {
+    /// The bytes that a later try needs at least, if a claim was refused that may be granted then.
+    #[must_use]
+    pub fn deferred(&self) -> Option<u64> {
+        self.claims.deferred.get()
+    }
+
+    /// At least what the commands that claim have added.
+    #[must_use]
+    pub fn claimed(&self) -> u64 {
         self.claims.bytes.get()
     }
 

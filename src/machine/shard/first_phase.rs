@@ -1,6 +1,7 @@
 //! The first phase of two-phase commit at a participant: runs the commands of an attempt into a buffer, locks its keys, and votes.
 
 use super::replies;
+use super::room::defers;
 use super::stamps::stamp;
 use super::strict::failed;
 use super::yielding::Yield;
@@ -123,6 +124,7 @@ impl Shard {
         view.record(self.keyspace.interest.notices.collects());
         let mut replies = match replies::of_buffered(&prepare.commands, &prepare.conditions, &mut view) {
             Ok(replies) => replies,
+            Err(_) if defers(&view) => return self.refuse(prepare, No::Moved),
             Err(failed) => return self.refuse(prepare, No::Failed(failed)),
         };
         stamp(&prepare.commands, &mut replies, &view.writes, applying.version);

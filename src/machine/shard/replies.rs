@@ -9,6 +9,7 @@
 use bytes::Bytes;
 
 use super::eviction::out_of_memory;
+use super::room::defers;
 use super::strict::Failed;
 use crate::commands::{Command, ReplySize, Touches};
 use crate::keyspace::Keyspace;
@@ -63,8 +64,8 @@ fn run_one(command: &Command, view: &mut Overlay<'_>, full: bool) -> Reply {
     command.run(view)
 }
 
-/// Runs independent commands until their replies are large, or one is refused by a limit. At least one gets a reply. The
-/// view must have no buffered writes.
+/// Runs independent commands until their replies are large, or one is refused by a limit. At least one gets a reply, unless it has to
+/// wait for room. The view must have no buffered writes.
 pub(crate) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool) -> Vec<Reply> {
     let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for command in commands {
@@ -80,6 +81,9 @@ pub(crate) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool)
             && tried().weight() > REPLIES_BYTES_MAX;
         let reply = (!refused).then(|| run_one(command, view, full));
         view.end_transaction();
+        if defers(view) {
+            break;
+        }
         let weight = reply.as_ref().map_or(0, Reply::weight);
         let Some(reply) = reply.filter(|_| is_write || weight <= REPLIES_BYTES_MAX) else {
             replies.push(Reply::too_large(REPLIES_BYTES_MAX));

@@ -5,6 +5,10 @@
 //! | before a request | It is refused as if its keys had moved, so its gateway sends it again. Then the leader evicts keys first, or says that memory is full. |
 //! | within a pipeline | Only its first commands are answered, and the gateway sends the rest again. |
 //! | within a transaction | It fails with `OOM`, and has no effect. |
+//!
+//! A result that fits only into [`Room::later`] has its request sent again, too. Each replica notes the size, so that its node evicts keys.
+
+use std::sync::atomic::Ordering;
 
 use super::{Applying, Shard};
 use crate::overlay::Overlay;
@@ -59,15 +63,17 @@ impl Shard {
                 .flat_map(|intent| intent.writes.growths(&self.keyspace));
             (self.bytes() + prepared.map(|(_, bytes)| bytes).sum::<u64>()).saturating_sub(budget.from)
         });
-        let (soft, hard) = (
-            if may_exceed() { u64::MAX } else { budget.room.soft },
-            budget.room.hard,
-        );
-        (!Room { soft, hard }.is_used_up_by(taken)).then(|| Room {
-            soft: soft - taken,
-            hard: hard - taken,
-        })
+        let soft = if may_exceed() { u64::MAX } else { budget.room.soft };
+        Room { soft, ..budget.room }.after(taken)
     }
+}
+
+/// Whether the last command has to come again, and has had no effect.
+pub(super) fn defers(view: &Overlay<'_>) -> bool {
+    let note = |bytes: &u64| {
+        view.base().tally.deferred.fetch_max(*bytes, Ordering::Relaxed);
+    };
+    view.deferred().inspect(note).is_some()
 }
 
 impl Applying {

@@ -3,6 +3,7 @@
 use super::Applying;
 use super::Shard;
 use super::replies;
+use super::room::defers;
 use super::strict::failed;
 use super::yielding::Yield;
 use crate::Room;
@@ -52,10 +53,14 @@ impl Shard {
                 Mode::Together | Mode::Strict => replies::of_all(commands, &mut view),
             };
             applying.spend(&view);
+            let is_deferred = replies.is_empty() && defers(&view);
             let notices = view.take_published();
             let done = view.done();
             self.keyspace.interest.notices.tell(notices);
             self.note_done(done, version);
+            if is_deferred {
+                return Response::Refused(Refusal::Moved);
+            }
             return Response::Replies(replies);
         }
         let mut view = Overlay::new(&self.keyspace, time, seed);
@@ -64,6 +69,7 @@ impl Shard {
         view.room = room;
         let replies = match replies::of_buffered(commands, conditions, &mut view) {
             Ok(replies) => replies,
+            Err(_) if defers(&view) => return Response::Refused(Refusal::Moved),
             Err(failed) => return Response::Failed(failed),
         };
         applying.spend(&view);
