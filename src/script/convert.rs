@@ -220,7 +220,7 @@ fn verbatim(lua: &Lua, format: &[u8], text: &[u8]) -> mlua::Result<Value> {
 }
 
 /// Converts a script's return value to a reply. With `resp3`, booleans stay booleans. `depth` is the nesting so far.
-pub(crate) fn to_reply(value: &Value, resp3: bool, depth: usize, room: &Room) -> mlua::Result<Reply> {
+pub(crate) fn to_reply(value: &Value, resp3: bool, depth: usize, room: &Room<'_>) -> mlua::Result<Reply> {
     let reply = of_value(value, resp3, depth, room)?;
     room.take(match &reply {
         Reply::Array(_) | Reply::Map(_) | Reply::Set(_) => 0,
@@ -229,7 +229,7 @@ pub(crate) fn to_reply(value: &Value, resp3: bool, depth: usize, room: &Room) ->
     Ok(reply)
 }
 
-fn of_value(value: &Value, resp3: bool, depth: usize, room: &Room) -> mlua::Result<Reply> {
+fn of_value(value: &Value, resp3: bool, depth: usize, room: &Room<'_>) -> mlua::Result<Reply> {
     if depth > DEPTH_MAX {
         return Ok(Reply::err("ERR reached lua stack limit"));
     }
@@ -261,7 +261,7 @@ fn line(text: &[u8]) -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-fn of_table(table: &Table, resp3: bool, depth: usize, room: &Room) -> mlua::Result<Reply> {
+fn of_table(table: &Table, resp3: bool, depth: usize, room: &Room<'_>) -> mlua::Result<Reply> {
     let inner = |value: &Value| to_reply(value, resp3, depth + 1, room);
     let field = |name: &str| table.raw_get::<Value>(name);
     if let Value::String(text) = field("err")? {

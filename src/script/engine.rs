@@ -19,6 +19,7 @@ use super::convert::{
 use super::globals::{Rights, Tables};
 use super::memory::{self, Room, converting};
 use super::random::{self, Random};
+use super::stopping::{end, look};
 use super::{Budget, Left, Ran, RunContext, bits, json, pack, patterns, shebang, structs};
 use quorate_base::Reply;
 use quorate_base::limits::SCRIPTS_COMPILED_MAX;
@@ -27,7 +28,7 @@ use quorate_machine::overlay::Overlay;
 
 /// Lua instructions between two checks whether the script has to stop. One of them may create and hash a long string.
 const LOOK_EVERY: u32 = 1000;
-/// What the steps of a pattern between two checks count for.
+/// What the steps of a pattern or a conversion between two checks count for.
 const PATTERN_INSTRUCTIONS: u32 = 10_000;
 /// The same for a [brief](Budget::brief) run.
 const LOOK_OFTEN: u32 = 100;
@@ -77,7 +78,7 @@ pub(crate) struct Engine {
     rights: Rights,
     /// Whether the script has chosen RESP3 replies with `redis.setresp`.
     resp3: Rc<Cell<bool>>,
-    /// Tells the pattern functions whether the run has to stop.
+    /// Tells the pattern functions and [`look`] whether the run has to stop.
     stop: patterns::Stop,
     /// Compiled scripts and libraries with their versions. The key is a script's SHA-1, or `library <name>`.
     compiled: RefCell<BTreeMap<String, (u64, Function)>>,
@@ -112,7 +113,8 @@ impl Engine {
             brief.call::<()>((&libraries, globals.get::<Table>("coroutine")?))?;
         }
         let stop: patterns::Stop = Rc::new(RefCell::new(Box::new(|| false)));
-        let look = look(&lua, Rc::clone(&stop))?;
+        lua.set_app_data(Rc::clone(&stop));
+        let look = lua.create_function(|lua, ()| look(lua))?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let has_caught = Rc::<Cell<bool>>::default();
         let caught = Rc::clone(&has_caught);
@@ -314,17 +316,6 @@ fn ended((fine, value): (bool, Value)) -> Ended {
     if fine { Ok(value) } else { Err(raised(&value)) }
 }
 
-/// A function that raises an error if the run has to stop.
-fn look(lua: &Lua, stop: patterns::Stop) -> mlua::Result<Function> {
-    lua.create_function(move |lua, ()| {
-        if stop.borrow()() {
-            end(lua).map(drop)
-        } else {
-            Ok(())
-        }
-    })
-}
-
 /// The functions of [`BASE`], by name.
 fn base(lua: &Lua) -> mlua::Result<Table> {
     let base = lua.create_table()?;
@@ -351,16 +342,6 @@ fn libraries(
     libraries.set("struct", structs::library(lua)?)?;
     Ok(libraries)
 }
-
-/// Raises an error in whatever runs, in any coroutine. From then on the hook runs at every instruction, so that code which catches the
-/// error gets the next one at once.
-fn end(lua: &Lua) -> mlua::Result<VmState> {
-    let always = HookTriggers::new().every_nth_instruction(1);
-    lua.set_global_hook(always, |lua, _| end(lua))?;
-    Err(Error::runtime(STOPPED))
-}
-
-const STOPPED: &str = "Script killed by user with SCRIPT KILL, or at the end of its time";
 
 /// Source and current line of the innermost Lua function outside `prelude.lua`.
 fn innermost(lua: &Lua) -> Option<(String, usize)> {

@@ -13,14 +13,15 @@ mod calls;
 mod convert;
 mod engine;
 mod globals;
-mod hash_tests;
 mod json;
 mod library;
 mod memory;
 mod pack;
+mod patch_tests;
 mod patterns;
 mod random;
 mod shebang;
+mod stopping;
 mod structs;
 
 use std::borrow::Cow;
@@ -106,7 +107,8 @@ impl RunContext<'_> {
             }
             Touches::Everything | Touches::Shard(_) => {}
         }
-        self.need(command.found_keys(view).iter(), view)
+        let too_long = Left::Limit("the keys that the patterns of SORT name are too many or too long");
+        self.need(command.found_keys(view).ok_or(too_long)?.iter(), view)
     }
 
     fn need<'k>(&self, keys: impl Iterator<Item = &'k Bytes>, view: &mut Overlay<'_>) -> Result<(), Left> {
@@ -144,7 +146,7 @@ pub enum Left {
     Unread,
     /// It has called a command on the whole key space, and [`RunContext::known`] isn't `None`.
     NeedsAll,
-    /// It has written something, and then met a limit that Redis doesn't have. Tells which.
+    /// It has met a limit that Redis doesn't have, and must not go on. Tells which.
     Limit(&'static str),
     /// Its results don't fit into [`RunContext::room`]. Has [`Overlay::deferred`].
     Memory(Option<u64>),

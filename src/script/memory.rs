@@ -7,6 +7,7 @@ use std::cell::Cell;
 
 use mlua::{Error, Lua};
 
+use super::stopping::Progress;
 use quorate_base::limits::SCRIPT_MEMORY_BYTES_MAX;
 
 /// The largest input that is converted without the limit. Its Lua values take at most some megabytes.
@@ -27,18 +28,27 @@ pub(crate) fn output_max(lua: &Lua) -> usize {
 }
 
 /// Counts what is made of a Lua value. A small one may stand for very much, since a table may contain the same table several times.
-pub(crate) struct Room(Cell<usize>);
+pub(crate) struct Room<'a> {
+    lua: &'a Lua,
+    left: Cell<usize>,
+    progress: Progress,
+}
 
-impl Room {
+impl<'a> Room<'a> {
     /// Has space for each value that the interpreter can hold without such repetitions.
-    pub(crate) fn of(lua: &Lua) -> Room {
-        Room(Cell::new(2 * output_max(lua)))
+    pub(crate) fn of(lua: &'a Lua) -> Room<'a> {
+        Room {
+            lua,
+            left: Cell::new(2 * output_max(lua)),
+            progress: Progress::default(),
+        }
     }
 
-    /// Counts one item with so many bytes of text.
+    /// Counts one item with so many bytes of text. Also fails if the run has to stop.
     pub(crate) fn take(&self, bytes: usize) -> mlua::Result<()> {
-        let left = self.0.get().checked_sub(32 + bytes);
-        self.0
+        self.progress.step(self.lua)?;
+        let left = self.left.get().checked_sub(32 + bytes);
+        self.left
             .set(left.ok_or_else(|| Error::MemoryError("not enough memory".into()))?);
         Ok(())
     }

@@ -89,7 +89,7 @@ fn pack_number(number: f64, out: &mut ByteBuf) -> mlua::Result<()> {
     written.map_err(Error::external)
 }
 
-fn pack(value: &Value, depth: usize, room: &Room, out: &mut ByteBuf) -> mlua::Result<()> {
+fn pack(value: &Value, depth: usize, room: &Room<'_>, out: &mut ByteBuf) -> mlua::Result<()> {
     room.take(value.as_string().map_or(0, |text| text.as_bytes().len()))?;
     match value {
         Value::Boolean(yes) => encode::write_bool(out, *yes).map_err(Error::external),
@@ -110,7 +110,7 @@ fn pack(value: &Value, depth: usize, room: &Room, out: &mut ByteBuf) -> mlua::Re
 }
 
 /// Packs a table as an array if its keys are 1, 2, 3, …, else as a map. Lua's length can't tell that of a table with holes.
-fn pack_table(table: &Table, depth: usize, room: &Room, out: &mut ByteBuf) -> mlua::Result<()> {
+fn pack_table(table: &Table, depth: usize, room: &Room<'_>, out: &mut ByteBuf) -> mlua::Result<()> {
     let (mut len, mut highest) = (0_u32, Some(0));
     table.for_each(|key: Value, _: Value| {
         let index = key.as_integer().filter(|&index| index > 0);

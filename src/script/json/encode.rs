@@ -6,6 +6,7 @@ use super::DEPTH_MAX;
 use super::settings::{Invalid, Settings};
 use crate::convert::{located, number};
 use crate::memory::output_max;
+use crate::stopping::Progress;
 use quorate_base::float::general_with;
 
 struct Encoder<'a> {
@@ -13,6 +14,7 @@ struct Encoder<'a> {
     settings: Settings,
     out: Vec<u8>,
     bytes_max: usize,
+    progress: Progress,
 }
 
 pub(crate) fn encode(lua: &Lua, settings: Settings, value: &Value) -> mlua::Result<Vec<u8>> {
@@ -21,6 +23,7 @@ pub(crate) fn encode(lua: &Lua, settings: Settings, value: &Value) -> mlua::Resu
         settings,
         out: Vec::new(),
         bytes_max: output_max(lua),
+        progress: Progress::default(),
     };
     encoder.value(value, 0)?;
     Ok(encoder.out)
@@ -35,6 +38,7 @@ impl Encoder<'_> {
     }
 
     fn value(&mut self, value: &Value, depth: i32) -> mlua::Result<()> {
+        self.progress.step(self.lua)?;
         // The interpreter's memory limit doesn't cover `out`, and a table with few items but a large last index needs much of it.
         if self.out.len() > self.bytes_max {
             return Err(located(self.lua, "not enough memory"));
