@@ -15,6 +15,10 @@ pub fn general_with(number: f64, digits: i32) -> String {
     if number == 0.0 {
         return if number.is_sign_negative() { "-0" } else { "0" }.into();
     }
+    // Most scores are whole numbers, which are far quicker to format.
+    if number.fract() == 0.0 && number.abs() < 10_f64.powi(digits.min(15)) {
+        return (number as i64).to_string();
+    }
     let places = usize::try_from(digits - 1).unwrap_or(0);
     let scientific = format!("{number:.places$e}");
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));

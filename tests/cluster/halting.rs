@@ -101,6 +101,12 @@ fn an_entry_that_kills_all_replicas_is_named_and_skipped() {
         nodes.wait_ready(node);
         until_ok(&nodes, node, &format!("MSET {} 1 {} 2", keys[1], keys[2]));
         assert_refused(&nodes, node, &format!("GET {}", keys[0]), &named);
+        assert_refused(&nodes, node, &format!("MSET {} 7 {} 7", keys[0], keys[1]), &named);
+        assert_eq!(
+            get(&nodes, node, &keys[1]).as_deref(),
+            Some("1"),
+            "it isn't locked"
+        );
         let (_, health) = admin(&nodes, node, "/health/ready");
         assert!(health.contains(&named) && !health.contains(&fatal), "{health}");
     }

@@ -181,6 +181,25 @@ fn a_result_that_outgrows_the_room_has_no_effect() {
 }
 
 #[test]
+fn repeated_arguments_stop_at_a_limit() {
+    let (nothing, long) = (Keyspace::default(), "x".repeat(1 << 20));
+    let view = &mut Overlay::new(&nothing, 0, 0);
+    say(
+        view,
+        &format!("XADD x 1-1 f {long}; XGROUP CREATE x g 0; XREADGROUP GROUP g c STREAMS x >"),
+    );
+    let again = format!(
+        "XREADGROUP GROUP g c STREAMS{}{}",
+        " x".repeat(300),
+        " 0".repeat(300)
+    );
+    assert!(say(view, &again).weight() < 150 << 20);
+    say(view, &format!("RPUSH l {}", each("#", 0..300, " ")));
+    let sort = quorate_machine::commands::parsed(&format!("SORT l BY {long}*"));
+    assert!(sort.found_keys(view).is_none());
+}
+
+#[test]
 fn estimates_follow_the_part_of_a_value_that_is_used() {
     let mut talk = Talk::shard();
     talk.run(&format!("RPUSH l {}", each("e#", 0..20_000, " ")));

@@ -103,6 +103,8 @@ impl Node {
     /// # Errors
     /// [`Error::is_disk_full`] if a disk is full, or the cluster follows rules of an earlier release. [`Node::copy_each`] works then, too.
     pub async fn copy_all(&self) -> Result<ClusterCopy> {
+        self.router()
+            .check_not_halted(self.ring().owners().iter().collect::<BTreeSet<_>>().into_iter())?;
         let node = self.clone();
         // In a task of its own, which opens the shards also if the caller has gone.
         let copying = quorate_host::spawn(async move { node.copy_with_retries().await });

@@ -9,7 +9,6 @@ mod far_time;
 mod fetching;
 mod first_failure;
 mod forward;
-mod full_disks;
 mod functions;
 mod independent;
 mod moved;

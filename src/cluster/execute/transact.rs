@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
 
-use super::full_disks::refuse_for_room;
 use super::{Number, Ran, WriteOptions};
 use crate::node::Node;
 use crate::rpc::errors::{busy, unexpected};
@@ -38,6 +37,18 @@ fn part_of((&shard, work): (&u16, &Work)) -> Part {
     }
 }
 
+/// Refuses a transaction. If the client has numbered it, an earlier copy may have committed, so `decided` has to settle that first.
+async fn refuse(
+    error: Error,
+    is_numbered: bool,
+    decided: impl Future<Output = Result<Answer>>,
+) -> Result<Answer> {
+    if is_numbered && let Answer::Committed(parts) = decided.await? {
+        return Ok(Answer::Committed(parts));
+    }
+    Err(error)
+}
+
 impl Node {
     /// Whether the shard has a leader, as far as this node knows.
     pub(super) fn has_leader(&self, shard: u16) -> bool {
@@ -57,6 +68,19 @@ impl Node {
         };
         let serves = |&shard: &u16| self.has_leader(shard) && has_majority(GroupId::Shard(shard));
         shards.iter().all(serves) && has_majority(self.coordinator_near(shards.iter().copied(), 0))
+    }
+
+    /// Why a participant is known to be unable to vote yes. One that is halted wouldn't vote at all, so the others would keep their locks.
+    fn obstacle_to(&self, commit: &Commit) -> Option<Error> {
+        let full = || {
+            self.router()
+                .no_room_for(&commit.work)
+                .map(|why| Error::disk_full(&why))
+        };
+        self.router()
+            .check_not_halted(commit.work.keys())
+            .err()
+            .or_else(full)
     }
 
     /// Commits a transaction, under a new number if it was aborted although its conditions held.
@@ -142,9 +166,9 @@ impl Node {
             members: Vec::new(),
         };
         let txn_deadline = txn.deadline;
-        if let Some(why) = self.router().no_room_for(&commit.work) {
-            let decided = self.resolve(coordinator, number, txn_deadline, deadline, why.clone());
-            return refuse_for_room(why, id.is_some(), decided).await;
+        if let Some(error) = self.obstacle_to(commit) {
+            let decided = self.resolve(coordinator, number, txn_deadline, deadline, error.to_string());
+            return refuse(error, id.is_some(), decided).await;
         }
         let ask = match &commit.members[..] {
             [] => PeerRequest::Begin(Box::new(txn)),

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::messages::{Failure, PeerReply};
 use super::router::Router;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{Error, GroupId, NodeId};
 use quorate_raft::halting::{Contents, EntryId, Obstacle, Standing, Step};
 
 /// For how long a peer's list counts.
@@ -128,6 +128,20 @@ impl Router {
         halted.retain(|one| one.group == group && one.halt.is_some() && voters.contains(&one.node));
         let blocks = halted.len() * 2 >= voters.len();
         halted.into_iter().next().filter(|_| blocks)
+    }
+
+    /// Fails if one of these shards has no quorum until an operator acts.
+    pub(crate) fn check_not_halted<'a>(
+        &self,
+        mut shards: impl Iterator<Item = &'a u16>,
+    ) -> Result<(), Error> {
+        if self.absences().is_empty() {
+            return Ok(());
+        }
+        let halted = shards.find_map(|&shard| self.blocker(GroupId::Shard(shard)));
+        halted.map_or(Ok(()), |halted| {
+            Err(Error::Unavailable(format!("{halted}. See `quorate halted`")))
+        })
     }
 
     /// Why a request gets no further try, after one has failed with `last`.

@@ -60,7 +60,7 @@ commands! {
     "lindex" "Returns an element of a list by its index." {
         run: Called(lindex), arity: 3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: OneValue, work: Arguments,
-        examples: "flat: list -1; linear: list N/2",
+        examples: "flat: list -1; flat: list N/2",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "lrange" "Returns a range of elements of a list." {
@@ -79,7 +79,7 @@ commands! {
     "lset" "Sets the value of an element of a list by its index." {
         run: Called(lset), arity: 4, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, Always(Events::LIST, "lset"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
-        examples: "flat: list 0 x#; linear: list N/2 x",
+        examples: "flat: list 0 x#; flat: list N/2 x#",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "linsert" "Inserts an element before or after another of a list." {

@@ -161,7 +161,7 @@ impl Draw {
         for _ in 0..count {
             let Some(pair) = one(numbers) else { break };
             bytes += pair.0.weight() + if self.with { pair.1.weight() } else { 0 };
-            if bytes > REPLIES_BYTES_MAX {
+            if bytes > REPLIES_BYTES_MAX || count > (REPLIES_BYTES_MAX / Reply::Nil.weight()) as u64 {
                 return Err(Reply::err(format!(
                     "ERR {count} members are more than fit into a reply: {REPLIES_BYTES_MAX} bytes"
                 )));

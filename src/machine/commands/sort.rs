@@ -18,6 +18,7 @@ use crate::overlay::Overlay;
 use crate::overlay::room::size_of_new;
 use crate::values::{Item, Kind, Text, ValueRef, hash, list, set, zset};
 use quorate_base::Reply;
+use quorate_base::limits::WORK_BYTES_MAX;
 
 commands! {
     "sort" "Sorts a list, a set or a sorted set, also by what other keys hold; may store the result." {
@@ -364,21 +365,22 @@ pub(crate) fn as_script(name: &'static str, args: &[Bytes]) -> Option<Command> {
 }
 
 impl Command {
-    /// Keys that the command reads in addition to those it names. They depend on the elements in `view`.
+    /// Keys that the command reads in addition to those it names. They depend on the elements in `view`. `None`: their names
+    /// are longer than a transaction may be.
     #[must_use]
-    pub fn found_keys(&self, view: &Overlay<'_>) -> Vec<Bytes> {
+    pub fn found_keys(&self, view: &Overlay<'_>) -> Option<Vec<Bytes>> {
         let Command::Call(call) = self else {
-            return Vec::new();
+            return Some(Vec::new());
         };
         let (name @ ("sort" | "sort_ro"), args) = call.parts() else {
-            return Vec::new();
+            return Some(Vec::new());
         };
         let Ok(sort) = Sort::parse(&mut Args::new(name, args)) else {
-            return Vec::new();
+            return Some(Vec::new());
         };
         let patterns: BTreeSet<&Pattern> = sort.patterns().filter(|pattern| pattern.is_key()).collect();
         if patterns.is_empty() {
-            return Vec::new();
+            return Some(Vec::new());
         }
         // The command itself replies the errors.
         let elements = match sort.source(view) {
@@ -387,8 +389,14 @@ impl Command {
             }
             _ => sort.in_order(view).unwrap_or_default(),
         };
-        let keys = patterns.into_iter();
-        keys.flat_map(|pattern| elements.iter().filter_map(|element| pattern.key(element)))
-            .collect()
+        let keys = patterns
+            .into_iter()
+            .flat_map(|pattern| elements.iter().filter_map(|element| pattern.key(element)));
+        let mut bytes = 0;
+        let within = |key: Bytes| {
+            bytes += key.len();
+            (bytes <= WORK_BYTES_MAX).then_some(key)
+        };
+        keys.map(within).collect()
     }
 }

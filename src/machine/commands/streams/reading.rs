@@ -16,6 +16,7 @@ use crate::commands::{Command, Done, bounded};
 use crate::commands::{Spec, table};
 use crate::values::stream::{Id, Stream};
 use quorate_base::database::name_of;
+use quorate_base::limits::REPLIES_BYTES_MAX;
 use quorate_base::{Millis, Reply};
 
 commands! {
@@ -448,7 +449,9 @@ fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         acknowledged: reading.acknowledged,
         min_idle: reading.min_idle,
     };
-    let mut room = Room::new(reading.most, reading.bytes);
+    // A reply of that size is refused anyway, and the deliveries are dropped.
+    let limit = (consumer.rules >= Rules::LARGE_REPLIES_STOP).then_some(REPLIES_BYTES_MAX);
+    let mut room = Room::new(reading.most, reading.bytes.into_iter().chain(limit).min());
     let mut streams = Vec::new();
     for (key, from) in &reading.streams {
         if !room.is_open() {
