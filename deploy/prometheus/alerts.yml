@@ -39,8 +39,39 @@ groups:
           severity: page
         annotations:
           summary: "{{ $labels.instance }} can't serve its clients"
-          description: "The node runs, but finds leaders for less than half of the shards. If the others are ready, it is cut off from them."
+          description: "The node runs, but is drained because it is sick, or finds leaders for less than half of the shards. /health/ready says why."
           runbook: docs/operating.md#monitoring
+
+      # A node in a crash loop is reported only while it runs, so short gaps are bridged.
+      - alert: QuorateNodeSick
+        expr: max by (job, sick_node, cause) (max_over_time(quorate_node_sick[1m])) == 1
+        for: 2m
+        labels:
+          severity: page
+        annotations:
+          summary: "Node {{ $labels.sick_node }} is sick: {{ $labels.cause }}"
+          description: "The other nodes do its work if they can, and the cluster survives one failure fewer. Stop no other node."
+          runbook: docs/runbook.md#a-node-is-sick
+
+      - alert: QuorateDiskStalled
+        expr: quorate_disk_stalled_seconds > 10
+        labels:
+          severity: page
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has not answered for {{ $value | humanizeDuration }}"
+          description: "The node stores no writes. If that happens on a majority of a group's nodes, its writes stop."
+          runbook: docs/runbook.md#a-node-is-sick
+
+      - alert: QuorateLinkRelayed
+        # A lossy link changes between the causes, which must not restart the wait.
+        expr: max by (job, from, to) (quorate_link_relayed) == 1
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The link between node {{ $labels.from }} and node {{ $labels.to }} is cut, slow or lossy"
+          description: "A third node relays their traffic. `quorate status` names it; don't stop it before the link is repaired."
+          runbook: docs/runbook.md#a-link-is-slow
 
       - alert: QuoratePeerNotLinked
         expr: quorate_peer_linked == 0
@@ -49,7 +80,7 @@ groups:
           severity: ticket
         annotations:
           summary: "{{ $labels.instance }} is not connected to node {{ $labels.peer }}"
-          description: "That node is down, or the network between the two is cut. One more failure may cost groups their quorum."
+          description: "That node is down, or the network between the two is cut and no node can relay. One more failure may cost groups their quorum."
           runbook: docs/runbook.md#a-node-is-gone
 
       - alert: QuorateRequestsFail

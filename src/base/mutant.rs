@@ -15,24 +15,7 @@
 //! `tests/mutations.rs` looks for the faults of [`Hunt::Logs`] and [`Hunt::Slots`]. Those of [`Hunt::Nodes`] and [`Hunt::Members`], such as
 //! a skipped fsync, need a simulation of whole nodes (`tests/sim`).
 //!
-//! Each fault names the promise that it breaks first:
-//! - P1: operations are strictly serializable.
-//! - P2: acknowledged writes survive crashes.
-//! - P3: a transaction is executed on all its shards or on none.
-//! - P4: a request is executed at most once.
-//! - P5: an error says whether the request had an effect, or that this is unknown.
-//! - P6: expired keys stay expired.
-//! - P7: everything is bounded, waiting included.
-//! - P8: replicas of a group are equal.
-//! - P12: the commands of a connection take effect in their order.
-//! - P13: an error that Redis doesn't have means that nothing happened.
-//! - P14: no command runs as if a refused one that sets state had not been sent.
-//! - P15: messages follow commits.
-//! - P16: a restore that succeeds has all the data that it claims to have.
-//! - P17: a feed has each committed transaction once, whole and in order.
-//! - P18: once a change of the users is acknowledged, no node serves by older ones.
-//! - P19: no write takes the element for which a blocked client was woken.
-//! - P20: no command stops the cluster.
+//! Each fault names the promise of `src/ARCHITECTURE.md` that it breaks first.
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 mod active;
@@ -486,6 +469,16 @@ mutants! {
     BallotTakenTwice "ballot-taken-twice" "P20" Skips;
     /// A node takes the ruling of a driver that another one has overtaken.
     OvertakenRulingTaken "overtaken-ruling-taken" "P20" Skips;
+    /// A link that is cut or slow never takes a detour.
+    NoDetours "no-detours" "P21" Sick;
+    /// A sick node keeps its leaderships.
+    SickNodesLead "sick-nodes-lead" "P21" Sick;
+    /// A sick node keeps its read leases.
+    SickNodesHoldLeases "sick-nodes-hold-leases" "P21" Sick;
+    /// A sick node stays ready.
+    SickNodesStayReady "sick-nodes-stay-ready" "P21" Sick;
+    /// A node counts as sick although its peers are just as slow.
+    SickWithoutComparison "sick-without-comparison" "P21" Sick;
 }
 
 /// True if this fault is active.

@@ -22,6 +22,8 @@ use super::{clock, fresh, member, out};
 const WATCH: Duration = Duration::from_millis(200);
 /// How often to check whether a node that was told to stop has done so.
 const LOOK: Duration = Duration::from_millis(10);
+/// Time for the nodes to stop. Closing files on a hung disk never ends, and Kubernetes kills a process after 30 s.
+const STOP_MAX: Duration = Duration::from_secs(26);
 
 pub fn dev(options: &super::DevOptions) -> ExitCode {
     let dir = &options.data_dir;
@@ -214,6 +216,10 @@ async fn serve(greeting: &str, servers: Vec<Server>) -> io::Result<ExitCode> {
     manager.tell("STOPPING=1");
     Ok(tokio::select! {
         code = stop(servers) => code,
+        () = tokio::time::sleep(STOP_MAX) => {
+            tracing::error!("not stopped after {STOP_MAX:?}: exiting anyway. No acknowledged write is lost. Check whether the disk hangs");
+            ExitCode::FAILURE
+        }
         what = signals.next() => {
             tracing::warn!("{what} again: exiting immediately");
             ExitCode::SUCCESS

@@ -228,6 +228,11 @@ fn leaderless(answers: &Answers) -> Vec<String> {
 /// What is wrong with a node that answers.
 pub fn ailments(status: &Value) -> Vec<String> {
     let mut wrong = Vec::new();
+    let mut findings = signs::findings_of(status).into_iter();
+    if let Some(own) = findings.find(|it| status["node"] == it.node && it.peer.is_none()) {
+        wrong.push(if own.recovering { "RECOVERING" } else { "SICK" }.to_string());
+        wrong.extend(own.drained.then(|| "DRAINED".to_string()));
+    }
     if status["refilling"] == true {
         wrong.push("REFILLING".to_string());
     }

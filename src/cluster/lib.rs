@@ -12,6 +12,7 @@
 //! | module | what it has |
 //! |---|---|
 //! | `settings` | what `CONFIG SET` changes |
+//! | `health` | which nodes and links are sick |
 //! | `rpc` | requests between nodes, and the way to a group's leader |
 //! | `copies` | copies of shards, for backups |
 //! | `joining` | nodes that join the cluster or come back |
@@ -49,6 +50,7 @@ mod execution_state;
 mod feeds;
 #[cfg(fuzzing)]
 pub mod fuzzing;
+mod health;
 mod jobs;
 mod joining;
 pub mod map;
@@ -71,6 +73,7 @@ pub use commit::outcomes::Outcomes;
 pub use execute::copying::{ClusterCopy, CopiedShard};
 pub use execute::{Answered, Execution, Known, Outcome, Waits as MoveWaits};
 pub use feeds::new_feed;
+pub use health::{Cause, Finding, Sickness};
 pub use joining::newcomer::{JoinError, announce, join};
 pub use joining::remembered::{Joined, keep_map, last_map, member_of, remembered};
 pub use map::shards::{Giving, ShardRow, SlotsRow};

@@ -43,6 +43,11 @@ pub trait Network: Send + Sync {
     fn fragment_bytes(&self) -> usize {
         FRAGMENT_BYTES
     }
+
+    /// Whether nodes may connect through a third one. Simulations of partial partitions forbid it, or these wouldn't last.
+    fn has_detours(&self) -> bool {
+        true
+    }
 }
 
 /// The operating system's TCP.

@@ -148,6 +148,10 @@ impl Network for NodeNetwork {
     fn fragment_bytes(&self) -> usize {
         self.below.fragment_bytes()
     }
+
+    fn has_detours(&self) -> bool {
+        self.below.has_detours()
+    }
 }
 
 #[cfg(test)]

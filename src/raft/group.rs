@@ -268,6 +268,10 @@ impl Group {
         if let Some(why) = refused.or_else(|| self.is_too_new(&request)) {
             return answer.send(Err(GroupError::NoRoom(why)));
         }
+        // A leader can commit through its followers, so nothing else makes it wait for its own disk.
+        if self.inner.journal.is_backlogged() {
+            return answer.send(Err(GroupError::Busy));
+        }
         let proposal = Proposal::new(request, answer, &self.inner.gathering);
         if let Err(full) = self.inner.proposals.try_send(proposal) {
             full.into_inner().answer.send(Err(GroupError::Busy));
@@ -406,7 +410,7 @@ impl Group {
         if let Err(e) = self.inner.raft.shutdown().await {
             tracing::warn!(group = %self.inner.id, "did not stop cleanly: {e}");
         }
-        self.inner.shared.gate.save();
+        self.inner.shared.gate.save().await;
     }
 }
 

@@ -19,6 +19,7 @@ use super::links::guards;
 use super::links::incoming::{Incoming, Taken};
 use super::links::link::{Dispatch, Links, Responder, ServiceHandler};
 use super::links::wire::{Call, Return, SnapshotPart};
+use super::stalled_calls::StalledCalls;
 use super::state::figures::Figures;
 use super::state::shared::Latest;
 use quorate_base::{GroupId, Millis, Mutant, NodeId, mutant};
@@ -34,6 +35,7 @@ pub struct Groups {
     room: DiskSpace,
     figures: Figures,
     incoming: Incoming,
+    stalled_calls: StalledCalls,
     /// True while the node lacks its earlier votes, because its data directory was emptied. It must not grant any then.
     refilling: AtomicBool,
     /// Until this time, leaders of 0.1.0 may rely on leases that the previous process of this node has granted.
@@ -52,6 +54,7 @@ impl Groups {
             room: DiskSpace::default(),
             figures: Figures::default(),
             incoming: Incoming::new(snapshots),
+            stalled_calls: StalledCalls::new(),
             refilling: AtomicBool::new(refilling),
             leased_until: Mutex::new(None),
         });
@@ -264,6 +267,9 @@ impl Groups {
         if let Some(why) = self.refuses_to_vote(&group, &call) {
             return refused(why.into());
         }
+        let Ok(_waiting) = self.stalled_calls.admit(&call, &group.inner.journal) else {
+            return refused("too much waits for this node's disk".into());
+        };
         if let Some(why) = group.has_no_room_for(&call) {
             return refused(why);
         }

@@ -179,13 +179,7 @@ impl LogStore {
             let (journal, group, stretch) = (self.journal.clone(), self.group, Arc::new(stretch));
             let read = with_retries(|| {
                 let (journal, stretch) = (journal.clone(), Arc::clone(&stretch));
-                async move {
-                    if journal.may_block() {
-                        blocking(move || journal.read(group, &stretch)).await
-                    } else {
-                        journal.read(group, &stretch)
-                    }
-                }
+                blocking(move || journal.read(group, &stretch))
             });
             // `None`: some of them were purged or replaced meanwhile, so the range has to be chosen again.
             if let Some(entries) = read.await? {

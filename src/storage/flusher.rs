@@ -21,27 +21,27 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::Duration;
 
-use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::disk::is_full;
 use super::journal::{Done, Mirror, Op, Synced, Tell};
 use super::mirror::Placed;
 use super::needs::Needs;
-use super::segments::{HEADER_BYTES, Segments};
+use super::segments::{HEADER_BYTES, JournalFigures, Segments};
 use super::slot::JournalOffset;
 use super::watermark::Watermark;
-use super::{Record, frame};
-use quorate_base::limits::{JOURNAL_FRAME_BYTES, JOURNAL_QUEUE_MAX, JOURNAL_SLACK_BYTES};
+use super::{Record, frame, slot};
+use quorate_base::limits::{JOURNAL_FRAME_BYTES, JOURNAL_SLACK_BYTES};
 
 /// With more entries than this in `placed`, [`Flusher::mark_durable`] waits for the lock instead of leaving them
 /// for the next frame.
 const PLACED_USUAL: usize = 256;
-/// Longest wait for that lock.
-const TIMEOUT: Duration = Duration::from_millis(1);
+/// After this long without a sync, the disk is probed. So an idle node notices a stall, and its peers have a time to compare theirs with.
+const PROBE_AFTER: Duration = Duration::from_secs(2);
 /// Pause between attempts to write a frame to a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(50);
 
@@ -52,6 +52,7 @@ type PendingFrame = (Vec<Record>, Vec<Done>);
 pub struct Flusher {
     ops: Receiver<Op>,
     segments: Segments,
+    figures: Arc<JournalFigures>,
     mirror: Mirror,
     needs: Needs,
     /// Number of the next frame.
@@ -70,11 +71,13 @@ pub struct Flusher {
     compaction_due: bool,
     /// A frame that waits for disk space.
     full: Option<PendingFrame>,
-    /// A frame that was written but not synced: the write's result, and the callbacks that wait for the sync.
-    written: Option<(Result<(), String>, Vec<Done>)>,
+    /// A frame that was written but not synced: when the write ended or why it failed, and the callbacks that wait for the sync.
+    written: Option<(Result<Instant, String>, Vec<Done>)>,
     /// Places of written entries that the in-memory logs don't know yet.
     placed: Vec<Placed>,
     tell: Tell,
+    /// When the last sync or probe ended. `None` until the thread runs.
+    synced: Option<Instant>,
 }
 
 impl Flusher {
@@ -89,6 +92,7 @@ impl Flusher {
     ) -> Self {
         Flusher {
             ops,
+            figures: segments.figures(),
             segments,
             mirror,
             needs,
@@ -104,17 +108,15 @@ impl Flusher {
             written: None,
             placed: Vec::new(),
             tell,
+            synced: None,
         }
     }
 
     /// Runs until every [`super::Journal`] handle is dropped.
     pub(super) fn run(mut self) {
-        let figures = self.segments.figures();
         while self.wait() {
-            figures.steps.fetch_add(1, Ordering::Relaxed);
             self.write_waiting();
             self.sync_written();
-            figures.steps.fetch_add(1, Ordering::Relaxed);
         }
         if let Some((_, dones)) = self.full.take() {
             let result = Err("the node stopped while its disk had no room for the journal".into());
@@ -125,7 +127,7 @@ impl Flusher {
         if !last.is_empty() {
             // These are only commit indexes. Without them the next start waits a little longer, and the error
             // was already logged.
-            let _ = self.write(&last).map(|()| self.sync());
+            let _ = self.write(&last).map(|()| self.sync(Instant::now()));
         }
     }
 
@@ -133,25 +135,46 @@ impl Flusher {
     fn wait(&mut self) -> bool {
         if self.full.is_some() {
             std::thread::sleep(FULL_PAUSE);
-            // Empty the queue meanwhile: callers of `append` must not wait for the disk, and this shows when
-            // the journal is closed.
-            while self.backlog.len() < JOURNAL_QUEUE_MAX {
+            // Only an empty queue shows that the journal is closed.
+            loop {
                 match self.ops.try_recv() {
                     Ok(op) => self.backlog.push_back(op),
-                    Err(TryRecvError::Empty) => break,
-                    Err(TryRecvError::Disconnected) => return false,
+                    Err(e) => return e == TryRecvError::Empty,
                 }
             }
-            return true;
         }
         while self.backlog.is_empty() {
             match self.ops.try_recv() {
                 Ok(op) => self.backlog.push_back(op),
-                Err(TryRecvError::Empty) => std::thread::park(),
+                Err(TryRecvError::Empty) => self.idle(),
                 Err(TryRecvError::Disconnected) => return false,
             }
         }
         true
+    }
+
+    /// Sleeps until the thread is woken or a probe is due, or probes the disk.
+    fn idle(&mut self) {
+        if self.failed.is_some() || !self.segments.disk().threads() {
+            return std::thread::park();
+        }
+        let began = Instant::now();
+        let due = *self.synced.get_or_insert(began) + PROBE_AFTER;
+        if began < due {
+            return std::thread::park_timeout(due - began);
+        }
+        self.set_busy(true);
+        quorate_base::fail_point!("journal-sync");
+        if let Err(e) = self.watermark.probe() {
+            self.fail("cannot sync its watermark", &e);
+        }
+        self.note_sync(began);
+        self.set_busy(false);
+    }
+
+    fn note_sync(&mut self, began: Instant) {
+        let now = *self.synced.insert(Instant::now());
+        self.figures.watched_sync.note(now - began);
     }
 
     /// Writes the queued records as one frame. True if there is now a frame to sync: call
@@ -159,6 +182,7 @@ impl Flusher {
     pub fn write_waiting(&mut self) -> bool {
         let again = self.full.is_some();
         if let Some((records, dones)) = self.full.take().or_else(|| self.collect_waiting()) {
+            self.set_busy(true);
             match self.write(&records) {
                 Err(Unwritten::Full(e)) => {
                     if !again {
@@ -167,6 +191,7 @@ impl Flusher {
                             "the disk is full: the journal in {place} waits for space, and no writes are acknowledged until then: {e}"
                         );
                     }
+                    self.set_busy(false);
                     self.full = Some((records, dones));
                 }
                 written => {
@@ -176,11 +201,16 @@ impl Flusher {
                             self.segments.place()
                         );
                     }
+                    let written = written.map(|()| Instant::now());
                     self.written = Some((written.map_err(Unwritten::into_text), dones));
                 }
             }
         }
         self.written.is_some()
+    }
+
+    fn set_busy(&self, is_busy: bool) {
+        *self.figures.busy_since.lock() = is_busy.then(Instant::now);
     }
 
     fn collect_waiting(&mut self) -> Option<PendingFrame> {
@@ -200,7 +230,7 @@ impl Flusher {
         let Some((result, dones)) = self.written.take() else {
             return;
         };
-        let result = result.and_then(|()| self.sync());
+        let result = result.and_then(|written| self.sync(written));
         let durable = result.is_ok();
         if !dones.is_empty() {
             (self.tell)(Synced { result, dones });
@@ -209,20 +239,16 @@ impl Flusher {
             self.mark_durable();
             self.compact();
         }
+        self.set_busy(false);
     }
 
     /// Tells the in-memory logs where the durable entries are on disk, so that the older ones can leave
     /// memory.
     fn mark_durable(&mut self) {
-        // `Journal::append` holds this lock while it waits for space in our queue, so waiting for it without
-        // a limit could deadlock. If it is taken, the next frame tries again.
-        let timeout = if self.placed.len() > PLACED_USUAL {
-            TIMEOUT
-        } else {
-            Duration::ZERO
-        };
-        let Some(mut mirror) = self.mirror.try_lock_for(timeout) else {
-            return;
+        let mut mirror = match self.mirror.try_lock() {
+            Some(mirror) => mirror,
+            None if self.placed.len() > PLACED_USUAL => self.mirror.lock(),
+            None => return,
         };
         let most = self.segments.disk().entries_bytes();
         let evicted = mirror.mark_durable(self.placed.drain(..), most);
@@ -237,12 +263,13 @@ impl Flusher {
     }
 
     /// Makes the written frame durable. After that, segments before its `floor` can be reused.
-    fn sync(&mut self) -> Result<(), String> {
+    fn sync(&mut self, written: Instant) -> Result<(), String> {
         const UNKNOWN: &str =
             "could not be synced; how much of it is on disk is unknown until the next start reads it";
         // Tests make the disk slow here.
         quorate_base::fail_point!("journal-sync");
         self.segments.sync().map_err(|e| self.fail(UNKNOWN, &e))?;
+        self.note_sync(written);
         let noted = self
             .watermark
             .advance(self.next)
@@ -256,7 +283,9 @@ impl Flusher {
         let (mut size, mut records, mut dones) = (0, Vec::new(), Vec::new());
         let mut next = Some(first);
         while let Some(op) = next {
-            size += op.records.iter().map(weight).sum::<usize>();
+            let weight = op.weight();
+            self.figures.backlog.remove(weight);
+            size += weight;
             for record in op.records {
                 match record {
                     Record::Committed { group, .. } => drop(self.lazy.insert(group, record)),
@@ -324,31 +353,43 @@ impl Flusher {
         let Some(second) = self.segments.second_first() else {
             return;
         };
-        // `Journal::append` may hold the lock while it waits for us. The next frame tries again.
-        let Some(mut mirror) = self.mirror.try_lock() else {
-            return;
-        };
-        self.compaction_due = false;
-        if self.segments.bytes() <= 2 * mirror.bytes() as u64 + JOURNAL_SLACK_BYTES {
-            return;
+        let live = self.mirror.lock().bytes() as u64;
+        self.compaction_due = self.segments.bytes() > 2 * live + JOURNAL_SLACK_BYTES;
+        if self.compaction_due
+            && let Err(e) = self.queue_copies(second)
+        {
+            self.fail("cannot be read", &e);
         }
+    }
+
+    /// Queues the live records of the segments before `segment`.
+    fn queue_copies(&mut self, segment: u64) -> io::Result<()> {
+        let mut read = BTreeMap::new();
+        // More entries may leave memory while these are read.
+        let mut mirror = loop {
+            let mirror = self.mirror.lock();
+            let mut missing = self.needs.on_disk_before(segment, &mirror);
+            missing.retain(|stored| !read.contains_key(&stored.place));
+            if missing.is_empty() {
+                break mirror;
+            }
+            drop(mirror);
+            for stored in missing {
+                read.insert(stored.place, slot::read_one(self.segments.disk(), stored)?);
+            }
+        };
         // The in-memory logs already contain what is queued, so the copies have to come right behind it.
         // While we hold the lock, nothing more can be queued.
         self.backlog.extend(self.ops.try_iter());
-        match self.needs.copy_before(second, &mut mirror, self.segments.disk()) {
-            Ok(copies) => {
-                let ops = copies.into_iter().map(|record| Op {
-                    records: vec![record],
-                    done: None,
-                });
-                self.backlog.extend(ops);
-                self.compaction_due = true;
-            }
-            Err(e) => {
-                drop(mirror);
-                self.fail("cannot be read", &e);
-            }
+        for record in self.needs.copy_before(segment, &mut mirror, &read)? {
+            let op = Op {
+                records: vec![record],
+                done: None,
+            };
+            self.figures.backlog.add(op.weight());
+            self.backlog.push_back(op);
         }
+        Ok(())
     }
 }
 
@@ -396,13 +437,4 @@ fn placed(record: &Record, end: usize, frame: JournalOffset) -> Vec<Placed> {
             place: frame.plus(at),
         })
         .collect()
-}
-
-fn weight(record: &Record) -> usize {
-    match record {
-        Record::Append { entries, .. } | Record::Keep { entries, .. } => {
-            entries.iter().map(Bytes::len).sum::<usize>() + 32
-        }
-        _ => 64,
-    }
 }

@@ -13,12 +13,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::backlog::STALL;
 use super::flusher::Flusher;
 use super::mirror::Logs;
 use super::needs::Needs;
@@ -27,7 +28,6 @@ use super::segments::{JournalFigures, Ready, Segments};
 use super::slot::Slot;
 use super::watermark::Watermark;
 use super::{GroupLog, Record, Space, Store, Stretch, frame, slot, start_reserve};
-use quorate_base::limits::JOURNAL_QUEUE_MAX;
 
 /// Callback for appended records: runs once, when they are durable or the journal has failed.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -57,6 +57,20 @@ pub(super) struct Op {
     pub done: Option<Done>,
 }
 
+impl Op {
+    /// About the bytes that it takes in a frame.
+    pub(super) fn weight(&self) -> usize {
+        let weight = |record: &Record| match record {
+            Record::Append { entries, .. } | Record::Keep { entries, .. } => {
+                entries.iter().map(Bytes::len).sum::<usize>() + 32
+            }
+            _ => 64,
+        };
+        self.records.iter().map(weight).sum()
+    }
+}
+
+/// Never locked during I/O.
 pub(super) type Mirror = Arc<Mutex<Logs>>;
 
 /// Handle to the node's journal; cheap to clone. Dropping the last one stops the flusher once the queue is
@@ -69,7 +83,7 @@ pub struct Journal {
 struct Inner {
     mirror: Mirror,
     /// `None` only while dropping.
-    queue: Option<SyncSender<Op>>,
+    queue: Option<Sender<Op>>,
     flusher: Option<JoinHandle<()>>,
     /// See [`Journal::claim_flush`].
     is_flush_due: AtomicBool,
@@ -147,7 +161,8 @@ impl Journal {
         });
         let logs: BTreeMap<u32, GroupLog> = logs.collect::<io::Result<_>>()?;
         let mirror: Mirror = Arc::new(Mutex::new(Logs::new(logs)));
-        let (queue, ops) = sync_channel(JOURNAL_QUEUE_MAX);
+        #[expect(clippy::disallowed_methods, reason = "backlog.rs bounds it")]
+        let (queue, ops) = channel();
         let (ready, figures) = (segments.ready(), segments.figures());
         let flusher = Flusher::new(ops, segments, Arc::clone(&mirror), needs, next, watermark, tell);
         let flusher = start(flusher)?;
@@ -208,15 +223,23 @@ impl Journal {
             .queue
             .as_ref()
             .ok_or_else(|| io::Error::other("the journal is closed"))?;
-        let Err(TrySendError::Full(op) | TrySendError::Disconnected(op)) =
-            queue.try_send(Op { records, done })
-        else {
-            return Ok(());
-        };
-        self.inner.wake();
+        let op = Op { records, done };
+        self.inner.figures.backlog.add(op.weight());
         queue
             .send(op)
             .map_err(|_| io::Error::other("the journal's flusher has stopped"))
+    }
+
+    /// Whether a write or sync has been running for seconds.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.inner.figures.stalled_for() >= STALL
+    }
+
+    /// Whether so much waits for the disk that new log entries have to be refused.
+    #[must_use]
+    pub fn is_backlogged(&self) -> bool {
+        self.inner.figures.backlog.is_full(|| self.is_stalled())
     }
 
     /// Reads a group's log.
@@ -228,12 +251,6 @@ impl Journal {
     pub fn release(&self, group: u32) {
         let evicted = self.inner.mirror.lock().release(group);
         drop(evicted);
-    }
-
-    /// True if [`Journal::read`] may wait for the disk. Call it in a blocking thread then.
-    #[must_use]
-    pub fn may_block(&self) -> bool {
-        self.inner.store.disk.threads()
     }
 
     /// Returns the bytes of a group's entries and reads those from disk that are not in memory. `None` if

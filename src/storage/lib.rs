@@ -22,6 +22,7 @@
 #![warn(unreachable_pub)]
 
 pub mod archive;
+mod backlog;
 mod copies;
 mod directory;
 mod disk;
@@ -50,6 +51,8 @@ mod shelf;
 mod slot;
 mod snapshots;
 mod spares;
+#[cfg(test)]
+mod stall_tests;
 mod start_reserve;
 mod watermark;
 

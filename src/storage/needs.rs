@@ -5,10 +5,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::RangeInclusive;
 
-use super::disk::Disk;
+use bytes::Bytes;
+
 use super::mirror::Logs;
-use super::{GroupLog, Record, slot};
+use super::slot::{JournalOffset, Slot, Stored};
+use super::{GroupLog, Record};
 use quorate_base::limits::JOURNAL_FRAME_BYTES;
+
+/// Entries that were read from disk, by their place.
+type ReadBack = BTreeMap<JournalOffset, Bytes>;
 
 /// For each group, the segments with its live entries and newest metadata. A segment is identified by the
 /// number of its first frame.
@@ -116,17 +121,31 @@ impl Needs {
         self.groups.values().filter_map(GroupNeeds::oldest).min()
     }
 
+    /// The live entries in segments before `segment` that are not in memory.
+    pub(crate) fn on_disk_before(&self, segment: u64, logs: &Logs) -> Vec<Stored> {
+        let mut found = Vec::new();
+        for (&group, needs) in &self.groups {
+            let Some(log) = logs.get(group) else { continue };
+            for index in needs.before(segment).flat_map(|(first, last)| first..=last) {
+                if let Some(&Slot::OnDisk(stored)) = log.slot(index) {
+                    found.push(stored);
+                }
+            }
+        }
+        found
+    }
+
     /// Returns copies of all live records in segments before `segment`. Once they are written at the
     /// journal's head, those segments can be reused. `logs` must reflect exactly the records written or
-    /// queued so far. Entries that are only on disk are read back.
+    /// queued so far.
     ///
     /// # Errors
-    /// I/O errors; `InvalidData` for a damaged entry.
+    /// `read` lacks an entry of [`Needs::on_disk_before`].
     pub(crate) fn copy_before(
         &self,
         segment: u64,
         logs: &mut Logs,
-        disk: &dyn Disk,
+        read: &ReadBack,
     ) -> io::Result<Vec<Record>> {
         let mut records = Vec::new();
         for (&group, needs) in &self.groups {
@@ -135,7 +154,7 @@ impl Needs {
                 records.extend(metadata(group, log));
             }
             for (first, last) in needs.before(segment) {
-                records.extend(keep(group, logs, first..=last, disk)?);
+                records.extend(keep(group, logs, first..=last, read)?);
             }
         }
         Ok(records)
@@ -158,12 +177,15 @@ fn metadata(group: u32, log: &GroupLog) -> Vec<Record> {
 
 /// Copies a range's entries into records of at most half a frame, so that they fit into normal segments.
 /// Queued records may already have purged or truncated some of the entries; those are left out.
-fn keep(group: u32, logs: &mut Logs, piece: RangeInclusive<u64>, disk: &dyn Disk) -> io::Result<Vec<Record>> {
+fn keep(group: u32, logs: &mut Logs, piece: RangeInclusive<u64>, read: &ReadBack) -> io::Result<Vec<Record>> {
     let mut records = Vec::new();
     let mut size = 0;
     let begin = logs.of(group).first.max(*piece.start());
     for index in begin..=*piece.end() {
-        let recalled = logs.recall(group, index, |stored| slot::read_one(disk, stored))?;
+        let recalled = logs.recall(group, index, |stored| {
+            let unread = || io::Error::other(format!("entry {index} of group {group} was not read back"));
+            read.get(&stored.place).cloned().ok_or_else(unread)
+        })?;
         let Some(entry) = recalled else { break };
         size += entry.len();
         match records.last_mut() {

@@ -16,9 +16,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::backlog::Backlog;
 use super::disk::{Disk, DiskFile, is_full};
 use super::slot::JournalOffset;
 use super::spares::Spares;
@@ -75,18 +78,20 @@ pub struct JournalFigures {
     pub syncs: Buckets,
     /// For `LATENCY`.
     pub longest_sync: Longest,
-    /// The same for the warning of a slow disk, which takes it at other times.
+    /// For the node's health: times from a write until it was durable. Includes the probes of an idle journal.
     pub watched_sync: Longest,
-    /// Rises before and after the flusher's thread writes and syncs a frame.
-    pub(crate) steps: AtomicU64,
+    /// When the flusher began the work on the disk that it hasn't finished.
+    pub(crate) busy_since: Mutex<Option<Instant>>,
+    pub(crate) backlog: Backlog,
     bytes: AtomicU64,
 }
 
 impl JournalFigures {
-    /// Identifies the write or sync that is under way, if there is one.
+    /// The age of the unfinished write or sync. Zero if there is none, or if it waits for space on a full disk.
     #[must_use]
-    pub fn running_flush(&self) -> Option<u64> {
-        Some(self.steps.load(Ordering::Relaxed)).filter(|steps| steps % 2 == 1)
+    pub fn stalled_for(&self) -> Duration {
+        let since = *self.busy_since.lock();
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Size of all segments with needed frames.
@@ -297,7 +302,6 @@ impl Segments {
         let took = began.elapsed();
         self.figures.syncs.took(took);
         self.figures.longest_sync.note(took);
-        self.figures.watched_sync.note(took);
         Ok(())
     }
 

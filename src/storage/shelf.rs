@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -43,6 +44,14 @@ struct Claimed {
     name: String,
     /// Opened by the first reader and shared, because sled can open a database only once at a time.
     db: Mutex<Option<Arc<dyn Database>>>,
+}
+
+impl Drop for Claimed {
+    fn drop(&mut self) {
+        if let Some(db) = self.db.get_mut().take() {
+            self.shelf.close(db);
+        }
+    }
 }
 
 /// Keeps a snapshot from being deleted while it is held. Clones share the claim.
@@ -85,6 +94,19 @@ impl Shelf {
 
     pub(crate) fn create(&self, name: &str) -> io::Result<Arc<dyn Database>> {
         self.disk.database(&path(name), Create::Fresh, CACHE_BYTES)
+    }
+
+    /// Drops the last handle of a database. That writes to the disk, so a task leaves it to a blocking thread.
+    pub(crate) fn close(&self, db: Arc<dyn Database>) {
+        if self.disk.threads()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            // tokio panics if it can't start a thread. The work stays queued for the next one.
+            let close = AssertUnwindSafe(|| drop(runtime.spawn_blocking(move || drop(db))));
+            if catch_unwind(close).is_err() {
+                tracing::debug!("a snapshot stays open until a thread can be started");
+            }
+        }
     }
 
     pub(crate) fn claim(self: &Arc<Self>, name: &str) -> Claim {

@@ -8,7 +8,7 @@ use super::disk::{Disk, DiskReader};
 use super::segments::path;
 
 /// Where an entry's bytes begin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct JournalOffset {
     /// The segment's name.
     pub segment: u32,

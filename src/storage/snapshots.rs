@@ -71,9 +71,9 @@ impl Snapshots {
             }
         })?;
         Ok(SnapshotWriter {
-            db,
+            db: Arc::clone(&db),
             rest: Unfinished {
-                snapshots: Some(self.clone()),
+                open: Some((self.clone(), db)),
                 name: name.to_owned(),
             },
             buffer: Vec::new(),
@@ -152,13 +152,14 @@ fn damaged(place: &str, why: &str) -> io::Error {
 /// Discards a snapshot when dropped, unless it was finished.
 struct Unfinished {
     /// `None` once the snapshot is finished.
-    snapshots: Option<Snapshots>,
+    open: Option<(Snapshots, Arc<dyn Database>)>,
     name: String,
 }
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        if let Some(snapshots) = &self.snapshots {
+        if let Some((snapshots, db)) = self.open.take() {
+            snapshots.shelf.close(db);
             snapshots.discard(&self.name);
         }
     }
@@ -167,7 +168,7 @@ impl Drop for Unfinished {
 /// Writes a snapshot as a stream of bytes, stored in chunks. Dropping it before [`SnapshotWriter::finish`]
 /// discards the snapshot.
 pub struct SnapshotWriter {
-    // Declared first, so dropped first: an open database cannot be deleted.
+    // Declared first, so dropped first: `rest` has to close the database.
     db: Arc<dyn Database>,
     rest: Unfinished,
     buffer: Vec<u8>,
@@ -225,7 +226,7 @@ impl SnapshotWriter {
         let footer = codec::encode(&footer).map_err(io::Error::other)?;
         self.db.put(FOOTER, &footer)?;
         self.db.sync()?;
-        self.rest.snapshots = None;
+        self.rest.open = None;
         Ok(self.bytes)
     }
 }

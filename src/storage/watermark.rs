@@ -51,6 +51,22 @@ impl Watermark {
         self.next
     }
 
+    fn write(&mut self, next: u64) -> io::Result<()> {
+        let mut bytes = [0; 12];
+        bytes[..8].copy_from_slice(&next.to_le_bytes());
+        let crc = crc32fast::hash(&bytes[..8]).to_le_bytes();
+        bytes[8..].copy_from_slice(&crc);
+        self.file.write_at(&bytes, 0)
+    }
+
+    /// Writes and syncs the same value again, to see whether the disk answers. A full disk does.
+    pub(crate) fn probe(&mut self) -> io::Result<()> {
+        match self.write(self.next).and_then(|()| self.file.sync()) {
+            Err(e) if is_full(&e) => Ok(()),
+            probed => probed,
+        }
+    }
+
     /// Records that all frames before `next` are durable. A full disk is not an error: the file stays behind
     /// until a later call succeeds.
     ///
@@ -60,11 +76,7 @@ impl Watermark {
         if next <= self.next {
             return Ok(());
         }
-        let mut bytes = [0; 12];
-        bytes[..8].copy_from_slice(&next.to_le_bytes());
-        let crc = crc32fast::hash(&bytes[..8]).to_le_bytes();
-        bytes[8..].copy_from_slice(&crc);
-        match self.file.write_at(&bytes, 0) {
+        match self.write(next) {
             Err(e) if is_full(&e) => return Ok(()),
             written => written?,
         }

@@ -12,6 +12,7 @@ use std::fs;
 
 use rust_tokens::{functions, paths, test_modules, test_spans, text, tokens};
 
+mod file_io;
 mod modules;
 mod planted;
 mod rust_tokens;

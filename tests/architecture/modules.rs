@@ -10,6 +10,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
         "cluster",
         &[
             "settings",
+            "health",
             "rpc",
             "copies",
             "joining",

@@ -83,7 +83,7 @@ def charts_have_axes_and_the_load_of_other_nodes(page):
 def survivable_failures_and_stuck_transactions_are_shown(page):
     shown = """show({...known, status: arguments[0], transactions: arguments[1].map(age => ({id: `t${age}`, state: "staged", "age-ms": age}))});
         return ["survives", "transactions"].map(id => document.getElementById(id)).map(part => part.hidden ? null : part.innerText);"""
-    assert page.browser.run(shown, {}, [3]) == [None, None]
+    assert page.browser.run(shown, {}, [3, None]) == [None, None]
     for survives, words in ((2, "2 failures"), (0, "no failure"), (None, "unknown")):
         tile, stuck = page.browser.run(shown, {"survives": survives}, [3, 4000])
         assert words in tile and "t4000" in stuck and "t3" not in stuck, (tile, stuck)

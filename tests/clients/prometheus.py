@@ -129,10 +129,18 @@ def bad_figures_raise_alerts(_monitored):
         'quorate_unarchived_groups{job="b",instance="2"}': 0,
         'quorate_backup_age_seconds{job="c"}': 27 * 3600,
         'quorate_backup_age_seconds{job="d"}': 25 * 3600,
+        # All nodes report a finding, which is one alert.
+        'quorate_node_sick{job="e",instance="1",sick_node="3",cause="throttled"}': 1,
+        'quorate_node_sick{job="e",instance="2",sick_node="3",cause="throttled"}': 1,
+        'quorate_link_relayed{job="f",instance="1",from="1",to="2",cause="cut"}': 1,
+        'quorate_link_relayed{job="f",instance="2",from="1",to="2",cause="cut"}': 1,
+        'quorate_disk_stalled_seconds{job="g"}': 40,
+        'quorate_disk_stalled_seconds{job="h"}': 0.2,
     }
     names = "QuorateSlowLink|QuorateRepliesUnread|QuorateGroupsUnarchived|QuorateBackupOld"
+    names += "|QuorateNodeSick|QuorateLinkRelayed|QuorateDiskStalled"
     firing = f'count by (peer, by, job) (ALERTS{{alertname=~"{names}", alertstate="firing"}})'
-    expected = [{"labels": labels, "value": 1} for labels in ('{peer="3"}', '{by="replies"}', '{job="a"}', '{job="c"}')]
+    expected = [{"labels": labels, "value": 1} for labels in ('{peer="3"}', '{by="replies"}', *(f'{{job="{job}"}}' for job in "acefg"))]
     test = {
         "interval": "1m",
         "input_series": [{"series": name, "values": f"{value}+0x10"} for name, value in series.items()],

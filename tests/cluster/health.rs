@@ -113,6 +113,39 @@ fn a_starting_node_tells_everyone_which_peers_it_waits_for() {
 }
 
 #[test]
+fn info_shows_lost_peers_and_a_lost_quorum_but_no_loss_of_keys() {
+    let mut nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(1);
+    assert!(client.call(&["SET", "k", "v"]).expect("it answers").is_ok());
+    eventually("node 1 has the key", SOON, || {
+        let status = nodes.status(1)?;
+        status["ring"]
+            .as_array()?
+            .iter()
+            .any(|shard| shard["keys"] == 1)
+            .then_some(())
+    });
+    let mut shows = |lines: &[&str]| {
+        eventually(&format!("INFO has {lines:?}"), SOON, || {
+            let info = client.call(&["INFO", "all"]).ok()?.text()?;
+            lines.iter().all(|line| info.contains(line)).then_some(info)
+        })
+    };
+    let healthy = shows(&["connected_slaves:2", "aof_last_write_status:ok"]);
+    assert!(!healthy.contains("master_link_status"), "{healthy}");
+    nodes.kill(2);
+    let left = format!(",port={},state=online", nodes.address(3).port());
+    shows(&["connected_slaves:1", &left]);
+    nodes.kill(3);
+    shows(&[
+        "connected_slaves:0",
+        "master_link_status:down",
+        "aof_last_write_status:err",
+        "db0:keys=1,",
+    ]);
+}
+
+#[test]
 fn a_node_without_a_quorum_is_not_ready_and_names_no_leader() {
     let mut nodes = Nodes::start(|text| text);
     let (code, text) = admin(&nodes, 2, "/health");

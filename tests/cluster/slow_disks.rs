@@ -133,20 +133,44 @@ fn a_read_that_takes_locks_has_no_unknown_outcome_when_the_quorum_is_lost() {
     );
 }
 
+/// Whether a node names node 3 to operators, and no longer to clients of Sentinel.
+fn tells_of_stall(nodes: &Nodes, asked: u64) -> bool {
+    let has = |route: &str, text: &str| admin(nodes, asked, route).1.contains(text);
+    let sentinel = |sub: &str| call(&mut nodes.client(asked), &format!("SENTINEL {sub} mymaster"));
+    let port = Some(nodes.address(3).port().to_string());
+    has(
+        "/metrics",
+        r#"quorate_node_sick{sick_node="3",cause="disk_stalled"} 1"#,
+    ) && has("/status", r#""drained":true"#)
+        && has("/console/data", r#""headline":"Node 3 is sick"#)
+        && matches!(sentinel("GET-MASTER-ADDR-BY-NAME"), Reply::Array(address) if address[1].text() != port)
+        && matches!(sentinel("REPLICAS"), Reply::Array(all) if all.len() == 1)
+}
+
 #[test]
 fn a_stalled_disk_is_reported_and_its_node_gets_no_leader() {
     let mut nodes = Nodes::prepare(|text| text.replace("leaders = \"spread\"", "leaders = \"near\""));
     slow_down(&mut nodes, 3, "150*off->pause");
     nodes.start_all();
     let mut client = nodes.client(1);
-    eventually("node 3 reports its disk", 2 * READY, || {
+    eventually("node 3 is unready, and names its disk", 2 * READY, || {
         ok(&mut client, "SET k v");
-        nodes.said(3).contains("disk fsyncs take").then_some(())
-    });
-    eventually("its health check names the disk", READY, || {
         let (code, text) = admin(&nodes, 3, "/health/ready");
-        (code == 200 && text.contains("slow disk")).then_some(())
+        (code == 503 && text.contains("a stalled disk")).then_some(())
     });
+    for probe in ["/health/live", "/health/started"] {
+        assert_eq!(admin(&nodes, 3, probe).0, 200, "{probe}");
+    }
+    for asked in [1, 3] {
+        eventually("operators and clients are told", READY, || {
+            tells_of_stall(&nodes, asked).then_some(())
+        });
+    }
+    assert!(
+        !admin(&nodes, 3, "/metrics")
+            .1
+            .contains("quorate_disk_stalled_seconds 0")
+    );
     let transfers = || {
         let said = nodes.said(1) + &nodes.said(2);
         said.matches(" to=3 preferred=").count()

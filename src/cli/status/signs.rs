@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate::cluster::status::FindingStatus;
 use quorate::cluster::{Fault, FullGroup, LostGroup, Signs};
 use serde_json::Value;
 
@@ -27,6 +28,7 @@ pub fn signs(answers: &Answers) -> Signs {
         }
     }
     faults.extend(missing_newcomers(answers));
+    faults.extend(findings(answers).into_iter().map(Fault::of_finding));
     let lost = lost(answers);
     Signs {
         groups: count(answers, &lost),
@@ -35,6 +37,25 @@ pub fn signs(answers: &Answers) -> Signs {
         unarchived: unarchived(answers),
         faults,
     }
+}
+
+/// The findings that a node knows of. Nodes of an older release tell none.
+pub fn findings_of(status: &Value) -> Vec<FindingStatus> {
+    serde_json::from_value(status["findings"].clone()).unwrap_or_default()
+}
+
+/// One finding for each node or link. The node that has made it knows best.
+fn findings(answers: &Answers) -> Vec<FindingStatus> {
+    let mut all = BTreeMap::new();
+    for status in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
+        for finding in findings_of(status) {
+            let subject: BTreeSet<u64> = finding.peer.into_iter().chain([finding.node]).collect();
+            if status["node"] == finding.node || !all.contains_key(&subject) {
+                all.insert(subject, finding);
+            }
+        }
+    }
+    all.into_values().collect()
 }
 
 /// Whether a node that answers has a replica that doesn't run.
@@ -259,5 +280,25 @@ mod tests {
         assert_eq!(of_node(&status("allkeys-lru")), []);
         let nothing_expires = json!({"memory": {"full": true, "policy": "volatile-lru", "refuses": true}});
         assert_eq!(of_node(&nothing_expires), [Fault::MemoryFull]);
+    }
+
+    #[test]
+    fn findings_are_shown_once_and_replace_their_symptoms() {
+        let finding = |node: u64, peer: Option<u64>, cause: &str, what: &str| json!({"node": node, "peer": peer, "cause": cause, "what": what, "look": "", "recovering": false, "drained": false});
+        let link = finding(1, Some(2), "slow", "relayed");
+        let [old, new] = ["hearsay", "throttled"].map(|what| finding(3, None, "throttled", what));
+        let slow = json!({"sync_ms": 300, "round_trip_ms": {"1": 150}});
+        let answers = [
+            json!({"node": 1, "findings": [old, link], "slow": {"round_trip_ms": {"2": 150, "3": 150}}}),
+            json!({"node": 2, "slow": slow}),
+            json!({"node": 3, "findings": [new, link], "slow": slow}),
+        ]
+        .map(|status| (String::new(), Ok(status)));
+        let said = |answers: &Answers| -> Vec<String> {
+            problems(&signs(answers)).into_iter().map(|it| it.what).collect()
+        };
+        let unexplained = "The disk of node 2 is slow: fsync takes 300 ms or more";
+        assert_eq!(said(&answers), ["throttled", "relayed", unexplained]);
+        assert_eq!(said(&answers[..1]), ["hearsay", "relayed"]);
     }
 }

@@ -125,8 +125,7 @@ fn moves(plan: &[Value]) -> Vec<String> {
 
 /// The oldest first, because the others mostly wait for it.
 fn waiting(unfinished: &[Value]) -> Vec<String> {
-    // Without an age, its coordinator has lost it.
-    let age = |row: &Value| row["age-ms"].as_u64().unwrap_or(u64::MAX);
+    let age = |row: &Value| row["age-ms"].as_u64().unwrap_or(0);
     let mut old: Vec<&Value> = unfinished
         .iter()
         .filter(|row| row["id"].is_string() && age(row) >= WAITS_FROM_MS)
@@ -224,6 +223,7 @@ mod tests {
     #[test]
     fn only_transactions_that_have_waited_are_shown_and_the_oldest_first() {
         let txn = |id: &str, age: u64| json!({"id": id, "state": "staged", "age-ms": age, "waits-for": ["vote of shard-1"]});
+        assert!(waiting(&[json!({"id": "a-4", "state": "committing", "age-ms": null})]).is_empty());
         let silent = json!({"group": "shard-1", "error": "CLUSTERDOWN"});
         assert_eq!(
             waiting(&[txn("a-3", 5), txn("a-2", 1000), silent, txn("a-1", 2000)]),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_base::{NodeId, codec};
 use quorate_config::{Config, NodeFile, NodeSection, SharedSettings};
-use quorate_host::random_u64;
+use quorate_host::{blocking, random_u64};
 use quorate_machine::map::{ClusterMap, Member};
 use quorate_machine::settings::StoredSettings;
 use quorate_machine::users::Users;
@@ -47,6 +47,21 @@ pub fn remembered(store: &Store) -> Option<Joined> {
         tracing::warn!("cannot read the saved cluster state, so the node will fetch it from its peers: {e}");
         None
     })
+}
+
+/// Uses the store in a blocking thread.
+pub(crate) async fn with_store<T: Send + 'static>(
+    store: &Store,
+    work: impl FnOnce(&Store) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let store = store.clone();
+    blocking(move || work(&store)).await
+}
+
+/// Keeps the node's identity. Durable when this returns.
+pub(crate) async fn keep_identity(store: &Store, identity: &Identity) -> io::Result<()> {
+    let identity = identity.clone();
+    with_store(store, move |store| identity.save(store)).await
 }
 
 fn read<T: serde::de::DeserializeOwned>(store: &Store, name: &str) -> io::Result<Option<T>> {

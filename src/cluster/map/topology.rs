@@ -11,6 +11,7 @@ use std::net::IpAddr;
 
 use crate::joining::remembered::member_of;
 use crate::node::Node;
+use crate::status::is_drained;
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_machine::SlotSet;
@@ -40,8 +41,8 @@ pub struct ShownNode {
     pub peer_port: u16,
     /// Whose replica it is; `None` for a master.
     pub master: Option<NodeId>,
-    /// Whether it is linked with the node that tells this.
-    pub is_linked: bool,
+    /// Whether it is linked with the node that tells this, and not drained. Otherwise it is shown as failed.
+    pub is_usable: bool,
 }
 
 /// Which node leads which slots, for clients that send each request to the leader of its key. Unlike [`Topology`], it is about the ordinary
@@ -114,7 +115,7 @@ pub fn topology(node: &Node) -> Topology {
             port,
             peer_port: split(&member.peer).map_or(0, |(_, port)| port),
             master: None,
-            is_linked: is_me || linked.contains(&id),
+            is_usable: masters.contains(&id) || (is_me || linked.contains(&id)) && !is_drained(node, id),
         })
     };
     let mut nodes: Vec<ShownNode> = map.nodes.iter().filter_map(shown).collect();
@@ -138,6 +139,7 @@ pub fn routes(node: &Node) -> Routes {
     let mut readers = Vec::new();
     if node.settings().lease_scope() == LeaseScope::Voters {
         readers.extend(node.connected().into_iter().chain([node.id()]));
+        readers.retain(|&id| !is_drained(node, id));
     }
     let shards = (0..ring.shards()).map(GroupId::Shard);
     let route = |shard| route(&map, shard, newest_leader(node, shard), &readers);
@@ -165,6 +167,9 @@ fn shown_masters(node: &Node, map: &ClusterMap, ring: &Ring) -> Vec<NodeId> {
     };
     let mut open: Vec<NodeId> = node.connected().into_iter().filter(is_open).collect();
     open.push(node.id());
+    if open.iter().any(|&id| !is_drained(node, id)) {
+        open.retain(|&id| !is_drained(node, id));
+    }
     open.sort_unstable();
     let shards = (0..ring.shards()).map(GroupId::Shard);
     let leaders: Vec<Option<NodeId>> = shards.map(|shard| newest_leader(node, shard)).collect();
@@ -351,7 +356,7 @@ mod tests {
             port: 7401,
             peer_port: 7101,
             master,
-            is_linked: true,
+            is_usable: true,
         };
         let topology = Topology {
             epoch: 1,

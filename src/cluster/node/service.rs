@@ -14,7 +14,7 @@ use crate::commit::recovery;
 use crate::joining::admission;
 use crate::rpc::incoming::{Service, reply_of};
 use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
-use crate::rpc::payloads::{About, Release, ShardLoad, Size};
+use crate::rpc::payloads::{About, Release, ShardLoad};
 use crate::rpc::router::Router;
 use crate::rpc::visits::Visited;
 use quorate_base::slot::SLOTS;
@@ -99,7 +99,8 @@ impl NodeState {
         Some(match request {
             PeerRequest::Release => PeerReply::Release(release(router)),
             PeerRequest::Pulse => PeerReply::Pulse(self.leader_watch.pulse()),
-            PeerRequest::PulseWithLoad => self.leader_watch.pulse_with_load(),
+            PeerRequest::PulseWithLoad => self.leader_watch.pulse_for(None),
+            PeerRequest::PulseWithVitals(asker) => self.leader_watch.pulse_for(Some(*asker)),
             PeerRequest::About => PeerReply::About(Box::new(self.about(router))),
             PeerRequest::Traffic(steps) => {
                 PeerReply::Traffic(self.traffic.get().map_or_else(Vec::new, |newest| newest(*steps)))
@@ -236,7 +237,7 @@ impl NodeState {
             unlinked: unlinked.collect(),
             sizes: sizes.collect(),
             certificate_expires_s: self.certificate_expires_s(),
-            slow: self.leader_watch.delays().slowness(&router.linked()),
+            slow: self.health.delays.slowness(&router.linked()),
         }
     }
 
@@ -379,20 +380,7 @@ fn size(group: &Group) -> PeerReply {
     if !group.is_leader() {
         return PeerReply::Failed(Failure::NotLeader(group.leader().0));
     }
-    let size = group.peek(|machine| {
-        let databases = machine.as_shard()?.keyspace().databases();
-        let sizes = databases.map(|(number, database)| {
-            let (expiring, expiry_sum) = database.expiries();
-            let size = Size {
-                keys: database.len() as u64,
-                expiring: expiring as u64,
-                expiry_sum,
-            };
-            (number, size)
-        });
-        Some(sizes.collect())
-    });
-    PeerReply::Sizes(size.unwrap_or_default())
+    PeerReply::Sizes(crate::status::figures::sizes_in(group))
 }
 
 /// The bytes and writes of a shard's slots. Another thread counts the bytes, in a copy.

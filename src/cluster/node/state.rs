@@ -14,6 +14,7 @@ use crate::blocking::blocked_clients::BlockedClients;
 use crate::commit::drivers::Drivers;
 use crate::copies::Copies;
 use crate::execution_state::ExecutionState;
+use crate::health::Health;
 use crate::memory::Memory;
 use crate::pubsub::events::{self, Missed};
 use crate::pubsub::{PubSub, directory, gaps};
@@ -82,6 +83,7 @@ pub(crate) struct NodeState {
     pub missed: Missed,
     /// Confirmed leaders, and the clocks of all nodes.
     pub leader_watch: LeaderWatch,
+    pub health: Health,
     /// Transactions of the coordinators that are led here.
     pub drivers: Drivers,
     /// How far the groups led here are with changes of their replicas.
@@ -112,6 +114,7 @@ impl NodeState {
         map: &KnownMap,
     ) -> NodeState {
         let (clock, users) = (clocks.clock(), KnownUsers::default());
+        let health = Health::new(me);
         let settings = Settings::new(config.setting_values());
         let tracking = Tracking::new(me, &map.get().groups, settings.clone());
         let memory = Memory::new(
@@ -137,7 +140,8 @@ impl NodeState {
             settings,
             memory,
             missed: Missed::default(),
-            leader_watch: LeaderWatch::new(me, clocks, map.clone(), users.clone()),
+            leader_watch: LeaderWatch::new(me, clocks, health.clone(), map.clone(), users.clone()),
+            health,
             drivers: Drivers::default(),
             moves: Progress::default(),
             slot_moves: Progress::default(),

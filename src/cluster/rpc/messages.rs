@@ -23,6 +23,7 @@ use super::payloads::{CopyReply, CopyRequest};
 use super::payloads::{PubSubReply, PubSubRequest};
 use super::payloads::{TrackReply, TrackRequest};
 use super::visits::{Visit, Visited};
+use crate::health::Vitals;
 use crate::settings::Setting;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId, Reply, TxnId};
 use quorate_machine::commands::Need;
@@ -174,6 +175,8 @@ pub enum PeerRequest {
     Absences(NodeId, Vec<Absence>),
     /// Any node: skip or retry a log entry at which replicas are halted.
     Entry(EntryRequest),
+    /// Any node: as `PulseWithLoad`, and its vitals for this node.
+    PulseWithVitals(NodeId),
 }
 
 /// Whether a setting or its value came with wire version 18.
@@ -284,7 +287,7 @@ impl PeerRequest {
             | PeerRequest::SlowSteps { .. }
             | PeerRequest::SlotLoads => 16,
             PeerRequest::Time | PeerRequest::Home => 17,
-            PeerRequest::Absences(..) | PeerRequest::Entry(_) => 19,
+            PeerRequest::Absences(..) | PeerRequest::Entry(_) | PeerRequest::PulseWithVitals(_) => 19,
         }
     }
 
@@ -373,6 +376,8 @@ pub enum PeerReply {
     },
     Traffic(Vec<TrafficPoint>),
     Entry(EntryReply),
+    /// With the fields of `PulseWithLoad`.
+    PulseWithVitals(Pulse, Option<u8>, bool, Box<Vitals>),
 }
 
 impl PeerReply {
@@ -463,7 +468,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 26] = [
+        let cases: [(PeerRequest, &[u8]); 27] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -490,6 +495,7 @@ mod tests {
             (PeerRequest::Traffic(9), &[1, 3, 46, 9]),
             (PeerRequest::Absences(2, Vec::new()), &[1, 3, 47, 2, 0]),
             (PeerRequest::Entry(EntryRequest::Find(9)), &[1, 3, 48, 0, 9]),
+            (PeerRequest::PulseWithVitals(2), &[1, 3, 49, 2]),
         ];
         for (ask, bytes) in cases {
             assert_eq!(of(ask), bytes);

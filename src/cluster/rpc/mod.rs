@@ -13,6 +13,7 @@ pub(crate) mod messages;
 mod nearest;
 mod newer_map;
 pub(crate) mod payloads;
+mod reach;
 pub(crate) mod router;
 pub(crate) mod search;
 pub mod sent;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::health::Slowness;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId};
 use quorate_machine::map::{ClusterMap, Member};
 use quorate_machine::{Changes, ChannelMessage, PartStart, Rules, TrackerId};
@@ -93,15 +94,6 @@ pub struct About {
     /// In how many seconds its certificate expires (negative: it has expired). `None`: it has none.
     pub certificate_expires_s: Option<i64>,
     pub slow: Slowness,
-}
-
-/// What has lately been slow at a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Slowness {
-    /// How long a sync takes at least, if the disk is slow.
-    pub sync_ms: Option<u64>,
-    /// The same for a round trip to each peer whose link is slow.
-    pub round_trip_ms: BTreeMap<NodeId, u64>,
 }
 
 /// The number of keys, in a shard or in all.

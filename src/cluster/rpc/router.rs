@@ -4,14 +4,14 @@
 //! attempt that counts only once. When the deadline is over, the error says whether any try may have been executed.
 //! The retries of a write also end when its client has given up (`caller.rs`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::absences::Absences;
@@ -29,7 +29,7 @@ use quorate_base::measures::Count;
 use quorate_base::{GroupId, NodeId, codec};
 use quorate_host::{Stripes, elsewhere};
 use quorate_machine::{NOT_FINAL, Read};
-use quorate_raft::{Group, Groups, Links, Missing, SlowSteps};
+use quorate_raft::{Group, Groups, Links, SlowSteps};
 
 /// Pause after a try that found no leader. It doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -81,6 +81,7 @@ pub(super) struct Inner {
     hints: Stripes<BTreeMap<GroupId, NodeId>>,
     pub(super) writers: Writers,
     pub(super) absences: Absences,
+    pub(super) bypasses_replicas: AtomicBool,
     stalls: Stalls,
     abandoned: Count,
     pub(super) service: Arc<dyn Service>,
@@ -110,6 +111,7 @@ impl Router {
                 hints,
                 writers: Writers::default(),
                 absences: Absences::default(),
+                bypasses_replicas: AtomicBool::new(false),
                 stalls: Stalls::new(),
                 abandoned: Count::default(),
                 service,
@@ -316,7 +318,10 @@ impl Router {
     }
 
     fn known_leader(&self, group: GroupId) -> Option<NodeId> {
-        let local = self.inner.groups.get(group).and_then(|group| group.leader().0);
+        let local = self
+            .group(group)
+            .filter(|_| !self.bypasses_replicas())
+            .and_then(|group| group.leader().0);
         local.or_else(|| self.inner.hints.of(group.number()).get(&group).copied())
     }
 
@@ -336,6 +341,7 @@ impl Router {
             ask,
             PeerRequest::Read(Read::Run { .. } | Read::Pipeline { .. } | Read::Values { .. })
         ) && leader != self.inner.me
+            && !self.bypasses_replicas()
             && self.follower(group).is_some_and(|group| group.seems_current())
     }
 
@@ -367,28 +373,6 @@ impl Router {
 
     pub fn groups(&self) -> Vec<Group> {
         self.inner.groups.all()
-    }
-
-    pub fn linked(&self) -> Vec<NodeId> {
-        self.inner.links.connected()
-    }
-
-    /// The linked nodes that can lead. One that is being refilled can't, because it has lost its votes.
-    pub fn electable(&self) -> BTreeSet<NodeId> {
-        let (linked, hellos) = (self.linked(), self.inner.links.hellos());
-        let said = hellos.borrow();
-        let stands = |node: &NodeId| said.get(node).is_some_and(|said| said.formed);
-        linked.into_iter().filter(stands).collect()
-    }
-
-    /// Peers that are not linked, and why.
-    pub fn missing(&self) -> Vec<Missing> {
-        self.inner.links.missing()
-    }
-
-    /// Notifies of every new link.
-    pub(crate) fn watch_links(&self) -> watch::Receiver<()> {
-        self.inner.links.watch()
     }
 
     /// All groups of the cluster, coordinators first. Without those that are new and have had no leader yet.

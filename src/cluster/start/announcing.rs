@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::StartError;
 use crate::joining::newcomer::{CALL_EVERY, announce};
-use crate::joining::remembered::{known_nonce, member_of};
+use crate::joining::remembered::{known_nonce, member_of, with_store};
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::{Admission, Applicant};
@@ -42,7 +42,7 @@ pub(crate) struct Announcing {
 impl Announcing {
     /// # Errors
     /// The config doesn't have the node, or the store can't be read.
-    pub(crate) fn new(
+    pub(crate) async fn new(
         network: Arc<dyn Network>,
         config: &Config,
         store: &Store,
@@ -50,7 +50,8 @@ impl Announcing {
     ) -> Result<Announcing, StartError> {
         let section = config.node(identity.node_id);
         let section = section.map_err(|e| StartError::Raft(e.to_string()))?;
-        let nonce = known_nonce(store).map_err(|e| StartError::Storage(e.to_string()))?;
+        let nonce = with_store(store, known_nonce).await;
+        let nonce = nonce.map_err(|e| StartError::Storage(e.to_string()))?;
         let others = config.nodes.iter().filter(|node| node.id != identity.node_id);
         Ok(Announcing {
             network,

@@ -14,6 +14,7 @@ use super::{Env, StartError, first_map};
 use crate::upkeep::bootstrap;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_config::Config;
+use quorate_host::blocking;
 use quorate_machine::Rules;
 use quorate_machine::map::ClusterMap;
 use quorate_raft::{ClusterData, Links, PeerHello};
@@ -56,32 +57,36 @@ pub(super) async fn repair(
     links: &Links,
 ) -> Result<(), StartError> {
     let failed = |e: io::Error| StartError::Storage(format!("{why}. The files cannot be set aside: {e}"));
-    let disk = (env.open_disk)().map_err(failed)?;
-    let intact = intact_store(&disk);
+    let open_disk = Arc::clone(&env.open_disk);
+    let opened = blocking(move || open_disk().map(|disk| (intact_store(&disk), disk)));
+    let (intact, disk) = opened.await.map_err(failed)?;
     let map = match &intact {
         Some((store, identity)) => {
             links.introduce(identity.cluster_id, ClusterData::Elsewhere);
-            let announcing = Announcing::new(Arc::clone(&env.network), config, store, identity)?;
-            newest_map(&announcing, first_map(store, config, me)?).await?
+            let announcing = Announcing::new(Arc::clone(&env.network), config, store, identity).await?;
+            newest_map(&announcing, first_map(store, config, me).await?).await?
         }
         None => bootstrap::first_map(config, Rules::FIRST),
     };
     find_healthy_peers(&map, config, me, links)
         .await
         .map_err(|advice| StartError::Damaged(format!("{why}. {advice}")))?;
-    // In this order, so that a node which ends in between finds damage again, and never takes what is left for complete.
-    let mut names = vec!["snapshots", "journal", "watermark"];
-    match intact {
-        Some((store, mut identity)) => {
-            identity.refilling = true;
-            identity.save(&store).map_err(failed)?;
+    let place = disk.place();
+    let moved = blocking(move || {
+        // In this order, so that a node which ends in between finds damage again, and never takes what is left for complete.
+        let mut names = vec!["snapshots", "journal", "watermark"];
+        match intact {
+            Some((store, mut identity)) => {
+                identity.refilling = true;
+                identity.save(&store)?;
+            }
+            None => drop(names.splice(..0, [COPIES, "store"])),
         }
-        None => drop(names.splice(..0, [COPIES, "store"])),
-    }
-    disk.set_aside(&names).map_err(failed)?;
+        disk.set_aside(&names)
+    });
+    moved.await.map_err(failed)?;
     tracing::error!(
-        "damaged data: {why}. Healthy peers have the data, so the node is refilled from them. Check the disk, and then delete {}/{ASIDE}",
-        disk.place()
+        "damaged data: {why}. Healthy peers have the data, so the node is refilled from them. Check the disk, and then delete {place}/{ASIDE}"
     );
     Ok(())
 }

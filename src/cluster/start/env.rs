@@ -48,8 +48,7 @@ impl Env {
 /// of all groups in the frame, so that a frame causes only one wake-up.
 #[expect(
     clippy::disallowed_methods,
-    reason = "a full channel would make the flusher wait for a thread that may itself be waiting for space in the flusher's \
-              queue; the channel holds no more than the groups' unfinished writes"
+    reason = "it holds no more than the groups' unfinished writes"
 )]
 pub(crate) fn tell_here() -> Tell {
     let (synced, mut reply) = mpsc::unbounded_channel::<Synced>();

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::late::Started;
 use super::replicas::Replicas;
 use crate::joining::newcomer::JoinError;
-use crate::joining::remembered::{keep_map, keep_settings, keep_users};
+use crate::joining::remembered::{keep_map, keep_settings, keep_users, with_store};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::upkeep::rules::HOME;
 use quorate_base::{GroupId, NodeId};
@@ -46,19 +46,49 @@ impl Following {
         let mut kept_settings = 0;
         while !self.stopping.load(Ordering::Relaxed) {
             self.learn().await;
-            self.keep_newer_users(&mut kept_users);
-            self.keep_newer_settings(&mut kept_settings);
-            let map = self.replicas.router.map().get();
-            if map.epoch > kept {
-                match keep_map(&self.store, &map) {
-                    Ok(()) => kept = map.epoch,
-                    Err(e) => tracing::warn!("cannot persist the cluster map yet: {e}"),
+            let on_disk = async {
+                self.keep_newer_users(&mut kept_users).await;
+                self.keep_newer_settings(&mut kept_settings).await;
+                let map = self.replicas.router.map().get();
+                // Before replicas are started or deleted, so that the next start expects those that it finds.
+                if map.epoch > kept {
+                    let new = Arc::clone(&map);
+                    match with_store(&self.store, move |store| keep_map(store, &new)).await {
+                        Ok(()) => kept = map.epoch,
+                        Err(e) => tracing::warn!("cannot persist the cluster map yet: {e}"),
+                    }
                 }
-            }
-            if map.epoch > followed && self.follow(&map).await {
-                followed = map.epoch;
+                if map.epoch > followed && self.follow(&map).await {
+                    followed = map.epoch;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = on_disk => {}
+                () = self.keep_learning() => {}
             }
             tokio::time::sleep(EVERY).await;
+        }
+    }
+
+    /// Keeps routes and links up to date while the rest waits for the disk. Never returns.
+    async fn keep_learning(&self) {
+        loop {
+            tokio::time::sleep(EVERY).await;
+            self.learn().await;
+            self.link();
+        }
+    }
+
+    /// Links with the nodes of the newest map.
+    fn link(&self) {
+        let map = self.replicas.router.map().get();
+        if map.epoch > 0 && !map.removed.contains(&self.replicas.node) {
+            let peers = map
+                .nodes
+                .iter()
+                .map(|(&node, member)| (node, member.peer.clone()));
+            self.replicas.links.set_peers(peers.collect());
         }
     }
 
@@ -86,21 +116,23 @@ impl Following {
     }
 
     /// Keeps the users if they are newer than this version.
-    fn keep_newer_users(&self, kept: &mut u64) {
+    async fn keep_newer_users(&self, kept: &mut u64) {
         if let Some(users) = self.replicas.node_state.users.newer_than(*kept) {
-            match keep_users(&self.store, &users) {
-                Ok(()) => *kept = users.version(),
+            let version = users.version();
+            match with_store(&self.store, move |store| keep_users(store, &users)).await {
+                Ok(()) => *kept = version,
                 Err(e) => tracing::warn!("cannot persist the ACL users yet: {e}"),
             }
         }
     }
 
     /// Keeps the stored settings if they are newer than this version.
-    fn keep_newer_settings(&self, kept: &mut u64) {
+    async fn keep_newer_settings(&self, kept: &mut u64) {
         let settings = self.replicas.node_state.settings.stored();
         if settings.version() > *kept {
-            match keep_settings(&self.store, &settings) {
-                Ok(()) => *kept = settings.version(),
+            let version = settings.version();
+            match with_store(&self.store, move |store| keep_settings(store, &settings)).await {
+                Ok(()) => *kept = version,
                 Err(e) => tracing::warn!("cannot persist the settings yet: {e}"),
             }
         }
@@ -113,11 +145,7 @@ impl Following {
             self.fatal.send_replace(Some(removal(map, me)));
             return true;
         }
-        let peers = map
-            .nodes
-            .iter()
-            .map(|(&node, member)| (node, member.peer.clone()));
-        self.replicas.links.set_peers(peers.collect());
+        self.link();
         let mut done = true;
         let mut forms = false;
         for group in map.groups_of(me) {

@@ -45,18 +45,8 @@ pub(super) fn start(replicas: &Replicas) {
 async fn save_progress(gates: Arc<Gates>) {
     loop {
         sleep(SAVE_EVERY).await;
-        let unsaved = gates.unsaved();
-        if unsaved.is_empty() {
-            continue;
-        }
-        let saved = blocking(move || {
-            for gate in unsaved {
-                gate.save();
-            }
-            Ok(())
-        });
-        if let Err(e) = saved.await {
-            tracing::debug!("the progress of the replicas is not saved yet: {e}");
+        for gate in gates.unsaved() {
+            gate.save().await;
         }
     }
 }

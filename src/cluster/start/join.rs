@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use super::StartError;
 use crate::joining::admission::ANY_EPOCH;
 use crate::joining::newcomer::{CALL_EVERY, barred};
+use crate::joining::remembered::{keep_identity, with_store};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use crate::upkeep::rules::HOME;
@@ -70,7 +71,9 @@ pub(crate) async fn identify(
     network: &dyn Network,
 ) -> Result<Identity, StartError> {
     let layout = config.layout();
-    if let Some(identity) = Identity::load(store, me, &layout)? {
+    let expected = layout.clone();
+    let known = with_store(store, move |store| Ok(Identity::load(store, me, &expected))).await;
+    if let Some(identity) = known.map_err(|e| StartError::Storage(e.to_string()))?? {
         return Ok(identity);
     }
     let first = config.nodes.iter().map(|node| node.id).min() == Some(me);
@@ -103,8 +106,8 @@ pub(crate) async fn identify(
             () = tokio::time::sleep_until(limit), if !late => {}
         }
     };
-    identity
-        .save(store)
+    keep_identity(store, &identity)
+        .await
         .map_err(|e| StartError::Storage(e.to_string()))?;
     tracing::info!(cluster = %format!("{:032x}", identity.cluster_id), refilling = identity.refilling, "joined");
     Ok(identity)
@@ -238,7 +241,7 @@ pub(crate) async fn refill(groups: Arc<Groups>, router: Router, store: Store, id
     catch_up_with_all(&groups, &router).await;
     let identity = identity.refilled();
     let mut reply = false;
-    while let Err(e) = identity.save(&store) {
+    while let Err(e) = keep_identity(&store, &identity).await {
         if !std::mem::replace(&mut reply, true) {
             tracing::error!(
                 "the node has been refilled, but cannot persist that, so it doesn't vote in elections yet: {e}. Retrying"

@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use self::announcing::{Announcing, Answer};
@@ -30,18 +30,19 @@ use self::late::{Late, Started};
 use self::opened::Opened;
 use self::replicas::Replicas;
 use crate::joining::host::Callers;
-use crate::joining::remembered::{keep_map, last_map, last_settings};
+use crate::joining::remembered::{keep_map, last_map, last_settings, with_store};
 use crate::node::state::NodeState;
 use crate::node::{Inner, Node};
 use crate::rpc::failpoints;
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::router::Router;
 use crate::upkeep::disk_watch::DiskWatch;
+use crate::upkeep::health_watch::HealthWatch;
 use crate::upkeep::{archiving, bootstrap};
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_config::{ArchiveSection, Config, Reads};
 use quorate_host::BoxFuture;
-use quorate_host::{Listener, Network, Uptime, random_u64};
+use quorate_host::{Listener, Network, Uptime, blocking, random_u64};
 use quorate_machine::Rules;
 use quorate_machine::map::ClusterMap;
 use quorate_raft::halting::Gates;
@@ -77,6 +78,8 @@ pub struct NodeOptions {
     pub env: Env,
     /// Listens for peers. Bound before the data directory is opened.
     pub peers: Listener,
+    /// Dropped when the data directory has been read.
+    pub reading: oneshot::Sender<()>,
     /// Set when the node starts to look for its peers, which may take long.
     pub joining: Arc<OnceLock<Links>>,
 }
@@ -102,8 +105,9 @@ const MAP: Duration = Duration::from_secs(5);
 
 /// The last cluster map that this node has seen. Before there is any, the config tells who holds which replicas. Fails if the node was
 /// removed.
-fn first_map(store: &Store, config: &Config, id: NodeId) -> Result<ClusterMap, StartError> {
-    let last = last_map(store).map_err(|e| StartError::Storage(format!("the cluster map: {e}")))?;
+async fn first_map(store: &Store, config: &Config, id: NodeId) -> Result<ClusterMap, StartError> {
+    let last = with_store(store, last_map).await;
+    let last = last.map_err(|e| StartError::Storage(format!("the cluster map: {e}")))?;
     if let Some(map) = last.as_ref().filter(|map| map.removed.contains(&id)) {
         return Err(StartError::Raft(removal(map, id)));
     }
@@ -129,7 +133,8 @@ async fn newest_map(
     };
     let newest = newest.map_err(StartError::Raft)?;
     // If the node has no replicas, it is refilled at once. Without this map, the next start would found the config's groups again.
-    if let Err(e) = keep_map(store, &newest) {
+    let map = newest.clone();
+    if let Err(e) = with_store(store, move |store| keep_map(store, &map)).await {
         tracing::warn!("cannot persist the cluster map yet: {e}");
     }
     Ok(newest)
@@ -167,8 +172,8 @@ fn founding_ring(config: &Config, id: NodeId) -> Ring {
 }
 
 /// Gives the node the stored settings that it had when it stopped, until it hears of newer ones.
-fn recall_settings(store: &Store, node_state: &NodeState) {
-    match last_settings(store) {
+async fn recall_settings(store: &Store, node_state: &NodeState) {
+    match with_store(store, last_settings).await {
         Ok(last) => drop(node_state.settings.learn(&Arc::new(last.unwrap_or_default()))),
         Err(e) => tracing::warn!("cannot read the saved settings; fetching them from peers: {e}"),
     }
@@ -197,8 +202,11 @@ async fn open_or_repair(
     id: NodeId,
     links: &Links,
     listener: &mut Option<Listener>,
+    reading: oneshot::Sender<()>,
 ) -> Result<Opened, StartError> {
-    let why = match Opened::from(env, config, id).await {
+    let opened = Opened::from(env, config, id).await;
+    drop(reading);
+    let why = match opened {
         Err(StartError::Damaged(why)) => why,
         opened => return opened,
     };
@@ -218,9 +226,9 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
         snapshots,
         verified,
         pending,
-    } = open_or_repair(&env, &config, id, &links, &mut listener).await?;
+    } = open_or_repair(&env, &config, id, &links, &mut listener, options.reading).await?;
     let refilling = known.as_ref().is_some_and(|identity| identity.refilling);
-    let mut last = first_map(&store, &config, id)?;
+    let mut last = first_map(&store, &config, id).await?;
     let groups = Groups::new(&links, snapshots.clone(), refilling);
     if let Some(identity) = &known {
         keep_to_lease(&groups, &config);
@@ -238,12 +246,12 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     links.introduce(identity.cluster_id, data_of(&identity, &journal, &last));
     callers.add_to(&mut last, identity.cluster_id);
 
-    let announcing = Announcing::new(env.network, &config, &store, &identity)?;
+    let announcing = Announcing::new(env.network, &config, &store, &identity).await?;
     let answer = announcing.begin(&last);
     let map = newest_map(&store, last, identity.refilling, answer.clone()).await?;
     let map = KnownMap::new(map, Arc::new(founding_ring(&config, id)));
     let node_state = NodeState::new(Clocks::new(env.clock), env.look_at_memory, &config, id, &map);
-    recall_settings(&store, &node_state);
+    recall_settings(&store, &node_state).await;
     let service = Arc::new(node_state.clone());
     let router = Router::new(id, Arc::clone(&groups), links.clone(), map, service);
     // Distinguishes this process's proposals from those of the node's earlier processes.
@@ -267,23 +275,30 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     };
     let (replicas, late) = start_groups(&node, &store, &journal, &snapshots, env.uptime).await?;
     drop(verified);
-    watch_disk(&node, journal);
+    watch_disk_and_health(&node, journal);
     tasks::measure_load(&node, env.busy_time);
-    tasks::follow_map(&node, &replicas, &store, &fatal_tx, announcing, answer);
+    tasks::follow_map(&node, &replicas, &store, &fatal_tx, announcing, answer).await;
     tasks::change_map_after(&node, pending, store.clone());
     tasks::start_tasks(&node, &replicas, late, store, fatal_tx);
     Ok(node)
 }
 
-fn watch_disk(node: &Node, journal: Journal) {
+fn watch_disk_and_health(node: &Node, journal: Journal) {
     let inner = &node.inner;
+    let health = HealthWatch {
+        boot: inner.boot,
+        health: inner.node_state.health.clone(),
+        links: inner.links.clone(),
+        router: inner.router.clone(),
+        journal: journal.clone(),
+    };
+    health.start();
     let disk = DiskWatch {
         me: inner.id,
         groups: Arc::clone(&inner.groups),
         links: inner.links.clone(),
         router: inner.router.clone(),
         journal,
-        delays: inner.node_state.leader_watch.delays().clone(),
     };
     quorate_host::spawn(disk.run());
 }
@@ -298,9 +313,11 @@ async fn start_groups(
 ) -> Result<(Replicas, Vec<Late>), StartError> {
     let inner = &node.inner;
     let time_limit = Duration::from_millis(inner.config.timeouts.election_max_ms);
-    let gates = (!quorate_host::is_simulated())
-        .then(|| Gates::open(store))
-        .transpose();
+    let gates = if quorate_host::is_simulated() {
+        Ok(None)
+    } else {
+        with_store(store, Gates::open).await.map(Some)
+    };
     let gates = gates.map_err(|e| StartError::Storage(format!("the notes on log entries: {e}")))?;
     let replicas = Replicas {
         node: inner.id,
@@ -316,7 +333,7 @@ async fn start_groups(
         snapshots: snapshots.clone(),
         confirmer: Confirmer::start(inner.links.clone(), time_limit),
         gathering: Arc::default(),
-        archive: start_archive(node)?,
+        archive: start_archive(node).await?,
         gates: gates.map(Arc::new),
     };
     let (map, founding) = (inner.router.map().get(), inner.config.groups());
@@ -339,18 +356,19 @@ async fn start_groups(
 }
 
 /// Starts the node's archive, if it is to have one.
-fn start_archive(node: &Node) -> Result<Option<Archive>, StartError> {
+async fn start_archive(node: &Node) -> Result<Option<Archive>, StartError> {
     let inner = &node.inner;
     let Some(ArchiveSection { dir, days }) = inner.config.archive_of(inner.id) else {
         return Ok(None);
     };
-    let archive = Archive::start(ArchiveOptions {
+    let options = ArchiveOptions {
         dir,
         cluster_id: inner.identity.cluster_id,
         node: inner.id,
         days,
         now: Arc::clone(&inner.clock),
-    });
+    };
+    let archive = blocking(move || Archive::start(options)).await;
     let archive = archive.map_err(|e| StartError::Storage(format!("the archive: {e}")))?;
     quorate_host::spawn(archiving::run(
         archive.clone(),

@@ -12,10 +12,10 @@ use crate::joining::remembered::{last_map, last_users};
 use quorate_base::NodeId;
 use quorate_config::Config;
 use quorate_host::blocking;
-use quorate_storage::{Claim, Disk, Identity, IdentityError, Journal, Snapshots, Store};
+use quorate_storage::{Claim, Disk, Identity, IdentityError, Journal, Snapshots, Store, Tell};
 
-/// Opens the snapshots, and verifies the current ones at the same time. Returns claims on them.
-async fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<(Snapshots, Vec<Claim>)> {
+/// Opens the snapshots, and returns claims on the current ones.
+fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<(Snapshots, Vec<Claim>)> {
     let current = |group| {
         journal
             .with(group, |log| log.snapshot.clone())
@@ -23,13 +23,8 @@ async fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<(S
     };
     let current: Vec<String> = journal.groups().into_iter().filter_map(current).collect();
     let snapshots = Snapshots::open(disk, &current)?;
-    let verify = |name: &String| {
-        let claim = snapshots.claim(name);
-        blocking(move || claim.verify().map(|()| claim))
-    };
-    // All have to end, so that no file is open if they are set aside.
-    let verified = join_all(current.iter().map(verify)).await;
-    Ok((snapshots, verified.into_iter().collect::<io::Result<_>>()?))
+    let claims = current.iter().map(|name| snapshots.claim(name)).collect();
+    Ok((snapshots, claims))
 }
 
 /// Reads the records without which a node doesn't start.
@@ -75,12 +70,30 @@ pub(crate) struct Opened {
 
 impl Opened {
     pub(crate) async fn from(env: &Env, config: &Config, id: NodeId) -> Result<Opened, StartError> {
+        let (env, layout, tell) = (env.clone(), config.layout(), tell_here());
+        let read = blocking(move || Ok(Opened::read_directory(&env, &layout, id, tell))).await;
+        let (opened, place) = read.map_err(|e| StartError::Storage(e.to_string()))??;
+        let verify = |claim: Claim| blocking(move || claim.verify());
+        // All have to end, so that no file is in use if they are set aside.
+        let verified = join_all(opened.verified.iter().cloned().map(verify)).await;
+        // After an error the files are closed, which waits for the disk.
+        let checked = blocking(move || verified.into_iter().collect::<io::Result<()>>().map(|()| opened));
+        checked.await.map_err(|e| failure(&e, format!("{place}: {e}")))
+    }
+
+    /// Does all but verify the snapshots. Also returns the directory's path.
+    fn read_directory(
+        env: &Env,
+        layout: &str,
+        id: NodeId,
+        tell: Tell,
+    ) -> Result<(Opened, String), StartError> {
         let disk = (env.open_disk)().map_err(|e| StartError::Storage(e.to_string()))?;
         let place = disk.place();
         let storage = |e: io::Error| failure(&e, format!("{place}: {e}"));
         let store = Store::open(Arc::clone(&disk)).map_err(|e| failure(&e, e.to_string()))?;
         // A wrong identity is refused before the node contacts a peer.
-        let known = Identity::load(&store, id, &config.layout()).map_err(|source| match source {
+        let known = Identity::load(&store, id, layout).map_err(|source| match source {
             IdentityError::Io(e) => storage(e),
             source => StartError::Identity {
                 dir: place.clone().into(),
@@ -91,20 +104,21 @@ impl Opened {
         if let Some(identity) = &known {
             check_watermark(&store, identity).map_err(storage)?;
         }
-        let journal = Journal::open_with(store.clone(), env.start_flusher.as_ref(), tell_here());
+        let journal = Journal::open_with(store.clone(), env.start_flusher.as_ref(), tell);
         let journal = journal.map_err(storage)?;
         if known.is_none() && !journal.groups().is_empty() {
             let why = "there is a journal but no identity: store/db is truncated or missing";
             return Err(StartError::Damaged(format!("{place}: {why}")));
         }
-        let (snapshots, verified) = open_snapshots(disk, &journal).await.map_err(storage)?;
-        Ok(Opened {
+        let (snapshots, verified) = open_snapshots(disk, &journal).map_err(storage)?;
+        let opened = Opened {
             pending: Pending::load(&store).map_err(storage)?,
             store,
             known,
             journal,
             snapshots,
             verified,
-        })
+        };
+        Ok((opened, place))
     }
 }

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::salvage::Pending;
-use crate::joining::remembered::keep_map;
+use crate::joining::remembered::{keep_map, with_store};
 use crate::node::Node;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
@@ -63,8 +63,11 @@ impl Repairing {
             sleep(AGAIN).await;
         }
         // In this order: with the map, a repair that is still pending at the next start ends at once.
-        let kept = keep_map(&self.store, &self.node.known_map());
-        if let Err(e) = kept.and_then(|()| Pending::clear(&self.store)) {
+        let map = self.node.known_map();
+        let kept = with_store(&self.store, move |store| {
+            keep_map(store, &map).and_then(|()| Pending::clear(store))
+        });
+        if let Err(e) = kept.await {
             tracing::warn!("cannot record that the repair is over: {e}");
         }
         self.node.node_state().repair.send_replace(None);

@@ -16,7 +16,7 @@ use super::{MAP, halting, join};
 use crate::commit::forgetting;
 use crate::commit::recovery::Recovery;
 use crate::joining::host;
-use crate::joining::remembered::last_users;
+use crate::joining::remembered::{last_users, with_store};
 use crate::node::Node;
 use crate::upkeep::bootstrap;
 use crate::upkeep::digests::Digests;
@@ -30,7 +30,7 @@ use quorate_raft::ClusterData;
 use quorate_storage::Store;
 
 /// Follows the cluster map, and tells the others where this node is reached.
-pub(super) fn follow_map(
+pub(super) async fn follow_map(
     node: &Node,
     replicas: &Replicas,
     store: &Store,
@@ -39,7 +39,7 @@ pub(super) fn follow_map(
     answer: Answer,
 ) {
     let inner = &node.inner;
-    match last_users(store) {
+    match with_store(store, last_users).await {
         Ok(users) => node.users().learn(Arc::new(users.unwrap_or_default())),
         // Without them, the node might serve clients who have no right to it.
         Err(e) => drop(fatal.send_replace(Some(format!("cannot read the last known users: {e}")))),

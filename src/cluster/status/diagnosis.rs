@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::rpc::payloads::Slowness;
+use super::FindingStatus;
+use crate::health::Slowness;
 use quorate_base::NodeId;
 use quorate_host::tls::EXPIRED;
 
@@ -45,6 +46,13 @@ pub struct LostGroup {
     pub absent: Vec<NodeId>,
 }
 
+impl LostGroup {
+    /// Whether a majority of its replicas answers, as far as is known.
+    fn has_majority(&self) -> bool {
+        self.absent.len() * 2 < self.replicas.len() || self.replicas.is_empty()
+    }
+}
+
 /// A group that refuses writes, because no majority of its nodes has disk space.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct FullGroup {
@@ -62,6 +70,7 @@ pub enum Fault {
     MemoryFull,
     DiskFull,
     CertificateExpired,
+    Sick(FindingStatus),
     /// It doesn't answer, for this reason.
     Silent(String),
     /// It is starting, and waits for this.
@@ -72,6 +81,8 @@ pub enum Fault {
     ClockOff(i64),
     /// It has lost its data, and gets it from the others.
     Refilling,
+    /// One of its links is relayed, or it is recovering from a sickness.
+    Impaired(FindingStatus),
     /// The passwords of these users in its config are not in effect.
     PasswordsIgnored(Vec<String>),
     /// Its disk needs at least so many milliseconds for a sync.
@@ -98,6 +109,39 @@ impl Fault {
             severity,
             what,
             look: look.into(),
+        }
+    }
+
+    /// A finding as an entry of [`Signs::faults`].
+    #[must_use]
+    pub fn of_finding(finding: FindingStatus) -> (String, Fault) {
+        let name = format!("node {}", finding.node);
+        if finding.recovering || finding.peer.is_some() {
+            return (name, Fault::Impaired(finding));
+        }
+        (name, Fault::Sick(finding))
+    }
+
+    /// Whether another fault, of this `node`, is only a symptom of this one.
+    fn explains(&self, node: &str, other: &Fault) -> bool {
+        let (Fault::Sick(finding) | Fault::Impaired(finding)) = self else {
+            return false;
+        };
+        match other {
+            Fault::SlowDisk(_) => finding.explains_disk(node),
+            Fault::SlowLink(peer, _) => finding.explains_link(node, *peer),
+            _ => false,
+        }
+    }
+
+    /// Whether it may be why these groups have no leader.
+    fn may_cause(&self, lost: &[LostGroup]) -> bool {
+        match self {
+            Fault::Halted(_) => true,
+            Fault::Sick(sick) => lost
+                .iter()
+                .any(|group| group.has_majority() && group.replicas.contains(&sick.node)),
+            _ => false,
         }
     }
 
@@ -153,12 +197,15 @@ pub struct Problem {
 #[must_use]
 pub fn problems(signs: &Signs) -> Vec<Problem> {
     let mut faults: Vec<_> = signs.faults.iter().collect();
+    faults.retain(|(node, fault)| !signs.faults.iter().any(|(_, cause)| cause.explains(node, fault)));
     faults.sort_by(|(_, one), (_, other)| one.cmp(other));
-    // Halted replicas come before the outages, which they may explain.
-    let halted = faults.partition_point(|(_, fault)| matches!(fault, Fault::Halted(_)));
-    let mut faults = faults.into_iter().map(|(node, fault)| fault.at(node));
-    let mut halted: Vec<Problem> = faults.by_ref().take(halted).collect();
-    for problem in halted.iter_mut().filter(|_| !signs.lost.is_empty()) {
+    // Causes come before the outages that they may explain.
+    let (causes, faults): (Vec<_>, Vec<_>) = faults
+        .into_iter()
+        .partition(|(_, fault)| fault.may_cause(&signs.lost));
+    let faults = faults.into_iter().map(|(node, fault)| fault.at(node));
+    let mut causes: Vec<Problem> = causes.into_iter().map(|(node, fault)| fault.at(node)).collect();
+    for problem in causes.iter_mut().filter(|_| !signs.lost.is_empty()) {
         problem.severity = Severity::Outage;
     }
     let is_intact = |node: &&NodeId| !signs.faults.contains(&(format!("node {node}"), Fault::Refilling));
@@ -174,7 +221,7 @@ pub fn problems(signs: &Signs) -> Vec<Problem> {
         what: format!("No node archives {}, so point-in-time restore is not possible", listed(&signs.unarchived)),
         look: "Set `dir` under [archive] on all nodes, and do a rolling restart. If it is already set, check their logs for errors on that disk.".into(),
     });
-    halted
+    causes
         .into_iter()
         .chain(outages)
         .chain(refusal(&signs.unwritable))
@@ -216,9 +263,7 @@ pub fn survival(replicas: u64, survives: u64) -> String {
 fn outages(lost: &[LostGroup], count: usize) -> Vec<Problem> {
     let mut alike: BTreeMap<(bool, &[NodeId]), Vec<&str>> = BTreeMap::new();
     for group in lost {
-        let there = group.replicas.len().saturating_sub(group.absent.len());
-        let has_majority = there * 2 > group.replicas.len() || group.replicas.is_empty();
-        let key = (has_majority, &group.absent[..]);
+        let key = (group.has_majority(), &group.absent[..]);
         alike.entry(key).or_default().push(&group.group);
     }
     let problem = |((has_majority, absent), mut groups): ((bool, &[NodeId]), Vec<&str>)| {
@@ -282,8 +327,9 @@ fn refusal(unwritable: &[FullGroup]) -> Option<Problem> {
 }
 
 /// What is wrong, and what to do.
-fn in_words(node: &str, fault: &Fault) -> (String, &'static str) {
+fn in_words<'a>(node: &str, fault: &'a Fault) -> (String, &'a str) {
     match fault {
+        Fault::Sick(finding) | Fault::Impaired(finding) => (finding.what.clone(), &finding.look),
         Fault::Halted(what) => (what.clone(), RESUME),
         Fault::Replaying(what) => (what.clone(), "Wait, and stop no other node meanwhile."),
         Fault::DiskFull => (
@@ -566,5 +612,21 @@ mod tests {
             headline(3),
             "The disk of node 1 is full, and the node refuses writes (and 2 more)"
         );
+    }
+
+    #[test]
+    fn a_sick_node_comes_before_an_outage_only_if_it_may_be_the_cause() {
+        use crate::health::{Cause, Finding, Sickness};
+        let sickness = Sickness {
+            cause: Cause::DiskStalled { ms: 9000 },
+            is_recovering: false,
+            is_drained: false,
+        };
+        let (name, sick) = Fault::of_finding(Finding::Node(1, sickness).into());
+        let faults = [("node 1", Fault::SlowDisk(9000)), (&*name, sick)];
+        let all = said(&[lost("shard-0", &[3])], &faults);
+        assert!(all.len() == 2 && all[0].starts_with("Node 1 is sick"), "{all:?}");
+        let all = said(&[lost("shard-0", &[2, 3])], &faults);
+        assert!(all[0].starts_with("No quorum"), "{all:?}");
     }
 }

@@ -32,22 +32,48 @@ pub struct Saved {
     pub unsaved_bytes: u64,
 }
 
-/// The size of each database in all shards together. `None` if a leader did not answer.
-pub async fn sizes(node: &Node) -> Option<BTreeMap<u16, Size>> {
-    let deadline = Instant::now() + TIMEOUT;
+/// The size of each database in a replica.
+pub(crate) fn sizes_in(group: &Group) -> Vec<(u16, Size)> {
+    let size = group.peek(|machine| {
+        let databases = machine.as_shard()?.keyspace().databases();
+        let sizes = databases.map(|(number, database)| {
+            let (expiring, expiry_sum) = database.expiries();
+            let size = Size {
+                keys: database.len() as u64,
+                expiring: expiring as u64,
+                expiry_sum,
+            };
+            (number, size)
+        });
+        Some(sizes.collect())
+    });
+    size.unwrap_or_default()
+}
+
+/// The size of each database in all shards together. If a leader doesn't answer, the replica here counts, so that an outage doesn't look
+/// like a loss of keys. Without such a replica, the shard is left out.
+pub async fn sizes(node: &Node) -> BTreeMap<u16, Size> {
+    let (deadline, lacks_nodes) = (Instant::now() + TIMEOUT, super::lacks_nodes(node));
     let shards = (0..node.ring().shards()).map(GroupId::Shard);
-    let asked = shards.map(|shard| node.router().ask(shard, &PeerRequest::Size, deadline));
+    let asked = shards.map(|shard| async move {
+        let is_lost = lacks_nodes && node.leader(shard).is_none();
+        if !is_lost
+            && let Ok(PeerReply::Sizes(sizes)) = node.router().ask(shard, &PeerRequest::Size, deadline).await
+        {
+            return sizes;
+        }
+        node.group(shard)
+            .map(|group| sizes_in(&group))
+            .unwrap_or_default()
+    });
     let mut all: BTreeMap<u16, Size> = BTreeMap::new();
-    for reply in join_all(asked).await {
-        let Ok(PeerReply::Sizes(sizes)) = reply else {
-            return None;
-        };
+    for sizes in join_all(asked).await {
         // A database beyond the clients' holds the replication stream.
         for (number, size) in sizes.into_iter().filter(|(number, _)| *number < node.databases()) {
             all.entry(number).or_default().add(&size);
         }
     }
-    Some(all)
+    all
 }
 
 /// The counters of the shards' replicas on this node.

@@ -27,6 +27,8 @@ pub struct LogFigures {
     /// Times to write to the journal, and to sync it.
     pub writes: Counted,
     pub syncs: Counted,
+    /// The age of the oldest unfinished write or sync.
+    pub stalled: Duration,
     /// Size of the journal's files that are in use.
     pub journal_bytes: u64,
     /// Memory of the newest log entries.
@@ -80,6 +82,7 @@ pub fn log_figures(node: &Node) -> LogFigures {
         let (journal, measured) = (group.journal(), group.journal().figures());
         all.writes = measured.writes.look();
         all.syncs = measured.syncs.look();
+        all.stalled = measured.stalled_for();
         all.journal_bytes = measured.bytes();
         all.memory_bytes = journal.memory_bytes() as u64;
         all.archive = group.archive().map(Archive::figures);

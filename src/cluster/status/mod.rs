@@ -5,6 +5,7 @@ pub(crate) mod figures;
 mod halted;
 pub(crate) mod measured;
 pub(crate) mod readiness;
+mod sick;
 pub(crate) mod slow;
 mod traffic;
 pub(crate) mod transactions;
@@ -20,14 +21,14 @@ pub use self::figures::{replicated, save, saved, sizes, tallies};
 pub use self::halted::{halted, retry_entry, skip_entry};
 pub use self::measured::{log_figures, moves, outcomes, replica_figures, sent_home, take_longest};
 pub use self::readiness::{lacks_nodes, readiness};
+pub use self::sick::FindingStatus;
 pub use self::slow::slow_steps;
 pub use self::traffic::traffic_of_others;
 pub use self::transactions::overview;
 pub use self::upgrade::{finalize_upgrade, upgrade};
+use crate::health::{Delay, Finding, Slowness};
 use crate::node::Node;
-use crate::rpc::payloads::Slowness;
 use crate::settings::SettingStatus;
-use crate::upkeep::delays::Delay;
 use quorate_base::{GroupId, NodeId, Policy};
 use quorate_machine::Machine;
 use quorate_machine::map::ClusterMap;
@@ -68,6 +69,8 @@ pub struct NodeStatus {
     /// Groups that refuse writes because of full disks.
     pub unwritable: Vec<FullGroup>,
     pub slow: Slowness,
+    /// The sick nodes and relayed links that this node knows of.
+    pub findings: Vec<FindingStatus>,
     /// Nodes that have joined later and aren't linked, each with the reason. The cluster's config file doesn't tell of them.
     pub missing_newcomers: BTreeMap<NodeId, String>,
     /// The settings that were given a value, by `CONFIG SET` or in the config file.
@@ -160,11 +163,8 @@ pub fn of_node(node: &Node) -> NodeStatus {
         halted: own_absences(node, true),
         replaying: own_absences(node, false),
         unwritable: unwritable(node),
-        slow: node
-            .node_state()
-            .leader_watch
-            .delays()
-            .slowness(&node.connected()),
+        slow: node.node_state().health.delays.slowness(&node.connected()),
+        findings: findings(node).into_iter().map(Into::into).collect(),
         missing_newcomers: missing_newcomers(node),
         settings: node.settings().status(),
         unarchived: unarchived(node),
@@ -178,18 +178,37 @@ fn own_absences(node: &Node, halted: bool) -> Vec<String> {
     own.map(|one| one.to_string()).collect()
 }
 
-/// How many more nodes may fail before some group loses its quorum. Nodes count as failed if they are not linked, are being refilled, or
-/// have a replica that is out of service.
+/// How many more nodes may fail before some group loses its quorum. All but the [`healthy_nodes`] count as failed.
 #[must_use]
 pub fn survives(node: &Node, map: &ClusterMap) -> usize {
+    let healthy = healthy_nodes(node);
+    map.survives(|id| healthy.contains(&id))
+}
+
+/// This node and its linked peers, except those that are sick, are being refilled, or have a replica that is out of service.
+#[must_use]
+pub fn healthy_nodes(node: &Node) -> BTreeSet<NodeId> {
     let (linked, hellos) = (node.connected(), node.inner.links.hellos());
     let absences = node.router().absences();
     let hellos = hellos.borrow();
-    map.survives(|id| match hellos.get(&id) {
-        _ if absences.iter().any(|one| one.node == id) => false,
+    let is_healthy = |&id: &NodeId| match hellos.get(&id) {
+        _ if absences.iter().any(|one| one.node == id) || !node.node_state().health.is_healthy(id) => false,
         _ if id == node.id() => !node.is_refilling(),
-        peer => linked.contains(&id) && peer.is_some_and(|peer| peer.formed),
-    })
+        peer => peer.is_some_and(|peer| peer.formed),
+    };
+    linked.into_iter().chain([node.id()]).filter(is_healthy).collect()
+}
+
+/// The nodes and links that are sick, as far as this node hears of them.
+#[must_use]
+pub fn findings(node: &Node) -> Vec<Finding> {
+    node.node_state().health.findings(&node.connected())
+}
+
+/// Whether clients should be kept away from this node or a peer, because it is sick and the others can do without it.
+#[must_use]
+pub fn is_drained(node: &Node, id: NodeId) -> bool {
+    node.node_state().health.is_drained(id)
 }
 
 /// The groups that no node archives, in a cluster with an archive.
@@ -245,10 +264,7 @@ fn missing_newcomers(node: &Node) -> BTreeMap<NodeId, String> {
 /// The shortest of the last few round trips to a peer.
 #[must_use]
 pub fn round_trip(node: &Node, peer: NodeId) -> Option<Duration> {
-    node.node_state()
-        .leader_watch
-        .delays()
-        .shortest(Delay::RoundTrip(peer))
+    node.node_state().health.delays.shortest(Delay::RoundTrip(peer))
 }
 
 fn memory_status(node: &Node) -> MemoryStatus {

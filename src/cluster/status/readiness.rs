@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::memory_refuses_writes;
+use crate::health::Finding;
 use crate::node::Node;
 use crate::rpc::absences::Absence;
 use crate::upkeep::leader_watch::clock_is_off;
@@ -12,11 +13,15 @@ use quorate_raft::{DiskLevel, Missing};
 
 /// The state of a node for health checks.
 ///
-/// A node is ready if it can use at least half of the shards. Shards without a leader are usually lost to all
+/// A node can serve if it can use at least half of the shards. Shards without a leader are usually lost to all
 /// nodes, and a load balancer must not remove the whole cluster because of one of them. Shards without slots don't count.
 #[derive(Debug, Clone)]
 pub struct Readiness {
+    /// It can serve, and isn't [drained](super::is_drained).
     pub is_ready: bool,
+    pub can_serve: bool,
+    /// Sick nodes and links, this node first.
+    pub findings: Vec<Finding>,
     /// Groups that this node cannot use: [`Node::leader`] knows none for them.
     pub lost: Vec<GroupId>,
     /// All groups of the cluster.
@@ -51,6 +56,9 @@ impl Readiness {
 impl fmt::Display for Readiness {
     /// One line for each problem.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.findings
+            .iter()
+            .try_for_each(|finding| writeln!(f, "{finding}"))?;
         self.absences
             .iter()
             .try_for_each(|absence| writeln!(f, "{absence}"))?;
@@ -106,8 +114,12 @@ pub fn readiness(node: &Node) -> Readiness {
         all.iter().filter(is_used).count(),
         lost.iter().filter(is_used).count(),
     );
+    let (can_serve, mut findings) = (without * 2 <= shards && without < shards, super::findings(node));
+    findings.sort_by_key(|finding| finding.subject() != (node.id(), None));
     Readiness {
-        is_ready: without * 2 <= shards && without < shards,
+        is_ready: can_serve && !super::is_drained(node, node.id()),
+        can_serve,
+        findings,
         lost,
         groups: all.len(),
         missing: node.missing(),
@@ -115,6 +127,6 @@ pub fn readiness(node: &Node) -> Readiness {
         clock_off: node.clock_off(),
         full_disks: node.router().full_disks(),
         full_memory: memory_refuses_writes(node),
-        slow_sync_ms: node.node_state().leader_watch.delays().slowness(&[]).sync_ms,
+        slow_sync_ms: node.node_state().health.delays.slowness(&[]).sync_ms,
     }
 }

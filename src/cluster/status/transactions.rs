@@ -23,6 +23,9 @@ pub struct Overview {
     pub silent: BTreeMap<GroupId, String>,
     /// The time at which the groups were asked.
     pub at: Millis,
+    /// The least time from the start to the deadline of a transaction, and of a request to one shard.
+    txn_ms: Millis,
+    request_ms: Millis,
 }
 
 /// One transaction or waiting request, merged from the rows of all groups.
@@ -48,6 +51,8 @@ pub async fn overview(node: &Node, only: Option<TxnId>) -> Overview {
     });
     let mut overview = Overview {
         at: node.now(),
+        txn_ms: node.config().timeouts.txn_ms,
+        request_ms: node.config().timeouts.request_ms,
         ..Overview::default()
     };
     for (group, reply) in join_all(asked).await {
@@ -108,6 +113,14 @@ impl Overview {
             }
         }
         let mut all: Vec<TransactionRow> = all.into_values().collect();
+        // Coordinators don't keep the start of a decided transaction, nor shards that of a waiting request.
+        for known in all.iter_mut().filter(|known| known.started.is_none()) {
+            let timeout = match known.state {
+                State::Parked => self.request_ms,
+                _ => self.txn_ms,
+            };
+            known.started = known.deadline.map(|at| at.saturating_sub(timeout));
+        }
         all.sort_by_key(|known| known.started);
         all
     }
@@ -121,5 +134,35 @@ impl Overview {
     fn knows(&self, group: GroupId, txn: TxnId) -> bool {
         let listing = self.listings.get(&group);
         listing.is_some_and(|listing| listing.rows.iter().any(|row| row.txn == txn))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_that_no_group_knows_follows_from_the_deadline() {
+        let start = |state, started| {
+            let row = Row {
+                started,
+                deadline: Some(60_000),
+                ..Row::new(TxnId { session: 1, seq: 1 }, state)
+            };
+            let listing = Listing {
+                rows: vec![row],
+                left_out: 0,
+            };
+            let overview = Overview {
+                listings: [(GroupId::Shard(0), listing)].into(),
+                txn_ms: 5000,
+                request_ms: 10_000,
+                ..Overview::default()
+            };
+            overview.transactions()[0].started
+        };
+        assert_eq!(start(State::Committing, None), Some(55_000));
+        assert_eq!(start(State::Parked, None), Some(50_000));
+        assert_eq!(start(State::Prepared, Some(7)), Some(7));
     }
 }

@@ -1,12 +1,11 @@
 //! Measures the free space of this node's disk, sends it to the other nodes, and logs when writes are refused and
-//! accepted again. `raft/disk_space.rs` decides which writes are refused. Also passes on how long syncs take.
+//! accepted again. `raft/disk_space.rs` decides which writes are refused.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::delays::{Delay, Delays};
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, NodeId};
@@ -17,8 +16,6 @@ use quorate_storage::Journal;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How often the other nodes get a report while space is short. They get one at once when refusals start or end.
 const TELL_EVERY: Duration = Duration::from_millis(500);
-/// A write or sync that takes this long is measured while it runs, since it may never end.
-const STALLED: Duration = Duration::from_secs(1);
 const MIB: u64 = 1 << 20;
 
 pub(crate) struct DiskWatch {
@@ -27,7 +24,6 @@ pub(crate) struct DiskWatch {
     pub links: Links,
     pub router: Router,
     pub journal: Journal,
-    pub delays: Delays,
 }
 
 impl DiskWatch {
@@ -37,11 +33,10 @@ impl DiskWatch {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut before, mut reply) = (DiskLevel::default(), Instant::now());
         let (mut unreadable, mut kept) = (false, false);
-        let mut flush = (None, Instant::now());
         loop {
             tick.tick().await;
-            self.time_syncs(&mut flush);
-            let space = match self.journal.space() {
+            let journal = self.journal.clone();
+            let space = match blocking(move || journal.space()).await {
                 Ok(space) => space,
                 Err(e) => {
                     if !unreadable {
@@ -72,20 +67,6 @@ impl DiskWatch {
                 reply = Instant::now();
                 self.tell(level);
             }
-        }
-    }
-
-    /// `flush` is the one that was under way at the last call, and when it was first seen.
-    fn time_syncs(&self, flush: &mut (Option<u64>, Instant)) {
-        let figures = self.journal.figures();
-        let (ended, running) = (figures.watched_sync.take(), figures.running_flush());
-        if !ended.is_zero() {
-            self.delays.note(Delay::Sync, ended);
-        }
-        if running.is_none() || running != flush.0 {
-            *flush = (running, Instant::now());
-        } else if flush.1.elapsed() >= STALLED {
-            self.delays.note(Delay::Sync, flush.1.elapsed());
         }
     }
 

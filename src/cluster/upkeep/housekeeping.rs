@@ -19,7 +19,7 @@ use crate::rpc::router::Router;
 use crate::rpc::writers::Writes;
 use crate::settings::Settings;
 use crate::tracking::Sources;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_config::Leading;
 use quorate_machine::{Body, Machine, Request};
 use quorate_raft::{Group, Groups, Links, PeerHello};
@@ -29,9 +29,11 @@ const TICK: Duration = Duration::from_millis(100);
 const KEPT_SHARE: u64 = 4;
 /// Pause after an entry that removes expired keys, as a multiple of the time that the entry took.
 const SWEEP_REST: u32 = 2;
-/// While this node's clock is wrong, its replicas stand for election only in groups that have had no leader for this
+/// While this node is drained or its clock is wrong, its replicas stand for election only in groups that have had no leader for this
 /// long.
 const OTHERS_FIRST: Duration = Duration::from_secs(5);
+/// How often a sick node tries to hand its groups over.
+const RESIGN_EVERY: Duration = Duration::from_millis(500);
 const BALANCE_EVERY: Duration = Duration::from_secs(2);
 /// How often to delete snapshots that are not needed any more, including those whose deletion has failed before.
 const TIDY_EVERY: Duration = Duration::from_secs(5);
@@ -62,7 +64,7 @@ impl Housekeeping {
     pub(crate) async fn run(self) {
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut balanced, mut tidied) = (Instant::now(), Instant::now());
+        let [mut balanced, mut tidied, mut resigned] = [Instant::now(); 3];
         let mut leaders = Leaders::default();
         let mut raising = Raising::new(self.leader_watch.agreed().clone());
         let mut connected_before: Vec<NodeId> = Vec::new();
@@ -104,6 +106,7 @@ impl Housekeeping {
                 return;
             }
             connected_before.retain(|node| linked.contains(node));
+            self.resign_if_sick(&groups, &mut resigned).await;
             if balanced.elapsed() >= BALANCE_EVERY {
                 balanced = Instant::now();
                 let mut there = may_lead(&linked, &connected_before, &self.links.hellos().borrow());
@@ -178,11 +181,15 @@ impl Housekeeping {
         }
     }
 
-    /// While this node's clock is wrong, its replicas stand for election only in groups that have had no leader for
+    /// While this node is drained or its clock is wrong, its replicas stand for election only in groups that have had no leader for
     /// [`OTHERS_FIRST`]. They can't abstain for good, because only this node may have the newest log.
     fn abstain(&self, groups: &[Group], leaderless: &mut BTreeMap<GroupId, Instant>) {
-        let (is_off, now) = (self.leader_watch.clocks().off().is_some(), Instant::now());
-        if !is_off && leaderless.is_empty() {
+        let is_drained = self.leader_watch.health().is_drained(self.me) && !mutant::is(Mutant::SickNodesLead);
+        let (is_unfit, now) = (
+            is_drained || self.leader_watch.clocks().off().is_some(),
+            Instant::now(),
+        );
+        if !is_unfit && leaderless.is_empty() {
             return;
         }
         for group in groups {
@@ -191,10 +198,36 @@ impl Housekeeping {
             if self.leader_watch.leader(group.id(), &self.router).is_some() {
                 leaderless.insert(group.id(), now);
             }
-            group.abstain(is_off && now - since < OTHERS_FIRST);
+            group.abstain(is_unfit && now - since < OTHERS_FIRST);
         }
-        if !is_off {
+        if !is_unfit {
             leaderless.clear();
+        }
+    }
+
+    /// Hands all groups that are led here to healthy nodes, if this one is sick.
+    async fn resign_if_sick(&self, groups: &[Group], resigned: &mut Instant) {
+        let (health, clocks) = (self.leader_watch.health(), self.leader_watch.clocks());
+        if health.sickness(self.me).is_none()
+            || resigned.elapsed() < RESIGN_EVERY
+            || mutant::is(Mutant::SickNodesLead)
+        {
+            return;
+        }
+        *resigned = Instant::now();
+        // With a stalled disk, a replica goes on believing that it leads.
+        let leads = |group: &&Group| {
+            group.is_leader() && self.router.leader(group.id()) == self.me
+                || self.leader_watch.leader(group.id(), &self.router) == Some(self.me)
+        };
+        for group in groups.iter().filter(leads) {
+            let mut successors = self.leader_watch.successors(group, &self.router, self.heartbeat);
+            successors.retain(|&node| {
+                health.sickness(node).is_none() && clocks.is_right(node) && self.groups.room().may_lead(node)
+            });
+            if let Some(to) = group.resign(&successors).await {
+                tracing::info!(group = %group.id(), to, "transferring leadership because this node is sick");
+            }
         }
     }
 
@@ -262,7 +295,7 @@ impl Housekeeping {
             Leading::Near => writes.get(&group.id()).unwrap_or(&nobody),
             Leading::Spread => &nobody,
         };
-        let is_fast = |node: &NodeId| !self.leader_watch.is_too_slow_to_lead(*node, self.heartbeat);
+        let is_fast = |node: &NodeId| self.leader_watch.health().may_lead(*node, self.heartbeat);
         let eligible: Vec<NodeId> = replicas
             .iter()
             .filter(with_room)

@@ -1,4 +1,4 @@
-//! Asks all linked nodes twice a second which groups they lead, what their clocks show and how busy they are.
+//! Asks all linked nodes twice a second which groups they lead, what their clocks show, and how busy and healthy they are.
 //!
 //! ```text
 //!  groups led here ─▶ does a quorum still hold the leader's vote? (`raft/confirm.rs`) ─▶ confirmation: leader, time
@@ -20,10 +20,10 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::delays::{Delay, Delays};
 use super::loads::Loads;
 use super::outage::Outage;
 use super::rules::{Agreed, HOME};
+use crate::health::{Health, Heard};
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::known_users::{self, KnownUsers};
 use crate::rpc::messages::{PeerReply, PeerRequest};
@@ -57,10 +57,8 @@ pub(crate) struct LeaderWatch {
 struct Inner {
     me: NodeId,
     clocks: Clocks,
-    delays: Delays,
+    health: Health,
     loads: Loads,
-    /// The linked peers that have answered the last request for their pulse, and told of no slow disk.
-    fit: Mutex<BTreeSet<NodeId>>,
     confirmed: Mutex<BTreeMap<GroupId, Confirmation>>,
     /// Where the logs of the groups led here ended when that was last confirmed.
     ends: Mutex<BTreeMap<GroupId, (LogEnd, Instant)>>,
@@ -71,13 +69,18 @@ struct Inner {
 
 impl LeaderWatch {
     #[must_use]
-    pub(crate) fn new(me: NodeId, clocks: Clocks, map: KnownMap, users: KnownUsers) -> LeaderWatch {
+    pub(crate) fn new(
+        me: NodeId,
+        clocks: Clocks,
+        health: Health,
+        map: KnownMap,
+        users: KnownUsers,
+    ) -> LeaderWatch {
         let inner = Inner {
             me,
             clocks,
-            delays: Delays::default(),
+            health,
             loads: Loads::default(),
-            fit: Mutex::default(),
             confirmed: Mutex::default(),
             ends: Mutex::default(),
             agreed: Agreed::default(),
@@ -95,8 +98,8 @@ impl LeaderWatch {
     }
 
     #[must_use]
-    pub(crate) fn delays(&self) -> &Delays {
-        &self.inner.delays
+    pub(crate) fn health(&self) -> &Health {
+        &self.inner.health
     }
 
     #[must_use]
@@ -111,29 +114,28 @@ impl LeaderWatch {
         load.map(|load| load.percent)
     }
 
-    /// Whether a transfer of leadership to the peer would probably only cause elections. With a slow disk it stores its vote too late.
-    /// And openraft waits only for one `heartbeat` interval for the answer to a heartbeat, so a distant leader loses its quorum. A
-    /// node that still loads its data would win the election, and answer no request.
-    pub(crate) fn is_too_slow_to_lead(&self, peer: NodeId, heartbeat: Duration) -> bool {
-        let round_trip = self.inner.delays.shortest(Delay::RoundTrip(peer));
-        round_trip.is_some_and(|time| time >= heartbeat) || !self.inner.fit.lock().contains(&peer)
-    }
-
-    /// The members that can lead a group which has to leave this node. Slow ones count only if there are no others.
+    /// The members that can lead a group which has to leave this node. Slow or sick ones count only if there are no others.
     pub(crate) fn successors(&self, group: &Group, router: &Router, heartbeat: Duration) -> BTreeSet<NodeId> {
         let mut all = &group.members() & &router.electable();
         all.retain(|&node| !router.is_absent(node, group.id()));
-        let is_slow = |&node: &NodeId| self.is_too_slow_to_lead(node, heartbeat);
+        let is_slow = |&node: &NodeId| !self.health().may_lead(node, heartbeat);
         let (slow, fast): (BTreeSet<_>, _) = all.into_iter().partition(is_slow);
         if fast.is_empty() { slow } else { fast }
     }
 
-    /// This node's answer to [`PeerRequest::PulseWithLoad`].
-    pub(crate) fn pulse_with_load(&self) -> PeerReply {
-        PeerReply::PulseWithLoad {
-            pulse: self.pulse(),
-            load: self.own_load(),
-            has_slow_disk: self.inner.delays.slowness(&[]).sync_ms.is_some(),
+    /// This node's answer to [`PeerRequest::PulseWithVitals`], or without an asker to [`PeerRequest::PulseWithLoad`].
+    pub(crate) fn pulse_for(&self, asker: Option<NodeId>) -> PeerReply {
+        let (pulse, load) = (self.pulse(), self.own_load());
+        let has_slow_disk = self.health().delays.slowness(&[]).sync_ms.is_some();
+        match asker {
+            Some(asker) => {
+                PeerReply::PulseWithVitals(pulse, load, has_slow_disk, Box::new(self.health().vitals(asker)))
+            }
+            None => PeerReply::PulseWithLoad {
+                pulse,
+                load,
+                has_slow_disk,
+            },
         }
     }
 
@@ -236,7 +238,6 @@ impl LeaderWatch {
     async fn ask(&self, router: &Router) {
         let peers = async {
             let (begun, linked) = (Instant::now(), router.linked());
-            self.inner.fit.lock().retain(|peer| linked.contains(peer));
             let relying = join_all(linked.into_iter().map(|peer| self.ask_peer(peer, router))).await;
             self.rely_on_shards(relying.into_iter().flatten().collect(), begun);
             match self.inner.clocks.compare() {
@@ -318,32 +319,43 @@ impl LeaderWatch {
     /// Returns the peer with the version of its users, if it relies on them.
     async fn ask_peer(&self, peer: NodeId, router: &Router) -> Option<(NodeId, u64)> {
         let begun = Instant::now();
-        let ask = if router.understands(peer, &PeerRequest::PulseWithLoad) {
-            PeerRequest::PulseWithLoad
-        } else {
-            PeerRequest::Pulse
-        };
+        let mut newer = [
+            PeerRequest::PulseWithVitals(self.inner.me),
+            PeerRequest::PulseWithLoad,
+        ]
+        .into_iter();
+        let ask = newer
+            .find(|ask| router.understands(peer, ask))
+            .unwrap_or(PeerRequest::Pulse);
         // Any group will do, because the request is for the node.
         let answer = timeout(ANSWER, router.try_node(peer, GroupId::Coordinator(0), &ask)).await;
-        self.inner.delays.note(Delay::RoundTrip(peer), begun.elapsed());
-        let (pulse, load, has_slow_disk) = match answer {
+        if self.health().is_doubtful(begun.elapsed(), &router.linked()) {
+            router.doubt_link(peer);
+        }
+        let (pulse, load, has_slow_disk, vitals) = match answer {
+            Ok(Ok(PeerReply::PulseWithVitals(pulse, load, has_slow_disk, vitals))) => {
+                (pulse, load, has_slow_disk, Some(vitals))
+            }
             Ok(Ok(PeerReply::PulseWithLoad {
                 pulse,
                 load,
                 has_slow_disk,
-            })) => (pulse, load, has_slow_disk),
-            Ok(Ok(PeerReply::Pulse(pulse))) => (pulse, None, false),
+            })) => (pulse, load, has_slow_disk, None),
+            Ok(Ok(PeerReply::Pulse(pulse))) => (pulse, None, false, None),
             // The peer did not answer in time, or is still starting.
             _ => {
-                self.inner.fit.lock().remove(&peer);
+                self.health().hear(peer, begun.elapsed(), None);
                 return None;
             }
         };
-        if has_slow_disk {
-            self.inner.fit.lock().remove(&peer);
-        } else {
-            self.inner.fit.lock().insert(peer);
-        }
+        self.health().hear(
+            peer,
+            begun.elapsed(),
+            Some(Heard {
+                has_slow_disk,
+                vitals,
+            }),
+        );
         if let Some(percent) = load {
             self.inner.loads.note(peer, percent, Instant::now());
         }
@@ -358,6 +370,9 @@ impl LeaderWatch {
         for (group, age) in pulse.leads {
             if let Some(at) = begun.checked_sub(Duration::from_millis(age.into())) {
                 self.note(group, peer, at);
+                if router.bypasses_replicas() && self.leader(group, router) == Some(peer) {
+                    router.remember(group, peer);
+                }
             }
         }
         (pulse.users_ms > 0).then_some((peer, pulse.users))

@@ -3,10 +3,10 @@
 pub(crate) mod archiving;
 pub(crate) mod bootstrap;
 pub(crate) mod coverage;
-pub(crate) mod delays;
 pub(crate) mod digests;
 pub(crate) mod disk_watch;
 mod filling;
+pub(crate) mod health_watch;
 pub(crate) mod housekeeping;
 pub(crate) mod leader_watch;
 mod leaders;

@@ -89,7 +89,7 @@ pub(crate) async fn memory(node: &Node, args: &[Bytes]) -> Reply {
             );
             Reply::Verbatim(told.into())
         }
-        b"stats" => stats(node, &status::sizes(node).await.unwrap_or_default()),
+        b"stats" => stats(node, &status::sizes(node).await),
         _ => errors::unknown_subcommand("MEMORY", &text(&args[0])),
     }
 }

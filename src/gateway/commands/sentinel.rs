@@ -16,7 +16,7 @@ use self::masters::{Endpoint, Masters, host_of};
 use crate::catalogue::help;
 use crate::shared::Shared;
 use quorate_base::{NodeId, Reply};
-use quorate_cluster::Node;
+use quorate_cluster::{Node, status};
 use quorate_machine::map::Member;
 
 /// When a silent node counts as down. The same on all nodes, so only for display.
@@ -72,7 +72,7 @@ impl View {
         let (map, now) = (node.known_map(), Instant::now());
         let mut up = shared.alive.among(&node.connected());
         up.insert(node.id());
-        let masters = Masters::of(&map, &up);
+        let masters = Masters::of(&map, &up).without(|id| status::is_drained(node, id));
         let (master, _) = masters.for_host(&host_of(client))?;
         let shown = |(&id, member): (&NodeId, &Member)| {
             let down = (!up.contains(&id)).then(|| shared.alive.unchanged_for(id, now));

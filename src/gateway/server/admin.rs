@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `/health/live` | the process answers | |
 //! | `/health/started` | the node has found a cluster that it can serve | what it waits for |
-//! | `/health/ready`, `/health` | clients can use at least half of the shards here | what prevents that, or that the node stops |
+//! | `/health/ready`, `/health` | clients can use at least half of the shards here, and the node isn't drained | what prevents that, or that the node stops |
 //! | `/health/caught-up` | the node is ready, and has caught up since it started | what it needs |
 //! | `/health/next` | the next node may be started or stopped: this one is ready and has caught up, or waits for others | what it needs |
 //!

@@ -11,7 +11,7 @@ use std::sync::mpsc as std_mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use futures::future::LocalBoxFuture;
+use futures::future::{FutureExt, LocalBoxFuture};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
@@ -35,7 +35,7 @@ use quorate_machine::commands::Guard;
 
 /// How long to wait for threads that still work for the node after it has ended. Until they finish, its data directory is in use.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(10);
-/// How long [`Server::start`] waits for the node to start. After that, only missing peers can delay it.
+/// How long [`Server::start`] waits for the node to start, once its data directory has been read. After that, only missing peers can delay it.
 const START_WAIT: Duration = Duration::from_millis(300);
 
 /// Why a node did not start, or ended.
@@ -262,8 +262,6 @@ impl Ports {
         for (port, listener, address) in self.0 {
             let accepting = accepting.clone();
             match port {
-                // Simulations don't look at it.
-                Port::Admin if matches!(listener, Listener::Simulated(_)) => {}
                 Port::Admin => {
                     let Accepting { starting, shared, .. } = accepting;
                     quorate_host::spawn(admin::serve(listener, address, starting, shared));
@@ -325,11 +323,13 @@ async fn run(
     let limit = config.limits.connections;
     let starting = Starting::new();
     process::starts();
+    let (reading, read) = oneshot::channel();
     let joining = quorate_cluster::start(NodeOptions {
         config,
         id,
         env,
         peers,
+        reading,
         joining: starting.joining(),
     });
     let accepting = Accepting {
@@ -340,7 +340,7 @@ async fn run(
     };
     ports.open(&accepting);
     quorate_host::spawn(starting.clone().log_progress());
-    let Some(node) = start(joining, bound, &mut stopped).await? else {
+    let Some(node) = start(joining, read, bound, &mut stopped).await? else {
         return Ok(());
     };
     starting.joined(node.clone());
@@ -453,13 +453,17 @@ async fn explain_slow(node: Node, shared: Arc<Shared>) {
 /// Waits for the node to start, and reports to `bound` as soon as only missing peers can delay it. `None` if the node was stopped.
 async fn start(
     starting: impl Future<Output = Result<Node, StartError>>,
+    read: oneshot::Receiver<()>,
     bound: &std_mpsc::SyncSender<()>,
     stopped: &mut oneshot::Receiver<Stop>,
 ) -> Result<Option<Node>, ServerError> {
     tokio::pin!(starting);
     // Errors of the data directory show at once, while peers may be missing for long.
-    let first = tokio::time::timeout(START_WAIT, &mut starting).await;
-    let started = if let Ok(node) = first { Some(node?) } else { None };
+    let started = tokio::select! {
+        biased;
+        node = &mut starting => Some(node?),
+        () = read.then(|_| tokio::time::sleep(START_WAIT)) => None,
+    };
     // Can't fail: the receiver is kept until it has this message.
     let _ = bound.send(());
     match started {

@@ -112,7 +112,7 @@ impl Starting {
 
     /// Waits until the node is able to serve clients, or needs an operator's command because replicas are halted.
     pub(crate) async fn ready(&self) {
-        let opens = |node: &Node| status::readiness(node).is_ready || !status::halted(node).is_empty();
+        let opens = |node: &Node| status::readiness(node).can_serve || !status::halted(node).is_empty();
         while !self.node().is_some_and(opens) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
@@ -143,7 +143,7 @@ impl Starting {
         }
         if let Some(node) = self.node() {
             let readiness = status::readiness(node);
-            return if readiness.is_ready {
+            return if readiness.can_serve {
                 "the node is fetching the cluster's rules, settings and users".into()
             } else {
                 readiness.in_words()

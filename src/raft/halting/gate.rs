@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::agreement::{Progress, Promise, Stance, Standing};
 use super::{entry_id, substitute};
 use crate::{Entry, SnapshotMeta, format};
-use quorate_host::elsewhere;
+use quorate_host::{blocking, elsewhere};
 use quorate_storage::{EntryId, Journal, ProgressFile, ProgressNote};
 
 /// A replica is halted after so many noted deaths on one entry. One alone may have any cause.
@@ -112,26 +112,35 @@ impl State {
 
 /// The permission to apply an entry. Dropping it ends the attempt without a death, as after an error or when the node stops.
 pub(crate) struct Pass<'a> {
-    gate: &'a Gate,
+    gate: &'a Arc<Gate>,
     entry: EntryId,
     /// Only the entry's substitute may be applied.
     pub(crate) is_skipped: bool,
-    _turn: Option<tokio::sync::MutexGuard<'a, ()>>,
+    turn: Option<tokio::sync::MutexGuard<'a, ()>>,
 }
 
 impl Pass<'_> {
+    /// Whether a process has died on the entry. One more death would halt the replica, and let an operator skip the entry.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.turn.is_some()
+    }
+
     /// Leaves a note by which the next start counts a death.
-    pub(crate) fn panicked(self) {
-        let mut state = self.gate.state.lock();
-        (state.has_panicked, state.note.applying) = (true, Some(self.entry));
-        drop(state);
-        self.gate.save();
+    pub(crate) async fn panicked(self) {
+        {
+            let mut state = self.gate.state.lock();
+            (state.has_panicked, state.note.applying) = (true, Some(self.entry));
+        }
+        self.gate.save().await;
     }
 }
 
 impl Drop for Pass<'_> {
     fn drop(&mut self) {
-        self.gate.leave(|_| {});
+        // An entry is left unfinished only when the node ends. Then no task could write the note any more.
+        if self.gate.leave(|_| {}) {
+            self.gate.write_note();
+        }
     }
 }
 
@@ -147,7 +156,12 @@ impl Gate {
     /// Takes the note of the node's last process.
     pub(super) fn inherit(&self, note: ProgressNote) {
         let mut state = self.state.lock();
-        (state.note, state.saved) = (note, note);
+        state.note = note;
+        // The entry in the file stands for a death, which the next attempt has to write down.
+        state.saved = ProgressNote {
+            applying: None,
+            ..note
+        };
         if let Some(entry) = state.note.applying.take() {
             state.note.deaths = Some((entry, state.deaths_on(entry).saturating_add(1)));
         }
@@ -238,7 +252,7 @@ impl Gate {
     }
 
     /// Waits until the replica may begin the entry.
-    pub(crate) async fn enter(&self, entry: EntryId) -> Pass<'_> {
+    pub(crate) async fn enter(self: &Arc<Self>, entry: EntryId) -> Pass<'_> {
         loop {
             let has_deaths = self.state.lock().deaths_on(entry) > 0;
             let turn = if has_deaths {
@@ -248,12 +262,14 @@ impl Gate {
             };
             let stance = self.try_to_enter(entry);
             if stance != Stance::Held {
-                return Pass {
+                let pass = Pass {
                     gate: self,
                     entry,
                     is_skipped: stance == Stance::Skipped,
-                    _turn: turn,
+                    turn,
                 };
+                self.save_applying().await;
+                return pass;
             }
             drop(turn);
             sleep(LOOK).await;
@@ -270,29 +286,26 @@ impl Gate {
             state.applying = Some(entry.index);
             if state.notes(entry) {
                 state.note.applying = Some(entry);
-                drop(state);
-                self.save();
             }
         }
         stance
     }
 
     /// Records that the replica's state has all entries up to this one. To be called before anybody hears of that.
+    /// [`Gate::save_applying`] or the next entry writes the note.
     pub(crate) fn finish(&self, index: u64) {
         self.leave(|state| state.reach(index));
     }
 
-    fn leave(&self, change: impl FnOnce(&mut State)) {
+    /// Returns whether the note has named an entry.
+    fn leave(&self, change: impl FnOnce(&mut State)) -> bool {
         let mut state = self.state.lock();
         if state.has_panicked {
-            return;
+            return false;
         }
         change(&mut state);
         state.applying = None;
-        if state.note.applying.take().is_some() {
-            drop(state);
-            self.save();
-        }
+        state.note.applying.take().is_some()
     }
 
     /// Whether the replica's state may have a part of an entry.
@@ -330,8 +343,33 @@ impl Gate {
         state.note != state.saved
     }
 
+    /// Writes the note if the file is wrong about which entry is being applied.
+    pub(crate) async fn save_applying(self: &Arc<Self>) {
+        let is_stale = {
+            let state = self.state.lock();
+            state.note.applying != state.saved.applying
+        };
+        if is_stale {
+            self.save().await;
+        }
+    }
+
     /// Writes the note. If that fails, the replica goes on: a full disk must not stop it.
-    pub fn save(&self) {
+    pub async fn save(self: &Arc<Self>) {
+        if self.common.file.is_none() {
+            return;
+        }
+        let gate = Arc::clone(self);
+        let saved = blocking(move || {
+            gate.write_note();
+            Ok(())
+        });
+        if let Err(e) = saved.await {
+            tracing::debug!("the progress of a replica is not saved yet: {e}");
+        }
+    }
+
+    fn write_note(&self) {
         let Some(file) = &self.common.file else { return };
         let mut file = file.lock();
         let note = self.state.lock().note;
@@ -370,7 +408,11 @@ mod tests {
         for dies in [true, false, false, true] {
             for gate in restart() {
                 assert_eq!(gate.obstacle(), None);
-                let pass = gate.enter(ENTRY).now_or_never();
+                if gate.common.turn.try_lock().is_err() {
+                    assert!(gate.enter(ENTRY).now_or_never().is_none());
+                    continue;
+                }
+                let pass = gate.enter(ENTRY).await;
                 if dies {
                     std::mem::forget(pass);
                 }

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::received::Received;
-use super::{LeaseOptions, LeaseScope, PROMISE, SLOW};
+use super::{LeaseOptions, LeaseScope, PROMISE};
 use crate::links::link::Links;
 use crate::links::wire::{Call, Return};
 use crate::members::Members;
@@ -137,7 +137,7 @@ impl Holding {
 /// Keeps a lease for as long as the replica is read.
 pub(crate) async fn renew(group: Group, links: Links) {
     let holding = &group.inner.shared.leases.holding;
-    let (mut used, mut was_slow) = (Instant::now(), false);
+    let mut used = Instant::now();
     holding.wanted.notified().await;
     loop {
         let begun = Instant::now();
@@ -147,10 +147,6 @@ pub(crate) async fn renew(group: Group, links: Links) {
             holding.wanted.notified().await;
             continue;
         }
-        if was_slow && group.is_far_from_leader(&links).await {
-            continue;
-        }
-        let begun = Instant::now();
         if !holding.begin_renewal(begun) {
             return;
         }
@@ -158,7 +154,6 @@ pub(crate) async fn renew(group: Group, links: Links) {
         if let Ok(Some(lease)) = timeout(lease_time(), group.acquire(&links)).await {
             holding.known.lock().lease = Some(lease);
         }
-        was_slow = begun.elapsed() >= SLOW;
         sleep_until(begun + RENEW_EVERY).await;
     }
 }
@@ -185,15 +180,6 @@ impl Group {
         }
     }
 
-    /// Whether the leader takes [`SLOW`] to answer a call that has no effect.
-    async fn is_far_from_leader(&self, links: &Links) -> bool {
-        let leader = self.leader().0.filter(|&leader| leader != self.inner.shared.node);
-        match leader.map(|leader| links.call(leader, Call::Confirm(Vec::new()))) {
-            Some(Ok(answer)) => timeout(SLOW, answer).await.is_err(),
-            _ => false,
-        }
-    }
-
     /// Asks the leader first. So no promises are given after its failure, and they don't delay the election.
     async fn acquire(&self, links: &Links) -> Option<Lease> {
         let (inner, shared) = (&self.inner, &self.inner.shared);
@@ -205,7 +191,7 @@ impl Group {
         let is_entitled = if leads {
             !inner.leadership.was_found(&encoded)
         } else {
-            members.is_voter(shared.node) && !members.is_joint()
+            members.is_voter(shared.node) && !members.is_joint() && (inner.leases.is_fit)(leader)
         };
         if !vote.committed
             || !is_entitled

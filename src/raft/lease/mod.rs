@@ -29,13 +29,13 @@ pub(crate) use self::holders::Holders;
 pub(crate) use self::holding::{Holding, renew};
 pub(crate) use self::promises::Promises;
 use crate::Figures;
+use quorate_base::NodeId;
 use quorate_host::Uptime;
 
 /// How long a promise lasts. That is also the longest time for which writes wait for a holder that has failed. Nodes rely on each other's
 /// value, so it can't change without a new wire version.
 const PROMISE: Duration = Duration::from_millis(280);
-/// Every write waits for a round trip to each holder. So a follower whose round trips take this long asks for no lease, and one that owes
-/// a receipt for longer gets none.
+/// A follower that owes a receipt for longer gets no lease, so that writes wait for only one to end.
 const SLOW: Duration = Duration::from_millis(100);
 
 /// Which replicas of a shard ask for leases.
@@ -51,6 +51,8 @@ pub enum LeaseScope {
 pub struct LeaseOptions {
     /// May change at any time.
     pub scope: Arc<dyn Fn() -> LeaseScope + Send + Sync>,
+    /// Whether this node is fit for a lease from that leader. Every write waits for a round trip to each holder.
+    pub is_fit: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
     pub uptime: Uptime,
 }
 

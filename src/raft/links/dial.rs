@@ -3,10 +3,12 @@
 //! Of two nodes, the one with the lower id makes the link. The other one only tests whether it can connect, so that its log and status
 //! can name a reason as well.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::detours::Detour;
 use super::link::Links;
 use super::peers::Peer;
 use super::whereabouts::Whereabouts;
@@ -96,7 +98,7 @@ impl Links {
     }
 
     /// Connects to the first of a peer's IP addresses that answers. If none does, returns the first error.
-    async fn try_all(&self, place: &mut Whereabouts) -> io::Result<(Stream, SocketAddr)> {
+    pub(super) async fn try_all(&self, place: &mut Whereabouts) -> io::Result<(Stream, SocketAddr)> {
         let mut failed = None;
         for &ip in place.find().await? {
             match self.connect_to(ip).await {
@@ -122,17 +124,30 @@ impl Links {
         // If all nodes have moved, only their config files know where to: the map can't change before they are linked.
         let configured = self.inner.options.peers.get(&peer).filter(|first| *first != addr);
         let mut configured = configured.cloned().map(Whereabouts::new);
+        let mut detours = self.inner.detours.taken.subscribe();
+        let relay_in = |all: &BTreeMap<NodeId, Detour>| all.get(&peer).map(|detour| detour.relay);
         while self.is_current(peer, &to) {
-            let connected = match (self.connect(peer, &mut place).await, &mut configured) {
-                (Err(error), Some(configured)) => self.try_all(configured).await.or(Err(error)),
-                (connected, _) => connected,
+            let relay = relay_in(&detours.borrow());
+            let linked = async {
+                if relay.is_some() {
+                    return self.run(self.open(peer, relay).await?, Some((peer, None))).await;
+                }
+                let (stream, ip) = match (self.connect(peer, &mut place).await, &mut configured) {
+                    (Err(error), Some(configured)) => self.try_all(configured).await.or(Err(error)),
+                    (connected, _) => connected,
+                }?;
+                self.run(stream, Some((peer, Some(ip)))).await
             };
-            match connected {
-                Ok((stream, ip)) => match self.run(stream, Some((peer, ip))).await {
+            tokio::select! {
+                biased;
+                ended = linked => match ended {
                     Ok(()) => delay = DIAL_MIN_MS,
-                    Err(e) => tracing::debug!(peer, %addr, "handshake refused: {e}"),
+                    Err(e) => tracing::debug!(peer, %addr, relay, "no link: {e}"),
                 },
-                Err(e) => tracing::debug!(peer, %addr, "cannot connect: {e}"),
+                _ = detours.wait_for(|all| relay_in(all) != relay) => {
+                    delay = DIAL_MIN_MS;
+                    continue;
+                }
             }
             // Random, so that two nodes don't dial a restarted peer at the same moments.
             let jitter = random_u64() % delay;

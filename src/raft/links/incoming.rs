@@ -86,7 +86,7 @@ impl Incoming {
             Ok(transfer)
         } else {
             self.may_begin(group, &part)?;
-            self.begin(group, part.transfer)
+            self.begin(group, part.transfer).await
         };
         let taken = match transfer {
             Ok(transfer) => self.write(from, group, transfer, part).await,
@@ -118,12 +118,13 @@ impl Incoming {
         Ok(())
     }
 
-    fn begin(&self, group: GroupId, number: u64) -> io::Result<Transfer> {
+    async fn begin(&self, group: GroupId, number: u64) -> io::Result<Transfer> {
         let name = snapshot_name(group.number(), 0);
+        let (snapshots, to) = (self.snapshots.clone(), name.clone());
         Ok(Transfer {
             number,
             next: 0,
-            writer: self.snapshots.create(&name)?,
+            writer: blocking(move || snapshots.create(&to)).await?,
             name,
             heard: Instant::now(),
         })
@@ -139,8 +140,7 @@ impl Incoming {
         transfer.next += 1;
         transfer.heard = Instant::now();
         let Some((vote, meta)) = part.last else {
-            let write = move || transfer.writer.write(&part.data).map(|()| transfer);
-            let transfer = blocking(write).await?;
+            let transfer = blocking(move || transfer.writer.write(&part.data).map(|()| transfer)).await?;
             self.transfers.lock().insert((from, group), transfer);
             return Ok(Taken::Part);
         };

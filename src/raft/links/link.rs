@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 use self::connection::Conn;
 pub use self::connection::Responder;
+use super::detours::Detours;
 use super::dial::Trouble;
 use super::greeting::{self, Greeting, greet};
 use super::newcomers::{self, Admit};
@@ -95,6 +96,7 @@ pub(crate) struct Inner {
     pub(super) peers: Mutex<Peers>,
     /// Why peers aren't linked.
     pub(crate) troubles: Mutex<BTreeMap<NodeId, Trouble>>,
+    pub(super) detours: Detours,
     greeting: Mutex<Greeting>,
     pub(super) conns: RwLock<BTreeMap<NodeId, Link>>,
     next_call: AtomicU64,
@@ -119,6 +121,22 @@ pub(super) struct Link {
     theirs: Greeting,
 }
 
+/// Removes a link when it is no longer served: it has broken, or is dialled on another path.
+struct Ending<'a> {
+    links: &'a Links,
+    peer: NodeId,
+    number: u64,
+}
+
+impl Drop for Ending<'_> {
+    fn drop(&mut self) {
+        self.links.leave(self.peer, self.number);
+        self.links.inner.lost.send_modify(|lost| {
+            lost.insert(self.peer, self.number);
+        });
+    }
+}
+
 impl Links {
     #[must_use]
     pub fn new(options: LinkOptions) -> Links {
@@ -139,6 +157,7 @@ impl Links {
                 peers: Mutex::new(Peers::new(&options.peers)),
                 options,
                 troubles: Mutex::default(),
+                detours: Detours::default(),
                 greeting: Mutex::new(Greeting { hello, offer }),
                 conns: RwLock::default(),
                 next_call: AtomicU64::new(1),
@@ -241,13 +260,13 @@ impl Links {
     }
 
     /// Exchanges hellos, then serves the connection until it breaks. Returns an error if there was no link at all. `dialled` is `None` if
-    /// the peer has connected.
+    /// the peer has connected, and has no address if the connection goes through a relay.
     pub(crate) async fn run(
         &self,
         mut stream: Stream,
-        dialled: Option<(NodeId, SocketAddr)>,
+        dialled: Option<(NodeId, Option<SocketAddr>)>,
     ) -> io::Result<()> {
-        let (mine, expected) = (self.inner.greeting.lock().clone(), dialled.map(|(peer, _)| peer));
+        let (mine, expected) = (self.greeting(), dialled.map(|(peer, _)| peer));
         let wanted = self.connections_wanted();
         let greeted = greet(&mut stream, &mine, Pool::First { wanted }).await;
         if newcomers::is_newcomer(&greeted) {
@@ -263,6 +282,8 @@ impl Links {
             Pool::Unsupported => 0,
             Pool::First { wanted: by_peer } => pool::further(wanted, by_peer),
             Pool::Further { index } => return self.accept_further(stream, &theirs, index).await,
+            Pool::Relay { to } => return self.relay(stream, &theirs, to).await,
+            Pool::Probe => return self.echo(stream, &theirs).await,
         };
         let peer = theirs.hello.node;
         let version = greeting::agree(peer, &theirs.speaks())
@@ -286,17 +307,22 @@ impl Links {
         self.inner.troubles.lock().remove(&peer);
         self.inner.linked.send_replace(());
         tracing::debug!(peer, "linked");
-        if let Some((_, address)) = dialled {
+        if let Some((_, Some(address))) = dialled {
             for index in 0..further {
                 quorate_host::spawn(self.clone().keep_further(peer, number, index, address));
             }
         }
+        let _ending = Ending {
+            links: self,
+            peer,
+            number,
+        };
         self.serve(peer, stream, served).await;
-        self.leave(peer, number);
-        self.inner.lost.send_modify(|lost| {
-            lost.insert(peer, number);
-        });
         Ok(())
+    }
+
+    pub(super) fn greeting(&self) -> Greeting {
+        self.inner.greeting.lock().clone()
     }
 
     /// Removes a link, unless another one has replaced it.

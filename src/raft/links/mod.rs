@@ -6,10 +6,12 @@
 //! ```
 //!
 //! `wire` defines the messages, and since which version they exist. `dial` and `greeting` make the connections to the nodes in `peers`.
+//! `detours` and `relay` lead a link through a third node if its direct path is cut or slow.
 //! `newcomers` serves nodes that want to join the cluster. `incoming` receives snapshots. `bare_commits` delays commit indexes, so that they
 //! travel with log entries. `guards` keeps stale calls from doing harm.
 
 pub(crate) mod bare_commits;
+mod detours;
 mod dial;
 pub(crate) mod framing;
 mod greeting;
@@ -19,7 +21,9 @@ pub(crate) mod link;
 pub(crate) mod network;
 pub(crate) mod newcomers;
 mod peers;
+mod relay;
 mod whereabouts;
 pub(crate) mod wire;
 
+pub use detours::Detour;
 pub use dial::Missing;

@@ -107,6 +107,9 @@ impl Links {
     fn reach(&self, peers: Vec<(NodeId, Peer)>) {
         let me = self.inner.options.node;
         for (node, peer) in peers.into_iter().filter(|(node, _)| *node != me) {
+            if node > me && self.inner.options.network.has_detours() {
+                quorate_host::spawn(self.clone().choose_paths(node, peer.clone()));
+            }
             let links = self.clone();
             quorate_host::spawn(async move {
                 if node > me {
@@ -121,6 +124,10 @@ impl Links {
     /// Whether the node belongs to the cluster.
     pub(super) fn knows(&self, node: NodeId) -> bool {
         self.inner.peers.lock().all.contains_key(&node)
+    }
+
+    pub(super) fn address_of(&self, node: NodeId) -> Option<String> {
+        Some(self.inner.peers.lock().all.get(&node)?.address.clone())
     }
 
     /// Whether this is still the node's address.

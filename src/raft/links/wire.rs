@@ -68,6 +68,12 @@ pub(crate) enum Pool {
     Further {
         index: u8,
     },
+    /// Since wire version 19: none of them. The other side connects to this node, and passes all further bytes on.
+    Relay {
+        to: NodeId,
+    },
+    /// Since wire version 19: none of them. The other side sends each further byte back.
+    Probe,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -221,6 +227,8 @@ mod tests {
         assert_eq!(bytes(&offer), [16, 1]);
         assert_eq!(bytes(&(offer, Pool::First { wanted: 4 })), [16, 1, 1, 4]);
         assert_eq!(bytes(&(offer, Pool::Further { index: 3 })), [16, 1, 2, 3]);
+        assert_eq!(bytes(&(offer, Pool::Relay { to: 2 })), [16, 1, 3, 2]);
+        assert_eq!(bytes(&(offer, Pool::Probe)), [16, 1, 4]);
     }
 
     /// The bytes of wire version 16. They may only change when no release speaks that version any more.

@@ -93,8 +93,10 @@ impl Group {
         let Some(snapshot) = self.inner.machine.claim_current()? else {
             return Ok(());
         };
-        let verify = move || snapshot.snapshot.claim.verify();
-        background("quorate-scrub", Urgency::Lowest, verify).await
+        background("quorate-scrub", Urgency::Lowest, move || {
+            snapshot.snapshot.claim.verify()
+        })
+        .await
     }
 
     /// Writes a new snapshot, even if nothing has changed since the current one.
@@ -129,9 +131,11 @@ impl Group {
             return;
         };
         let archive = archive.clone();
-        let write = move || archive.keep_state(number, index, time, |put| encode(frozen, put));
+        let written = background("quorate-archive-state", Urgency::Lowest, move || {
+            archive.keep_state(number, index, time, |put| encode(frozen, put))
+        });
         // The archive tells operators of the first failure.
-        if let Err(e) = background("quorate-archive-state", Urgency::Lowest, write).await {
+        if let Err(e) = written.await {
             tracing::debug!(%group, "its state is not archived yet: {e}");
         }
     }

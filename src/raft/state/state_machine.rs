@@ -171,8 +171,10 @@ impl StateMachine {
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let name = snapshot_name(self.number(), index);
         let (snapshots, to) = (self.snapshots.clone(), name.clone());
-        let write = move || snapshot::write(&snapshots, &to, frozen);
-        let bytes = background("quorate-snapshot", Urgency::Lower, write).await?;
+        let bytes = background("quorate-snapshot", Urgency::Lower, move || {
+            snapshot::write(&snapshots, &to, frozen)
+        })
+        .await?;
         if self.shared.gate.has_panicked() {
             return Err(io::Error::other(
                 "a panic may have left a part of a log entry in the state",
@@ -362,6 +364,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 responder.send(());
             }
         }
+        self.shared.gate.save_applying().await;
         let garbage = self.shared.with(|state| state.machine.take_garbage());
         if !garbage.is_empty() {
             free(garbage);

@@ -85,5 +85,5 @@ fn information(node: &Node) -> Reply {
         GroupId::Shard(shard) => node.ring().slots_of(*shard),
         GroupId::Coordinator(_) => 0,
     };
-    shown(node).info(readiness.is_ready, readiness.lost.iter().map(slots).sum())
+    shown(node).info(readiness.can_serve, readiness.lost.iter().map(slots).sum())
 }

@@ -65,7 +65,7 @@ impl Shown {
             ])
         };
         let of_master = |master: &ShownNode| {
-            let replicas = self.topology.replicas(master.id).filter(|node| node.is_linked);
+            let replicas = self.topology.replicas(master.id).filter(|node| node.is_usable);
             let nodes: Vec<Reply> = once(master).chain(replicas).map(endpoint).collect();
             (master.id, nodes)
         };
@@ -110,7 +110,7 @@ impl Shown {
         } else {
             "master"
         };
-        let health = if node.is_linked { "online" } else { "fail" };
+        let health = if node.is_usable { "online" } else { "fail" };
         fields.extend([
             field("role", Reply::bulk(role)),
             field("replication-offset", Reply::Int(0)),
@@ -129,7 +129,7 @@ impl Shown {
     fn line(&self, node: &ShownNode) -> String {
         let me = if node.id == self.me { "myself," } else { "" };
         let role = if node.master.is_some() { "slave" } else { "master" };
-        let (failed, link) = if node.is_linked {
+        let (failed, link) = if node.is_usable {
             ("", "connected")
         } else {
             (",fail", "disconnected")
@@ -169,13 +169,13 @@ impl Shown {
     /// `CLUSTER COUNT-FAILURE-REPORTS id`: only this node's own report is known.
     pub(crate) fn failure_reports(&self, id: &[u8]) -> Reply {
         self.find(id)
-            .map_or_else(|error| error, |node| Reply::Int(i64::from(!node.is_linked)))
+            .map_or_else(|error| error, |node| Reply::Int(i64::from(!node.is_usable)))
     }
 
     /// `CLUSTER LINKS`: one to each linked node and one from it, as in Redis. Links carry no date, so all have that of the node's start.
     pub(crate) fn links(&self, started_at: Millis) -> Reply {
         let others = self.topology.nodes.iter();
-        let linked = others.filter(|node| node.is_linked && node.id != self.me);
+        let linked = others.filter(|node| node.is_usable && node.id != self.me);
         let since = i64::try_from(started_at).unwrap_or(i64::MAX);
         let link = |node: &ShownNode, direction: &'static str| {
             Reply::Map(vec![
@@ -227,7 +227,7 @@ impl Shown {
                 Reply::Int(0),
             ]);
         }
-        let replicas = self.topology.replicas(self.me).filter(|node| node.is_linked);
+        let replicas = self.topology.replicas(self.me).filter(|node| node.is_usable);
         let replica = |node: &ShownNode| {
             let port = Reply::bulk(node.port.to_string());
             Reply::Array(vec![word(&node.host), port, Reply::bulk("0")])
@@ -251,13 +251,13 @@ mod tests {
 
     /// Nodes 1 and 2 are masters, node 3 is a replica of node 1, and node 4, of node 2, is away.
     fn shown() -> Shown {
-        let node = |id: NodeId, host: &str, master, is_linked| ShownNode {
+        let node = |id: NodeId, host: &str, master, is_usable| ShownNode {
             id,
             host: host.into(),
             port: 7401,
             peer_port: 7101,
             master,
-            is_linked,
+            is_usable,
         };
         Shown {
             cluster: 9,

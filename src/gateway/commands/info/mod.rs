@@ -23,7 +23,7 @@ type Line = (String, String);
 struct Source<'a> {
     node: &'a Node,
     shared: &'a Shared,
-    /// Of each database, by number; `None` if nobody has asked, or a leader doesn't answer.
+    /// Of each database, by number; `None` if nobody has asked.
     sizes: Option<BTreeMap<u16, Size>>,
     /// The replication stream, if there is one and somebody has asked.
     stream: Option<Description>,
@@ -111,7 +111,7 @@ pub(crate) async fn info(
     let source = Source {
         node,
         shared,
-        sizes: sizes.flatten(),
+        sizes,
         stream: stream.flatten(),
         topology,
     };

@@ -1,15 +1,17 @@
 //! `INFO replication` and `ROLE`: the replication stream of the cluster (`session/backlog.rs`), and the replicas that follow it at this node.
+//! `INFO` also lists the healthy peers as replicas, so that monitoring for Redis notices when one is lost.
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 
 use super::{Line, Source, line};
+use crate::commands::sentinel::masters::Endpoint;
 use crate::connections::following::Following;
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_base::limits::BACKLOG_BYTES;
-use quorate_cluster::{Node, Topology};
+use quorate_cluster::{Node, Topology, status};
 use quorate_machine::feed::{Description, Filter, replication_key};
 
 /// Health checks use these commands, so they don't wait for an election.
@@ -22,6 +24,9 @@ pub(crate) fn replication_id(node: &Node, stream: &Filter) -> String {
 
 /// `None` if there is no stream, or its shard doesn't answer.
 pub(super) async fn stream(node: &Node) -> Option<Description> {
+    if status::lacks_nodes(node) && !status::readiness(node).can_serve {
+        return None;
+    }
     let found = timeout(TIMEOUT, node.describe_feed(&replication_key())).await;
     found.ok()?.ok()?.filter(|it| it.feed.progress.ended.is_none())
 }
@@ -56,26 +61,42 @@ fn in_cluster_mode(node: &Node, topology: &Topology) -> (Vec<Line>, u64) {
             line("role", "slave"),
             line("master_host", &master.host),
             line("master_port", master.port),
-            line("master_link_status", "up"),
             line("connected_slaves", 0),
         ],
         None => vec![
             line("role", "master"),
-            line("connected_slaves", topology.replicas(node.id()).count()),
+            line(
+                "connected_slaves",
+                topology.replicas(node.id()).filter(|it| it.is_usable).count(),
+            ),
         ],
     };
     (lines, offset)
 }
 
-fn as_master(replicas: &[Following]) -> Vec<Line> {
-    let mut lines = vec![line("role", "master"), line("connected_slaves", replicas.len())];
-    for (number, replica) in replicas.iter().enumerate() {
+/// Redis replicas come first, so that their numbers don't depend on the peers. A peer has no stale reads, so it has the `last` offset.
+fn as_master(node: &Node, replicas: &[Following], last: u64) -> Vec<Line> {
+    let replicas = replicas.iter().map(|replica| {
         let Following { host, port, .. } = replica;
         let state = replica.offset.map_or("send_bulk", |_| "online");
         let (offset, lag) = (replica.offset.unwrap_or(0), replica.heard.elapsed().as_secs());
-        let shown = format!("ip={host},port={port},state={state},offset={offset},lag={lag}");
-        lines.push(line(&format!("slave{number}"), shown));
-    }
+        format!("ip={host},port={port},state={state},offset={offset},lag={lag}")
+    });
+    let map = node.known_map();
+    let peers = status::healthy_nodes(node)
+        .into_iter()
+        .filter(|&id| id != node.id());
+    let peers = peers.filter_map(|id| {
+        let Endpoint { host, port } = Endpoint::of(map.nodes.get(&id)?);
+        Some(format!("ip={host},port={port},state=online,offset={last},lag=0"))
+    });
+    let all: Vec<String> = replicas.chain(peers).collect();
+    let mut lines = vec![line("role", "master"), line("connected_slaves", all.len())];
+    lines.extend(
+        all.into_iter()
+            .enumerate()
+            .map(|(number, shown)| (format!("slave{number}"), shown)),
+    );
     lines
 }
 
@@ -84,8 +105,18 @@ pub(super) fn replication(source: &Source<'_>) -> Vec<Line> {
     let (trimmed, last) = stream.map_or((0, 0), |it| (it.feed.trimmed.seq, it.last.seq));
     let (mut lines, offset) = match source.topology {
         Some(topology) => in_cluster_mode(node, topology),
-        None => (as_master(&source.shared.clients.replicas()), last),
+        None => (as_master(node, &source.shared.clients.replicas(), last), last),
     };
+    // redis_exporter reads this field whatever the role.
+    if !status::readiness(node).can_serve {
+        lines.push(line("master_link_status", "down"));
+    } else if source
+        .topology
+        .and_then(|it| it.node(node.id())?.master)
+        .is_some()
+    {
+        lines.push(line("master_link_status", "up"));
+    }
     let id = match stream {
         Some(stream) => replication_id(node, &stream.feed.filter),
         None => format!("{:032x}{:08x}", node.cluster_id(), 0),

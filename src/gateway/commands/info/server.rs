@@ -52,6 +52,7 @@ pub(crate) fn persistence(source: &Source<'_>) -> Vec<Line> {
     let (node, saved) = (source.node, status::saved(source.node));
     let save = source.shared.save_asked_for();
     let disk = node.disk_level();
+    let refuses = disk.refuses || !status::readiness(node).can_serve;
     let last = saved.last.unwrap_or_else(|| source.shared.started_at());
     vec![
         line("loading", u8::from(node.is_refilling())),
@@ -74,7 +75,7 @@ pub(crate) fn persistence(source: &Source<'_>) -> Vec<Line> {
         line("aof_current_rewrite_time_sec", -1),
         line("aof_last_bgrewrite_status", "ok"),
         // In Redis, this is "err" when it refuses writes because it can't persist them.
-        line("aof_last_write_status", if disk.refuses { "err" } else { "ok" }),
+        line("aof_last_write_status", if refuses { "err" } else { "ok" }),
         line("aof_current_size", saved.unsaved_bytes),
         line("aof_pending_rewrite", 0),
         line("aof_delayed_fsync", 0),
@@ -139,7 +140,7 @@ pub(crate) fn cpu(_: &Source<'_>) -> Vec<Line> {
     ]
 }
 
-/// The keys of the whole cluster. Empty if the leader of a shard doesn't answer.
+/// The keys of the whole cluster.
 pub(crate) fn keyspace(source: &Source<'_>) -> Vec<Line> {
     let sizes = source.sizes.iter().flatten().filter(|(_, size)| size.keys > 0);
     let row = |(number, size): (&u16, &Size)| {

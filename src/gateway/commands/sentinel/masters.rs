@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::shared::Shared;
 use quorate_base::NodeId;
-use quorate_cluster::Node;
+use quorate_cluster::{Node, status};
 use quorate_machine::map::{ClusterMap, Member};
 
 /// Clients listen to this channel to hear of another master.
@@ -80,6 +80,15 @@ impl Masters {
         Masters(chosen.map(|(&id, member)| (id, Endpoint::of(member))).collect())
     }
 
+    /// Leaves out the drained nodes, unless there are no others.
+    #[must_use]
+    pub(crate) fn without(mut self, is_drained: impl Fn(NodeId) -> bool) -> Masters {
+        if !self.ids().all(&is_drained) {
+            self.0.retain(|&id, _| !is_drained(id));
+        }
+        self
+    }
+
     pub(crate) fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.0.keys().copied()
     }
@@ -93,7 +102,7 @@ impl Masters {
     }
 }
 
-/// Tells this node's subscribers when their master is gone, or leaves the cluster.
+/// Tells this node's subscribers when their master is gone, is drained, or leaves the cluster.
 ///
 /// When a node joins or comes back, it becomes the master of some hosts. Their clients aren't told, since they would close connections that
 /// work. So a client may use any node that was its master since it was last told, and has to hear of the loss of each: some clients, such as
@@ -110,7 +119,7 @@ impl Switches {
     pub(crate) fn look(&mut self, node: &Node, shared: &Shared) {
         let mut alive = shared.alive.look(&node.connected(), Instant::now());
         alive.insert(node.id());
-        let now = Masters::of(&node.known_map(), &alive);
+        let now = Masters::of(&node.known_map(), &alive).without(|id| status::is_drained(node, id));
         if now == self.last {
             return;
         }
@@ -285,5 +294,16 @@ mod tests {
             member.leaves = true;
         }
         assert_eq!(Masters::of(&map, &all), before, "there are no others");
+    }
+
+    #[test]
+    fn a_drained_node_loses_its_clients_unless_all_are_drained() {
+        let all = Masters::of(&map(), &[1, 2, 3].into());
+        let (sick, _) = all.for_host("app").expect("there are nodes");
+        let (mut switches, clients) = (Switches::default(), BTreeMap::from([(7, "app".to_owned())]));
+        switches.change(all.clone(), &clients);
+        let told = switches.change(all.clone().without(|id| id == sick), &clients);
+        assert!(told[&7].starts_with(&format!("db{sick} 7001 ")), "{told:?}");
+        assert_eq!(all.clone().without(|_| true), all);
     }
 }

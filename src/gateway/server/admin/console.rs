@@ -252,6 +252,12 @@ fn signs(node: &Node, rows: &[NodeRow]) -> Signs {
         (name(missing.node), Fault::Silent(format!("{}{but}", missing.why)))
     });
     let mut faults: Vec<(String, Fault)> = silent.collect();
+    faults.extend(
+        readiness
+            .findings
+            .iter()
+            .map(|&one| Fault::of_finding(one.into())),
+    );
     faults.extend(readiness.absences.iter().map(|one| match one.halt {
         Some(_) => (name(one.node), Fault::Halted(one.to_string())),
         None => (name(one.node), Fault::Replaying(one.to_string())),

@@ -7,6 +7,7 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
     let replicas = status::replica_figures(node);
     write_replication(page, status, &replicas);
     write_shards(page, &replicas);
+    write_findings(page, status);
     let peers = node.known_map().nodes.keys().copied().collect::<Vec<_>>();
     let linked = peers.iter().filter(|&&peer| peer != node.id()).map(|peer| {
         let is_linked = status.connected.contains(peer);
@@ -43,6 +44,27 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
         "quorate_move_age_seconds",
         "Age of the oldest replica move or slot migration in progress",
         moves.longest.as_secs_f64(),
+    );
+}
+
+fn write_findings(page: &mut Page, status: &NodeStatus) {
+    let (mut nodes, mut links) = (Vec::new(), Vec::new());
+    for finding in &status.findings {
+        let (node, cause) = (finding.node.to_string(), ("cause", finding.cause.as_str()));
+        match finding.peer {
+            None => nodes.push((labels(&[("sick_node", &node), cause]), 1)),
+            Some(peer) => links.push((labels(&[("from", &node), ("to", &peer.to_string()), cause]), 1)),
+        }
+    }
+    page.gauges(
+        "quorate_node_sick",
+        "1 for each node that is sick or recovering, as far as this node knows",
+        nodes,
+    );
+    page.gauges(
+        "quorate_link_relayed",
+        "1 for each link that goes through a third node, as far as this node knows",
+        links,
     );
 }
 

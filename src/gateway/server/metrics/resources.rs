@@ -113,6 +113,11 @@ fn write_log(page: &mut Page, log: LogFigures) {
         );
     }
     page.gauge(
+        "quorate_disk_stalled_seconds",
+        "Age of the oldest unfinished write or fsync of the journal",
+        log.stalled.as_secs_f64(),
+    );
+    page.gauge(
         "quorate_journal_size_bytes",
         "Size of the journal (write-ahead log) segments in use, for all groups",
         log.journal_bytes,

@@ -54,6 +54,7 @@ fn options(groups: &Groups, members: BTreeSet<NodeId>) -> GroupOptions {
         election_min_ms: HOUR_MS / 2,
         election_max_ms: HOUR_MS,
         leases: crate::LeaseOptions {
+            is_fit: Arc::new(|_| true),
             scope: Arc::new(|| crate::LeaseScope::Nobody),
             uptime: quorate_host::system_uptime(),
         },

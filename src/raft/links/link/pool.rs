@@ -68,7 +68,7 @@ impl Links {
         while self.inner.conns.read().get(&peer).is_some_and(is_current) {
             let dialled = async {
                 let mut stream = self.connect_to(address).await?;
-                let mine = self.inner.greeting.lock().clone();
+                let mine = self.greeting();
                 let (theirs, _) = greet(&mut stream, &mine, Pool::Further { index }).await?;
                 // Calls on a connection that the peer refuses would have an unknown outcome.
                 timeout(greeting::TIMEOUT, stream.read_u8()).await??;

@@ -69,12 +69,15 @@ impl Shared {
         } else {
             payload
         };
-        match AssertUnwindSafe(self.run(id, payload)).catch_unwind().await {
+        match AssertUnwindSafe(self.run(id, payload, pass.is_suspect()))
+            .catch_unwind()
+            .await
+        {
             Ok(result) => result,
             Err(panic) if quorate_host::is_simulated() => resume_unwind(panic),
             // openraft would not notice the end of this task before the next entry.
             Err(_) => {
-                pass.panicked();
+                pass.panicked().await;
                 Err(io::Error::other(format!(
                     "log entry {} has caused a panic. Restart the node: if that happens again, it will start without {}",
                     id.index, self.group
@@ -83,7 +86,7 @@ impl Shared {
         }
     }
 
-    async fn run(self: &Arc<Self>, id: LogId, payload: &Bytes) -> io::Result<usize> {
+    async fn run(self: &Arc<Self>, id: LogId, payload: &Bytes, is_suspect: bool) -> io::Result<usize> {
         let (opened, batch) = if payload.len() > BATCH_BYTES_MAX {
             let (shared, payload) = (Arc::clone(self), payload.clone());
             elsewhere(async move { shared.open(id, &payload) }).await?
@@ -95,7 +98,7 @@ impl Shared {
             if let Some(items) = state
                 .machine
                 .work_of(&batch)
-                .filter(|_| !faults::seems_long(&batch))
+                .filter(|_| !is_suspect && !faults::seems_long(&batch))
             {
                 let commands: usize = batch
                     .requests
@@ -113,7 +116,13 @@ impl Shared {
             (opened.execute(&mut fork, batch), opened, fork)
         };
         let (executed, opened, fork) = elsewhere(long).await;
-        let old = self.join(fork, opened, executed?);
+        let executed = executed?;
+        if is_suspect {
+            // Nobody may see the effects of an entry that could still be skipped after a crash.
+            self.gate.finish(id.index);
+            self.gate.save_applying().await;
+        }
+        let old = self.join(fork, opened, executed);
         // It has the values that the entry has replaced. The next entry waits, or they could pile up.
         elsewhere(async move { drop(old) }).await;
         Ok(0)

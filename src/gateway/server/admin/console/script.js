@@ -112,6 +112,9 @@ function stateOf(data, node) {
   if (node.state === "away") return { text: `down for ${span(node.away_ms)}`, look: "bad" };
   if (node.state === "silent") return { text: "unreachable from this node", look: "bad" };
   const faults = [];
+  const sick = data.status?.findings?.find((finding) => finding.node === node.id && finding.peer === null);
+  if (sick) faults.push(sick.recovering ? "recovering" : "sick");
+  if (sick?.drained) faults.push("drained");
   if (node.disk?.refuses) faults.push("disk full");
   if (node.memory?.full && !data.evicts) faults.push("memory full");
   if (node.refilling) faults.push("refilling from peers");
@@ -195,8 +198,7 @@ function showGroups(data) {
 function stuck(data) {
   // The headline names these groups already.
   const lost = new Set((data.groups ?? []).filter((group) => group.leader === null).map((group) => group.group));
-  // Without an age, its coordinator has lost it.
-  const age = (row) => row["age-ms"] ?? Number.MAX_SAFE_INTEGER;
+  const age = (row) => row["age-ms"] ?? 0;
   const old = data.transactions.filter((row) => row.id && age(row) >= STUCK_MS).sort((one, other) => age(other) - age(one));
   const silent = data.transactions.filter((row) => row.error && !lost.has(row.group));
   return [...old, ...silent, ...data.transactions.filter((row) => row["left-out"] && old.length > 0)];

@@ -1,4 +1,4 @@
-//! Notices a disk or a link that stays slow. Clients see only that writes take long, and operators need to know where to look.
+//! The last durations of this node's syncs and round trips.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -6,16 +6,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::rpc::payloads::Slowness;
 use quorate_base::NodeId;
 
 /// The shortest of so many measurements counts, so that a single hiccup doesn't.
 const MEASUREMENTS: usize = 5;
-const SLOW: Duration = Duration::from_millis(100);
+pub(super) const SLOW: Duration = Duration::from_millis(100);
 /// Without a further measurement, nothing is known after this time.
 const KNOWN_FOR: Duration = Duration::from_secs(30);
+
+/// What has lately been slow at a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Slowness {
+    /// How long a sync takes at least, if the disk is slow.
+    pub sync_ms: Option<u64>,
+    /// The same for a round trip to each peer whose link is slow.
+    pub round_trip_ms: BTreeMap<NodeId, u64>,
+}
 
 /// What is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,12 +43,16 @@ impl fmt::Display for Delay {
 }
 
 #[derive(Debug, Default)]
-struct Recent(VecDeque<(Instant, Duration)>);
+struct Recent {
+    last: VecDeque<(Instant, Duration)>,
+    /// The shortest since the node has started.
+    best: Option<Duration>,
+}
 
 impl Recent {
     fn shortest(&self) -> Option<Duration> {
-        let (newest, _) = self.0.get(MEASUREMENTS - 1)?;
-        let times = self.0.iter().map(|&(_, took)| took);
+        let (newest, _) = self.last.get(MEASUREMENTS - 1)?;
+        let times = self.last.iter().map(|&(_, took)| took);
         times.min().filter(|_| newest.elapsed() < KNOWN_FOR)
     }
 
@@ -59,10 +72,11 @@ impl Delays {
         let mut all = self.0.lock();
         let recent = all.entry(what).or_default();
         let before = recent.slow_ms();
-        if recent.0.len() == MEASUREMENTS {
-            recent.0.pop_front();
+        if recent.last.len() == MEASUREMENTS {
+            recent.last.pop_front();
         }
-        recent.0.push_back((Instant::now(), took));
+        recent.last.push_back((Instant::now(), took));
+        recent.best = Some(recent.best.map_or(took, |best| best.min(took)));
         match (before, recent.slow_ms()) {
             (None, Some(ms)) => tracing::warn!("{what} take {ms} ms or more"),
             (Some(_), None) => tracing::info!("{what} are fast again"),
@@ -73,6 +87,23 @@ impl Delays {
     /// The shortest of the newest measurements.
     pub(crate) fn shortest(&self, what: Delay) -> Option<Duration> {
         self.0.lock().get(&what)?.shortest()
+    }
+
+    /// The longest of the newest measurements, if the last one isn't older than this.
+    pub(super) fn longest(&self, what: Delay, within: Duration) -> Option<Duration> {
+        let all = self.0.lock();
+        let last = &all.get(&what)?.last;
+        last.back().filter(|(at, _)| at.elapsed() < within)?;
+        last.iter().map(|&(_, took)| took).max()
+    }
+
+    /// By how much the median of the newest measurements exceeds twice the best there has been.
+    pub(super) fn added(&self, what: Delay) -> Option<Duration> {
+        let all = self.0.lock();
+        let recent = all.get(&what).filter(|recent| recent.shortest().is_some())?;
+        let mut times: Vec<Duration> = recent.last.iter().map(|&(_, took)| took).collect();
+        times.sort_unstable();
+        Some(times[MEASUREMENTS / 2].saturating_sub(2 * recent.best?))
     }
 
     /// Tells whether the disk is slow, and which of these peers' links are.
