@@ -69,6 +69,8 @@ mod sentinel;
 mod server;
 mod settled;
 mod shards;
+#[cfg(target_os = "linux")]
+mod sick;
 mod slow_disks;
 mod steer;
 mod streams;

@@ -18,7 +18,7 @@ fn named_by(nodes: &Nodes, asked: u64) -> Option<u64> {
 }
 
 /// The node that all of `asked` name.
-fn agreed(nodes: &Nodes, asked: &[u64]) -> Option<u64> {
+pub fn agreed(nodes: &Nodes, asked: &[u64]) -> Option<u64> {
     let named: Vec<Option<u64>> = asked.iter().map(|&node| named_by(nodes, node)).collect();
     named[0].filter(|_| named.iter().all(|other| *other == named[0]))
 }

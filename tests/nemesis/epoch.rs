@@ -17,6 +17,7 @@ use super::options::{Kind, Options};
 use super::probes::Probes;
 use super::registers::Registers;
 use super::report::{FaultRecord, Report};
+use super::sick::SICK_TIME;
 use super::unknowns::keep_asking;
 use super::world::{Session, TIMEOUT, World};
 use test_support::admin_port::metric;
@@ -254,9 +255,18 @@ fn go_on(world: &World, time: Duration) {
 fn run_fault(cluster: &mut Cluster, world: &World, loads: &Loads, kind: Kind) -> FaultRecord {
     let begun = now();
     loads.probes.begin();
-    let fault = cluster.inject(kind);
-    let lasts = cluster.between(FAULT_TIME[0], FAULT_TIME[1]);
-    go_on(world, lasts);
+    let mut fault = cluster.inject(kind);
+    let is_sick = matches!(kind, Kind::Sick(_));
+    let [least, most] = if is_sick { SICK_TIME } else { FAULT_TIME };
+    let lasts = cluster.between(least, most);
+    within(lasts, || {
+        cluster.keep_up(&fault);
+        world.gate.is_stopped().then_some(())
+    });
+    if is_sick {
+        let said = cluster.diagnosis(&fault);
+        fault.what = format!("{} ({})", fault.what, said.as_deref().unwrap_or("not noticed"));
+    }
     let gaps = loads.probes.gaps(world);
     let mut without = None;
     if let Some(majority) = &fault.majority

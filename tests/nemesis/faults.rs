@@ -12,7 +12,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::changes::Change;
 use super::network::{CLIENTS, Network};
-use super::options::Kind;
+use super::options::{Kind, Sick};
 use test_support::nodes::{Nodes, READY};
 use test_support::wait::eventually;
 use test_support::wire::Client;
@@ -144,6 +144,7 @@ impl Cluster {
                 (format!("clock of {}", jumps.join(", ")), Vec::new())
             }
             Kind::Damage => self.damage(victims[0]),
+            Kind::Sick(how) => self.make_sick(how),
             Kind::Members | Kind::Shards | Kind::Replicas => {
                 unreachable!("epoch.rs begins these, and nothing heals them")
             }
@@ -264,7 +265,8 @@ impl Cluster {
                     self.nodes.signal(node, "CONT");
                 }
             }
-            Kind::Partition => {
+            Kind::Sick(Sick::Hang) => self.nodes.free_disk(fault.hit[0]),
+            Kind::Partition | Kind::Sick(Sick::Cut | Sick::Delay | Sick::Loss) => {
                 if let Some(network) = &mut self.network {
                     network.heal();
                 }
@@ -274,7 +276,7 @@ impl Cluster {
                     set_clock(&self.nodes, node, 0);
                 }
             }
-            Kind::Members | Kind::Shards | Kind::Replicas => {}
+            Kind::Members | Kind::Shards | Kind::Replicas | Kind::Sick(Sick::Throttle | Sick::CrashLoop) => {}
         }
     }
 

@@ -24,6 +24,8 @@
 //!
 //! `--faults shards` changes the number of shards in the same way (`shards.rs`).
 //!
+//! `--faults cut,delay,loss,hang,throttle,crashloop` make one link or node sick instead of dead (`sick.rs`).
+//!
 //! `--feed` adds a change feed and its consumer to each epoch (`feed.rs`). It is no default, because gateways don't merge the transactions
 //! of different clients while a feed exists.
 //!
@@ -46,6 +48,7 @@ mod probes;
 mod registers;
 mod report;
 mod shards;
+mod sick;
 mod unknowns;
 mod world;
 
@@ -80,7 +83,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if options.kinds.contains(&Kind::Partition) && !network::is_inside() {
+    if options.kinds.iter().any(|kind| kind.needs_network()) && !network::is_inside() {
         match network::hindrance() {
             None => {
                 eprintln!("nemesis: {}", network::move_inside());
@@ -116,7 +119,11 @@ fn run(options: &Options) -> ExitCode {
         options.duration,
         kinds.join(", ")
     );
-    let network = options.kinds.contains(&Kind::Partition).then(Network::build);
+    let network = options
+        .kinds
+        .iter()
+        .any(|kind| kind.needs_network())
+        .then(Network::build);
     let mut cluster = start(network, options);
     let (begun, mut report) = (now(), Report::default());
     let (mut number, mut over) = (0, false);
@@ -179,7 +186,7 @@ fn keep_logs(nodes: &Nodes) {
     }
 }
 
-/// Sets how a node is launched: with a clock that faults can change, and in its own part of the network.
+/// Sets how a node is launched: with a clock and a disk that faults can change, and in its own part of the network.
 fn equip(nodes: &mut Nodes, network: Option<&Network>, node: u64) {
     faults::set_clock(nodes, node, 0);
     let file = faults::clock_file(nodes, node).display().to_string();
@@ -194,6 +201,7 @@ fn equip(nodes: &mut Nodes, network: Option<&Network>, node: u64) {
             .collect(),
     };
     nodes.launches.insert(node, launch);
+    nodes.prepare_hang(node);
 }
 
 /// Starts a cluster and waits until it is ready. Gateways give up early, so that clients see unknown outcomes during faults.

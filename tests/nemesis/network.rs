@@ -1,4 +1,4 @@
-//! A network whose links can be cut. The clients and each node are in network namespaces of their own, which a router's namespace
+//! A network whose links can be cut, slow or lossy. The clients and each node are in network namespaces of their own, which a router's namespace
 //! connects.
 //!
 //! ```text
@@ -9,14 +9,14 @@
 //! ```
 //!
 //! A `blackhole` rule in the router drops packets silently, in one direction between one pair; nftables, iptables and qdiscs aren't
-//! needed. The process first moves into new network and mount namespaces with a /run of its own, so everything vanishes with its last
+//! needed for that. The process first moves into new network and mount namespaces with a /run of its own, so everything vanishes with its last
 //! process, however that ends.
 
 use std::env;
-use std::io;
+use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt as _;
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use test_support::nodes::NODES;
@@ -35,6 +35,10 @@ const PREFERENCE: u32 = 100;
 pub struct Network {
     names: Names,
     cut: Vec<(u64, u64)>,
+    /// The router's commands that end delays and losses.
+    cures: Vec<String>,
+    /// `tests/support/delay.py`, once it was needed. It ends with this process.
+    delayer: Option<Child>,
 }
 
 /// Names of namespaces. They contain the process's id, to tell runs apart in `ip netns` and `ps`.
@@ -131,6 +135,8 @@ impl Network {
         Network {
             names,
             cut: Vec::new(),
+            cures: Vec::new(),
+            delayer: None,
         }
     }
 
@@ -170,7 +176,46 @@ impl Network {
         self.cut(other, one);
     }
 
+    /// Adds 80 ms to each round trip between two nodes.
+    pub fn delay(&mut self, one: u64, other: u64) {
+        if self.delayer.is_none() {
+            let started = Command::new("ip")
+                .args(["netns", "exec", &self.names.router()])
+                .args(["python3", "-c", include_str!("../support/delay.py"), "40"])
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn();
+            let delayer = self.delayer.insert(started.expect("ip can be run"));
+            let said = BufReader::new(delayer.stdout.take().expect("it is piped"))
+                .lines()
+                .next();
+            assert!(said.is_some(), "delays need python3 and /dev/net/tun");
+        }
+        for (from, to) in [(one, other), (other, one)] {
+            let rule = format!("pref {PREFERENCE} iif v{from} to {} lookup 80", address(to));
+            self.in_router(&format!("ip rule add {rule}"));
+            self.cures.push(format!("ip rule del {rule}"));
+        }
+    }
+
+    /// Drops a fifth of the packets between two nodes.
+    pub fn lose(&mut self, one: u64, other: u64) {
+        for (from, to) in [(one, other), (other, one)] {
+            let rule =
+                format!("FORWARD -i v{from} -o v{to} -m statistic --mode random --probability 0.2 -j DROP");
+            self.in_router(&format!("iptables -A {rule}"));
+            self.cures.push(format!("iptables -D {rule}"));
+        }
+    }
+
+    fn in_router(&self, command: &str) {
+        shell(&format!("ip netns exec {} {command}", self.names.router()));
+    }
+
     pub fn heal(&mut self) {
+        for cure in std::mem::take(&mut self.cures) {
+            self.in_router(&cure);
+        }
         for (from, to) in std::mem::take(&mut self.cut) {
             self.rule("del", from, to);
         }

@@ -7,6 +7,8 @@ cargo test --release --features mutants --test nemesis -- [--duration 35s] [--fa
                                        [--min-rate 1000] [--feed]
 Others are `members`: nodes join, are removed, or are lost for good; `shards`: the number of shards changes; `replicas`: the groups go to
 the most replicas that fit, or to one, and back to three; and `damage`: a bit flips in the journal or a snapshot of a node that is killed.
+These last for 12 to 25 s: `cut`, `delay` (80 ms) and `loss` (a fifth of the packets) of one link; `hang` of one disk; `throttle` and
+`crashloop` of one node. `delay` needs python3 and /dev/net/tun, and `loss` iptables.
 With --feed, a consumer rebuilds the bank from an export and a change feed.";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,10 +21,22 @@ pub enum Kind {
     Shards,
     Replicas,
     Damage,
+    Sick(Sick),
+}
+
+/// The faults of `sick.rs`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sick {
+    Cut,
+    Delay,
+    Loss,
+    Hang,
+    Throttle,
+    CrashLoop,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 8] = [
+    pub const ALL: [Kind; 14] = [
         Kind::Kill,
         Kind::Pause,
         Kind::Partition,
@@ -31,8 +45,21 @@ impl Kind {
         Kind::Shards,
         Kind::Replicas,
         Kind::Damage,
+        Kind::Sick(Sick::Cut),
+        Kind::Sick(Sick::Delay),
+        Kind::Sick(Sick::Loss),
+        Kind::Sick(Sick::Hang),
+        Kind::Sick(Sick::Throttle),
+        Kind::Sick(Sick::CrashLoop),
     ];
     const DEFAULT: [Kind; 4] = [Kind::Kill, Kind::Pause, Kind::Partition, Kind::Clock];
+
+    pub fn needs_network(self) -> bool {
+        matches!(
+            self,
+            Kind::Partition | Kind::Sick(Sick::Cut | Sick::Delay | Sick::Loss)
+        )
+    }
 
     pub fn name(self) -> &'static str {
         match self {
@@ -44,6 +71,12 @@ impl Kind {
             Kind::Shards => "shards",
             Kind::Replicas => "replicas",
             Kind::Damage => "damage",
+            Kind::Sick(Sick::Cut) => "cut",
+            Kind::Sick(Sick::Delay) => "delay",
+            Kind::Sick(Sick::Loss) => "loss",
+            Kind::Sick(Sick::Hang) => "hang",
+            Kind::Sick(Sick::Throttle) => "throttle",
+            Kind::Sick(Sick::CrashLoop) => "crashloop",
         }
     }
 }

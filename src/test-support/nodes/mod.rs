@@ -20,6 +20,7 @@ use crate::wire::{Client, Reply};
 
 pub mod failing;
 pub mod members;
+mod sick;
 
 const CONFIG: &str = include_str!("../../../cluster-configs/three-nodes.toml");
 /// How long a node may take to get ready, which includes finding leaders for its groups.
