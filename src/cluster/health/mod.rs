@@ -35,6 +35,8 @@ const FRESH: Duration = Duration::from_secs(5);
 const MISSES_MAX: u32 = 10;
 /// How long a peer's restart is remembered. Kubernetes waits up to five minutes before each.
 const RESTART_COUNTS: Duration = Duration::from_secs(20 * 60);
+/// A new process learns of its crash loop from its peers within this time. Meanwhile they keep the verdict of the process before.
+const UNAWARE_MS: Millis = 1000;
 /// A link is in doubt if a round trip takes this much longer than two on the best link.
 const DOUBT: Duration = Duration::from_millis(25);
 
@@ -173,7 +175,11 @@ impl Health {
             peer.lives.push_front((vitals.boot, vitals.uptime_ms, now));
         }
         (peer.has_slow_disk, peer.misses, peer.at) = (has_slow_disk, 0, vitals.is_some().then_some(now));
+        let looped = peer.vitals.sickness.filter(|it| it.cause == Cause::CrashLoop);
         peer.vitals = *vitals.unwrap_or_default();
+        if peer.at.is_some() && peer.vitals.uptime_ms < UNAWARE_MS {
+            peer.vitals.sickness = peer.vitals.sickness.or(looped);
+        }
     }
 
     /// Whether a way through one of these nodes might be far quicker than a round trip that took so long.
