@@ -142,11 +142,7 @@ impl World<'_> {
     /// Sets the one-way delay between a node and its peers, and lets the cluster adapt.
     pub fn set_distance(&mut self, node: usize, ms: u64) {
         for peer in (0..self.hosts.len()).filter(|&peer| peer != node) {
-            self.sim.set_link_latency(
-                self.hosts[node].ip,
-                self.hosts[peer].ip,
-                Duration::from_millis(ms),
-            );
+            self.set_delay(node, peer, ms);
         }
         self.run_for(SETTLE);
     }

@@ -22,6 +22,8 @@ use crate::world::address;
 
 /// Where wall clocks start: a day in 2026, in milliseconds since 1970.
 pub const EPOCH_MS: i64 = 1_780_000_000_000;
+/// As [`Host::flush_ms`]: no sync ends until that is changed.
+pub const HUNG: u64 = u64::MAX;
 
 /// The machine of one node, and the handles by which the test disturbs it.
 pub struct Host {
@@ -41,6 +43,7 @@ pub struct Host {
     /// With short fragments, other messages overtake most appends. With long ones, appends overlap.
     pub fragment_bytes: usize,
     pub paused_peers: PausedPeers,
+    detours: bool,
     /// Its disk fails, so the node may end by itself.
     pub may_end: Arc<AtomicBool>,
     pub up: bool,
@@ -84,6 +87,9 @@ impl DriftingClock {
 async fn flush(mut flusher: Flusher, flush_ms: Arc<AtomicU64>) {
     loop {
         if flusher.write_waiting() {
+            while flush_ms.load(Ordering::Relaxed) == HUNG {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
             tokio::time::sleep(Duration::from_millis(flush_ms.load(Ordering::Relaxed))).await;
             flusher.sync_written();
         } else {
@@ -115,6 +121,7 @@ impl Host {
             },
             flush_ms: Arc::new(AtomicU64::new(profile.flush_ms)),
             paused_peers: PausedPeers::default(),
+            detours: profile.detours,
             may_end: Arc::default(),
             up: true,
             runtime: Rc::default(),
@@ -144,6 +151,7 @@ impl Host {
             network: Arc::new(SimNetwork {
                 paused_peers: self.paused_peers.clone(),
                 fragment_bytes: self.fragment_bytes,
+                detours: self.detours,
             }),
             open_disk: Arc::new(move || {
                 let disk: Arc<dyn Disk> = Arc::new(disk.clone());

@@ -55,8 +55,12 @@ fn first_seed_for(mutant: Mutant) -> u64 {
         "one-replica-differs" => 6,
         "stamped-value-lost" => 5,
         "versions-dont-rise" => 3,
-        "vote-forgotten-on-removal" | "stale-ring" => 2,
-        "feed-splits-transaction" | "repair-without-peers" => 1,
+        "vote-forgotten-on-removal" | "stale-ring" | "sick-without-comparison" => 2,
+        "feed-splits-transaction"
+        | "repair-without-peers"
+        | "sick-nodes-lead"
+        | "sick-nodes-hold-leases"
+        | "sick-nodes-stay-ready" => 1,
         _ => 0,
     }
 }
@@ -71,6 +75,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
             &crate::OF_INCIDENTS
         }
         Hunt::Busy => &crate::OF_BUSY_KEYS,
+        Hunt::Sick => &crate::OF_SICKNESS,
         Hunt::Swarm => &crate::SWARM,
         Hunt::Skewed => &crate::OF_SKEW,
         Hunt::Abandoned => &crate::OF_ABANDONED,
@@ -248,4 +253,24 @@ fn the_simulation_finds_a_coordinator_that_ignores_a_reservation() {
     let found = hunt(Mutant::CoordinatorsUnreserved, 1);
     println!("{found:?}");
     assert!(found.is_some_and(|(_, seen)| seen.starts_with("a script is not committed beside writes")));
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn the_simulation_finds_sick_nodes_that_are_treated_wrongly() {
+    for (mutant, failure) in [
+        (Mutant::NoDetours, "bad service"),
+        (Mutant::SickNodesLead, "bad service"),
+        (Mutant::SickNodesHoldLeases, "bad service"),
+        (Mutant::SickNodesStayReady, "a sick node is ready"),
+        (Mutant::SickWithoutComparison, "a false alarm"),
+    ] {
+        let found = hunt(mutant, 1);
+        println!("{}: {found:?}", mutant.name());
+        assert!(
+            found.is_some_and(|(_, seen)| seen.starts_with(failure)),
+            "{}",
+            mutant.name()
+        );
+    }
 }

@@ -54,6 +54,7 @@ mod pipelines;
 mod process;
 mod profile;
 mod shape;
+mod sick;
 mod skewed;
 mod spreading;
 mod strays;
@@ -219,6 +220,18 @@ const OF_ABANDONED: Runs = Runs {
     test: "abandoned_writes_overtake_no_later_ones",
     seeds: 10,
     draw: Profile::draw_abandoned,
+};
+/// Runs in which partial faults stay. Ten seeds have each kind.
+const OF_SICKNESS: Runs = Runs {
+    test: "a_sick_node_costs_no_more_than_a_dead_one",
+    seeds: 7,
+    draw: Profile::draw_sick,
+};
+/// Runs in which a link goes through a third node. These seeds have each scenario.
+const OF_DETOURS: Runs = Runs {
+    test: "clusters_stay_consistent_while_links_take_detours",
+    seeds: 3,
+    draw: Profile::draw_detours,
 };
 /// How many of its last events a failing run prints.
 const STORY_LINES: usize = 300;
@@ -416,6 +429,32 @@ fn clusters_stay_consistent_while_single_connections_fail() {
 fn single_faults_cost_little_time_and_few_elections() {
     if let Some((all, seeds)) = run_all(&OF_INCIDENTS) {
         check_rare(&OF_INCIDENTS, (&all, seeds), &["crashes", "cuts"]);
+    }
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn a_sick_node_costs_no_more_than_a_dead_one() {
+    if let Some((all, seeds)) = run_all(&OF_SICKNESS) {
+        check_rare(
+            &OF_SICKNESS,
+            (&all, seeds),
+            &["recoveries from lasting faults", "txns committed"],
+        );
+    }
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn clusters_stay_consistent_while_links_take_detours() {
+    if let Some((all, seeds)) = run_all(&OF_DETOURS) {
+        let rare = [
+            "detours",
+            "crashes",
+            "messages in order",
+            "all blocked clients served",
+        ];
+        check_rare(&OF_DETOURS, (&all, seeds), &rare);
     }
 }
 

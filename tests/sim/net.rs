@@ -1,21 +1,30 @@
-//! turmoil's network as the nodes' network, with two faults of its own. A node can stop reading from a peer, as if a
+//! turmoil's network as the nodes' network, with faults of its own. A node can stop reading from a peer, as if a
 //! packet had been lost and everything behind it had to wait. And its connections to a peer can be reset, as by a firewall.
-//! Both can also happen to a single connection.
+//! Both can also happen to a single connection. On a lossy link, each connection stalls at random.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate::host::{Duplex, Listener, Network, SimulatedListener, Stream};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
 use turmoil::net::{TcpListener, TcpStream};
 
 use crate::world::PEER_PORT;
+
+/// The share of packets that a lossy link loses.
+const LOSS: f64 = 0.2;
+/// When TCP repeats a lost packet. The time doubles with each further loss.
+const RETRANSMIT: Duration = Duration::from_millis(200);
 
 /// The peers from which a node currently reads nothing.
 #[derive(Clone, Default)]
@@ -25,6 +34,7 @@ pub struct PausedPeers(Arc<Mutex<Held>>);
 struct Held {
     peers: BTreeSet<IpAddr>,
     reset: BTreeSet<IpAddr>,
+    lossy: BTreeMap<IpAddr, SmallRng>,
     readers: Vec<Waker>,
     /// The open connections, by their numbers.
     flows: BTreeMap<u64, Flow>,
@@ -50,6 +60,21 @@ impl PausedPeers {
         self.0.lock().reset.insert(peer);
     }
 
+    /// With a seed, packets from `peer` are lost at random.
+    pub fn set_lossy(&self, peer: IpAddr, seed: Option<u64>) {
+        let lossy = &mut self.0.lock().lossy;
+        lossy.remove(&peer);
+        lossy.extend(seed.map(|seed| (peer, SmallRng::seed_from_u64(seed))));
+    }
+
+    /// How late the next packet from `peer` is, if it is lost.
+    fn draw_loss(&self, peer: IpAddr) -> Option<Duration> {
+        let mut held = self.0.lock();
+        let rng = held.lossy.get_mut(&peer)?;
+        let losses = (0..8).take_while(|_| rng.random_bool(LOSS)).count();
+        (losses > 0).then(|| RETRANSMIT * ((1 << losses) - 1))
+    }
+
     pub fn connections(&self) -> Vec<u64> {
         self.0.lock().flows.keys().copied().collect()
     }
@@ -72,6 +97,7 @@ impl PausedPeers {
 pub struct SimNetwork {
     pub paused_peers: PausedPeers,
     pub fragment_bytes: usize,
+    pub detours: bool,
 }
 
 impl SimNetwork {
@@ -85,6 +111,8 @@ impl SimNetwork {
             stream,
             peer,
             paused_peers: self.paused_peers.clone(),
+            is_drained: true,
+            lost: None,
         })
     }
 }
@@ -92,6 +120,10 @@ impl SimNetwork {
 impl Network for SimNetwork {
     fn fragment_bytes(&self) -> usize {
         self.fragment_bytes
+    }
+
+    fn has_detours(&self) -> bool {
+        self.detours
     }
 
     fn bind(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Listener>> {
@@ -139,6 +171,31 @@ struct Pausable {
     stream: TcpStream,
     peer: IpAddr,
     paused_peers: PausedPeers,
+    /// The last read has found nothing. What arrives together counts as one packet.
+    is_drained: bool,
+    /// A lost packet, and when it arrives.
+    lost: Option<(Vec<u8>, Pin<Box<Sleep>>)>,
+}
+
+impl Pausable {
+    fn poll_packet(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if let Some((bytes, arrival)) = &mut self.lost {
+            ready!(arrival.as_mut().poll(cx));
+            let count = bytes.len().min(buf.remaining());
+            buf.put_slice(bytes.drain(..count).as_slice());
+            self.lost.take_if(|(bytes, _)| bytes.is_empty());
+            return Poll::Ready(Ok(()));
+        }
+        let start = buf.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        let is_new = std::mem::replace(&mut self.is_drained, read.is_pending()) && buf.filled().len() > start;
+        if is_new && let Some(delay) = self.paused_peers.draw_loss(self.peer) {
+            self.lost = Some((buf.filled()[start..].to_vec(), Box::pin(sleep(delay))));
+            buf.set_filled(start);
+            return self.poll_packet(cx, buf);
+        }
+        read
+    }
 }
 
 impl Drop for Pausable {
@@ -163,7 +220,7 @@ impl AsyncRead for Pausable {
             return Poll::Pending;
         }
         drop(held);
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        self.poll_packet(cx, buf)
     }
 }
 

@@ -10,6 +10,7 @@ use crate::abandoned::Outage;
 use crate::availability::Incident;
 use crate::leases::Trial;
 use crate::shape::Lists;
+use crate::sick::Ailment;
 use crate::unpublished::Publisher;
 use crate::world::{ADMIN_PORT, CLIENT_PORT, NODES, PEER_PORT, address};
 
@@ -44,6 +45,8 @@ pub struct Profile {
     pub upgrades: bool,
     /// Whether a consumer follows a change feed (`feeds.rs`). Gateways then don't merge the transactions of different clients.
     pub feed: bool,
+    /// Whether links may go through a third node. Otherwise a cut link keeps its two nodes apart, as most scenarios need.
+    pub detours: bool,
     pub scenario: Scenario,
 }
 
@@ -78,6 +81,8 @@ pub enum Scenario {
     Pausing,
     /// A single fault may cost only so much time, or no election (`availability.rs`).
     Available(Incident),
+    /// Partial faults stay, and the cluster has to work around them (`sick.rs`).
+    Sick([Ailment; 2]),
     /// Single connections between nodes stall or break (`connections.rs`).
     Connections,
     /// All nodes read under leases, while faults last about as long as a lease (`leases.rs`).
@@ -144,6 +149,7 @@ impl Profile {
             replace_after_ms: None,
             upgrades: false,
             feed: false,
+            detours: false,
             scenario: match rng.random_range(0..16) {
                 0 | 1 => Scenario::Usurped,
                 2 => Scenario::Amnesia,
@@ -395,6 +401,10 @@ pub fn config(profile: &Profile) -> Config {
     config.timeouts.hibernate_ms = 300;
     if let Some(ms) = profile.replace_after_ms {
         config.timeouts.replace_after_ms = ms;
+    }
+    if matches!(profile.scenario, Scenario::Sick(_)) {
+        // These runs are long, and digests take time to simulate.
+        config.timeouts.digest_ms = 3000;
     }
     if profile.scenario == Scenario::Late {
         // Well below the time after which a silent link counts as broken.

@@ -130,6 +130,8 @@ pub struct Behaviour {
     /// How likely it is to pause after an action, and to go to another gateway.
     pub pauses: f64,
     pub switches: f64,
+    /// The longest pause.
+    pub pause_ms: u64,
     /// Whether it sends single appends and wide reads to the leader of the lists that are together, as cluster clients do.
     pub finds_leader: bool,
     /// Whether its connections begin with `CLIENT TRACKING ON`.
@@ -144,6 +146,7 @@ impl Default for Behaviour {
             width: 4,
             pauses: 0.3,
             switches: 0.05,
+            pause_ms: 40,
             finds_leader: false,
             tracks: false,
         }
@@ -180,6 +183,7 @@ impl Behaviour {
                 switches: one_of(rng, &[0.0, 0.1, 1.0]),
                 finds_leader: rng.random_bool(finds_leader),
                 tracks: rng.random_bool(tracks),
+                ..Behaviour::default()
             }
         };
         (0..clients).map(draw_one).collect()

@@ -130,12 +130,7 @@ impl World<'_> {
             self.slow_disk(node, ms);
             for other in 0..node {
                 let ms = one_of(&mut self.rng, &[1, link_max / 3, link_max, link_max]);
-                self.sim.set_link_latency(
-                    self.hosts[node].ip,
-                    self.hosts[other].ip,
-                    Duration::from_millis(ms),
-                );
-                self.tell(&format!("node {} to node {} takes {ms} ms", node + 1, other + 1));
+                self.set_delay(node, other, ms);
             }
         }
     }

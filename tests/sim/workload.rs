@@ -85,7 +85,8 @@ impl Worker {
                 Action::Strict => self.fail_strictly().await,
             }
             if self.rng.random_bool(self.behaviour.pauses) {
-                tokio::time::sleep(Duration::from_millis(self.rng.random_range(0..40))).await;
+                let ms = self.rng.random_range(0..self.behaviour.pause_ms);
+                tokio::time::sleep(Duration::from_millis(ms)).await;
             }
             if self.rng.random_bool(self.behaviour.switches) {
                 self.switch_node();

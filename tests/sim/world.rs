@@ -181,6 +181,9 @@ impl World<'_> {
         if self.profile.feed {
             self.start_consumer(Rc::clone(&self.stop));
         }
+        if self.profile.detours && !matches!(self.profile.scenario, Scenario::Sick(_)) {
+            self.force_a_detour();
+        }
         match self.profile.scenario {
             Scenario::RandomFaults => self.strike_for(Duration::from_millis(self.profile.fault_ms)),
             Scenario::Swarm => self.swarm(),
@@ -197,6 +200,7 @@ impl World<'_> {
             Scenario::Leasing(trial) => self.have_leases_tried(trial),
             Scenario::Connections => self.have_connections_fail(),
             Scenario::Available(incident) => self.have_an_incident(incident),
+            Scenario::Sick(ailments) => self.have_faults_stay(ailments),
             Scenario::Pausing => self.have_nodes_paused(),
             Scenario::Usurped => self.usurp_a_leader(),
             Scenario::Amnesia if self.rng.random_bool(0.5) => self.have_entries_forgotten(),
@@ -375,6 +379,16 @@ impl World<'_> {
     pub fn mend_both(&mut self, one: usize, other: usize) {
         self.sim.repair(self.hosts[one].ip, self.hosts[other].ip);
         self.tell(&format!("node {} --- node {}", one + 1, other + 1));
+    }
+
+    /// Sets the one-way delay of a link.
+    pub fn set_delay(&mut self, one: usize, other: usize, ms: u64) {
+        self.sim.set_link_latency(
+            self.hosts[one].ip,
+            self.hosts[other].ip,
+            Duration::from_millis(ms),
+        );
+        self.tell(&format!("node {} to node {} takes {ms} ms", one + 1, other + 1));
     }
 
     /// Sets how long a node's disk takes for a sync.
