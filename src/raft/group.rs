@@ -270,7 +270,13 @@ impl Group {
         }
         // A leader can commit through its followers, so nothing else makes it wait for its own disk.
         if self.inner.journal.is_backlogged() {
-            return answer.send(Err(GroupError::Busy));
+            // With a stalled disk, the replica wouldn't know that it was deposed. After `Busy`, the caller would ask no other.
+            let leads = self.is_leader() && !self.inner.journal.is_stalled();
+            return answer.send(Err(if leads {
+                GroupError::Busy
+            } else {
+                GroupError::NotLeader(None)
+            }));
         }
         let proposal = Proposal::new(request, answer, &self.inner.gathering);
         if let Err(full) = self.inner.proposals.try_send(proposal) {

@@ -76,6 +76,8 @@ struct State {
     is_starting: bool,
     replays_since: Option<Instant>,
     has_panicked: bool,
+    /// The node's last process has left a death in its note.
+    has_died: bool,
 }
 
 impl State {
@@ -93,6 +95,12 @@ impl State {
             entry.index < end || entry.index < end + BEYOND_LOG && at.elapsed() < SOON
         };
         self.started.is_some_and(is_near) || self.deaths_on(entry) > 0
+    }
+
+    /// Whether the note of an earlier entry will do, because a write for each would make a replay several times slower. If the node dies,
+    /// the wrong entry is blamed once, and the next process notes all. An entry that was applied before can't be skipped anyway.
+    fn is_routine(&self, entry: EntryId) -> bool {
+        !self.has_died && self.saved.applying.is_some() && entry.index <= self.saved.finished
     }
 
     fn held(&self) -> impl Iterator<Item = EntryId> {
@@ -165,6 +173,7 @@ impl Gate {
         if let Some(entry) = state.note.applying.take() {
             state.note.deaths = Some((entry, state.deaths_on(entry).saturating_add(1)));
         }
+        state.has_died = state.note.deaths.is_some();
     }
 
     /// Puts a promise into effect that is on disk.
@@ -268,7 +277,9 @@ impl Gate {
                     is_skipped: stance == Stance::Skipped,
                     turn,
                 };
-                self.save_applying().await;
+                if !self.state.lock().is_routine(entry) {
+                    self.save_applying().await;
+                }
                 return pass;
             }
             drop(turn);
@@ -422,6 +433,27 @@ mod tests {
             restart().map(|gate| gate.obstacle()),
             [Some((ENTRY, Obstacle::Deaths)), None]
         );
+    }
+
+    #[tokio::test]
+    async fn a_replay_notes_each_entry_only_after_a_death() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = quorate_storage::open_store(dir.path()).unwrap();
+        let restart = || Gates::open(&store).unwrap().of(GROUPS[0]);
+        let first = restart();
+        first.finish(9);
+        first.save().await;
+        for noted in [1, 7, 7] {
+            let gate = restart();
+            gate.state.lock().started = Some((10, Instant::now()));
+            for index in 1..ENTRY.index {
+                let _pass = gate.enter(EntryId { index, ..ENTRY }).await;
+                gate.finish(index);
+            }
+            std::mem::forget(gate.enter(ENTRY).await);
+            assert_eq!(gate.state.lock().saved.applying.unwrap().index, noted);
+        }
+        assert_eq!(restart().obstacle(), Some((ENTRY, Obstacle::Deaths)));
     }
 
     #[tokio::test]
