@@ -4,7 +4,8 @@
 //!   and reconnects to the old leader. If nodes voted without waiting for their disks, both leaders would have a
 //!   majority, and the new leader would lack what the old one acknowledges.
 //! - Forgotten entries: a leader's disk is slow, so only the two followers have the latest entries on disk. It loses
-//!   power and restarts before an election, with the vote that had made it the leader.
+//!   power and restarts before an election, with the vote that had made it the leader. In the end, all three nodes lose power
+//!   with slow disks.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -112,6 +113,15 @@ impl World<'_> {
             // Until it leads again: it is the group's preferred leader.
             self.run_for(Duration::from_secs(6));
         }
+        for node in nodes {
+            self.slow_disk(node, NEVER_SYNCED_MS);
+        }
+        self.run_for(Duration::from_millis(200));
+        for node in nodes {
+            self.slow_disk(node, 1);
+            self.reboot(node);
+        }
+        self.run_for(Duration::from_secs(4));
         shared.stop.set(true);
     }
 

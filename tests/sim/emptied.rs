@@ -201,7 +201,8 @@ impl World<'_> {
         self.cut_both(late, emptied);
         let ips = (self.hosts[candidate].ip, self.hosts[late].ip);
         self.sim.set_link_latency(ips.0, ips.1, FAR);
-        self.run_for(Duration::from_secs(3));
+        // The election has to be over before the nodes step aside because of their cut links.
+        self.run_for(Duration::from_millis(1600));
         self.cut_both(leader, emptied);
         // That ends the lease that it has granted, while the loyal node keeps to its own.
         self.reboot(emptied);
@@ -217,11 +218,12 @@ impl World<'_> {
         self.run_for(HELD);
         self.cut_off(late, &[emptied, loyal]);
         self.resume_reading(late, candidate);
-        self.run_for(WATCHED);
+        self.run_for(HELD / 2);
         let status = self.statuses(&[candidate]).pop().unwrap_or_default();
         if replica(&status, shard).is_some_and(|replica| replica["role"] == "leader") {
             self.history.count("candidates elected by a forgotten vote");
         }
+        self.run_for(WATCHED);
         self.sim.set_link_latency(ips.0, ips.1, Duration::from_millis(1));
         self.count_to_the_end(&counter, emptied);
     }

@@ -19,7 +19,7 @@ const SEEN_CHARS: usize = 70;
 /// The scenario that was staged for a fault. The search skips the seeds of others, which hardly ever find it.
 fn scenario_for(mutant: Mutant) -> Option<Scenario> {
     match mutant.name() {
-        "vote-not-waited-for" | "found-vote-leads" => Some(Scenario::Amnesia),
+        "vote-not-waited-for" | "found-vote-leads" | "acknowledged-before-write" => Some(Scenario::Amnesia),
         "commit-ignores-holders" | "received-entry-ignored" | "lease-without-margin" => {
             Some(Scenario::Leasing(Trial::Deaf))
         }
@@ -41,19 +41,18 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
 /// Where the search begins. For faults that few seeds find, this is the seed that found them last; any other only takes longer.
 fn first_seed_for(mutant: Mutant) -> u64 {
     match mutant.name() {
-        "acknowledged-before-write" => 124,
-        "lease-forgotten-at-restart" => 83,
+        "lease-forgotten-at-restart" | "reads-pass-later-locks" => 83,
         "vote-not-waited-for" | "id-used-again" => 62,
         "lease-without-margin" => 56,
-        "found-vote-leads" => 76,
-        "lease-counted-from-answer" => 47,
+        "found-vote-leads" | "acknowledged-before-write" => 76,
+        "lease-counted-from-answer" => 71,
         "lease-kept-over-restart" => 49,
         "lease-outlives-leader" => 42,
-        "reads-pass-later-locks" => 18,
         "lease-kept-after-slots-left" | "records-follow-keys" => 10,
         "script-time-unseen" | "silent-home-taken-for-abort" => 7,
         "one-replica-differs" => 6,
         "stamped-value-lost" => 5,
+        "term-without-entry" => 4,
         "versions-dont-rise" => 3,
         "vote-forgotten-on-removal" | "stale-ring" | "sick-without-comparison" => 2,
         "feed-splits-transaction"
@@ -115,7 +114,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
 fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
     for (mutant, seed) in [
         (Mutant::EmptiedNodeTakesAnyTerm, 0),
-        (Mutant::TermWithoutEntry, 1),
+        (Mutant::TermWithoutEntry, 4),
         (Mutant::NewReplicaTakesAnyTerm, 2),
     ] {
         let found = hunt(mutant, OF_EMPTIED.seeds);
@@ -259,7 +258,8 @@ fn the_simulation_finds_a_coordinator_that_ignores_a_reservation() {
 #[ignore = "extended suite"]
 fn the_simulation_finds_sick_nodes_that_are_treated_wrongly() {
     for (mutant, failure) in [
-        (Mutant::NoDetours, "bad service"),
+        // One end of the cut link steps aside instead.
+        (Mutant::NoDetours, "a false alarm"),
         (Mutant::SickNodesLead, "bad service"),
         (Mutant::SickNodesHoldLeases, "bad service"),
         (Mutant::SickNodesStayReady, "a sick node is ready"),
