@@ -11,7 +11,6 @@ use std::net::IpAddr;
 
 use crate::joining::remembered::member_of;
 use crate::node::Node;
-use crate::status::is_drained;
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_machine::SlotSet;
@@ -115,7 +114,8 @@ pub fn topology(node: &Node) -> Topology {
             port,
             peer_port: split(&member.peer).map_or(0, |(_, port)| port),
             master: None,
-            is_usable: masters.contains(&id) || (is_me || linked.contains(&id)) && !is_drained(node, id),
+            is_usable: masters.contains(&id)
+                || (is_me || linked.contains(&id)) && !node.node_state().health.is_drained(id),
         })
     };
     let mut nodes: Vec<ShownNode> = map.nodes.iter().filter_map(shown).collect();
@@ -139,7 +139,7 @@ pub fn routes(node: &Node) -> Routes {
     let mut readers = Vec::new();
     if node.settings().lease_scope() == LeaseScope::Voters {
         readers.extend(node.connected().into_iter().chain([node.id()]));
-        readers.retain(|&id| !is_drained(node, id));
+        readers.retain(|&id| !node.node_state().health.is_drained(id));
     }
     let shards = (0..ring.shards()).map(GroupId::Shard);
     let route = |shard| route(&map, shard, newest_leader(node, shard), &readers);
@@ -167,8 +167,8 @@ fn shown_masters(node: &Node, map: &ClusterMap, ring: &Ring) -> Vec<NodeId> {
     };
     let mut open: Vec<NodeId> = node.connected().into_iter().filter(is_open).collect();
     open.push(node.id());
-    if open.iter().any(|&id| !is_drained(node, id)) {
-        open.retain(|&id| !is_drained(node, id));
+    if open.iter().any(|&id| !node.node_state().health.is_drained(id)) {
+        open.retain(|&id| !node.node_state().health.is_drained(id));
     }
     open.sort_unstable();
     let shards = (0..ring.shards()).map(GroupId::Shard);

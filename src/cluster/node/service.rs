@@ -14,7 +14,7 @@ use crate::commit::recovery;
 use crate::joining::admission;
 use crate::rpc::incoming::{Service, reply_of};
 use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
-use crate::rpc::payloads::{About, Release, ShardLoad};
+use crate::rpc::payloads::{About, Release, ShardLoad, sizes_in};
 use crate::rpc::router::Router;
 use crate::rpc::visits::Visited;
 use quorate_base::slot::SLOTS;
@@ -380,7 +380,7 @@ fn size(group: &Group) -> PeerReply {
     if !group.is_leader() {
         return PeerReply::Failed(Failure::NotLeader(group.leader().0));
     }
-    PeerReply::Sizes(crate::status::figures::sizes_in(group))
+    PeerReply::Sizes(sizes_in(group))
 }
 
 /// The bytes and writes of a shard's slots. Another thread counts the bytes, in a copy.

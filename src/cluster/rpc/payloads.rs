@@ -10,7 +10,7 @@ use crate::health::Slowness;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId};
 use quorate_machine::map::{ClusterMap, Member};
 use quorate_machine::{Changes, ChannelMessage, PartStart, Rules, TrackerId};
-use quorate_raft::DiskLevel;
+use quorate_raft::{DiskLevel, Group};
 
 /// Identifies one wait of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -104,6 +104,24 @@ pub struct Size {
     pub expiring: u64,
     /// Sum of their expiry times.
     pub expiry_sum: u128,
+}
+
+/// The size of each database in a replica.
+pub(crate) fn sizes_in(group: &Group) -> Vec<(u16, Size)> {
+    let size = group.peek(|machine| {
+        let databases = machine.as_shard()?.keyspace().databases();
+        let sizes = databases.map(|(number, database)| {
+            let (expiring, expiry_sum) = database.expiries();
+            let size = Size {
+                keys: database.len() as u64,
+                expiring: expiring as u64,
+                expiry_sum,
+            };
+            (number, size)
+        });
+        Some(sizes.collect())
+    });
+    size.unwrap_or_default()
 }
 
 impl Size {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::node::Node;
 use crate::rpc::messages::{PeerReply, PeerRequest};
-use crate::rpc::payloads::Size;
+use crate::rpc::payloads::{Size, sizes_in};
 use quorate_base::limits::WAIT_STEP_MS;
 use quorate_base::{GroupId, Millis};
 use quorate_machine::Tally;
@@ -30,24 +30,6 @@ pub struct Saved {
     pub under_way: bool,
     /// Bytes of log after the last snapshots.
     pub unsaved_bytes: u64,
-}
-
-/// The size of each database in a replica.
-pub(crate) fn sizes_in(group: &Group) -> Vec<(u16, Size)> {
-    let size = group.peek(|machine| {
-        let databases = machine.as_shard()?.keyspace().databases();
-        let sizes = databases.map(|(number, database)| {
-            let (expiring, expiry_sum) = database.expiries();
-            let size = Size {
-                keys: database.len() as u64,
-                expiring: expiring as u64,
-                expiry_sum,
-            };
-            (number, size)
-        });
-        Some(sizes.collect())
-    });
-    size.unwrap_or_default()
 }
 
 /// The size of each database in all shards together. If a leader doesn't answer, the replica here counts, so that an outage doesn't look

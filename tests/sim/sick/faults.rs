@@ -100,7 +100,7 @@ impl World<'_> {
             Ailment::HungDisk => self.slow_disk(node, ms(HUNG)),
             Ailment::SlowDisk => self.slow_disk(node, ms(SLOW_SYNC_MS)),
             Ailment::AllDisksSlow => {
-                (0..self.hosts.len()).for_each(|node| self.slow_disk(node, ms(SLOW_SYNC_MS)))
+                (0..self.hosts.len()).for_each(|node| self.slow_disk(node, ms(SLOW_SYNC_MS)));
             }
             _ => {}
         }

@@ -345,7 +345,9 @@ mod tests {
     /// Digests depend on the numbers of the elements.
     #[test]
     fn edits_keep_the_numbers_at_the_farther_end() {
-        let mut model: Vec<Blob> = (0..3000).map(|n| Blob::from(&[(n % 200) as u8][..])).collect();
+        let mut model: Vec<Blob> = (0..3000_u32)
+            .map(|n| Blob::from(&[(n % 200) as u8][..]))
+            .collect();
         let mut value = Value::empty(Kind::List);
         let check = |value: &Value, first: i64, model: &[Blob]| {
             assert!(list::sequence(value.view()) == Some(&list::Sequence::new(first, model.to_vec())));
