@@ -18,6 +18,8 @@ use quorate_host::Stream;
 
 /// A path that loses a fifth of its packets delays one of so many pings 97 times in 100.
 const PINGS: u32 = 8;
+/// The first ping is larger than a jumbo frame, so that a path which drops only large packets counts as cut.
+const FIRST_PING_BYTES: usize = 10 << 10;
 const PING_PAUSE: Duration = Duration::from_millis(20);
 /// The round trips of a greeting.
 const GREETING_TRIPS: u32 = 2;
@@ -93,9 +95,10 @@ impl Links {
             let mut stream = self.open(peer, relay).await?;
             let (theirs, _) = greet(&mut stream, &self.greeting(), Pool::Probe).await?;
             while theirs.hello.node == peer && answers < PINGS {
-                stream.write_u8(0).await?;
+                let mut ping = vec![0; if answers == 0 { FIRST_PING_BYTES } else { 1 }];
+                stream.write_all(&ping).await?;
                 stream.flush().await?;
-                stream.read_u8().await?;
+                stream.read_exact(&mut ping).await?;
                 answers += 1;
                 let answered = Instant::now();
                 sleep(PING_PAUSE).await;
