@@ -125,6 +125,24 @@ fn a_rolling_restart_closes_connections_and_does_no_more() {
 }
 
 #[test]
+fn the_other_nodes_stay_ready_when_one_stops() {
+    let mut nodes = Nodes::start(|text| text);
+    for node in NODES {
+        terminate(&nodes, node);
+        let (code, text) = eventually("another node misses it", ENDS, || {
+            Some(admin(&nodes, node % 3 + 1, "/health/ready"))
+                .filter(|(_, text)| text.contains("not connected"))
+        });
+        assert_eq!(code, 200, "{text}");
+        nodes.wait_end(node, ENDS);
+        nodes.start_node(node);
+        eventually("it has caught up", ENDS, || {
+            (admin(&nodes, node, "/health/next").0 == 200).then_some(())
+        });
+    }
+}
+
+#[test]
 fn a_stopping_node_answers_running_commands_and_is_not_ready() {
     let mut nodes = Nodes::start(|text| text);
     let config = nodes.config_file().to_str().expect("a plain name").to_owned();

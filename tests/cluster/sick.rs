@@ -1,6 +1,6 @@
 //! Nodes and links that are sick instead of dead (promise P21): the cluster names them, works around them, and takes them back.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
@@ -15,7 +15,7 @@ use crate::cluster::users::call;
 use test_support::admin_port::admin;
 use test_support::nodes::{NODES, Nodes, READY, free_port};
 use test_support::wait::{eventually, within};
-use test_support::wire::Reply;
+use test_support::wire::{Reply, encode};
 
 /// Whether a process owns the connection between these local ports.
 fn owns(pid: u32, from: u16, to: u16) -> io::Result<bool> {
@@ -32,12 +32,12 @@ fn owns(pid: u32, from: u16, to: u16) -> io::Result<bool> {
     Ok(files.any(|file| fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == socket.as_str())))
 }
 
-/// Copies one direction of a connection, and loses what comes while `is_cut`. A connection that has lost bytes can't go on.
-fn pass_on(mut from: &TcpStream, mut to: &TcpStream, is_cut: impl Fn() -> bool) -> io::Result<()> {
+/// Copies one direction of a connection, and loses each piece for whose size `is_cut` holds. A connection that has lost bytes can't go on.
+fn pass_on(mut from: &TcpStream, mut to: &TcpStream, is_cut: impl Fn(usize) -> bool) -> io::Result<()> {
     let (mut buffer, mut has_lost) = ([0; 8192], false);
     to.set_nodelay(true)?;
     while let read @ 1.. = from.read(&mut buffer)? {
-        if is_cut() {
+        if is_cut(read) {
             has_lost = true;
         } else if has_lost {
             break;
@@ -48,8 +48,9 @@ fn pass_on(mut from: &TcpStream, mut to: &TcpStream, is_cut: impl Fn() -> bool) 
     Ok(())
 }
 
-/// Forwards a port. While the result holds a pid, only that process gets through, and the others meet silence.
-fn proxy(port: u16, target: SocketAddr) -> Arc<AtomicU32> {
+/// Forwards a port. While the result holds a pid, only that process gets through, and the others meet silence from
+/// their first piece of over `mtu` bytes on.
+fn proxy(port: u16, target: SocketAddr, mtu: usize) -> Arc<AtomicU32> {
     let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
     let result = Arc::new(AtomicU32::new(0));
     let only = Arc::clone(&result);
@@ -63,8 +64,10 @@ fn proxy(port: u16, target: SocketAddr) -> Arc<AtomicU32> {
                 let only = Arc::clone(&only);
                 thread::spawn(move || {
                     let passes = OnceCell::new();
-                    let is_cut = || match only.load(Ordering::Relaxed) {
+                    let largest = Cell::new(0);
+                    let is_cut = |bytes: usize| match only.load(Ordering::Relaxed) {
                         0 => false,
+                        _ if largest.replace(bytes.max(largest.get())).max(bytes) <= mtu => false,
                         pid => !*passes.get_or_init(|| owns(pid, caller.port(), port).unwrap_or(false)),
                     };
                     pass_on(&from, &to, is_cut).and(to.shutdown(Shutdown::Both))
@@ -156,6 +159,15 @@ fn assert_messages_arrive(nodes: &Nodes) {
 
 #[test]
 fn a_cut_link_is_relayed_until_it_is_back() {
+    assert_relayed(0);
+}
+
+#[test]
+fn a_link_that_drops_large_packets_is_relayed() {
+    assert_relayed(1400);
+}
+
+fn assert_relayed(mtu: usize) {
     const LINK: &str = "The link between node 1 and node 2";
     let port = free_port();
     let mut nodes = Nodes::prepare(|text| {
@@ -176,11 +188,21 @@ fn a_cut_link_is_relayed_until_it_is_back() {
     )
     .expect("it can be written");
     // Node 1 dials this link, so node 1 needs no proxy.
-    let only = proxy(port, nodes.config.node(2).expect("the config has it").peer);
+    let only = proxy(port, nodes.config.node(2).expect("the config has it").peer, mtu);
     nodes.start_all();
     wait_served(&nodes, 1);
 
     only.store(nodes.pid(3), Ordering::Relaxed);
+    let mut publisher = nodes.client(1);
+    let mut subscriber = nodes.client(2);
+    call(&mut subscriber, "SUBSCRIBE large");
+    // It needn't arrive.
+    let message = encode(&["PUBLISH", "large", &"x".repeat(2 * mtu)]);
+    eventually("the link is found to be cut", READY, || {
+        publisher.send(&message).expect("it is open");
+        knows(&nodes, 3, LINK).then_some(())
+    });
+    drop((publisher, subscriber));
     wait_named(&nodes, 3, &format!("{LINK} is cut, so node 3 relays"));
     for node in NODES {
         wait_served(&nodes, node);
@@ -205,6 +227,14 @@ fn stalled_seconds(nodes: &Nodes, node: u64) -> f64 {
         .lines()
         .find_map(|line| line.strip_prefix("quorate_disk_stalled_seconds ")?.parse().ok());
     value.expect("the node has the metric")
+}
+
+fn assert_scripts_see_new_values(nodes: &Nodes, writer: u64, reader: u64) {
+    for key in nodes.key_per_shard("new") {
+        call(&mut nodes.client(writer), &format!("SET {key} 1"));
+        let script = format!("EVAL return(redis.call('INCR',KEYS[1])) 1 {key}");
+        assert_eq!(call(&mut nodes.client(reader), &script), Reply::Int(2));
+    }
 }
 
 #[test]
@@ -246,6 +276,10 @@ fn a_node_with_a_hung_disk_is_drained_and_still_serves_its_clients() {
         }
         assert_eq!(call(&mut staying, "INCR stayed"), Reply::Int(1));
         assert_eq!(call(&mut staying, "GET stayed"), Reply::Bulk("1".into()));
+        assert_scripts_see_new_values(&nodes, healthy, sick);
+        assert_eq!(admin(&nodes, healthy, "/health/next").0, 503);
+        let info = call(&mut staying, "INFO persistence").text().expect("a text");
+        assert!(info.contains("aof_last_write_status:err"), "{info}");
         eventually("the metric rises", READY, || {
             (stalled_seconds(&nodes, sick) > before + 1.0).then_some(())
         });

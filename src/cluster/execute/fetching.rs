@@ -68,7 +68,7 @@ impl Node {
         placed.sort_by_key(|(shard, _)| *shard);
         let of_shard = |placed: &[(u16, &Bytes)]| {
             let (shard, mut keys) = (placed[0].0, Vec::new());
-            let group = self.group(GroupId::Shard(shard));
+            let group = self.router().live_replica(GroupId::Shard(shard));
             for &(_, key) in placed {
                 match self.recent(group.as_ref(), key, fresh) {
                     Some(recent) => drop(fetched.insert(key.clone(), recent)),
@@ -140,7 +140,7 @@ impl Node {
             Some(_) => read(SMALL_VALUES_BYTES).await?,
             None => read(REPLIES_BYTES_MAX as u64).await?,
         };
-        let here = self.group(group).filter(|_| !self.is_refilling());
+        let here = self.router().live_replica(group).filter(|_| !self.is_refilling());
         if let (Seen::TooMuch(_), Some(here)) = (&seen, &here) {
             seen = match self.read_large(here, keys, deadline).await {
                 Some(seen) => seen,

@@ -39,7 +39,7 @@ impl Node {
         } else {
             clocks.of(leader)?
         };
-        match self.group(shard) {
+        match self.router().live_replica(shard) {
             Some(group) => Some(group.now_by(clock)),
             None => Some(clock.max(self.execution().far_time())),
         }

@@ -52,7 +52,7 @@ async fn refuse(
 impl Node {
     /// Whether the shard has a leader, as far as this node knows.
     pub(super) fn has_leader(&self, shard: u16) -> bool {
-        let group = self.group(GroupId::Shard(shard));
+        let group = self.router().live_replica(GroupId::Shard(shard));
         group.is_none_or(|group| group.leader().0.is_some())
     }
 

@@ -73,7 +73,7 @@ impl Node {
             // Also logs the expiry of keys that have expired.
             let size = vec![Command::DbSize];
             let (_, version) = self.look_at_shard(shard, given, size, deadline).await?;
-            match self.group(GroupId::Shard(shard)) {
+            match self.router().live_replica(GroupId::Shard(shard)) {
                 Some(group) => {
                     caught_up(&group, version, deadline).await?;
                     let version = group.peek(|machine| {

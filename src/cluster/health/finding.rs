@@ -60,7 +60,7 @@ impl Finding {
                 "Check that machine's network and firewall, and stop no other node meanwhile."
             }
             Cause::CrashLoop => {
-                "Read the end of its earlier logs, and look for the OOM killer in `journalctl -k`. Stop no other node meanwhile."
+                "Unless you have restarted it yourself, read the end of its earlier logs, and look for the OOM killer in `journalctl -k`. Stop no other node meanwhile."
             }
         }
     }

@@ -296,6 +296,15 @@ impl Health {
         self.is_within(node, heartbeat) && self.state.lock().peers.get(&node).is_some_and(is_fit)
     }
 
+    /// Whether a peer's disk may be unable to store a vote. That isn't a sickness if all disks are like that.
+    pub(crate) fn has_stalled_lately(&self, node: NodeId) -> bool {
+        let state = self.state.lock();
+        state
+            .peers
+            .get(&node)
+            .is_some_and(|peer| peer.vitals.figures.sync_ms >= Some(verdict::STALLED_MS))
+    }
+
     /// Whether the writes of a leader can afford to wait for this node.
     pub(crate) fn may_hold_lease(&self, leader: NodeId) -> bool {
         self.is_within(leader, delays::SLOW) && self.sickness(self.me).is_none()

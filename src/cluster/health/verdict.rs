@@ -16,7 +16,7 @@ use quorate_base::{Millis, Mutant, NodeId, mutant};
 
 /// How many times worse than the peers' a figure has to be.
 const OUTLIER: u64 = 4;
-const STALLED_MS: Millis = 2000;
+pub(super) const STALLED_MS: Millis = 2000;
 /// After this time a disk has failed, even if the peers' have too.
 const HUNG_MS: Millis = 20_000;
 const THROTTLED_PERCENT: u64 = 25;

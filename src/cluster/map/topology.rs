@@ -178,7 +178,10 @@ fn shown_masters(node: &Node, map: &ClusterMap, ring: &Ring) -> Vec<NodeId> {
 
 /// The leader that the replica here knows, since that hears of a new one at once. Without a replica, the one that was confirmed last.
 fn newest_leader(node: &Node, group: GroupId) -> Option<NodeId> {
-    let known = node.group(group).and_then(|replica| replica.leader().0);
+    let known = node
+        .router()
+        .live_replica(group)
+        .and_then(|replica| replica.leader().0);
     known.or_else(|| node.leader(group))
 }
 

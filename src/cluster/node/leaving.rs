@@ -24,7 +24,9 @@ impl Node {
     /// Hands all groups that are led here over to other nodes. Returns those that are still led here at the deadline, or that no other node
     /// can lead.
     pub async fn hand_over_all(&self, deadline: Instant) -> Vec<GroupId> {
-        let groups = self.local_groups();
+        // With a stalled disk, a replica goes on believing that it leads.
+        let mut groups = self.local_groups();
+        groups.retain(|group| self.router().leader(group.id()) == self.id());
         join_all(groups.iter().map(|group| self.hand_over(group, deadline))).await;
         let led = groups.iter().filter(|group| group.is_leader());
         led.map(Group::id).collect()

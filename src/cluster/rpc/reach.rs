@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 
 use super::router::Router;
-use quorate_base::NodeId;
-use quorate_raft::Missing;
+use quorate_base::{GroupId, NodeId};
+use quorate_raft::{Group, Missing};
 
 impl Router {
     pub fn linked(&self) -> Vec<NodeId> {
@@ -40,6 +40,11 @@ impl Router {
     /// A replica whose disk has stalled can't store a vote, so it never learns of another leader. Requests then go by the peers' pulses.
     pub(crate) fn bypass_replicas(&self, bypasses: bool) {
         self.inner.bypasses_replicas.store(bypasses, Ordering::Relaxed);
+    }
+
+    /// This node's replica, unless its state and its idea of the leader are frozen by a stalled disk.
+    pub(crate) fn live_replica(&self, group: GroupId) -> Option<Group> {
+        self.group(group).filter(|_| !self.bypasses_replicas())
     }
 
     pub(crate) fn bypasses_replicas(&self) -> bool {

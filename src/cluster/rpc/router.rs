@@ -318,10 +318,7 @@ impl Router {
     }
 
     fn known_leader(&self, group: GroupId) -> Option<NodeId> {
-        let local = self
-            .group(group)
-            .filter(|_| !self.bypasses_replicas())
-            .and_then(|group| group.leader().0);
+        let local = self.live_replica(group).and_then(|group| group.leader().0);
         local.or_else(|| self.inner.hints.of(group.number()).get(&group).copied())
     }
 
@@ -341,14 +338,13 @@ impl Router {
             ask,
             PeerRequest::Read(Read::Run { .. } | Read::Pipeline { .. } | Read::Values { .. })
         ) && leader != self.inner.me
-            && !self.bypasses_replicas()
             && self.follower(group).is_some_and(|group| group.seems_current())
     }
 
     /// This node's replica, if it is a follower that may serve reads. It sends its vote along, which counts towards
     /// the leader's quorum. A node that has lost its votes can't do that.
     pub fn follower(&self, group: GroupId) -> Option<Group> {
-        let group = self.inner.groups.get(group)?;
+        let group = self.live_replica(group)?;
         self.reads_as_follower(&group).then_some(group)
     }
 
@@ -361,9 +357,9 @@ impl Router {
         self.inner.groups.get(group)
     }
 
-    /// Whether this node has a replica of the group. It knows the leader better than the hints do.
+    /// Whether this node has a live replica of the group. It knows the leader better than the hints do.
     pub(crate) fn has_replica(&self, group: GroupId) -> bool {
-        self.group(group).is_some()
+        self.live_replica(group).is_some()
     }
 
     /// Whether this node has lost its data, and still gets it from the others.

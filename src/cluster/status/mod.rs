@@ -20,7 +20,7 @@ use self::diagnosis::{FullGroup, LostGroup};
 pub use self::figures::{replicated, save, saved, sizes, tallies};
 pub use self::halted::{halted, retry_entry, skip_entry};
 pub use self::measured::{log_figures, moves, outcomes, replica_figures, sent_home, take_longest};
-pub use self::readiness::{lacks_nodes, readiness};
+pub use self::readiness::{has_stalled_disk, lacks_nodes, readiness};
 pub use self::sick::FindingStatus;
 pub use self::slow::slow_steps;
 pub use self::traffic::traffic_of_others;

@@ -100,6 +100,12 @@ pub fn lacks_nodes(node: &Node) -> bool {
     groups.any(|voters| voters.iter().filter(is_here).count() * 2 <= voters.len())
 }
 
+/// Whether this node's disk has been found to be stalled, and still is.
+#[must_use]
+pub fn has_stalled_disk(node: &Node) -> bool {
+    node.router().bypasses_replicas()
+}
+
 #[must_use]
 pub fn readiness(node: &Node) -> Readiness {
     let all = node.all_groups();

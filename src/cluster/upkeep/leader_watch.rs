@@ -117,7 +117,7 @@ impl LeaderWatch {
     /// The members that can lead a group which has to leave this node. Slow or sick ones count only if there are no others.
     pub(crate) fn successors(&self, group: &Group, router: &Router, heartbeat: Duration) -> BTreeSet<NodeId> {
         let mut all = &group.members() & &router.electable();
-        all.retain(|&node| !router.is_absent(node, group.id()));
+        all.retain(|&node| !router.is_absent(node, group.id()) && !self.health().has_stalled_lately(node));
         let is_slow = |&node: &NodeId| !self.health().may_lead(node, heartbeat);
         let (slow, fast): (BTreeSet<_>, _) = all.into_iter().partition(is_slow);
         if fast.is_empty() { slow } else { fast }
@@ -184,7 +184,7 @@ impl LeaderWatch {
         }
     }
 
-    /// The leader of a group, if a quorum has confirmed it within [`LASTS`] and this node can reach it.
+    /// The leader of a group, if a quorum has confirmed it or its predecessor within [`LASTS`], and this node can reach it.
     #[must_use]
     pub(crate) fn leader(&self, group: GroupId, router: &Router) -> Option<NodeId> {
         let replica = router.group(group);
@@ -200,7 +200,9 @@ impl LeaderWatch {
                 linked.contains(leader)
             }
         };
-        lately.filter(leads)
+        // After a transfer, the replica here knows the successor before a pulse confirms it.
+        let successor = || replica.as_ref()?.leader().0.filter(leads);
+        Some(lately?).filter(leads).or_else(successor)
     }
 
     /// Asks the other nodes, and logs changes, until the runtime ends.

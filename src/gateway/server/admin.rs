@@ -7,7 +7,7 @@
 //! | `/health/started` | the node has found a cluster that it can serve | what it waits for |
 //! | `/health/ready`, `/health` | clients can use at least half of the shards here, and the node isn't drained | what prevents that, or that the node stops |
 //! | `/health/caught-up` | the node is ready, and has caught up since it started | what it needs |
-//! | `/health/next` | the next node may be started or stopped: this one is ready and has caught up, or waits for others | what it needs |
+//! | `/health/next` | the next node may be started or stopped: none is sick and this one has caught up, or it waits for others | what it needs |
 //!
 //! While a node starts, the other routes return 503 with what it waits for. They need the rights of the Redis commands that tell the same:
 //! `QUORATE STATUS`, `NODES`, `PLAN` and `SHARDS`, and `INFO` for `/metrics`. Clients name their user by HTTP's basic authentication, or
@@ -43,8 +43,8 @@ use crate::commands::{nodes, shards};
 use crate::observe::page;
 use crate::shared::Shared;
 use quorate_base::Reply;
-use quorate_cluster::Node;
-use quorate_cluster::status::readiness;
+use quorate_cluster::status::{findings, readiness};
+use quorate_cluster::{Finding, Node};
 use quorate_host::files::{self, Caller};
 use quorate_host::{Listener, Stream};
 
@@ -296,7 +296,15 @@ async fn next(State(admin): State<Admin>) -> Result<String, Unavailable> {
             admin.starting.waits_for()
         ));
     }
-    caught_up(State(admin)).await
+    let said = caught_up(State(admin.clone())).await?;
+    // Stopping another node could leave a quorum that includes the sick one.
+    match findings(admin.node()?)
+        .iter()
+        .find(|one| matches!(one, Finding::Node(..)))
+    {
+        Some(sick) => Err(unavailable(&sick.to_string())),
+        None => Ok(said),
+    }
 }
 
 /// For rolling updates that must not go on while this node is cut off from the others.

@@ -52,7 +52,7 @@ pub(crate) fn persistence(source: &Source<'_>) -> Vec<Line> {
     let (node, saved) = (source.node, status::saved(source.node));
     let save = source.shared.save_asked_for();
     let disk = node.disk_level();
-    let refuses = disk.refuses || !status::readiness(node).can_serve;
+    let refuses = disk.refuses || status::has_stalled_disk(node) || !status::readiness(node).can_serve;
     let last = saved.last.unwrap_or_else(|| source.shared.started_at());
     vec![
         line("loading", u8::from(node.is_refilling())),
