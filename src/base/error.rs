@@ -1,5 +1,8 @@
 //! Errors, classified by what the caller can do. Each one says either that the request had no effect, or that
 //! its outcome is unknown and by which id it can be looked up.
+//!
+//! The server decides by the variant, and makes the text only for a client. The Rust client has a type of its own, whose variants are
+//! released.
 
 use super::TxnId;
 
@@ -8,10 +11,15 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// Why a request has no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// No effect; the same request may be sent again. If the text begins with `MISCONF`, a disk is full,
-    /// which may last long.
-    #[error("{}", retry_line(.0))]
+    /// No effect; the same request may be sent again.
+    #[error("TRYAGAIN {0}")]
     Retry(String),
+    /// No effect, because another shard has the keys, or is about to get them. The request has to be planned again.
+    #[error("TRYAGAIN {}", MOVED)]
+    Moved,
+    /// No effect, because a disk is full, which may last long.
+    #[error("{code}{0}. Nothing happened; reads go on", code = NO_ROOM)]
+    DiskFull(String),
     /// No effect; the transaction was rolled back.
     #[error("ABORTED {0}")]
     Aborted(String),
@@ -34,60 +42,86 @@ pub enum Error {
 
 /// Redis's error code when it refuses writes because it cannot persist them. Client libraries report it to
 /// the application instead of retrying.
-const NO_ROOM: &str = "MISCONF ";
+pub const NO_ROOM: &str = "MISCONF ";
 
-/// The text of [`Error::moved`].
-const MOVED: &str = "the key is moving to another shard";
-
-/// The error as clients see it. A `MISCONF` text already begins with its code.
-fn retry_line(why: &str) -> String {
-    if why.starts_with(NO_ROOM) {
-        why.into()
-    } else {
-        format!("TRYAGAIN {why}")
-    }
-}
+/// The text of [`Error::Moved`], without its code.
+pub const MOVED: &str = "the key is moving to another shard";
 
 impl Error {
     /// No effect, because a disk is full.
     #[must_use]
     pub fn disk_full(why: &str) -> Error {
-        Error::Retry(format!("{NO_ROOM}{why}. Nothing happened; reads go on"))
+        Error::DiskFull(why.into())
     }
 
     /// True if a disk is full, so that an immediate retry is pointless.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
-        matches!(self, Error::Retry(why) if why.starts_with(NO_ROOM))
+        matches!(self, Error::DiskFull(_))
     }
 
-    /// No effect, because another shard has the keys, or is about to get them. The request has to be planned again.
+    /// [`Error::Moved`].
     #[must_use]
     pub fn moved() -> Error {
-        Error::Retry(MOVED.into())
+        Error::Moved
     }
 
     /// True for [`Error::moved`].
     #[must_use]
     pub fn is_moved(&self) -> bool {
-        matches!(self, Error::Retry(why) if why == MOVED)
-    }
-
-    /// True if a change feed no longer has the entries that its reader needs next.
-    #[must_use]
-    pub fn is_feed_gap(&self) -> bool {
-        matches!(self, Error::Invalid(why) if why.starts_with("FEEDGAP"))
-    }
-
-    /// True if a change feed has failed, and its reader has got all its entries.
-    #[must_use]
-    pub fn is_feed_ended(&self) -> bool {
-        matches!(self, Error::Invalid(why) if why.starts_with("FEEDENDED"))
+        matches!(self, Error::Moved)
     }
 
     /// True if the error proves that the request had no effect.
     #[must_use]
     pub fn is_definite(&self) -> bool {
         !matches!(self, Error::Unknown { .. } | Error::Stopped(_))
+    }
+}
+
+#[cfg(all(test, feature = "server"))]
+mod tests {
+    use super::*;
+    use crate::ErrorKind::{self, DiskFull, Other, OutOfMemory, Temporary, Unknown};
+
+    #[test]
+    fn each_error_has_its_released_text() {
+        let x = || String::from("x");
+        let id = "000000000000000000000000000000aa-7".parse().unwrap();
+        for (error, text, kind) in [
+            (Error::Retry(x()), "TRYAGAIN x", Temporary),
+            (
+                Error::Moved,
+                "TRYAGAIN the key is moving to another shard",
+                Temporary,
+            ),
+            (
+                Error::DiskFull(x()),
+                "MISCONF x. Nothing happened; reads go on",
+                DiskFull,
+            ),
+            (Error::Aborted(x()), "ABORTED x", Temporary),
+            (Error::Invalid(x()), "ERR x", Other),
+            (Error::Unavailable(x()), "CLUSTERDOWN x", Temporary),
+            (
+                Error::OutOfMemory,
+                "OOM command not allowed when used memory > 'maxmemory'.",
+                OutOfMemory,
+            ),
+            (
+                Error::Unknown { id, why: x() },
+                "UNKNOWN 000000000000000000000000000000aa-7 x",
+                Unknown,
+            ),
+            (Error::Stopped(x()), "ERR stopped: x", Other),
+        ] {
+            assert_eq!((error.to_string().as_str(), ErrorKind::of(text)), (text, kind));
+        }
+    }
+
+    #[test]
+    fn a_text_does_not_change_what_an_error_means() {
+        assert!(!Error::Retry(MOVED.into()).is_moved());
+        assert!(!Error::Retry(NO_ROOM.into()).is_disk_full());
     }
 }

@@ -57,7 +57,7 @@ pub use mutant::Mutant;
 #[cfg(feature = "server")]
 pub use names::Names;
 #[cfg(feature = "server")]
-pub use reply::{JSON_LIMIT, LARGE_DUMP, LONG_KEY, Reply};
+pub use reply::{ErrorKind, JSON_LIMIT, LARGE_DUMP, LONG_KEY, Reply};
 #[cfg(feature = "server")]
 pub use spent::Spent;
 

@@ -19,58 +19,17 @@
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 mod active;
+mod declaring;
 mod hunt;
+#[cfg(not(any(feature = "mutants", debug_assertions)))]
+mod inactive;
 
 #[cfg(any(feature = "mutants", debug_assertions))]
 pub use active::{activate, deactivate, is};
+use declaring::mutants;
 pub use hunt::Hunt;
-
-macro_rules! mutants {
-    ($($(#[doc = $what:literal])+ $variant:ident $name:literal $promise:literal $hunt:ident;)*) => {
-        /// A deliberate fault.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Mutant {
-            $($(#[doc = $what])+ $variant,)*
-        }
-
-        #[cfg(any(feature = "mutants", debug_assertions))]
-        impl Mutant {
-            /// All faults.
-            pub const ALL: &[Mutant] = &[$(Mutant::$variant,)*];
-
-            /// The name in kebab-case, as [`activate`] expects it.
-            #[must_use]
-            pub fn name(self) -> &'static str {
-                match self {
-                    $(Mutant::$variant => $name,)*
-                }
-            }
-
-            /// The promise that it breaks first (see the module).
-            #[must_use]
-            pub fn promise(self) -> &'static str {
-                match self {
-                    $(Mutant::$variant => $promise,)*
-                }
-            }
-
-            /// What it does, in one sentence.
-            #[must_use]
-            pub fn what(self) -> &'static str {
-                match self {
-                    $(Mutant::$variant => concat!($($what,)+).trim_ascii(),)*
-                }
-            }
-
-            #[must_use]
-            pub fn hunt(self) -> Hunt {
-                match self {
-                    $(Mutant::$variant => Hunt::$hunt,)*
-                }
-            }
-        }
-    };
-}
+#[cfg(not(any(feature = "mutants", debug_assertions)))]
+pub use inactive::is;
 
 mutants! {
     /// No effect: not planted anywhere. Shows that the hunt can fail.
@@ -133,7 +92,13 @@ mutants! {
     WatchersJoinWriters "watchers-join-writers" "P1" Batches;
     /// A job runs in a batch in which an earlier script has found and written a key that it watches.
     WatchedWritesUnseen "watched-writes-unseen" "P1" Batches;
-    /// Jobs with plans and messages are committed together although they share a key.
+    /// The transactions of a batch become one entry of a feed.
+    FeedJoinsTransactions "feed-joins-transactions" "P22" Batches;
+    /// A strict job in a batch is committed although one of its commands has failed.
+    SegmentsNeverStrict "segments-never-strict" "P22" Batches;
+    /// A read whose replies were lost is answered with their placeholders.
+    LostRepliesAnswered "lost-replies-answered" "P1" Batches;
+    /// The messages of a batch are published shard by shard, and not job by job.
     MergedMessagesUnordered "merged-messages-unordered" "P15" Batches;
     /// The commit of a batch lacks the conditions of its jobs.
     WatchesLeftOut "watches-left-out" "P1" Batches;
@@ -179,6 +144,8 @@ mutants! {
     YoungerWaitsForOlder "younger-waits-for-older" "P7" Logs;
     /// A read over several shards misses that an absent key was created and deleted meanwhile.
     AbsentIsUnchanged "absent-is-unchanged" "P1" Logs;
+    /// The leader renews the condition of a watched key that was created and deleted meanwhile.
+    WrittenWatchRenewed "written-watch-renewed" "P1" Logs;
     /// Requests that wait for a lock are not woken when it is released.
     FreedLocksWakeNobody "freed-locks-wake-nobody" "P7" Logs;
     /// A lock on a whole shard ignores existing locks on its keys.
@@ -375,6 +342,8 @@ mutants! {
     LargeReplyUnchecked "large-reply-unchecked" "P13" Replies;
     /// A transaction commits although the replies of its shards are too large together.
     LargeVotesCommit "large-votes-commit" "P13" Replies;
+    /// The replies of a read that takes locks are stored like those of a write.
+    ReadsRecorded "reads-recorded" "P22" Replies;
 
     // ── Time in scripts
     /// A script's time ignores that of the script whose writes it reads.
@@ -479,12 +448,4 @@ mutants! {
     SickNodesStayReady "sick-nodes-stay-ready" "P21" Sick;
     /// A node counts as sick although its peers are just as slow.
     SickWithoutComparison "sick-without-comparison" "P21" Sick;
-}
-
-/// True if this fault is active.
-#[cfg(not(any(feature = "mutants", debug_assertions)))]
-#[must_use]
-#[inline]
-pub const fn is(_mutant: Mutant) -> bool {
-    false
 }

@@ -1,31 +1,15 @@
 //! Replies to commands, independent of the protocol version (RESP2 or RESP3).
 
+mod kind;
+
 use std::borrow::Cow;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Micros, Millis};
-
-const TOO_LARGE: &str = "ERR the reply would have more than";
-/// The start of the error for a key that is too long.
-pub const LONG_KEY: &str = "ERR key exceeds the limit of";
-/// The start of the error for a value that is too large to be packed or unpacked.
-pub const LARGE_DUMP: &str = "ERR the value is too large for DUMP and RESTORE:";
-/// The start of the errors for the limits of JSON documents and paths.
-pub const JSON_LIMIT: &str = "ERR JSON limit exceeded:";
-/// The starts of the errors for limits that Redis doesn't have, or that are higher there.
-const OVER_LIMIT: [&str; 9] = [
-    TOO_LARGE,
-    LONG_KEY,
-    LARGE_DUMP,
-    JSON_LIMIT,
-    "ERR a reply of ",
-    "ERR this read was not run",
-    "ERR string exceeds maximum allowed size",
-    "ERR Insufficient memory, transient memory for LCS",
-    "ERR not enough memory",
-];
+pub use kind::{ErrorKind, JSON_LIMIT, LARGE_DUMP, LONG_KEY};
+use kind::{LEFT_OUT, TOO_LARGE};
 
 /// A reply of any type that Redis has. RESP2 lacks some of them; their documentation says what is sent
 /// instead.
@@ -132,12 +116,6 @@ impl Reply {
         ))
     }
 
-    /// Whether a command was refused by a limit that Redis doesn't have. The commands that rely on it must not run.
-    #[must_use]
-    pub fn is_over_limit(&self) -> bool {
-        matches!(self, Reply::Error(why) if OVER_LIMIT.iter().any(|start| why.starts_with(start)) || why.contains("members are more than fit into a reply"))
-    }
-
     /// Limits the total size of `replies` to `most` bytes: replaces each reply that would exceed it by an
     /// error. Only for reads, and for logs under rules that didn't refuse such requests.
     pub fn leave_out<'a>(replies: impl Iterator<Item = &'a mut Reply>, most: usize) {
@@ -156,7 +134,7 @@ impl Reply {
             return true;
         }
         *self = Reply::err(format!(
-            "ERR a reply of {bytes} bytes was left out: those to one request may have {most} in all"
+            "{LEFT_OUT}{bytes} bytes was left out: those to one request may have {most} in all"
         ));
         false
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::request::Kind;
 use super::{Client, Frame, Request, Value};
-use crate::base::{Error, Result};
+use crate::client::error::{Error, Result};
 
 impl Client {
     /// Executes commands as one transaction, once, and returns a reply for each, which may be an error. `SELECT` must not be among them:

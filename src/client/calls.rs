@@ -19,7 +19,8 @@ use super::numbers::Numbered;
 use super::reply::error_of;
 use super::request::Kind;
 use super::{Client, FromReply, PAUSE, Request, Value};
-use crate::base::{Error, RequestId, Result};
+use crate::base::RequestId;
+use crate::client::error::{Error, Result};
 use crate::host::BoxFuture;
 
 /// The state of one call, which may take several tries.

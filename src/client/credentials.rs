@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::{Client, Options};
-use crate::base::Result;
+use crate::client::error::Result;
 use crate::host::Network;
 
 /// A user of the cluster and its password, for [`Client::connect_as`]. Logs don't show the password.
@@ -49,7 +49,7 @@ impl Client {
     /// To write, a user needs the right to `QUORATE ONCE`, which `+@connection` gives.
     ///
     /// # Errors
-    /// As [`Client::connect_with`]; [`Error::Invalid`](crate::base::Error::Invalid) also if the user or the password is wrong.
+    /// As [`Client::connect_with`]; [`Error::Invalid`](crate::client::Error::Invalid) also if the user or the password is wrong.
     pub async fn connect_as<A: ToString>(
         addresses: &[A],
         credentials: Credentials,

@@ -29,7 +29,7 @@ use super::Value;
 use super::connection::silence::answers;
 use super::connection::{Connection, Reach};
 use super::decode::Decoder;
-use crate::base::Error;
+use crate::client::error::Error;
 use crate::host::{BoxFuture, Stream};
 
 /// Requests that may wait for replies of one node.

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::Instrument;
 
 use super::{Client, Error, FromReply, Request};
-use crate::base::Result;
+use crate::client::error::Result;
 use crate::host::random_u64;
 
 const LEASE: Duration = Duration::from_secs(10);

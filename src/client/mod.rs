@@ -85,6 +85,7 @@ mod consumer;
 mod credentials;
 mod decode;
 mod each;
+pub(crate) mod error;
 mod feed;
 mod identity;
 #[cfg(feature = "json")]
@@ -109,8 +110,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
-pub use crate::base::Error;
-use crate::base::{RequestId, Result};
+use crate::base::RequestId;
 use crate::host::Network;
 pub use args::{Args, ToArgs};
 use calls::backoff::Turn;
@@ -119,6 +119,8 @@ pub use commands::COMMANDS;
 use connection::{Connection, Reach};
 pub use consumer::{Consumer, Delivered, Entry};
 pub use credentials::Credentials;
+pub use error::Error;
+use error::Result;
 pub use feed::{FeedInfo, FeedOptions, FeedState};
 #[cfg(feature = "json")]
 pub use feed::{

@@ -25,8 +25,8 @@ use super::link::{Answer, Awaited, Link, Lost};
 use super::numbers::Stamp;
 use super::request::Kind;
 use super::{FromReply, Request};
-use crate::base::Error;
 use crate::base::slot::SLOTS;
+use crate::client::error::Error;
 
 /// Time for a node to tell who leads.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,7 +7,8 @@ use std::str::FromStr;
 use bytes::Bytes;
 
 use super::Value;
-use crate::base::{Error, Result, TxnId};
+use crate::base::TxnId;
+use crate::client::error::{Error, Result};
 
 /// What a reply can become: numbers, text, bytes, and collections of them. `Option` is `None` for what doesn't exist.
 ///

@@ -5,7 +5,7 @@ use super::args::{Args, header, string};
 use super::numbers::Stamp;
 use crate::base::limits::{BULK_BYTES_MAX, COMMAND_ARGS_MAX, COMMAND_BYTES_MAX};
 use crate::base::slot::slot_of_name;
-use crate::base::{Error, Result};
+use crate::client::error::{Error, Result};
 
 /// What a command does, which decides how it is sent and whether it may be sent again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Client, Credentials, Options};
-use crate::base::{Error, Result};
+use crate::client::error::{Error, Result};
 use crate::host::tls::Connector;
 pub use crate::host::tls::TlsFiles as Tls;
 use crate::host::{Network, Tcp};

@@ -3,7 +3,7 @@
 use tracing::Instrument;
 
 use super::{Client, FromReply, Request};
-use crate::base::{Error, Result};
+use crate::client::error::{Error, Result};
 
 /// Reads for [`Client::snapshot`]. It has a method for each command that reads keys.
 #[derive(Debug, Clone, Default)]

@@ -15,7 +15,7 @@ use super::numbers::Numbered;
 use super::reply::error_of;
 use super::request::Kind;
 use super::{Client, FromReply, PAUSE, Request, Value};
-use crate::base::{Error, Result};
+use crate::client::error::{Error, Result};
 
 /// Reads keys and buffers writes during one run of a [`Client::transaction`].
 ///

@@ -1,4 +1,4 @@
-//! Copies of shards that this node keeps for backups and exports, until they are read. `execute/copying.rs` asks for them.
+//! Copies of shards that this node keeps for backups and exports, until they are read. `services/copying.rs` asks for them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

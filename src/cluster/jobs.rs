@@ -1,4 +1,4 @@
-//! This node's [`Scheduler`], with the tasks that wait for its jobs. `execute/schedule.rs` runs the batches.
+//! This node's [`Scheduler`], with the tasks that wait for its jobs. `execute/batches/schedule.rs` runs the batches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +13,7 @@ use super::profiles::ScriptProfile;
 use super::rpc::caller::{self, Caller};
 use super::rpc::sent::Sent;
 use super::scripts::Running;
+use super::tracking::TrackingClient;
 use quorate_base::NodeId;
 use quorate_base::measures::Count;
 use quorate_machine::Condition;
@@ -45,6 +46,8 @@ pub(crate) struct Scheduled {
     pub reservation: Option<(Vec<Condition>, Duration)>,
     /// The gateway of its client.
     pub gateway: NodeId,
+    /// Its client, if that tracks keys.
+    pub client: Option<TrackingClient>,
 }
 
 /// What the task of a job is told. It gets the job back with it.

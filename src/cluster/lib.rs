@@ -26,12 +26,12 @@
 //! | `recent` | values that its last transactions have written |
 //! | `time` | the time that clients and scripts see |
 //! | `commit` | two-phase commit: coordinators and recovery |
-//! | `execution_state` | what a node remembers between the requests that it runs |
 //! | `upkeep` | work in the background |
-//! | `node` | a running node with the state of all of these |
-//! | `map` | the nodes and shards of the cluster, and the groups that change their replicas |
 //! | `execute` | runs clients' commands |
+//! | `services` | users, stored settings, consistent copies, outcomes by id, chores, and leaving |
 //! | `feeds` | change feeds: their mergers, and the commands on them |
+//! | `node` | a running node: builds the components of all of these, and hands them out |
+//! | `map` | the nodes and shards of the cluster, and the groups that change their replicas |
 //! | `status` | what operators see |
 //! | `start` | opens the data directory, joins the cluster and starts everything |
 //!
@@ -46,7 +46,6 @@ mod blocking;
 mod commit;
 mod copies;
 mod execute;
-mod execution_state;
 mod feeds;
 #[cfg(fuzzing)]
 pub mod fuzzing;
@@ -61,6 +60,7 @@ mod pubsub;
 mod recent;
 mod rpc;
 mod scripts;
+mod services;
 mod settings;
 mod start;
 pub mod status;
@@ -70,9 +70,11 @@ mod upkeep;
 
 pub use blocking::queued_client::QueuedClient;
 pub use commit::outcomes::Outcomes;
-pub use execute::copying::{ClusterCopy, CopiedShard};
-pub use execute::{Answered, Execution, Known, Outcome, Waits as MoveWaits};
-pub use feeds::new_feed;
+pub use execute::computed::functions::Functions;
+pub use execute::planner::Planner;
+pub use execute::shards::independent::Answered;
+pub use execute::shards::moved::Waits as MoveWaits;
+pub use feeds::{Feeds, new_feed};
 pub use health::{Cause, Finding, Sickness};
 pub use joining::newcomer::{JoinError, announce, join};
 pub use joining::remembered::{Joined, keep_map, last_map, member_of, remembered};
@@ -81,11 +83,16 @@ pub use map::topology::{Routes, ShownNode, Topology};
 pub use map::view::{NodeRow, PlanRow, Presence, Reason};
 pub use node::Node;
 pub use pubsub::{Listener, Message, PubSub};
-pub use quorate_txn::can_join;
+pub use quorate_txn::{Execution, Outcome, Transaction, can_join};
 pub use rpc::absences::{Absence, Halt};
 pub use rpc::known_users::KnownUsers;
 pub use rpc::payloads::{About, ClientPause, Kind, Release, ShardLoad, Size, TrafficPoint};
 pub use rpc::{caller, sent, traces};
+pub use services::copying::{ClusterCopy, CopiedShard, Copier};
+pub use services::leaving::Leaving;
+pub use services::outcome::{Known, OutcomeLookup};
+pub use services::settings::ClusterSettings;
+pub use services::users::ClusterUsers;
 pub use settings::{Setting, SettingStatus, Settings};
 pub use start::env::{Env, OpenDisk};
 pub use start::salvage::{SalvageError, Salvaged, salvage};

@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::target::Target;
-use crate::base::{Error, Millis};
+use crate::base::Millis;
+use crate::client::error::Error;
 use crate::host::{Clock, system_clock};
 
 /// Lines of [`LeftOut`] that are kept.

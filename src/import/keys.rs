@@ -9,7 +9,8 @@ use super::job::{Failed, Job, shown};
 use super::pieces::Pieces;
 use super::rdb::Entry;
 use super::target::{command, refusal};
-use crate::base::{Error, Millis};
+use crate::base::Millis;
+use crate::client::error::Error;
 use crate::client::{Client, Frame, Request};
 use crate::host::blocking;
 

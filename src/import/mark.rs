@@ -6,7 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::target::Target;
-use crate::base::{Error, Millis, Result};
+use crate::base::Millis;
+use crate::client::error::{Error, Result};
 
 /// The key's name, in database 0.
 pub(crate) const NAME: &str = "quorate:import";

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::base::{Error, Result};
+use crate::client::error::{Error, Result};
 use crate::client::{Client, Frame};
 
 /// Tries of a transaction that was rolled back, which happens when a leader changes, and the pause between them.

@@ -4,8 +4,9 @@
 //! Submodules: `object` has a key's value, expiry and cost; `database` the keys of one database; `slots`, `page` and `slot_counts` the keys
 //! of one slot and their number; `arriving` keys that move between shards; `grants` the tokens of locks. The others differ between
 //! replicas: `access` records uses of keys for eviction, `sampling` finds candidates for it, `interest` and `tracked` writes that this node wants to hear of, `tally` counts
-//! for `INFO`.
+//! for `INFO`, and `absent` has the absent keys that clients watch.
 
+pub(crate) mod absent;
 pub mod access;
 pub mod arriving;
 mod chores;
@@ -244,6 +245,7 @@ impl Keyspace {
             self.queues.start(&feed.filter);
         }
         self.capture(key);
+        self.interest.absent.note(key);
         self.interest.note(key);
         let (number, name) = split(key);
         let database = match number {
@@ -256,6 +258,7 @@ impl Keyspace {
     }
 
     fn remove(&mut self, key: &[u8]) {
+        self.interest.absent.note(key);
         self.capture(key);
         let (number, name) = split(key);
         let removed = self
@@ -331,6 +334,7 @@ impl Keyspace {
             }
         }
         self.interest.note_all();
+        self.interest.absent.note_databases(arrangement);
         for removed in before.into_values() {
             self.garbage.add_database(removed);
         }

@@ -39,11 +39,13 @@ pub mod rdb;
 mod read;
 mod request;
 mod rules;
+mod segments;
 mod sessions;
 pub mod settings;
 mod shard;
 mod slots;
 mod snapshot;
+pub mod unrecorded;
 mod unsure;
 pub mod users;
 pub mod values;
@@ -65,7 +67,7 @@ pub use keyspace::tally::Tally;
 pub use keyspace::tracked::{Changes, Tracked, TrackerId};
 pub use locks::{Scope, scope_of};
 pub use members::Member;
-pub use notices::{ChannelMessage, Notice, Notices, Publication};
+pub use notices::{ChannelMessage, Notice, Notices, Publication, RankedMessages, in_commit_order};
 pub use overlay::room::Room;
 pub use read::{Held, Moment, Part, PartStart, Read, ReadOutcome, Seen, ShardCopy};
 pub use request::{
@@ -73,6 +75,7 @@ pub use request::{
     Request, Response, Stage, Staged, Ticket, Vote,
 };
 pub use rules::{NOT_FINAL, Rules};
+pub use segments::{Rank, Segment};
 pub use shard::chores::Chore;
 pub use shard::departing::SlotsCopy;
 pub use shard::listing::{Listing, Row, State, Wait};

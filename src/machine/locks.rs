@@ -186,6 +186,10 @@ pub fn scope_of(commands: &[Command], conditions: &[Condition]) -> Scope {
             Condition::Given(_)
             | Condition::Time(_)
             | Condition::RepliesWithin(_)
+            | Condition::Segments(_)
+            | Condition::Watch
+            | Condition::Renewed
+            | Condition::Unrecorded(_)
             | Condition::AllowsOom
             | Condition::At(_)
             | Condition::Yield(_) => {}

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Rules;
 use super::unsure::{Recent, Unsure};
+use super::{Rank, Rules};
 use quorate_base::database::{name_of, split};
 use quorate_base::events::Events;
 use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
-use quorate_base::{AttemptId, Millis};
+use quorate_base::{AttemptId, Millis, Mutant, mutant};
 
 /// A message on a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +52,18 @@ impl ChannelMessage {
     pub fn weight(&self) -> usize {
         self.channel.len() + self.text.len() + 64
     }
+}
+
+/// One shard's messages of a commit, each with the rank of its transaction.
+pub type RankedMessages = Vec<(Rank, ChannelMessage)>;
+
+/// The messages of all shards of a commit, in the order of its transactions.
+pub fn in_commit_order(by_shard: impl IntoIterator<Item = RankedMessages>) -> Vec<ChannelMessage> {
+    let mut all: RankedMessages = by_shard.into_iter().flatten().collect();
+    if !mutant::is(Mutant::MergedMessagesUnordered) {
+        all.sort_by_key(|(rank, _)| *rank);
+    }
+    all.into_iter().map(|(_, message)| message).collect()
 }
 
 /// Something that a command has published.
@@ -130,7 +142,7 @@ impl Touched {
 /// The messages of a prepared transaction.
 #[derive(Debug, Clone)]
 struct Prepared {
-    messages: Vec<ChannelMessage>,
+    messages: RankedMessages,
     /// Before [`Rules::ORDERED_MESSAGES`], the coordinator may be of a release that publishes nothing. Then the participant does.
     goes_with_vote: bool,
 }
@@ -236,9 +248,14 @@ impl Notices {
     }
 
     /// Keeps what a prepared transaction has published until [`Notices::decided`].
-    pub(super) fn prepared(&mut self, attempt: AttemptId, all: Vec<Publication>, rules: Rules) {
+    pub(super) fn prepared(&mut self, attempt: AttemptId, all: Vec<(Rank, Vec<Publication>)>, rules: Rules) {
+        let ranked = |(rank, some)| {
+            self.messages(some)
+                .into_iter()
+                .map(move |message| (rank, message))
+        };
         let prepared = Prepared {
-            messages: self.messages(all),
+            messages: all.into_iter().flat_map(ranked).collect(),
             goes_with_vote: rules >= Rules::ORDERED_MESSAGES,
         };
         if !prepared.messages.is_empty() {
@@ -254,7 +271,7 @@ impl Notices {
 
     /// The messages that the coordinator publishes if it commits this attempt.
     #[must_use]
-    pub fn of_vote(&self, attempt: AttemptId) -> Vec<ChannelMessage> {
+    pub fn of_vote(&self, attempt: AttemptId) -> RankedMessages {
         let prepared = self.prepared.get(&attempt).filter(|it| it.goes_with_vote);
         prepared.map(|it| it.messages.clone()).unwrap_or_default()
     }
@@ -263,7 +280,7 @@ impl Notices {
     pub(super) fn decided(&mut self, attempt: AttemptId, commit: bool) {
         let prepared = self.prepared.remove(&attempt);
         if let Some(prepared) = prepared.filter(|it| commit && self.own && !it.goes_with_vote) {
-            self.queue(prepared.messages);
+            self.queue(in_commit_order([prepared.messages]));
         }
     }
 

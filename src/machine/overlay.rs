@@ -198,6 +198,15 @@ impl<'a> Overlay<'a> {
         self.base().get_after(&self.writes.databases, key)
     }
 
+    /// Lets feeds know the key whose value direct writes have copied.
+    pub(crate) fn note_copied(&mut self, key: &[u8]) {
+        if let Base::Direct { keyspace, .. } = &mut self.base
+            && keyspace.tells_transfers()
+        {
+            keyspace.capture(key);
+        }
+    }
+
     /// Ends a transaction of direct writes, for feeds.
     pub(crate) fn end_transaction(&mut self) {
         if let Base::Direct { keyspace, .. } = &mut self.base {

@@ -244,6 +244,9 @@ impl Shard {
             Err(outcome) => return *outcome,
         };
         if !self.hold(conditions) {
+            if self.needs_renewal(conditions) {
+                return ReadOutcome::Ready(Seen::Moved);
+            }
             return ReadOutcome::Ready(Seen::Conflict);
         }
         let run = |view: &mut Overlay<'_>| replies::truncated(commands, view, false);
@@ -325,6 +328,10 @@ impl Shard {
             Condition::Given(_)
             | Condition::Time(_)
             | Condition::RepliesWithin(_)
+            | Condition::Segments(_)
+            | Condition::Watch
+            | Condition::Renewed
+            | Condition::Unrecorded(_)
             | Condition::AllowsOom
             | Condition::Yield(_) => true,
             Condition::Absent { .. } => {

@@ -106,6 +106,18 @@ impl Rules {
     pub(crate) const LARGE_REPLIES_STOP: Rules = Rules::RELEASE_0_3;
     /// A range of names in a sorted set with different scores depends only on the members. Of the same release as [`Rules::RELEASE_0_3`].
     pub(crate) const NAMES_BY_RANK: Rules = Rules::RELEASE_0_3;
+    /// [`Condition::Segments`]. Of the same release as [`Rules::RELEASE_0_3`].
+    pub const SEGMENTS: Rules = Rules::RELEASE_0_3;
+    /// [`Condition::Unrecorded`]. Of the same release as [`Rules::RELEASE_0_3`].
+    pub const UNRECORDED_READS: Rules = Rules::RELEASE_0_3;
+    /// An error that only quotes the words of a limit stops no other command. Of the same release as [`Rules::RELEASE_0_3`].
+    pub(crate) const EXACT_LIMITS: Rules = Rules::RELEASE_0_3;
+    /// Large changes wait for feeds in pieces, and marks stay as long as the next change. The feed of replicas is registered, gets `RENAME`,
+    /// `MOVE` and `COPY`, and doesn't count as used memory. Of the same release as [`Rules::RELEASE_0_3`].
+    pub const LEAN_FEEDS: Rules = Rules::RELEASE_0_3;
+    /// [`Condition::Watch`] and [`Condition::Renewed`]. A `BITFIELD` that changes nothing writes nothing, and `MSETEX` and `HSETEX` with a
+    /// time in the past write an absent key. Of the same release as [`Rules::RELEASE_0_3`].
+    pub const EXACT_WATCHES: Rules = Rules::RELEASE_0_3;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_3;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -172,6 +184,9 @@ impl Request {
             Condition::Given(_) => Rules::MOVING_SLOTS,
             Condition::Time(_) => Rules::SCRIPT_TIME,
             Condition::RepliesWithin(_) => Rules::WHOLE_REPLIES,
+            Condition::Segments(_) => Rules::SEGMENTS,
+            Condition::Watch | Condition::Renewed => Rules::EXACT_WATCHES,
+            Condition::Unrecorded(_) => Rules::UNRECORDED_READS,
             Condition::AllowsOom => Rules::REDO,
             Condition::Yield(_) => Rules::YIELDS,
             Condition::At(_) | Condition::Digest { .. } => Rules::TIMED_COMMITS,

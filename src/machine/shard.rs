@@ -14,7 +14,7 @@
 //!
 //! `run`, `replies` and `strict` execute commands; `first_phase`, `second_phase` and `stamps` transactions. `eviction` also removes expired
 //! keys. `serving` is for blocking commands, `listing` for `TXN`. `slots`, `departing` and `recovery` move and repair slots,
-//! and `feeds` serves change feeds.
+//! `feeds` serves change feeds, and `watching` is for `WATCH` of absent keys.
 
 pub(crate) mod chores;
 pub(crate) mod departing;
@@ -38,6 +38,7 @@ mod slots;
 pub(crate) mod stamps;
 pub(crate) mod strict;
 pub(crate) mod warming;
+mod watching;
 pub(crate) mod yielding;
 
 use std::collections::BTreeSet;

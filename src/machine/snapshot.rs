@@ -21,9 +21,10 @@ use quorate_base::{Mutant, mutant};
 
 /// The version of the format. Older ones are still read: 4 had a slot in one section, 5 a value, 6 no streams, 7 no functions, 8 no
 /// rules, 9 one database, no map, no users and no slots that move, 10 no settings, no batches, no uses of keys, no chunked
-/// strings and no feeds. All others are refused.
-const FORMAT_VERSION: u32 = 11;
+/// strings and no feeds, 11 nothing of rules 5. All others are refused.
+const FORMAT_VERSION: u32 = 12;
 /// A state that needs nothing newer is written in an older format, so that the program from before an upgrade can still read it.
+const FORMAT_WITHOUT_SEGMENTS: u32 = 11;
 const FORMAT_WITHOUT_SETTINGS: u32 = 10;
 const FORMAT_WITH_ONE_DATABASE: u32 = 9;
 const FORMAT_WITHOUT_RULES: u32 = 8;
@@ -203,9 +204,10 @@ impl Frozen {
             Frozen::Coordinator(coordinator)
                 if coordinator.settings().version() > 0 || !coordinator.claims.is_empty() =>
             {
-                FORMAT_VERSION
+                FORMAT_WITHOUT_SEGMENTS
             }
-            Frozen::Shard { rules, .. } if *rules >= Rules::COMPACT_VALUES => FORMAT_VERSION,
+            Frozen::Shard { rules, .. } if *rules >= Rules::SEGMENTS => FORMAT_VERSION,
+            Frozen::Shard { rules, .. } if *rules >= Rules::COMPACT_VALUES => FORMAT_WITHOUT_SEGMENTS,
             Frozen::Shard { databases, slots, .. }
                 if !databases.iter().all(FrozenDatabase::is_plain) || !slots.is_new() =>
             {

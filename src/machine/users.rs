@@ -101,8 +101,13 @@ impl Users {
         self.version > 0 && !self.by_name.contains_key(ONLY_FEEDS.as_bytes())
     }
 
-    /// The registered feeds.
+    /// The registered feeds of clients.
     pub fn feeds(&self) -> impl Iterator<Item = Filter> {
+        self.all_feeds().filter(|filter| !filter.is_for_replicas())
+    }
+
+    /// The registered feeds, with that of Redis replicas.
+    pub fn all_feeds(&self) -> impl Iterator<Item = Filter> {
         let entries = self.by_name.iter().filter(|(name, _)| is_feed(name));
         entries.filter_map(|(_, entry)| codec::decode_whole(entry.rules.0.first()?).ok())
     }
@@ -214,6 +219,19 @@ mod tests {
         assert_eq!(users.feeds().collect::<Vec<_>>(), [filter]);
         assert!(users.change(users.without_feeds(3, &[7])));
         assert!(users.are_set() && users.feeds().next().is_none());
+    }
+
+    #[test]
+    fn the_feed_of_replicas_is_registered_but_not_listed() {
+        let filter = Filter {
+            id: 7,
+            key: crate::feed::replication_key(),
+            prefixes: vec![Bytes::new()],
+            database: None,
+        };
+        let mut users = Users::default();
+        assert!(users.change(users.with_feed(1, &filter).expect("it is encoded")));
+        assert_eq!((users.all_feeds().count(), users.feeds().count()), (1, 0));
     }
 
     #[test]

@@ -145,6 +145,10 @@ fn read_from(machine: &Machine, read: &Read, now: Millis, applied: u64) -> ReadO
     if is_large(read) {
         return machine.read(read, 0, 0);
     }
+    if machine.needs_watches(read) {
+        // As for a lock, the leader has to be asked.
+        return ReadOutcome::Locked;
+    }
     machine.read(read, now, applied)
 }
 

@@ -53,9 +53,12 @@ pub enum GroupError {
     /// The request had no effect: too many others are waiting.
     #[error("too many requests are queued (backpressure)")]
     Busy,
-    /// The request had no effect: a disk is too full for it, or a node's program too old.
+    /// The request had no effect: a disk is too full for it.
     #[error("{0}")]
     NoRoom(String),
+    /// The request had no effect: it needs newer rules than the group follows.
+    #[error("{}", quorate_machine::NOT_FINAL)]
+    NotFinal,
     /// The request may have been executed, or may still be.
     #[error("outcome unknown: {0}")]
     Unknown(String),
@@ -264,9 +267,11 @@ impl Group {
     }
 
     pub(super) fn propose_to(&self, request: Request, answer: Waiter<Applied>) {
-        let refused = self.has_no_room_to_write(&request);
-        if let Some(why) = refused.or_else(|| self.is_too_new(&request)) {
+        if let Some(why) = self.has_no_room_to_write(&request) {
             return answer.send(Err(GroupError::NoRoom(why)));
+        }
+        if self.is_too_new(&request) {
+            return answer.send(Err(GroupError::NotFinal));
         }
         // A leader can commit through its followers, so nothing else makes it wait for its own disk.
         if self.inner.journal.is_backlogged() {

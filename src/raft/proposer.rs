@@ -228,6 +228,9 @@ impl Proposer {
         self.shared.with(|state| {
             let reads = self.locked_reads.borrow_and_update();
             self.prepares.arrange(&reads.claims, &state.machine, waiting);
+            for proposal in waiting.iter_mut() {
+                state.machine.renew_watches(&mut proposal.request);
+            }
             self.precedence.arrange(&state.machine, waiting);
         });
         self.backpressure
@@ -323,7 +326,7 @@ impl Proposer {
         }
         let from = self.shared.with(|state| {
             let shard = state.machine.as_shard()?;
-            (state.machine.rules() >= Rules::ROOM).then(|| shard.bytes())
+            (state.machine.rules() >= Rules::ROOM).then(|| shard.used_memory())
         })?;
         let room = self.admission.room(self.shared.group);
         (room != Room::UNLIMITED).then_some(Body::Room { room, from })

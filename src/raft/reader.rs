@@ -7,8 +7,29 @@
 //!                                                                               └─▶ Expired: log the expiry, read again
 //! ```
 //!
-//! A read that waits needs no second confirmation, because the state that it sees later is newer. If transactions overtake it, it claims its
-//! keys (`claims.rs`).
+//! # Why reads are linearizable
+//!
+//! A read must show every write that was acknowledged, or shown to another read, before it began. It reads only applied state, so it shows
+//! nothing that could be undone. Four things could still hide a write from it.
+//!
+//! 1. **Another leader.** This replica may have been deposed without knowing it. So after the read has arrived, it notes its commit index,
+//!    the *read index*, and then asks whether a quorum still holds its vote (`confirm.rs`). A later leader needs the vote of one of them,
+//!    so there was none when the index was noted. A read that arrives during a round waits for the next one, since the peers may have
+//!    answered before it began. A lease gives the same assurance in advance (`lease/`).
+//! 2. **Entries that are committed but not applied.** The read waits until the read index is applied. A new leader doesn't know the commit
+//!    index until it has committed an entry of its own, so it takes the end of its log, which has all committed entries.
+//! 3. **Transactions that are committed but still locked here.** Their clients are answered once all shards have prepared them, so the old
+//!    value of a locked key may be outdated. The read waits for the locks that it finds at its first try. It passes a later lock only if it
+//!    sees nothing that was written after it (`machine/read/waiting.rs`). If transactions keep overtaking it, it claims its keys
+//!    (`claims.rs`).
+//! 4. **Clocks.** If a read hid an expired key by this node's clock alone, a next leader with a slower clock would show it again. So the
+//!    read waits until the expiry is logged.
+//!
+//! A read that waits needs no second confirmation, even if this replica is deposed meanwhile. Each state after the read index was the
+//! newest committed one at some moment since the read began, and the read linearizes there. For the same reason a follower may answer once
+//! it has applied the leader's read index (`follower.rs`).
+//!
+//! Not here: reads of several shards (`cluster/execute/shards/reader.rs`), and the order of a pipeline's reads (`gateway/burst/shards.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -223,7 +244,12 @@ impl Reader {
     }
 
     /// Answers the reads that can be answered, and returns those that have to wait for the next applied entry.
-    async fn serve(&self, looked_at: Vec<Waiting>) -> Vec<Waiting> {
+    async fn serve(&self, mut looked_at: Vec<Waiting>) -> Vec<Waiting> {
+        self.shared.with(|state| {
+            for waiting in &mut looked_at {
+                state.machine.watch(&mut waiting.query.read);
+            }
+        });
         let now = self.now();
         let is_long =
             |machine: &Machine, all: &Vec<Waiting>| machine.takes_long(all.iter().map(|one| &one.query.read));
@@ -282,6 +308,7 @@ fn look(machine: &Machine, applied: u64, now: Millis, looked_at: Vec<Waiting>) -
         if query.answer.is_closed() {
             continue;
         }
+        // Keeps the index and time of the first try. Otherwise new locks and expiries could hold the read up for ever.
         let (asked, now) = asked.unwrap_or((applied, now));
         let outcome = machine.read(&query.read, now, asked);
         if let ReadOutcome::Ready(seen) = outcome {

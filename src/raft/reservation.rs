@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Transactions over several shards are never held back: they may hold locks on another shard already, for which the other one would wait. Those
-//! that run at gateways take turns instead (`cluster/execute/turns.rs`), and for a script on all keys they wait at their coordinators
+//! that run at gateways take turns instead (`cluster/execute/batches/turns.rs`), and for a script on all keys they wait at their coordinators
 //! (`txn/reservation.rs`).
 //!
 //! Only the leader's memory has the reservation, and only the order of writes depends on it. If it is lost, the transaction tries again.
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::group::{Group, GroupError};
 use super::proposer::Proposal;
 use quorate_base::limits::RESERVED_MS_MAX;
-use quorate_machine::{Body, Request, Scope, scope_of};
+use quorate_machine::{Body, Condition, Request, Scope, scope_of};
 
 /// The reservation of a group, and the writes that wait for its end.
 #[derive(Default)]
@@ -42,6 +42,14 @@ struct Reservation {
 /// How often to look whether a reservation that is still beginning was given up.
 const LOOK: Duration = Duration::from_millis(10);
 
+/// Whether a pipeline of plain transactions has this condition.
+fn is_of_pipeline(condition: &Condition) -> bool {
+    matches!(
+        condition,
+        Condition::Segments(_) | Condition::RepliesWithin(_) | Condition::Yield(_)
+    )
+}
+
 impl Reservation {
     /// When to look at the reservation again. `None`: it has expired.
     fn next_look(&self) -> Option<Instant> {
@@ -58,7 +66,9 @@ impl Reservation {
         match &request.body {
             Body::Run {
                 commands, conditions, ..
-            } if self.keys.is_some() => conditions.is_empty() && self.touches(&scope_of(commands, &[])),
+            } if self.keys.is_some() => {
+                conditions.iter().all(is_of_pipeline) && self.touches(&scope_of(commands, &[]))
+            }
             Body::Run { .. } => !self.ends_with(request),
             _ => false,
         }

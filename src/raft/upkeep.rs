@@ -12,7 +12,7 @@ use super::links::wire::Call;
 use super::state::pace::Copying;
 use quorate_base::NodeId;
 use quorate_base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
-use quorate_machine::{Digest, Machine, NOT_FINAL, Request, Rules, Shard};
+use quorate_machine::{Digest, Machine, Request, Rules, Shard};
 use quorate_storage::GroupLog;
 
 /// Disk space of a snapshot besides its contents.
@@ -129,11 +129,10 @@ impl Group {
         room.admit(me, &self.inner.shared.members.now(), request).err()
     }
 
-    /// Why this leader refuses a request that another replica's program may be unable to decode.
-    pub(super) fn is_too_new(&self, request: &Request) -> Option<String> {
+    /// Whether this leader refuses a request that another replica's program may be unable to decode.
+    pub(super) fn is_too_new(&self, request: &Request) -> bool {
         let since = request.since();
-        let too_new = since > Rules::FIRST && self.is_leader() && since > self.peek(Machine::rules);
-        too_new.then(|| NOT_FINAL.into())
+        since > Rules::FIRST && self.is_leader() && since > self.peek(Machine::rules)
     }
 
     /// Why this replica refuses a peer's call, if its disk is too full for it.

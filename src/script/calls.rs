@@ -7,8 +7,8 @@ use mlua::MultiValue;
 
 use super::convert::arguments;
 use super::{Left, Ran, RunContext};
-use quorate_base::Reply;
 use quorate_base::limits::TXN_BYTES_MAX;
+use quorate_base::{ErrorKind, Reply};
 use quorate_machine::commands::{self, Eval, Guard, Spec, Tag, Where, has_block_option, with_keys};
 use quorate_machine::gateway_commands::{InScripts, in_scripts};
 use quorate_machine::overlay::Overlay;
@@ -126,8 +126,8 @@ impl<'a, 'b> Calls<'a, 'b> {
                 "ERR the script has no database, since its last SELECT was refused",
             ));
         }
-        commands::check_arity(spec, args).map_err(|refused| match refused {
-            Reply::Error(why) if why.starts_with("ERR unknown subcommand") => unknown_command(),
+        commands::check_arity(spec, args).map_err(|refused| match refused.error_kind() {
+            Some(ErrorKind::UnknownSubcommand) => unknown_command(),
             _ => wrong_arity(),
         })?;
         if spec.tags.contains(&Tag::NoScript) {
@@ -260,10 +260,11 @@ impl<'a, 'b> Calls<'a, 'b> {
             _ if declared == InScripts::BuiltIn => Err(wrong_arity()),
             _ => {
                 let request = [&[name.clone().into()], args].concat();
-                match self.around.outside.ask_server(request) {
-                    Reply::Error(why) if why.starts_with("ERR unknown subcommand") => Err(unknown_command()),
-                    Reply::Error(why) if why.starts_with("ERR wrong number") => Err(wrong_arity()),
-                    reply => Ok(reply),
+                let reply = self.around.outside.ask_server(request);
+                match reply.error_kind() {
+                    Some(ErrorKind::UnknownSubcommand) => Err(unknown_command()),
+                    Some(ErrorKind::WrongArity) => Err(wrong_arity()),
+                    _ => Ok(reply),
                 }
             }
         }

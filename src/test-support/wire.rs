@@ -197,3 +197,13 @@ pub fn encode<S: AsRef<str>>(request: &[S]) -> Vec<u8> {
 pub fn words(request: &[&str]) -> Vec<String> {
     request.iter().map(ToString::to_string).collect()
 }
+
+/// Whether the bytes that have followed `PSYNC` end with a whole RDB file, which stands between two copies of a mark.
+#[must_use]
+pub fn ends_with_dump(received: &[u8]) -> bool {
+    const START: &[u8] = b"$EOF:";
+    const MARK_BYTES: usize = 40;
+    let start = received.windows(START.len()).position(|bytes| bytes == START);
+    let parts = start.and_then(|at| received[at + START.len()..].split_at_checked(MARK_BYTES));
+    parts.is_some_and(|(mark, rest)| rest.ends_with(mark))
+}

@@ -11,11 +11,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::coordinator::{Coordinator, Effect};
+use super::coordinator::{Answer, Coordinator, Effect, Part};
 use super::now::Now;
 use quorate_base::limits::REPLIES_BYTES_MAX;
 use quorate_base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
-use quorate_machine::{Decide, Decision, Finish, LARGE_VOTE, Staged};
+use quorate_machine::{Decide, Decision, Failed, Finish, LARGE_VOTE, Staged, unrecorded};
 
 /// Interval at which commit records are written, many in one log entry. No client waits for them.
 const RECORD_EVERY_MS: Millis = 50;
@@ -88,16 +88,60 @@ impl Committing {
     }
 }
 
+/// The votes as their participants store them, and as a next leader would get them: without the replies of reads.
+pub(super) fn stored_votes(
+    votes: &BTreeMap<GroupId, Vec<Reply>>,
+    parts: &[Part],
+) -> BTreeMap<GroupId, Vec<Reply>> {
+    let stored = |part: &Part| {
+        let replies = votes.get(&part.shard)?;
+        Some((part.shard, unrecorded::stored(replies, &part.conditions)))
+    };
+    parts.iter().filter_map(stored).collect()
+}
+
+pub(super) fn too_large() -> Failed {
+    let reply = Reply::too_large(REPLIES_BYTES_MAX);
+    Failed { at: 0, reply }
+}
+
+fn replies_in(participants: &[(GroupId, Vec<Reply>)]) -> impl Iterator<Item = &Reply> {
+    participants.iter().flat_map(|(_, replies)| replies)
+}
+
+fn are_too_large(participants: &[(GroupId, Vec<Reply>)]) -> bool {
+    replies_in(participants).map(Reply::weight).sum::<usize>() > REPLIES_BYTES_MAX
+}
+
+/// The answer of the leader that has committed an attempt by these votes. Later answers have only what is `recorded`.
+pub(super) fn first_answer(
+    votes: BTreeMap<GroupId, Vec<Reply>>,
+    recorded: &[(GroupId, Vec<Reply>)],
+) -> Answer {
+    let mut participants: Vec<_> = votes.into_iter().collect();
+    for (_, replies) in &mut participants {
+        replies.pop_if(|last| *last == LARGE_VOTE);
+    }
+    if !are_too_large(&participants) {
+        return Answer::Committed(participants);
+    }
+    // A next leader can't see that the reads are too large, so the attempt stays committed. If it has only read, that has no effect.
+    if replies_in(recorded).all(unrecorded::is_placeholder) {
+        return Answer::Failed(participants[0].0, too_large());
+    }
+    // The writes get their replies, and each read runs again by itself.
+    Answer::Committed(recorded.to_vec())
+}
+
 /// The replies of an attempt that all participants have prepared. `None`: they don't fit into a commit record, so the attempt is aborted.
-/// This depends only on the votes, so every leader that finds the attempt staged decides alike.
+/// This depends only on the [`stored_votes`], so every leader that finds the attempt staged decides alike.
 pub(super) fn remembered(votes: BTreeMap<GroupId, Vec<Reply>>) -> Option<Vec<(GroupId, Vec<Reply>)>> {
     let mut participants: Vec<_> = votes.into_iter().collect();
     let mut may_abort = false;
     for (_, replies) in &mut participants {
         may_abort |= replies.pop_if(|last| *last == LARGE_VOTE).is_some();
     }
-    let replies = participants.iter().flat_map(|(_, replies)| replies);
-    if replies.map(Reply::weight).sum::<usize>() > REPLIES_BYTES_MAX {
+    if are_too_large(&participants) {
         if may_abort && !mutant::is(Mutant::LargeVotesCommit) {
             return None;
         }

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::admission::{Admission, Lane};
-use super::committing::{Committing, remembered};
+use super::committing::{Committing, first_answer, remembered, stored_votes, too_large};
 use super::moved::Moved;
 use super::now::Now;
 use super::resolving::Resolving;
-use quorate_base::limits::REPLIES_BYTES_MAX;
 use quorate_base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
 use quorate_machine::{
     Command, Condition, Decide, Failed, Finish, Member, No, Prepare, Scope, Stage, Staged, Vote, are_long,
@@ -285,14 +284,15 @@ impl Coordinator {
         let Some(votes) = active.take_votes() else {
             return Vec::new();
         };
-        let Some(participants) = remembered(votes) else {
-            let (shard, reply) = (active.txn.parts[0].shard, Reply::too_large(REPLIES_BYTES_MAX));
-            return self.end_refused(attempt, shard, No::Failed(Failed { at: 0, reply }), now);
+        let Some(participants) = remembered(stored_votes(&votes, &active.txn.parts)) else {
+            let shard = active.txn.parts[0].shard;
+            return self.end_refused(attempt, shard, No::Failed(too_large()), now);
         };
+        let answer = first_answer(votes, &participants);
         let (deadline, below) = (active.txn.deadline, active.txn.below);
-        let committing = Committing::unrecorded(attempt, participants.clone(), deadline, below);
+        let committing = Committing::unrecorded(attempt, participants, deadline, below);
         let mut effects = self.tell(attempt.txn, committing, now);
-        effects.extend(self.leave(attempt.txn, Answer::Committed(participants), now));
+        effects.extend(self.leave(attempt.txn, answer, now));
         effects
     }
 
@@ -305,7 +305,7 @@ impl Coordinator {
         let Phase::Preparing { votes, .. } = &mut active.phase else {
             return Vec::new();
         };
-        let votes = std::mem::take(votes);
+        let votes = stored_votes(votes, &active.txn.parts);
         active.phase = Phase::Deciding;
         let staged = active.staged_as(attempt);
         self.resolving.begin(staged, votes)

@@ -1,5 +1,7 @@
 //! A request of a client as one transaction ([`Execution`]), and its result ([`Outcome`]).
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use quorate_base::slot::slot_of;
@@ -25,6 +27,16 @@ pub struct Execution {
     /// The commands are independent, and only run together because that is faster. It isn't if their replies are large, since a
     /// transaction over shards logs them: then the request is refused. If they are slow, only the first ones run and have replies.
     pub is_pipeline: bool,
+    /// The transactions of a pipeline that has `MULTI`s; they cover all commands. If it is empty, each command is one. If a strict one
+    /// fails, the outcome is `Failed`, or has only the replies to those before it.
+    pub transactions: Vec<Transaction>,
+}
+
+/// The commands of a request that its client means to be atomic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Transaction {
+    pub commands: Range<usize>,
+    pub is_strict: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -49,6 +61,28 @@ impl Outcome {
 }
 
 impl Execution {
+    /// Its transactions, in order.
+    pub fn each_transaction(&self) -> impl Iterator<Item = Transaction> {
+        let count = self.commands.len();
+        let whole = (!self.is_pipeline).then(|| Transaction {
+            commands: 0..count,
+            is_strict: self.is_all_or_nothing(),
+        });
+        let single = if self.is_pipeline && self.transactions.is_empty() {
+            count
+        } else {
+            0
+        };
+        let single = (0..single).map(|at| Transaction {
+            commands: at..at + 1,
+            is_strict: false,
+        });
+        whole
+            .into_iter()
+            .chain(single)
+            .chain(self.transactions.iter().cloned())
+    }
+
     /// Whether the request needs no log entry. One that records replies under a number does, even if it writes nothing: otherwise an earlier
     /// copy could write later.
     #[must_use]

@@ -54,7 +54,15 @@ impl Optimistic {
         if failed.is_some() {
             moves.clear();
         }
-        Ok((Ran { replies, failed }, moves))
+        let written = Self::keys(&moves).unwrap_or_default();
+        Ok((
+            Ran {
+                replies,
+                failed,
+                written,
+            },
+            moves,
+        ))
     }
 
     /// The first error among the replies, with its index.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_base::limits::WORK_BYTES_MAX;
 use quorate_base::{Error, Mutant, Reply, Result, mutant};
 use quorate_machine::commands::{Call, Join, ScanCommand, choose_random_key};
-use quorate_machine::{Command, Condition, Touches};
+use quorate_machine::{Command, Condition, Touches, unrecorded};
 
 /// One shard's part of a plan.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -69,6 +69,25 @@ pub enum Gather {
         len: usize,
         from: Vec<(u16, usize, Vec<usize>)>,
     },
+}
+
+impl Gather {
+    /// The shards and indexes of the replies that it needs.
+    pub(crate) fn places(&self) -> impl Iterator<Item = (u16, usize)> {
+        let (one, plain, scattered): (_, &[_], &[_]) = match self {
+            Gather::One(shard, at) => (Some((*shard, *at)), &[], &[]),
+            Gather::Sum(from)
+            | Gather::Ok(from)
+            | Gather::Concat(from)
+            | Gather::Drawn(from)
+            | Gather::Page(_, from)
+            | Gather::Keyed(from) => (None, from, &[]),
+            Gather::Scatter { from, .. } => (None, &[], from),
+        };
+        one.into_iter()
+            .chain(plain.iter().copied())
+            .chain(scattered.iter().map(|&(shard, at, _)| (shard, at)))
+    }
 }
 
 /// Commands split by shard.
@@ -281,17 +300,9 @@ impl Plan {
     /// Index of the command whose reply includes reply `place` of `shard`.
     #[must_use]
     pub fn command_at(&self, shard: u16, place: usize) -> Option<usize> {
-        let wanted = (shard, place);
-        self.gather.iter().position(|gather| match gather {
-            Gather::One(shard, place) => (*shard, *place) == wanted,
-            Gather::Sum(from)
-            | Gather::Ok(from)
-            | Gather::Concat(from)
-            | Gather::Drawn(from)
-            | Gather::Page(_, from)
-            | Gather::Keyed(from) => from.contains(&wanted),
-            Gather::Scatter { from, .. } => from.iter().any(|&(shard, place, _)| (shard, place) == wanted),
-        })
+        self.gather
+            .iter()
+            .position(|gather| gather.places().any(|one| one == (shard, place)))
     }
 
     /// Whether these are the numbers of replies that the plan leads to. Those to a numbered request may be from an earlier copy, which was
@@ -299,18 +310,8 @@ impl Plan {
     #[must_use]
     pub fn fits(&self, replies: &BTreeMap<u16, Vec<Reply>>) -> bool {
         let mut counts: BTreeMap<u16, usize> = BTreeMap::new();
-        let mut count = |shard: u16| *counts.entry(shard).or_default() += 1;
-        for gather in &self.gather {
-            match gather {
-                Gather::One(shard, _) => count(*shard),
-                Gather::Sum(from)
-                | Gather::Ok(from)
-                | Gather::Concat(from)
-                | Gather::Drawn(from)
-                | Gather::Page(_, from)
-                | Gather::Keyed(from) => from.iter().for_each(|(shard, _)| count(*shard)),
-                Gather::Scatter { from, .. } => from.iter().for_each(|(shard, ..)| count(*shard)),
-            }
+        for (shard, _) in self.gather.iter().flat_map(Gather::places) {
+            *counts.entry(shard).or_default() += 1;
         }
         let replied = replies.iter().filter(|(_, replies)| !replies.is_empty());
         let replied = replied.map(|(&shard, replies)| (shard, replies.len()));
@@ -320,6 +321,10 @@ impl Plan {
     /// Merges the shards' replies into one reply per command.
     #[must_use]
     pub fn merge(&self, replies: &BTreeMap<u16, Vec<Reply>>) -> Vec<Reply> {
+        // Merging could hide that a part of a read is lost.
+        if replies.values().flatten().any(unrecorded::is_placeholder) {
+            return vec![unrecorded::placeholder(); self.gather.len()];
+        }
         let at = |&(shard, i): &(u16, usize)| {
             let reply = replies.get(&shard).and_then(|list| list.get(i));
             reply

@@ -98,6 +98,7 @@ impl Resolving {
                     None => (Decision::Abort, Some(attempt)),
                 }
             }
+            // Unlike a prepare, an inquiry gets a yes for a committed attempt. So any no is a refusal for good.
             Vote::No(_) => (Decision::Abort, Some(attempt)),
         };
         asked.decided = true;

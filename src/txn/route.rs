@@ -39,10 +39,11 @@ pub trait Situation {
     /// Whether transactions take turns on one of the request's keys, and its other values are cheap to read.
     fn is_contended(&self, request: &Execution) -> bool;
 
-    /// Whether the client uses `CLIENT TRACKING`. Its writes have to be told apart from those of others.
-    fn is_tracked(&self) -> bool;
-
-    /// Whether the cluster has change feeds. Each commit is one entry there, which must have only one transaction.
+    /// The request's commands by shard, by the newest map. `None` if they can't be split.
+    fn plan(&self, request: &Execution) -> Option<Plan>;
+    /// Whether the shards may publish keyspace events.
+    fn has_events(&self) -> bool;
+    /// Whether the cluster has change feeds or Redis replicas.
     fn has_feeds(&self) -> bool;
 
     /// See [`Scheduler::trusts_watches`](crate::Scheduler::trusts_watches).
@@ -72,7 +73,7 @@ pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situa
         return Route::Write;
     }
     let joins = |command: &Command| can_join(command) && !command.takes_lock();
-    if !may_merge(request, joins) || !may_share(request, situation) {
+    if !may_merge(request, situation, joins) || !may_share(request, situation) {
         return Route::Commit;
     }
     // The record of a number has the same form for all copies of a request, so a numbered one stays as it is.
@@ -96,7 +97,7 @@ pub fn with_locks(request: &Execution, situation: &impl Situation) -> Route {
     let joins = |command: &Command| can_join(command) || matches!(command.touches(), Touches::Everything);
     // One with conditions may be the check of a batch that has its keys already.
     let is_plain = request.id.is_none() && request.conditions.is_empty();
-    if is_plain && may_merge(request, joins) && situation.rules() >= Rules::WHOLE_REPLIES {
+    if is_plain && may_merge(request, situation, joins) && situation.rules() >= Rules::WHOLE_REPLIES {
         return Route::Merge;
     }
     Route::Commit
@@ -114,14 +115,18 @@ fn may_share(request: &Execution, situation: &impl Situation) -> bool {
     }
     (request.id.is_none() || situation.rules() >= Rules::NUMBERED_BATCHES)
         && (request.conditions.is_empty() || situation.trusts_watches())
-        && !situation.is_tracked()
-        && !situation.has_feeds()
+        && (situation.rules() >= Rules::SEGMENTS || !situation.has_feeds())
         && situation.are_led(&keys)
 }
 
 /// Whether the commands can run on their shards in one transaction with those of other clients.
-fn may_merge(request: &Execution, joins: impl Fn(&Command) -> bool) -> bool {
-    !request.is_all_or_nothing()
+fn may_merge(request: &Execution, situation: &impl Situation, joins: impl Fn(&Command) -> bool) -> bool {
+    let publishes = |command: &Command| {
+        situation.has_events() && command.is_write() || matches!(command, Command::Publish { .. })
+    };
+    // During an upgrade, shards can't tell the transactions of a commit apart yet.
+    (situation.rules() >= Rules::SEGMENTS
+        || !request.is_all_or_nothing() && !request.commands.iter().any(publishes))
         && request.commands.iter().all(joins)
         && request.commands.iter().map(Command::weight).sum::<usize>() <= MERGED_BYTES_MAX
 }
@@ -156,7 +161,13 @@ mod tests {
             Optimistic::keys(&request.commands).is_some_and(|keys| keys.contains(&"1hot".into()))
         }
 
-        fn is_tracked(&self) -> bool {
+        fn plan(&self, request: &Execution) -> Option<Plan> {
+            Plan::new(&request.commands, &request.conditions, 10, &|key| {
+                u16::from(key[0] - b'0')
+            })
+        }
+
+        fn has_events(&self) -> bool {
             false
         }
 
@@ -175,10 +186,7 @@ mod tests {
             ..Execution::default()
         };
         change(&mut request);
-        let plan = Plan::new(&request.commands, &request.conditions, 10, &|key| {
-            u16::from(key[0] - b'0')
-        });
-        classify(&request, plan.as_ref(), &Usual)
+        classify(&request, Usual.plan(&request).as_ref(), &Usual)
     }
 
     #[test]

@@ -9,11 +9,13 @@
 
 use std::cell::RefCell;
 
-use super::Optimistic;
+use bytes::Bytes;
+
+use super::{Optimistic, Transaction};
 use quorate_base::{Millis, Mutant, Reply, mutant};
 use quorate_machine::keyspace::{Keyspace, Object};
 use quorate_machine::overlay::Overlay;
-use quorate_machine::{Command, Condition, Effects, Held, Publication, Rules};
+use quorate_machine::{Command, Condition, Effects, Held, Publication, Rules, Writes};
 
 /// The result of one transaction.
 #[derive(Debug, Default)]
@@ -21,6 +23,8 @@ pub struct Ran {
     pub replies: Vec<Reply>,
     /// For a strict transaction: index and reply of the command that failed. It has no effect then.
     pub failed: Option<(usize, Reply)>,
+    /// The keys that it has written.
+    pub written: Vec<Bytes>,
 }
 
 #[derive(Debug)]
@@ -32,6 +36,8 @@ pub struct Scratch {
     effects: Effects,
     published: Vec<Publication>,
     claimed: u64,
+    /// After [`Scratch::keep_apart`]: the commands that repeat each transaction, and their ranges.
+    apart: Option<(Vec<Command>, Vec<Transaction>)>,
 }
 
 impl Scratch {
@@ -50,12 +56,27 @@ impl Scratch {
             effects: Effects::default(),
             published: Vec::new(),
             claimed: 0,
+            apart: None,
         }
     }
 
     /// Runs later commands by these rules instead of the newest. What they write is stored, so all nodes must be able to read it.
     pub fn follow(&mut self, rules: Rules) {
         self.keyspace.rules = rules;
+    }
+
+    /// Commits the effects of each transaction, for feeds. Otherwise a key that several have written is committed once.
+    pub fn keep_apart(&mut self) {
+        self.apart = (self.keyspace.rules >= Rules::SEGMENTS).then(Default::default);
+    }
+
+    /// Which of the commands of [`Scratch::commit`] belong to which transaction. Empty unless they are kept apart.
+    #[must_use]
+    pub fn transactions(&self) -> Vec<Transaction> {
+        self.apart
+            .as_ref()
+            .map(|(_, all)| all.clone())
+            .unwrap_or_default()
     }
 
     /// Adds the value of a key.
@@ -79,16 +100,38 @@ impl Scratch {
         let run = |command| execute(command, &mut view);
         let replies: Vec<Reply> = commands.into_iter().map(run).collect::<Option<_>>()?;
         let failed = Optimistic::rolls_back(strict, &replies);
+        let mut written = Vec::new();
         if failed.is_none() {
             self.claimed += view.claimed();
             self.published.extend(view.take_published());
             let writes = std::mem::take(&mut view.writes);
-            self.effects.extend(effects.take(), &writes);
-            if !mutant::is(Mutant::BatchForgetsWrites) {
-                writes.apply(&mut self.keyspace, 1);
-            }
+            written.extend(writes.keys.keys().cloned());
+            self.apply(effects.take(), writes);
         }
-        Some(Ran { replies, failed })
+        Some(Ran {
+            replies,
+            failed,
+            written,
+        })
+    }
+
+    fn apply(&mut self, mut effects: Effects, writes: Writes) {
+        let mut own = Effects::default();
+        if self.apart.is_some() {
+            own.extend(std::mem::take(&mut effects), &writes);
+        }
+        self.effects.extend(effects, &writes);
+        if !mutant::is(Mutant::BatchForgetsWrites) {
+            writes.apply(&mut self.keyspace, 1);
+        }
+        if let Some((commands, transactions)) = &mut self.apart {
+            let first = commands.len();
+            commands.extend(own.commit(&self.keyspace, self.now).0);
+            transactions.push(Transaction {
+                commands: first..commands.len(),
+                is_strict: false,
+            });
+        }
     }
 
     /// Whether a transaction with these conditions may run now. They are checked at the commit, which doesn't see the writes of the
@@ -114,6 +157,9 @@ impl Scratch {
     /// The commands to commit, and the events and messages that go with them.
     #[must_use]
     pub fn commit(&mut self) -> (Vec<Command>, Vec<Publication>) {
+        if let Some((commands, _)) = &mut self.apart {
+            return (std::mem::take(commands), std::mem::take(&mut self.published));
+        }
         let (commands, repeated) = std::mem::take(&mut self.effects).commit(&self.keyspace, self.now);
         let mut published = std::mem::take(&mut self.published);
         published.retain(|one| !matches!(one, Publication::Event(notice) if repeated.contains(&notice.key)));

@@ -12,6 +12,7 @@ use std::fs;
 
 use rust_tokens::{functions, paths, test_modules, test_spans, text, tokens};
 
+mod error_texts;
 mod file_io;
 mod modules;
 mod planted;
@@ -70,6 +71,11 @@ fn modules_of_a_layer_import_only_earlier_ones() {
             .flat_map(|source| modules::imports(source, modules::MODULES))
             .collect(),
     );
+}
+
+#[test]
+fn node_has_methods_only_in_its_own_module() {
+    report(sources().iter().flat_map(modules::node_methods).collect());
 }
 
 #[test]

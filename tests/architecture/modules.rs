@@ -9,30 +9,9 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
     (
         "cluster",
         &[
-            "settings",
-            "health",
-            "rpc",
-            "copies",
-            "joining",
-            "memory",
-            "pubsub",
-            "blocking",
-            "tracking",
-            "scripts",
-            "profiles",
-            "jobs",
-            "recent",
-            "time",
-            "commit",
-            "execution_state",
-            "upkeep",
-            "node",
-            "map",
-            "execute",
-            "feeds",
-            "status",
-            "start",
-            "fuzzing",
+            "settings", "health", "rpc", "copies", "joining", "memory", "pubsub", "blocking", "tracking",
+            "scripts", "profiles", "jobs", "recent", "time", "commit", "upkeep", "execute", "services",
+            "feeds", "node", "map", "status", "start", "fuzzing",
         ],
     ),
     (
@@ -99,6 +78,31 @@ pub(crate) fn imports(source: &Source, layers: &[(&str, &[&str])]) -> Vec<Findin
                 );
                 found.push(finding(path.line, what));
             }
+        }
+    }
+    found
+}
+
+/// Finds `impl Node` and `impl Trait for Node` in `cluster`, outside of its module `node`.
+pub(crate) fn node_methods(source: &Source) -> Vec<Finding> {
+    let file = module(&source.path);
+    if !file.starts_with(&["cluster"]) || file.starts_with(&["cluster", "node"]) {
+        return Vec::new();
+    }
+    let tokens = tokens(&source.text);
+    let mut found = Vec::new();
+    for head in tokens.split(|token| matches!(token.text, "{" | "}" | ";")) {
+        let has = |word| head.iter().any(|token| token.text == word);
+        if let Some(last) = head
+            .last()
+            .filter(|last| last.text == "Node" && has("impl") && !has("fn"))
+        {
+            found.push(Finding {
+                path: source.path.clone(),
+                line: last.line,
+                rule: "modules",
+                what: "`impl Node` outside cluster/node: give the methods to a component".into(),
+            });
         }
     }
     found

@@ -43,6 +43,18 @@ fn passes(findings: &[Finding]) {
 const ORDERED: &[(&str, &[&str])] = &[("raft", &["low", "middle", "high"])];
 
 #[test]
+fn methods_of_node_outside_its_module_are_found() {
+    let check = |path, text| modules::node_methods(&file(path, text));
+    for text in ["impl Node {}", "impl Situation for crate::node::Node {}"] {
+        finds(&check("src/cluster/status/x.rs", text), 1, "`impl Node`");
+        passes(&check("src/cluster/node/x.rs", text));
+        passes(&check("src/ring/x.rs", text));
+    }
+    let similar = "impl NodeRow { fn f(x: impl Copy) -> Node { Node {} } }";
+    passes(&check("src/cluster/status/x.rs", similar));
+}
+
+#[test]
 fn an_import_from_a_later_module_of_the_layer_is_found() {
     for (path, text, word) in [
         ("low/x.rs", "use crate::middle::X;", "`raft::middle`"),

@@ -33,7 +33,7 @@ fn refused(client: &mut Client, request: &str, why: &str) {
     );
 }
 
-fn items(reply: &Reply) -> &[Reply] {
+pub fn items(reply: &Reply) -> &[Reply] {
     match reply {
         Reply::Array(items) => items,
         Reply::NilArray => &[],
@@ -56,7 +56,7 @@ fn entries(reply: &Reply) -> Vec<(String, Vec<Value>)> {
 }
 
 /// Reads a feed until it has so many transactions after an id, which is moved on.
-fn read(client: &mut Client, feed: &str, after: &mut String, count: usize) -> Vec<Vec<Value>> {
+pub fn read(client: &mut Client, feed: &str, after: &mut String, count: usize) -> Vec<Vec<Value>> {
     let mut all = Vec::new();
     eventually("the changes", SOON, || {
         for (id, changes) in entries(&call(client, &format!("XREAD BLOCK 1000 STREAMS {feed} {after}"))) {
@@ -130,8 +130,11 @@ fn a_feed_is_created_once_shown_and_dropped() {
         Reply::Array(vec![Reply::Bulk("default".into())])
     );
     refused(&mut client, "XADD f * a b", "cannot change a feed");
+    for command in ["SELECT 1", "SET changed 1", "SELECT 0"] {
+        ok(&mut client, command);
+    }
     eventually("old entries go", SOON, || {
-        (call(&mut client, "XLEN f") == Reply::Int(0)).then_some(())
+        matches!(call(&mut client, "XREAD STREAMS f 0"), Reply::Error(_)).then_some(())
     });
     refused(&mut client, "XREAD STREAMS f 0", "FEEDGAP");
     let dropped = ["FEED DROP f", "FEED DROP f", "FEED DROP taken"].map(|drop| call(&mut client, drop));

@@ -16,6 +16,7 @@ mod bad_starts;
 mod bank;
 mod batches;
 mod blocking;
+mod boundaries;
 mod cluster_port;
 mod command_line;
 mod connections;

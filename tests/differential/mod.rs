@@ -13,6 +13,7 @@ mod machine;
 mod pair;
 mod templates;
 mod times;
+mod watching;
 
 use std::env;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -225,7 +226,7 @@ impl Round<'_, '_> {
             0 => self.jump(),
             1..10 => {
                 let command = self.draw();
-                if !changes_groups(&command) {
+                if !changes_groups(&command.args) {
                     self.pairs.command(1, &command)?;
                 }
             }
@@ -236,7 +237,7 @@ impl Round<'_, '_> {
 }
 
 /// Only in Quorate does WATCH notice these commands.
-fn changes_groups(command: &Command) -> bool {
+fn changes_groups(args: &[Vec<u8>]) -> bool {
     let names: [&[u8]; 6] = [
         b"XREADGROUP",
         b"XACK",
@@ -245,7 +246,7 @@ fn changes_groups(command: &Command) -> bool {
         b"XGROUP",
         b"XSETID",
     ];
-    command.args.iter().any(|arg| names.contains(&&arg[..]))
+    args.iter().any(|arg| names.contains(&&arg[..]))
 }
 
 fn either_protocol(rng: &mut StdRng) -> Protocol {

@@ -5,6 +5,8 @@
 mod cluster;
 mod examples;
 mod random;
+mod replicas;
+mod sizes;
 mod upkeep;
 
 use bytes::Bytes;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_base::limits::REPLIES_BYTES_MAX;
 use quorate_base::{GroupId, Reply};
-use quorate_machine::{Body, Decision, Mode, Request, Response, Rules, Staged, Vote, scope_of};
+use quorate_machine::{Body, Decision, Mode, Request, Response, Rules, Staged, Vote, commands, scope_of};
 use quorate_txn::{Answer, Coordinator, Effect, Part, Txn};
 
 use test_support::mutants::mutate;
@@ -30,7 +30,10 @@ fn replies(response: Response) -> Vec<Reply> {
 #[cfg(any(feature = "mutants", debug_assertions))]
 #[test]
 fn each_mutant_of_large_replies_is_found() {
-    test_support::mutants::assert_found(quorate_base::mutant::Hunt::Replies, &["large_replies::a"]);
+    test_support::mutants::assert_found(
+        quorate_base::mutant::Hunt::Replies,
+        &["large_replies::a", "unrecorded::reads_store"],
+    );
 }
 
 #[test]
@@ -58,6 +61,20 @@ fn a_pop_is_executed_only_if_its_reply_is_delivered() {
         let popped = replies(talk.ask(each(&["LPOP l"; 20].join(";")))).len();
         assert!((1..20).contains(&popped), "the gateway sends the others again");
         assert_eq!(talk.run("LLEN l"), int((count - popped).try_into().expect("few")));
+    }
+}
+
+#[test]
+fn names_with_the_words_of_a_limit_stop_no_pipeline() {
+    let args = ["s".into(), "9 members are more than fit into a reply".into()];
+    let pending = commands::parse(commands::find(b"xpending").expect("known"), &args).expect("valid");
+    for (rules, count) in [(Rules::NEWEST, 2), (Rules::WHOLE_REPLIES, 1)] {
+        let request = Request::anonymous(Body::Run {
+            commands: [vec![pending.clone()], commands_of("SET a 1")].concat(),
+            conditions: Vec::new(),
+            mode: Mode::Each,
+        });
+        assert_eq!(replies(Talk::under(SHARD, rules).ask(request)).len(), count);
     }
 }
 

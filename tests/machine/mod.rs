@@ -36,4 +36,6 @@ mod slots;
 mod snapshot;
 mod stamps;
 mod strict;
+mod unrecorded;
+mod watching;
 mod withdraw;

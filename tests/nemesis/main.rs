@@ -26,8 +26,7 @@
 //!
 //! `--faults cut,delay,loss,hang,throttle,crashloop` make one link or node sick instead of dead (`sick.rs`).
 //!
-//! `--feed` adds a change feed and its consumer to each epoch (`feed.rs`). It is no default, because gateways don't merge the transactions
-//! of different clients while a feed exists.
+//! `--feed` adds a change feed and its consumer to each epoch (`feed.rs`).
 //!
 //! Not covered: disks that fail or lose writes (`power_loss.rs`), nodes that send false data, clusters of more than five nodes.
 

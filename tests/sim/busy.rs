@@ -5,8 +5,9 @@ use std::cell::Cell;
 
 use futures::future::{join, join_all};
 use rand::rngs::SmallRng;
+use redis_protocol::resp2::types::BytesFrame as Frame;
 
-use crate::client::Client;
+use crate::client::{Client, Sent, command};
 use crate::profile::{Profile, Scenario, draw_reads};
 use crate::world::{World, client_address};
 
@@ -35,11 +36,18 @@ impl World<'_> {
             let is_over = Cell::new(false);
             let write = async |n: usize| {
                 let mut client = Client::new(client_address(n % 3));
-                // So that its transactions share no batch, in which all would begin and end together.
-                client.tracks = true;
+                let transaction = [
+                    command(&["MULTI"]),
+                    command(&["MSET", &keys[0][n], "1", &keys[1][n], "1"]),
+                    // So that the transactions share no batch, in which all would begin and end together.
+                    command(&["LOCK", &format!("{}:lock", keys[0][n]), "owner", "60000"]),
+                    command(&["EXEC"]),
+                ];
                 while !is_over.get() {
-                    let done = client.done(&["MSET", &keys[0][n], "1", &keys[1][n], "1"]).await;
-                    assert!(done.is_some(), "a transaction starves");
+                    let sent = client.send(&transaction).await;
+                    let is_done =
+                        matches!(&sent, Sent::Replied(replies) if matches!(replies[3], Frame::Array(_)));
+                    assert!(is_done, "a transaction starves: {sent:?}");
                 }
             };
             let read = async |n: usize| {

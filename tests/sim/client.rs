@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::encode::extend_encode;
 use redis_protocol::resp2::types::BytesFrame as Frame;
+use test_support::wire::{encode, ends_with_dump};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::TcpStream;
 
@@ -28,8 +29,8 @@ pub struct Client {
     pub node: SocketAddr,
     /// How long to wait for replies.
     pub timeout: Duration,
-    /// Whether each connection begins with `CLIENT TRACKING ON`.
-    pub tracks: bool,
+    /// If set, each connection begins with `CLIENT TRACKING ON` and these options.
+    pub tracking: Option<&'static [&'static str]>,
     stream: Option<TcpStream>,
     buffer: BytesMut,
 }
@@ -47,7 +48,7 @@ impl Client {
         Client {
             node,
             timeout: TIMEOUT,
-            tracks: false,
+            tracking: None,
             stream: None,
             buffer: BytesMut::new(),
         }
@@ -72,7 +73,9 @@ impl Client {
                 Ok(Ok(stream)) => self.stream = Some(stream),
                 _ => return Sent::Never,
             }
-            if self.tracks && !self.track().await {
+            if let Some(options) = self.tracking
+                && !self.track(options).await
+            {
                 self.hang_up();
                 return Sent::Never;
             }
@@ -86,10 +89,33 @@ impl Client {
         }
     }
 
-    async fn track(&mut self) -> bool {
-        let on = [command(&["CLIENT", "TRACKING", "ON"])];
+    async fn track(&mut self, options: &[&str]) -> bool {
+        let on = [command(&[&["CLIENT", "TRACKING", "ON"], options].concat())];
         let replied = tokio::time::timeout(TIMEOUT, self.exchange(&on)).await;
         matches!(replied, Ok(Ok(replies)) if verdict(&replies[0]) != Verdict::Refused)
+    }
+
+    /// Connects as a Redis replica does, and skips the data. After that, [`Client::receive`] gives the changes.
+    pub async fn become_replica(&mut self) -> Option<()> {
+        self.hang_up();
+        let greeting = [
+            command(&["REPLCONF", "capa", "eof"]),
+            command(&["PSYNC", "?", "-1"]),
+        ];
+        if !matches!(self.send(&greeting).await, Sent::Replied(replies) if matches!(replies[1], Frame::SimpleString(_)))
+        {
+            return None;
+        }
+        let stream = self.stream.as_mut()?;
+        while !ends_with_dump(&self.buffer) {
+            stream
+                .read_buf(&mut self.buffer)
+                .await
+                .ok()
+                .filter(|&count| count > 0)?;
+        }
+        self.buffer.clear();
+        stream.write_all(&encode(&["REPLCONF", "ACK", "0"])).await.ok()
     }
 
     /// Sends one command. Returns its reply if it was executed.

@@ -135,6 +135,30 @@ impl Worker {
         self.note(invoked, [watched, ops].concat(), ended);
     }
 
+    /// Sends several transactions at once, with messages between some.
+    pub async fn pipeline_transactions(&mut self) {
+        let (mut commands, mut transactions) = (Vec::new(), Vec::new());
+        for _ in 0..self.rng.random_range(2..=6) {
+            let ops = self.some_ops(0.7);
+            commands.extend(self.in_multi(self.commands(&ops)));
+            transactions.push((ops, commands.len() - 1));
+            if self.rng.random_bool(0.2) {
+                commands.push(command(&["PUBLISH", "between", "1"]));
+            }
+        }
+        let (invoked, mut follows) = (self.history.now(), None);
+        let sent = self.send(&commands).await;
+        for (ops, exec_at) in transactions {
+            let ended = self.outcome_of_exec(&sent, exec_at);
+            let is_committed = matches!(ended, Ended::Committed(_));
+            let number = self.history.txns.borrow().len();
+            self.note(invoked, ops, ended);
+            self.history.txns.borrow_mut()[number].follows = follows;
+            follows = is_committed.then_some(number);
+        }
+        self.history.count("pipelines of transactions");
+    }
+
     async fn transact(&mut self, ops: Vec<Op>, scripts: f64) {
         let (as_script, named) = (self.rng.random_bool(scripts), self.rng.random_bool(0.5));
         let invoked = self.history.now();

@@ -48,11 +48,13 @@ mod members;
 mod messages;
 mod moving;
 mod net;
+mod observers;
 mod once;
 mod pauses;
 mod pipelines;
 mod process;
 mod profile;
+mod rounds;
 mod shape;
 mod sick;
 mod skewed;
@@ -233,6 +235,12 @@ const OF_DETOURS: Runs = Runs {
     seeds: 3,
     draw: Profile::draw_detours,
 };
+/// One run for each feature.
+const OF_ROUNDS: Runs = Runs {
+    test: "no_feature_multiplies_the_rounds_of_a_request",
+    seeds: rounds::FEATURES.len() as u64,
+    draw: Profile::draw_rounds,
+};
 /// How many of its last events a failing run prints.
 const STORY_LINES: usize = 300;
 /// Begins the line in which a run reports its [`Stats`].
@@ -381,6 +389,13 @@ fn clusters_stay_consistent_in_swarm_runs() {
             "runs with faults",
             "reads of several lists",
             "watched transactions",
+            "pipelines of transactions",
+            "strict failures",
+            "transactions read from a feed",
+            "transactions at a replica",
+            "keyspace events",
+            "messages in order",
+            "invalidations",
         ];
         check_rare(&SWARM, (&all, seeds), &rare);
     }
@@ -569,6 +584,12 @@ fn a_backup_and_a_feed_give_the_state_of_the_cluster() {
 #[ignore = "extended suite"]
 fn writes_without_an_answer_count_once() {
     run_all(&OF_UNANSWERED);
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn no_feature_multiplies_the_rounds_of_a_request() {
+    run_all(&OF_ROUNDS);
 }
 
 #[test]

@@ -61,7 +61,7 @@ impl Worker {
         }
     }
 
-    async fn count_aloud(&mut self) {
+    pub async fn count_aloud(&mut self) {
         let other = format!("beside:{}", self.rng.random_range(0..8));
         let keys: &[&str] = if self.rng.random_bool(0.5) {
             &["1", "aloud"]
@@ -71,7 +71,7 @@ impl Worker {
         self.send(&[command(&[&["EVAL", COUNT], keys].concat())]).await;
     }
 
-    async fn listen(&mut self, node: usize) {
+    pub async fn listen(&mut self, node: usize) {
         let mut subscriber = Client::new(self.nodes[node]);
         if subscriber.done(&["SUBSCRIBE", "counted"]).await.is_none() {
             return;

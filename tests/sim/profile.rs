@@ -43,7 +43,7 @@ pub struct Profile {
     pub replace_after_ms: Option<u64>,
     /// Whether nodes are upgraded, too (`upgrading.rs`).
     pub upgrades: bool,
-    /// Whether a consumer follows a change feed (`feeds.rs`). Gateways then don't merge the transactions of different clients.
+    /// Whether a consumer follows a change feed (`feeds.rs`).
     pub feed: bool,
     /// Whether links may go through a third node. Otherwise a cut link keeps its two nodes apart, as most scenarios need.
     pub detours: bool,
@@ -55,8 +55,10 @@ pub struct Profile {
 pub enum Scenario {
     /// Random crashes, partitions, clock jumps and disk faults.
     RandomFaults,
-    /// The seed draws the workload, the features and the kinds of faults (`swarm.rs`).
-    Swarm,
+    /// The seed draws the workload, the features and the kinds of faults (`swarm.rs`). `combines`: most features are on, instead of few.
+    Swarm { combines: bool },
+    /// Log entries are counted without and with the feature that has this place in the table (`rounds.rs`).
+    Rounds(usize),
     /// Clients give up on writes, and send newer ones (`abandoned.rs`).
     Abandoned(Outage),
     /// A node's clock is ahead by so many milliseconds (`skewed.rs`).
@@ -387,7 +389,7 @@ impl Profile {
 pub fn config(profile: &Profile) -> Config {
     let nodes = profile.founders;
     let mut config = Config::dev(nodes, profile.shards, 1, PathBuf::from("unused")).expect("a valid config");
-    if !matches!(profile.scenario, Scenario::UsersCutOff | Scenario::Swarm) {
+    if !matches!(profile.scenario, Scenario::UsersCutOff | Scenario::Swarm { .. }) {
         config.cluster.replication = nodes.into();
     }
     config.cluster.coordinators = profile.coordinators;
@@ -405,6 +407,10 @@ pub fn config(profile: &Profile) -> Config {
     if matches!(profile.scenario, Scenario::Sick(_)) {
         // These runs are long, and digests take time to simulate.
         config.timeouts.digest_ms = 3000;
+    }
+    if matches!(profile.scenario, Scenario::Rounds(_)) {
+        // Only the requests shall cause log entries.
+        config.timeouts.digest_ms = 10_000;
     }
     if profile.scenario == Scenario::Late {
         // Well below the time after which a silent link counts as broken.

@@ -94,7 +94,16 @@ pub enum Action {
     Lock,
     Expire,
     Strict,
+    /// A pipeline of transactions on lists.
+    Transactions,
+    /// A script that publishes.
+    Publish,
+    /// A write of a key that another client has cached.
+    Invalidate,
 }
+
+/// How likely each feature is in a run that combines them.
+pub const COMBINED: f64 = 0.7;
 
 /// The actions on [`Lists`] and the others, each with its usual weight.
 const ON_LISTS: [(Action, u32); 6] = [
@@ -134,8 +143,10 @@ pub struct Behaviour {
     pub pause_ms: u64,
     /// Whether it sends single appends and wide reads to the leader of the lists that are together, as cluster clients do.
     pub finds_leader: bool,
-    /// Whether its connections begin with `CLIENT TRACKING ON`.
-    pub tracks: bool,
+    /// The options of `CLIENT TRACKING ON`, if its connections begin with that.
+    pub tracking: Option<&'static [&'static str]>,
+    /// The command that begins its transactions.
+    pub multi: &'static [&'static str],
 }
 
 impl Default for Behaviour {
@@ -148,7 +159,8 @@ impl Default for Behaviour {
             switches: 0.05,
             pause_ms: 40,
             finds_leader: false,
-            tracks: false,
+            tracking: None,
+            multi: &["MULTI"],
         }
     }
 }
@@ -182,11 +194,41 @@ impl Behaviour {
                 pauses,
                 switches: one_of(rng, &[0.0, 0.1, 1.0]),
                 finds_leader: rng.random_bool(finds_leader),
-                tracks: rng.random_bool(tracks),
+                tracking: rng.random_bool(tracks).then_some(&[][..]),
                 ..Behaviour::default()
             }
         };
         (0..clients).map(draw_one).collect()
+    }
+
+    /// Gives features to some of the clients, so that batches have jobs with and without each.
+    pub fn add_features(clients: &mut [Behaviour], rng: &mut SmallRng) {
+        const TRACKING: [&[&str]; 4] = [&[], &["NOLOOP"], &["BCAST"], &["BCAST", "NOLOOP"]];
+        // Each with its number of clients. Those of pairs are few, because the audit reads each pair at each node.
+        let actions = [
+            (Action::Transactions, 4),
+            (Action::Publish, 3),
+            (Action::Invalidate, 2),
+            (Action::Pair, 2),
+            (Action::Strict, 2),
+        ];
+        for (action, count) in actions {
+            if rng.random_bool(COMBINED) {
+                for _ in 0..count {
+                    let at = rng.random_range(0..clients.len());
+                    clients[at].actions.push((action, 1));
+                }
+            }
+        }
+        let (tracks, is_strict) = (rng.random_bool(COMBINED), rng.random_bool(COMBINED));
+        for client in clients {
+            if tracks && rng.random_bool(0.5) {
+                client.tracking = Some(one_of(rng, &TRACKING));
+            }
+            if is_strict && rng.random_bool(0.5) {
+                client.multi = &["MULTI", "STRICT"];
+            }
+        }
     }
 
     pub fn next(&self, rng: &mut SmallRng) -> Action {

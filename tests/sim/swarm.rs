@@ -3,16 +3,20 @@
 //! A run that has a little of everything has too little of anything. Its clients wait for elections instead of racing each other, and its
 //! few keys are locked by every transaction. So a seed here draws the keys and their shards, what each client does (`shape.rs`), the delay
 //! of each link and disk, the features, and the kinds of faults, which may be none.
+//!
+//! Features would hardly ever meet that way, so even seeds have most of them at once (P22), with clients that check them (`observers.rs`).
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::try_join_all;
 use quorate::base::GroupId;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
+use crate::observers::Observer;
 use crate::profile::{Profile, Scenario, config, draw_reads};
-use crate::shape::{Behaviour, Lists, mostly, one_of};
+use crate::shape::{Behaviour, COMBINED, Lists, mostly, one_of};
 use crate::workload::Worker;
 use crate::world::{World, client_address};
 
@@ -30,7 +34,8 @@ enum Fault {
 }
 
 impl Profile {
-    pub fn draw_swarm(_: u64, rng: &mut SmallRng) -> Profile {
+    pub fn draw_swarm(seed: u64, rng: &mut SmallRng) -> Profile {
+        let combines = seed.is_multiple_of(2);
         Profile {
             shards: mostly(rng, &[3, 4, 6], &[1, 2]),
             coordinators: mostly(rng, &[3], &[1, 2]),
@@ -47,8 +52,8 @@ impl Profile {
             crashes: rng.random_bool(0.5),
             partitions: rng.random_bool(0.5),
             reads: draw_reads(rng),
-            feed: rng.random_bool(0.15),
-            scenario: Scenario::Swarm,
+            feed: rng.random_bool(if combines { COMBINED } else { 0.15 }),
+            scenario: Scenario::Swarm { combines },
             ..Profile::draw(rng)
         }
     }
@@ -56,10 +61,10 @@ impl Profile {
 
 impl World<'_> {
     /// The scenario, up to the point where all faults are repaired.
-    pub fn swarm(&mut self) {
+    pub fn swarm(&mut self, combines: bool) {
         self.draw_delays();
-        self.start_swarm();
-        if self.rng.random_bool(0.2) {
+        self.start_swarm(combines);
+        if self.rng.random_bool(if combines { COMBINED } else { 0.2 }) {
             self.order(
                 &["CONFIG", "SET", "notify-keyspace-events", "KEA"],
                 &self.running(),
@@ -82,8 +87,10 @@ impl World<'_> {
             "runs with faults"
         });
         let jitter_ms = one_of(&mut self.rng, &[0, 30, 80]);
+        // Features make each event more costly.
+        let events_max = if combines { EVENTS_MAX * 3 / 4 } else { EVENTS_MAX };
         let end = self.sim.elapsed() + Duration::from_millis(self.profile.fault_ms);
-        while self.sim.elapsed() < end && self.history.story.borrow().len() < EVENTS_MAX {
+        while self.sim.elapsed() < end && self.history.story.borrow().len() < events_max {
             let pause = self.rng.random_range(1..self.profile.pace_ms * 2);
             self.run_with_jitter(Duration::from_millis(pause), jitter_ms);
             if !faults.is_empty() {
@@ -94,29 +101,44 @@ impl World<'_> {
     }
 
     /// All clients share one host, since each host costs time in every step of the simulation.
-    fn start_swarm(&mut self) {
+    fn start_swarm(&mut self, combines: bool) {
         let shard = config(&self.profile)
             .ring()
             .shard_of(self.profile.lists.name(0).as_bytes());
         let leader = client_address(self.preferred(GroupId::Shard(shard)));
         let (count, mut workers) = (mostly(&mut self.rng, &[16, 24, 32], &[4, 8]), Vec::new());
-        for (id, behaviour) in (1..).zip(Behaviour::draw(count, &mut self.rng)) {
+        let mut behaviours = Behaviour::draw(count, &mut self.rng);
+        if combines {
+            Behaviour::add_features(&mut behaviours, &mut self.rng);
+            for (id, observer) in (100..).zip([Observer::Messages, Observer::Events, Observer::Replica]) {
+                // Subscribers cost nothing in runs without messages.
+                if !matches!(observer, Observer::Replica) || self.rng.random_bool(COMBINED) {
+                    self.tell(&format!("client {id}: {observer:?}"));
+                    workers.push(self.swarm_worker(id).observe(observer).boxed_local());
+                }
+            }
+        }
+        for (id, behaviour) in (1..).zip(behaviours) {
             self.tell(&format!("client {id}: {behaviour:?}"));
-            let nodes = (0..self.hosts.len()).map(client_address).collect();
-            let mut worker = Worker::new(
-                id,
-                self.rng.random(),
-                nodes,
-                self.history.clone(),
-                self.stop.clone(),
-            );
+            let mut worker = self.swarm_worker(id);
             (worker.leader, worker.behaviour) = (behaviour.finds_leader.then_some(leader), behaviour);
-            workers.push(worker.run());
+            workers.push(worker.run().boxed_local());
         }
         self.sim.client("swarm", async move {
             try_join_all(workers.into_iter().map(tokio::task::spawn_local)).await?;
             Ok(())
         });
+    }
+
+    fn swarm_worker(&mut self, id: u64) -> Worker {
+        let nodes = (0..self.hosts.len()).map(client_address).collect();
+        Worker::new(
+            id,
+            self.rng.random(),
+            nodes,
+            self.history.clone(),
+            self.stop.clone(),
+        )
     }
 
     /// With uneven delays, a client's next request can arrive before a message that was sent together with its last reply.

@@ -58,7 +58,7 @@ impl Worker {
     }
 
     pub async fn run(mut self) {
-        self.client.tracks = self.behaviour.tracks;
+        self.client.tracking = self.behaviour.tracking;
         while !self.stop.get() {
             let action = self.behaviour.next(&mut self.rng);
             if let Some(leader) = self.leader.filter(|&leader| leader != self.client.node)
@@ -83,6 +83,9 @@ impl Worker {
                 Action::Lock => self.write_under_lock().await,
                 Action::Expire => self.expire().await,
                 Action::Strict => self.fail_strictly().await,
+                Action::Transactions => self.pipeline_transactions().await,
+                Action::Publish => self.count_aloud().await,
+                Action::Invalidate => self.write_cached_key().await,
             }
             if self.rng.random_bool(self.behaviour.pauses) {
                 let ms = self.rng.random_range(0..self.behaviour.pause_ms);
@@ -116,13 +119,23 @@ impl Worker {
 
     /// Sends `MULTI`, the commands and `EXEC`.
     pub async fn exec(&mut self, commands: Vec<Frame>) -> Ended {
-        let mut all = vec![command(&["MULTI"])];
-        all.extend(commands);
-        all.push(command(&["EXEC"]));
-        let ended = match self.send(&all).await {
+        let all = self.in_multi(commands);
+        let sent = self.send(&all).await;
+        self.outcome_of_exec(&sent, all.len() - 1)
+    }
+
+    pub fn in_multi(&self, mut commands: Vec<Frame>) -> Vec<Frame> {
+        commands.insert(0, command(self.behaviour.multi));
+        commands.push(command(&["EXEC"]));
+        commands
+    }
+
+    /// `at`: the place of the `EXEC` among the commands that were sent.
+    pub fn outcome_of_exec(&self, sent: &Sent, at: usize) -> Ended {
+        let ended = match sent {
             Sent::Never => Ended::Aborted,
             Sent::Lost => Ended::Unknown(None),
-            Sent::Replied(replies) => match replies.last().map(verdict) {
+            Sent::Replied(replies) => match replies.get(at).map(verdict) {
                 Some(Verdict::Done(Frame::Array(replies))) => Ended::Committed(replies),
                 Some(Verdict::Done(Frame::Null) | Verdict::Refused) => Ended::Aborted,
                 Some(Verdict::Unknown(id)) => Ended::Unknown(Some(id)),

@@ -99,7 +99,12 @@ impl World<'_> {
 
     fn start_nodes(&mut self, seed: u64) {
         let mut config = config(&self.profile);
-        if seed % 3 == 1 || self.profile.scenario == Scenario::Connections {
+        let has_threads = match self.profile.scenario {
+            Scenario::Connections => true,
+            Scenario::Rounds(_) => false,
+            _ => seed % 3 == 1,
+        };
+        if has_threads {
             // Then links have several connections. All tasks still run in one thread.
             config.nodes.iter_mut().for_each(|node| node.threads = 12);
         }
@@ -186,7 +191,8 @@ impl World<'_> {
         }
         match self.profile.scenario {
             Scenario::RandomFaults => self.strike_for(Duration::from_millis(self.profile.fault_ms)),
-            Scenario::Swarm => self.swarm(),
+            Scenario::Swarm { combines } => self.swarm(combines),
+            Scenario::Rounds(feature) => self.count_rounds(feature),
             Scenario::Busy => self.read_busy_keys(),
             Scenario::Skewed(ms) => self.set_ttls_beside_a_wrong_clock(ms),
             Scenario::Abandoned(outage) => self.have_clients_give_up(outage),

@@ -34,7 +34,32 @@ struct Reach<'a> {
     home: &'a mut Log,
 }
 
-fn body_of(step: FeedStep) -> Body {
+/// The steps with which one of so many shards begins the feed.
+pub fn first_steps(shards: u16) -> Vec<Body> {
+    let (id, slots) = (FIRST_CUT, SlotSet::all());
+    vec![
+        body_of(FeedStep::Start(of_all_keys().filter)),
+        Body::Slots(Box::new(SlotStep::Close { id, slots })),
+        body_of(FeedStep::Cut { id, shards }),
+        Body::Slots(Box::new(SlotStep::Reopen { id })),
+    ]
+}
+
+/// A further shard beside so many, which has the feed's stream.
+pub fn new_home(shards: u16) -> Log {
+    let mut home = Log::new(GroupId::Shard(shards), false, false);
+    run_at(&mut home, FeedCommand::Create(of_all_keys(), None));
+    home
+}
+
+pub fn run_at(home: &mut Log, command: FeedCommand) -> Option<Reply> {
+    match home.slip_in(vec![request_for(command).body]).pop()? {
+        Response::Replies(mut replies) => replies.pop(),
+        _ => None,
+    }
+}
+
+pub fn body_of(step: FeedStep) -> Body {
     Body::Feeds(Box::new(step))
 }
 
@@ -53,10 +78,7 @@ impl Shards for Reach<'_> {
     }
 
     fn command(&mut self, command: FeedCommand) -> Option<Reply> {
-        match self.home.slip_in(vec![request_for(command).body]).pop()? {
-            Response::Replies(mut replies) => replies.pop(),
-            _ => None,
-        }
+        run_at(self.home, command)
     }
 
     fn now(&self) -> Millis {
@@ -67,7 +89,7 @@ impl Shards for Reach<'_> {
 impl World {
     /// Creates the feed and begins it with a cut. To be called when the shards have only their first keys.
     pub fn begin_feed(&mut self, seed: u64) {
-        let (id, shards) = (FIRST_CUT, self.keys.shards());
+        let shards = self.keys.shards();
         let keys = first_commands(self.keys)
             .into_iter()
             .filter_map(|command| match command {
@@ -76,20 +98,12 @@ impl World {
             });
         let (keys, mut backup): (Vec<_>, _) = (keys.collect(), Content::new());
         for log in &mut self.shards {
-            let slots = SlotSet::all();
-            log.slip_in(vec![
-                body_of(FeedStep::Start(of_all_keys().filter)),
-                Body::Slots(Box::new(SlotStep::Close { id, slots })),
-                body_of(FeedStep::Cut { id, shards }),
-                Body::Slots(Box::new(SlotStep::Reopen { id })),
-            ]);
+            log.slip_in(first_steps(shards));
             backup.extend(content_at(log.shard(), &keys));
         }
-        let mut home = Log::new(GroupId::Shard(shards), false, false);
-        home.slip_in(vec![request_for(FeedCommand::Create(of_all_keys(), None)).body]);
         self.feed = Some(Box::new(Feed {
             rng: Rng::new(!seed),
-            home,
+            home: new_home(shards),
             mergers: Default::default(),
             backup,
         }));

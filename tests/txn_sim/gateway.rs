@@ -117,8 +117,18 @@ impl World {
     fn read_key(&mut self, op: OpId, at: usize, conditions: Vec<Condition>) -> Option<(Seen, bool)> {
         let key = self.ops[op].to_read[at].clone();
         let moment = self.moment();
-        let log = &self.shards[self.model.shard_of(&key)];
-        let read = if conditions.is_empty() {
+        let log = &mut self.shards[self.model.shard_of(&key)];
+        // As if some client watched the key, so that the leader renews conditions on it.
+        log.machine.watch(&mut Read::Run {
+            commands: vec![quorate_machine::Command::Exists {
+                keys: vec![key.clone()],
+            }],
+            conditions: vec![Condition::Watch],
+            seed: 0,
+            versions: true,
+            misses: false,
+        });
+        let mut read = if conditions.is_empty() {
             let (keys, most) = (vec![key], u64::MAX);
             Read::Values { keys, most }
         } else {
@@ -130,6 +140,7 @@ impl World {
                 misses: false,
             }
         };
+        log.machine.watch(&mut read);
         let (group, now) = (log.group, log.clock(self.now));
         let begun = *self.ops[op].read_begun.get_or_insert((log.index(), moment));
         // Other reads lead to writes, which the model checks against the current value, so they wait for all locks.
@@ -221,16 +232,12 @@ impl World {
         } else {
             u128::from(self.gateways[gateway].session)
         };
-        let by_number = numbered && !mutant::is(Mutant::RecordsFollowKeys);
-        let (group, state) = match &self.ops[op].parts[..] {
-            [only] if !by_number => (only.shard, State::Running),
-            _ => (self.coordinator_of(TxnId { session, seq: 0 }), State::Asking),
+        let clients = numbered.then_some((RequestId { session, seq: 1 }, 1));
+        let (group, state) = match self.ops[op].only_shard(clients) {
+            Some(shard) => (shard, State::Running),
+            None => (self.coordinator_of(TxnId { session, seq: 0 }), State::Asking),
         };
-        let (id, below) = if numbered {
-            (RequestId { session, seq: 1 }, 1)
-        } else {
-            self.gateways[gateway].number(group)
-        };
+        let (id, below) = clients.unwrap_or_else(|| self.gateways[gateway].number(group));
         self.records.ops.insert(id, op);
         let timeout = self.profile.timeout;
         let launched = &mut self.ops[op];

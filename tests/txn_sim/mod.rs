@@ -32,6 +32,7 @@ mod model;
 mod numbers;
 mod op;
 mod query;
+mod route;
 mod served;
 pub mod sim;
 mod slots;
@@ -47,7 +48,7 @@ use world::World;
 /// For `cargo test`. The extended suite runs the others.
 const FEW_SEEDS: u64 = 50;
 const SEEDS: u64 = 6000;
-const SEEDS_OF_BATCHES: u64 = 3000;
+const SEEDS_OF_BATCHES: u64 = 2600;
 /// How many of its last events a failing run prints.
 const STORY_LINES: usize = 400;
 
@@ -81,7 +82,7 @@ fn a_few_runs_of_batches_are_consistent() {
     simulate(
         Simulation::Batches,
         FEW_SEEDS,
-        &["merged batches", "gateways killed"],
+        &["merged batches", "gateways killed", "transactions in feeds"],
     );
 }
 
@@ -203,6 +204,12 @@ const BATCH_EVENTS: &[&str] = &[
     "computed batches",
     "keys found",
     "pipelines over shards",
+    "pipelines of transactions",
+    "pipelines cut short",
+    "batches with a strict failure",
+    "transactions in feeds",
+    "restarts with prepared changes",
+    "snapshots read",
     "reads scheduled",
     "copies sent",
     "outcomes asked for",

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 
-use crate::base::{Error, Result};
 use crate::client::connection::Connection;
+use crate::client::error::{Error, Result};
 use crate::client::{Client, FromReply, LockGuard, Options, Request, Value};
 use crate::host::{BoxFuture, Listener, Network, Stream};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::Result;
+use crate::client::error::Result;
 use crate::client::{Client, FromReply, Reads, Request, ToArgs, Transaction, blocking};
 
 pub(super) const NAMES: &[(&str, &str, bool)] = &[

@@ -36,7 +36,7 @@ macro_rules! commands {
                 $(#[$doc])*
                 pub fn $name $(<$reply: crate::client::FromReply>)? (
                     &self, $($arg: impl crate::client::ToArgs),*
-                ) -> impl Future<Output = crate::base::Result<$out>> + Send {
+                ) -> impl Future<Output = crate::client::error::Result<$out>> + Send {
                     self.call(crate::client::Request::$kind($word) $($chain)*)
                 }
             )*
@@ -47,7 +47,7 @@ macro_rules! commands {
                 $(#[$doc])*
                 pub fn $name $(<$reply: crate::client::FromReply>)? (
                     &self, $($arg: impl crate::client::ToArgs),*
-                ) -> crate::base::Result<$out> {
+                ) -> crate::client::error::Result<$out> {
                     self.call(crate::client::Request::$kind($word) $($chain)*)
                 }
             )*
@@ -64,7 +64,7 @@ macro_rules! commands {
         $(#[$doc])*
         pub fn $name $(<$reply: crate::client::FromReply>)? (
             &mut self, $($arg: impl crate::client::ToArgs),*
-        ) -> impl Future<Output = crate::base::Result<$out>> + Send {
+        ) -> impl Future<Output = crate::client::error::Result<$out>> + Send {
             self.read(crate::client::Request::read($word) $($chain)*)
         }
     };
@@ -83,7 +83,7 @@ macro_rules! commands {
         $(#[$doc])*
         pub fn $name $(<$reply: crate::client::FromReply>)? (
             &mut self, $($arg: impl crate::client::ToArgs),*
-        ) -> crate::base::Result<$out> {
+        ) -> crate::client::error::Result<$out> {
             self.read(crate::client::Request::read($word) $($chain)*)
         }
     };

@@ -7,8 +7,8 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::Connection;
-use crate::base::Result;
 use crate::client::calls::is_cut_off;
+use crate::client::error::Result;
 use crate::client::{Client, Value};
 
 /// Idle connections that are kept for later calls.

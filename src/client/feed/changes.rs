@@ -9,8 +9,8 @@ use serde::de::{self, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::base::{Error, Result};
 use crate::client::Entry;
+use crate::client::error::{Error, Result};
 
 /// The fields of an entry.
 pub(super) type EntryFields = BTreeMap<String, Bytes>;

@@ -9,8 +9,8 @@ use futures_core::Stream;
 use tokio::time::sleep;
 
 use super::changes::{EntryFields, FeedItem, FeedParser, follows, numbers, part_of};
-use crate::base::{Error, Result};
 use crate::client::each::each;
+use crate::client::error::{Error, Result};
 use crate::client::pops::{BlockingConnection, WAIT};
 use crate::client::{Client, FromReply, PAUSE, Request, Value};
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::changes::{Cause, FeedItem};
 use super::reader::{Cursor, FeedStart};
 use super::{FeedInfo, FeedOptions, FeedState};
-use crate::base::Result;
+use crate::client::error::Result;
 use crate::client::request::Kind;
 use crate::client::{FromReply, Request, Value};
 

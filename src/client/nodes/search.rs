@@ -12,8 +12,8 @@ use std::task::Poll;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Nodes;
-use crate::base::{Error, Result};
 use crate::client::connection::CONNECTING;
+use crate::client::error::{Error, Result};
 use crate::client::{Identity, PAUSE};
 
 impl Nodes {

@@ -26,7 +26,7 @@ use quorate_base::limits::TXNS_ACTIVE_MAX;
 use quorate_base::spent::micros;
 use quorate_base::{AttemptId, GroupId, Millis, Mutant, Spent, TxnId, gateway_of, mutant};
 use quorate_host::{Clock, elsewhere};
-use quorate_machine::{ChannelMessage, Decision, Finish, Staged, Vote};
+use quorate_machine::{Decision, Finish, RankedMessages, Staged, Vote};
 use quorate_raft::Group;
 use quorate_txn::{Coordinator, Effect, Now};
 
@@ -44,9 +44,9 @@ const CONFIRM: Duration = Duration::from_millis(500);
 /// The result of a delivery (`deliveries.rs`).
 pub(super) enum Report {
     Staged(AttemptId, Staged),
-    Vote(AttemptId, GroupId, Vote, Vec<ChannelMessage>),
+    Vote(AttemptId, GroupId, Vote, RankedMessages),
     Unreachable(AttemptId),
-    Inquired(AttemptId, GroupId, Vote, Vec<ChannelMessage>),
+    Inquired(AttemptId, GroupId, Vote, RankedMessages),
     Undecided(Staged),
     Decided(TxnId, Decision),
     Acknowledged(Finish, GroupId),

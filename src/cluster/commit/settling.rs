@@ -1,4 +1,4 @@
-//! The coordinator's part in settling a transaction by its id (`cluster/execute/outcome.rs`).
+//! The coordinator's part in settling a transaction by its id (`cluster/services/outcome.rs`).
 
 use std::time::Duration;
 

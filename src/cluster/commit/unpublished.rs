@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use quorate_base::{AttemptId, GroupId, Mutant, TxnId, mutant};
-use quorate_machine::{ChannelMessage, Decision};
+use quorate_machine::{ChannelMessage, Decision, RankedMessages, in_commit_order};
 use quorate_txn::Effect;
 
 #[derive(Default)]
 pub(super) struct Unpublished {
-    attempts: BTreeMap<AttemptId, BTreeMap<GroupId, Vec<ChannelMessage>>>,
+    attempts: BTreeMap<AttemptId, BTreeMap<GroupId, RankedMessages>>,
     /// The attempts whose messages are being delivered, with the effects that have come for them since.
     under_way: BTreeMap<AttemptId, Vec<Effect>>,
 }
@@ -30,7 +30,7 @@ fn committed_by(effect: &Effect) -> Option<AttemptId> {
 }
 
 impl Unpublished {
-    pub(super) fn add(&mut self, attempt: AttemptId, shard: GroupId, messages: Vec<ChannelMessage>) {
+    pub(super) fn add(&mut self, attempt: AttemptId, shard: GroupId, messages: RankedMessages) {
         if !messages.is_empty() {
             self.attempts.entry(attempt).or_default().insert(shard, messages);
         }
@@ -54,7 +54,7 @@ impl Unpublished {
         let due = |attempt| {
             let by_shard = self.attempts.remove(&attempt)?;
             self.under_way.insert(attempt, Vec::new());
-            Some((attempt, by_shard.into_values().flatten().collect()))
+            Some((attempt, in_commit_order(by_shard.into_values())))
         };
         effects.iter().filter_map(committed_by).filter_map(due).collect()
     }

@@ -1,14 +1,17 @@
 //! Runs the mergers of the feeds whose keys are led here, and cleans up after feeds that are gone.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::merging;
-use crate::node::Node;
+use super::context::MergeContext;
+use super::pages::Pages;
+use super::{Feeds, merging};
+use crate::rpc::router::Router;
 use crate::upkeep::rules::HOME;
 use quorate_base::{GroupId, Result};
 use quorate_machine::feed::{FeedStep, Filter};
@@ -38,18 +41,26 @@ fn captured_for(shard: &Shard) -> Vec<Filter> {
     feeds.map(|(filter, _)| filter.clone()).collect()
 }
 
-impl Node {
+pub(crate) struct Keeper {
+    pub router: Router,
+    pub stopping: Arc<AtomicBool>,
+    pub feeds: Arc<Feeds>,
+    pub pages: Arc<Pages>,
+    pub context: Arc<MergeContext>,
+}
+
+impl Keeper {
     /// Runs until the node stops.
-    pub(crate) async fn keep_feeds(self) {
-        let sweeping = quorate_host::spawn(self.clone().sweep_feeds());
+    pub(crate) async fn keep_feeds(self: Arc<Self>) {
+        let sweeping = quorate_host::spawn(Arc::clone(&self).sweep_feeds());
         let mut mergers: BTreeMap<(GroupId, u64), JoinHandle<()>> = BTreeMap::new();
-        while !self.inner.stopping.load(Ordering::Relaxed) {
+        while !self.stopping.load(Ordering::Relaxed) {
             let mut before = std::mem::take(&mut mergers);
-            for group in self.local_groups() {
+            for group in self.router.groups() {
                 for filter in led(&group, to_merge) {
                     let place = (group.id(), filter.id);
                     let running = before.remove(&place).filter(|task| !task.is_finished());
-                    let start = || quorate_host::spawn(merging::run(self.clone(), filter));
+                    let start = || quorate_host::spawn(merging::run(Arc::clone(&self.context), filter));
                     mergers.insert(place, running.unwrap_or_else(start));
                 }
             }
@@ -59,7 +70,7 @@ impl Node {
         mergers.values().chain([&sweeping]).for_each(JoinHandle::abort);
     }
 
-    async fn sweep_feeds(self) {
+    async fn sweep_feeds(self: Arc<Self>) {
         loop {
             sleep(SWEEP).await;
             if let Err(error) = self.sweep_feeds_once().await {
@@ -70,22 +81,22 @@ impl Node {
 
     async fn sweep_feeds_once(&self) -> Result<()> {
         let mut queues: BTreeMap<u64, (Filter, Vec<GroupId>)> = BTreeMap::new();
-        for group in self.local_groups() {
+        for group in self.router.groups() {
             for filter in led(&group, captured_for) {
                 let (_, groups) = queues.entry(filter.id).or_insert((filter, Vec::new()));
                 groups.push(group.id());
             }
         }
         for (filter, groups) in queues.into_values() {
-            let found = self.find_feed(&filter).await?;
+            let found = self.feeds.find_feed(&filter).await?;
             if found.is_none_or(|found| found.feed.progress.ended.is_some()) {
                 for group in groups {
-                    self.step_feeds(group, FeedStep::Stop(filter.id)).await?;
+                    self.pages.step_feeds(group, FeedStep::Stop(filter.id)).await?;
                 }
             }
         }
-        if self.group(HOME).is_some_and(|home| home.is_leader()) {
-            self.forget_dropped_feeds().await?;
+        if self.router.group(HOME).is_some_and(|home| home.is_leader()) {
+            self.feeds.forget_dropped_feeds().await?;
         }
         Ok(())
     }

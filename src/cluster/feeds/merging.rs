@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -10,12 +11,13 @@ use futures::{FutureExt, StreamExt};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use super::context::MergeContext;
 use super::described;
-use crate::node::Node;
 use quorate_base::database::shown;
 use quorate_base::limits::FEEDS_MAX;
 use quorate_base::{Error, GroupId, Result};
-use quorate_host::spawn;
+use quorate_host::{blocking, spawn};
+use quorate_machine::Rules;
 use quorate_machine::commands::{Append, FeedCommand};
 use quorate_machine::feed::{Description, FeedStep, Filter, Format, Page};
 use quorate_txn::feed::Merger;
@@ -28,6 +30,11 @@ const QUIET: Duration = Duration::from_millis(100);
 const UNMARKED: Duration = Duration::from_secs(30);
 /// Pause after a cut that hasn't begun the feed, and after a failed survey.
 const AGAIN: Duration = Duration::from_secs(1);
+/// Pause after an append of at least [`BUSY`] records. Pages, surveys and appends cost about the same for few records as for many.
+const GATHER: Duration = Duration::from_millis(10);
+const BUSY: usize = 8;
+/// The same pause where no reader waits: the records have had no changes, or are for replicas.
+const GATHER_LONG: Duration = Duration::from_millis(30);
 /// How often the shards drop merged records.
 const TRIM: Duration = Duration::from_millis(250);
 /// Pause between two appends without changes. A Redis gives up on its master after 60 s of silence.
@@ -41,24 +48,24 @@ const MEMORY_SHARE: u64 = 4;
 type Awaited = (u16, u64, Option<Page>);
 
 /// Merges until the feed is gone or has ended.
-pub(super) async fn run(node: Node, filter: Filter) {
-    while let Err(error) = merge(&node, &filter).await {
+pub(super) async fn run(context: Arc<MergeContext>, filter: Filter) {
+    while let Err(error) = merge(&context, &filter).await {
         tracing::debug!(feed = %shown(&filter.key), "merging starts again: {error}");
         sleep(TICK).await;
     }
 }
 
-async fn merge(node: &Node, filter: &Filter) -> Result<()> {
-    let Some(stored) = node.find_feed(filter).await? else {
+async fn merge(context: &Arc<MergeContext>, filter: &Filter) -> Result<()> {
+    let Some(stored) = context.feeds.find_feed(filter).await? else {
         return Ok(());
     };
     let (mut merger, feed) = (Merger::new(&stored), &stored.feed);
-    if !feed.has_begun() && feed.format == Format::Json && !node.register_feed(filter).await? {
+    if !feed.has_begun() && feed.format == Format::Json && !context.feeds.register_feed(filter).await? {
         merger.end(format!("a cluster may have {FEEDS_MAX} feeds"));
     }
     let now = Instant::now();
     let merging = Merging {
-        node: node.clone(),
+        context: Arc::clone(context),
         merger,
         awaited: FuturesUnordered::new(),
         asked: BTreeSet::new(),
@@ -66,6 +73,8 @@ async fn merge(node: &Node, filter: &Filter) -> Result<()> {
         cutting: None,
         trimmed: BTreeMap::new(),
         has_doubt: false,
+        is_registered: feed.format == Format::Json
+            || feed.has_begun() && context.feeds.users.get().all_feeds().any(|it| it.id == filter.id),
         read_at: now,
         appended_at: now,
         next_survey: now,
@@ -77,7 +86,7 @@ async fn merge(node: &Node, filter: &Filter) -> Result<()> {
 }
 
 struct Merging {
-    node: Node,
+    context: Arc<MergeContext>,
     merger: Merger,
     /// The feed after the last append.
     stored: Description,
@@ -90,6 +99,7 @@ struct Merging {
     trimmed: BTreeMap<u16, u64>,
     /// Whether a shard seems to lack the feed or some of its records. Only a survey can tell.
     has_doubt: bool,
+    is_registered: bool,
     /// When the last record came, and when the last append began.
     read_at: Instant,
     appended_at: Instant,
@@ -98,7 +108,7 @@ struct Merging {
     next_cut: Instant,
 }
 
-fn stopped(error: &tokio::task::JoinError) -> Error {
+fn stopped(error: &impl std::fmt::Display) -> Error {
     Error::Stopped(format!("a task of a feed: {error}"))
 }
 
@@ -106,11 +116,17 @@ impl Merging {
     async fn run(mut self) -> Result<()> {
         while self.stored.feed.progress.ended.is_none() {
             if self.appending.is_none() {
+                self.register().await?;
                 self.survey_if_due().await;
-                self.append();
                 self.trim();
+                if let Some(pause) = self.append().await? {
+                    sleep(pause).await;
+                }
             }
-            self.await_records();
+            // A survey that follows the append would read the same records again.
+            if self.appending.is_none() || !self.merger.needs_survey() {
+                self.await_records();
+            }
             let appended = async {
                 match &mut self.appending {
                     Some(task) => task.await,
@@ -136,8 +152,17 @@ impl Merging {
         Ok(())
     }
 
+    /// Registers the feed of replicas, so that gateways keep transactions apart for it. It may be older than the rules that allow this.
+    async fn register(&mut self) -> Result<()> {
+        if !self.is_registered && self.context.planner.agreed_rules() >= Rules::LEAN_FEEDS {
+            self.is_registered = self.context.feeds.register_feed(&self.stored.feed.filter).await?;
+        }
+        Ok(())
+    }
+
     fn shards(&self) -> impl Iterator<Item = u16> + use<> {
-        self.node
+        self.context
+            .router
             .all_groups()
             .into_iter()
             .filter_map(|group| match group {
@@ -152,13 +177,13 @@ impl Merging {
             return;
         }
         for shard in self.shards().filter(|shard| self.asked.insert(*shard)) {
-            let (node, feed, from) = (
-                self.node.clone(),
+            let (context, feed, from) = (
+                Arc::clone(&self.context),
                 self.stored.feed.filter.id,
                 self.merger.next_of(shard),
             );
             self.awaited.push(spawn(async move {
-                let page = node.await_page(shard, feed, from).await;
+                let page = context.pages.await_page(shard, feed, from).await;
                 if page.is_err() {
                     sleep(TICK).await;
                 }
@@ -216,17 +241,21 @@ impl Merging {
             self.next_survey = Instant::now() + pause;
         } else if cuts {
             self.next_cut = now + if has_begun { UNMARKED } else { AGAIN };
-            self.cutting = Some(spawn(cut(self.node.clone())));
+            self.cutting = Some(spawn(cut(Arc::clone(&self.context))));
         }
     }
 
     /// Reads all shards up to their ends. Starts the feed on those that lack it.
     async fn survey(&mut self) -> Result<()> {
-        let (node, filter) = (self.node.clone(), self.stored.feed.filter.clone());
+        let (context, filter) = (Arc::clone(&self.context), self.stored.feed.filter.clone());
         // The ring comes first: all its shards are among the groups of the same map or a later one.
-        let (ring, shards): (_, Vec<u16>) = (node.ring(), self.shards().collect());
+        let (ring, shards): (_, Vec<u16>) = (context.planner.ring(), self.shards().collect());
         let mut survey = self.merger.begin_survey();
-        let read = |&shard: &u16| node.read_page(shard, filter.id, self.merger.next_of(shard));
+        let read = |&shard: &u16| {
+            context
+                .pages
+                .read_page(shard, filter.id, self.merger.next_of(shard))
+        };
         let pages = try_join_all(shards.iter().map(read)).await?;
         let (mut lacking, mut has_all_slots) = (Vec::new(), true);
         for (shard, page) in shards.into_iter().zip(pages) {
@@ -236,13 +265,14 @@ impl Merging {
             let end = page.end.unwrap_or(0);
             self.add(shard, page);
             while self.merger.next_of(shard) < end && !self.merger.has_ended() {
-                let page = node
+                let page = context
+                    .pages
                     .read_page(shard, filter.id, self.merger.next_of(shard))
                     .await?;
                 self.add(shard, page);
             }
         }
-        let start = |shard| node.step_feeds(shard, FeedStep::Start(filter.clone()));
+        let start = |shard| context.pages.step_feeds(shard, FeedStep::Start(filter.clone()));
         try_join_all(lacking.into_iter().map(start)).await?;
         if !has_all_slots {
             // A shard that this node doesn't know yet may have a part of a transaction.
@@ -265,23 +295,45 @@ impl Merging {
         }
     }
 
-    fn append(&mut self) {
-        let now = self.node.now();
-        let merged = self.merger.append(now, self.may_mark());
+    /// Encodes what can go next: on another thread if that may take long.
+    async fn encode(&mut self, now: u64) -> Result<Option<Append>> {
+        let may_mark = self.may_mark();
+        if !self.merger.is_behind() {
+            return Ok(self.merger.append(now, may_mark));
+        }
+        let mut merger = std::mem::replace(&mut self.merger, Merger::new(&self.stored));
+        let encoded = blocking(move || Ok((merger.append(now, may_mark), merger))).await;
+        let (append, merger) = encoded.map_err(|e| stopped(&e))?;
+        self.merger = merger;
+        Ok(append)
+    }
+
+    /// Begins an append if there is anything to store. Returns how long further records should gather.
+    async fn append(&mut self) -> Result<Option<Duration>> {
+        let (is_behind, is_busy) = (self.merger.is_behind(), self.merger.waiting() >= BUSY);
+        let now = self.context.time.now();
+        let merged = self.encode(now).await?;
         let Some(append) = merged.or_else(|| self.needs_heartbeat(now).then(|| self.merger.heartbeat()))
         else {
-            return;
+            return Ok(None);
         };
-        let (node, key) = (self.node.clone(), self.stored.feed.filter.key.clone());
-        let max_bytes = match node.settings().maxmemory() {
+        let pause = match self.stored.feed.format {
+            _ if is_behind => None,
+            _ if append.entries.is_empty() => Some(GATHER_LONG),
+            Format::Json => is_busy.then_some(GATHER),
+            Format::Replication => is_busy.then_some(GATHER_LONG),
+        };
+        let (context, key) = (Arc::clone(&self.context), self.stored.feed.filter.key.clone());
+        let max_bytes = match context.settings.maxmemory() {
             0 => u64::MAX,
             limit => limit / MEMORY_SHARE,
         };
         let command = FeedCommand::Append(Append { max_bytes, ..append });
         self.appended_at = Instant::now();
         self.appending = Some(spawn(async move {
-            described(node.on_feed(&key, command, None).await?)
+            described(context.feeds.on_feed(&key, command, None).await?)
         }));
+        Ok(pause)
     }
 
     fn trim(&mut self) {
@@ -291,24 +343,33 @@ impl Merging {
         self.next_trim = Instant::now() + TRIM;
         let feed = self.stored.feed.filter.id;
         for (&shard, merged) in &self.stored.feed.progress.shards {
-            let (node, below) = (self.node.clone(), merged.below);
+            let (context, below) = (Arc::clone(&self.context), merged.below);
             if self.trimmed.insert(shard, below).unwrap_or(0) < below {
-                spawn(trim(node, GroupId::Shard(shard), FeedStep::Trim { feed, below }));
+                spawn(trim(
+                    context,
+                    GroupId::Shard(shard),
+                    FeedStep::Trim { feed, below },
+                ));
             }
         }
     }
 }
 
-async fn trim(node: Node, shard: GroupId, step: FeedStep) {
-    if let Err(error) = node.step_feeds(shard, step).await {
+async fn trim(context: Arc<MergeContext>, shard: GroupId, step: FeedStep) {
+    if let Err(error) = context.pages.step_feeds(shard, step).await {
         tracing::debug!("{shard} keeps merged changes for now: {error}");
     }
 }
 
 /// Marks a state that the cluster had in all feeds. Every consistent copy of the shards does that.
-async fn cut(node: Node) {
-    match node.copy_all().await {
-        Ok(copy) => node.drop_copies(&copy.copied().collect::<Vec<_>>()).await,
+async fn cut(context: Arc<MergeContext>) {
+    match context.copier.copy_all().await {
+        Ok(copy) => {
+            context
+                .copier
+                .drop_copies(&copy.copied().collect::<Vec<_>>())
+                .await;
+        }
         Err(error) => tracing::warn!("cannot mark a consistent state in the feeds: {error}"),
     }
 }

@@ -7,26 +7,31 @@
 //!
 //! The key alone decides whether a feed exists. All other steps follow from it and may be repeated, so any node may die at any of them.
 
-mod keeper;
+pub(crate) mod context;
+pub(crate) mod keeper;
 mod merging;
-mod pages;
-mod registry;
+pub(crate) mod pages;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
-use crate::execute::{Execution, Outcome};
-use crate::node::Node;
+use crate::execute::Executor;
+use crate::execute::planner::Planner;
+use crate::rpc::known_users::KnownUsers;
+use crate::services::users::ClusterUsers;
 use quorate_base::database::shown;
+use quorate_base::limits::FEEDS_MAX;
 use quorate_base::{Error, Millis, Reply, RequestId, Result};
 use quorate_host::random_u64;
 use quorate_machine::commands::FeedCommand;
 use quorate_machine::feed::{Description, Feed, Filter, Format, Options, Progress};
 use quorate_machine::values::stream::Id;
 use quorate_machine::{Command, Rules};
+use quorate_txn::{Execution, Outcome};
 
 /// How long a feed may take to begin. Its registration waits for silent nodes, and its first cut for open transactions.
 const BEGINS: Duration = Duration::from_secs(55);
@@ -56,21 +61,28 @@ pub fn new_feed(key: &[u8], options: Options, format: Format) -> Feed {
     }
 }
 
-impl Node {
+pub struct Feeds {
+    pub(crate) users: KnownUsers,
+    pub(crate) planner: Arc<Planner>,
+    pub(crate) executor: Arc<Executor>,
+    pub(crate) cluster_users: Arc<ClusterUsers>,
+}
+
+impl Feeds {
     /// Whether feeds can be created. They can once an upgrade is final.
     #[must_use]
     pub fn knows_feeds(&self) -> bool {
-        self.agreed_rules() >= Rules::FEEDS
+        self.planner.agreed_rules() >= Rules::FEEDS
     }
 
-    async fn on_feed(&self, key: &Bytes, command: FeedCommand, id: Number) -> Result<Reply> {
+    pub(crate) async fn on_feed(&self, key: &Bytes, command: FeedCommand, id: Number) -> Result<Reply> {
         let (key, command) = (key.clone(), Box::new(command));
         let request = Execution {
             commands: vec![Command::Feed { key, command }],
             id,
             ..Execution::default()
         };
-        match self.execute(request).await? {
+        match self.executor.execute(request).await? {
             Outcome::Replies(mut replies) if replies.len() == 1 => Ok(replies.remove(0)),
             other => Err(Error::Invalid(format!(
                 "unexpected reply about a feed: {other:?}"
@@ -78,10 +90,10 @@ impl Node {
         }
     }
 
-    /// Creates a feed's key, and returns the reply. The feed gets changes after [`Node::feed_begun`].
+    /// Creates a feed's key, and returns the reply. The feed gets changes after [`Feeds::feed_begun`].
     ///
     /// # Errors
-    /// As [`Node::execute`].
+    /// As `Executor::execute`.
     pub async fn create_feed(&self, feed: Feed, expires: Option<Millis>, id: Number) -> Result<Reply> {
         let key = feed.filter.key.clone();
         self.on_feed(&key, FeedCommand::Create(feed, expires), id).await
@@ -90,7 +102,7 @@ impl Node {
     /// Removes a feed. Replies with 1, or with 0 if the key is no feed.
     ///
     /// # Errors
-    /// As [`Node::execute`].
+    /// As `Executor::execute`.
     pub async fn drop_feed(&self, key: &Bytes, id: Number) -> Result<Reply> {
         let reply = self.on_feed(key, FeedCommand::Drop, id).await?;
         // So that its place is free at once. A keeper does the same later.
@@ -113,7 +125,7 @@ impl Node {
 
     /// `None` if this feed is gone. Always asks its shard: the filter proves that the cluster has feeds, also to a restarted node that
     /// hasn't heard the agreed rules yet.
-    async fn find_feed(&self, filter: &Filter) -> Result<Option<Description>> {
+    pub(crate) async fn find_feed(&self, filter: &Filter) -> Result<Option<Description>> {
         let found = described(self.on_feed(&filter.key, FeedCommand::Describe, None).await?)?;
         Ok(found.filter(|found| found.feed.filter.id == filter.id))
     }
@@ -122,8 +134,8 @@ impl Node {
     ///
     /// # Errors
     /// A group doesn't answer.
-    pub async fn feeds(&self) -> Result<Vec<Description>> {
-        let filters: Vec<Filter> = self.newest_users().await?.feeds().collect();
+    pub async fn list(&self) -> Result<Vec<Description>> {
+        let filters: Vec<Filter> = self.cluster_users.newest_users().await?.feeds().collect();
         let found = try_join_all(filters.iter().map(|filter| self.find_feed(filter))).await?;
         let mut feeds: Vec<Description> = found.into_iter().flatten().collect();
         feeds.sort_by(|a, b| a.feed.filter.key.cmp(&b.feed.filter.key));
@@ -153,7 +165,7 @@ impl Node {
 
     /// The clients' feeds that get changes now, as far as this node can find out.
     pub async fn running_feeds(&self) -> Vec<Filter> {
-        let filters: Vec<Filter> = self.users().get().feeds().collect();
+        let filters: Vec<Filter> = self.users.get().feeds().collect();
         let found = join_all(filters.iter().map(|filter| self.find_feed(filter))).await;
         let runs = |it: &Description| it.feed.has_begun() && it.feed.progress.ended.is_none();
         let may_run = |found: &Result<Option<Description>>| match found {
@@ -192,6 +204,48 @@ impl Node {
             "the feed '{name}' exists, but has not heard from all shards in {} s. See FEED INFO and QUORATE STATUS",
             time.as_secs()
         )))
+    }
+
+    /// Registers a client's feed with the users (`machine/users.rs`). A change of the users holds on all nodes when it returns, so every
+    /// gateway guards a feed's key, and commits each transaction by itself, before the feed has its first entry.
+    ///
+    /// Returns false if the cluster has too many feeds. A registered feed is registered again, since not all nodes may have heard of it.
+    pub(crate) async fn register_feed(&self, filter: &Filter) -> Result<bool> {
+        loop {
+            let users = self.cluster_users.newest_users().await?;
+            if !filter.is_for_replicas()
+                && users.feeds().filter(|other| other.id != filter.id).count() >= FEEDS_MAX
+            {
+                return Ok(false);
+            }
+            let change = users.with_feed(random_u64(), filter);
+            let change = change.map_err(|e| Error::Invalid(e.to_string()))?;
+            if self.cluster_users.change_users(change).await? {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Removes the registrations of feeds whose keys are gone. An ended feed still has entries to guard.
+    pub(crate) async fn forget_dropped_feeds(&self) -> Result<()> {
+        let filters: Vec<Filter> = self.users.get().all_feeds().collect();
+        let mut gone = Vec::new();
+        for filter in filters {
+            if self.find_feed(&filter).await?.is_none() {
+                gone.push(filter.id);
+            }
+        }
+        while !gone.is_empty() {
+            let change = self
+                .cluster_users
+                .newest_users()
+                .await?
+                .without_feeds(random_u64(), &gone);
+            if self.cluster_users.change_users(change).await? {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::node::Node;
 use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
 use quorate_base::{GroupId, Result};
 use quorate_machine::feed::{FeedStep, Page};
 use quorate_machine::{Body, Read, Request, Seen};
@@ -14,21 +14,25 @@ use quorate_machine::{Body, Read, Request, Seen};
 /// Time for a request, with retries.
 const ANSWER: Duration = Duration::from_secs(3);
 
-impl Node {
+pub(crate) struct Pages {
+    pub router: Router,
+}
+
+impl Pages {
     /// A shard's records from a number on, as soon as there are any, or after a while. The page may be outdated.
-    pub(super) async fn await_page(&self, shard: u16, feed: u64, from: u64) -> Result<Page> {
+    pub(crate) async fn await_page(&self, shard: u16, feed: u64, from: u64) -> Result<Page> {
         self.page(shard, &PeerRequest::Captured { feed, from }).await
     }
 
     /// A shard's records from a number on, by a linearizable read.
-    pub(super) async fn read_page(&self, shard: u16, feed: u64, from: u64) -> Result<Page> {
+    pub(crate) async fn read_page(&self, shard: u16, feed: u64, from: u64) -> Result<Page> {
         self.page(shard, &PeerRequest::Read(Read::Captured { feed, from }))
             .await
     }
 
     async fn page(&self, shard: u16, request: &PeerRequest) -> Result<Page> {
         let asked = self
-            .router()
+            .router
             .ask(GroupId::Shard(shard), request, Instant::now() + ANSWER);
         match asked.await.map_err(not_read)? {
             PeerReply::Seen(Seen::Captured(page)) => Ok(*page),
@@ -37,9 +41,9 @@ impl Node {
     }
 
     /// Has a shard log a step that is possible at any time.
-    pub(super) async fn step_feeds(&self, shard: GroupId, step: FeedStep) -> Result<()> {
+    pub(crate) async fn step_feeds(&self, shard: GroupId, step: FeedStep) -> Result<()> {
         let request = PeerRequest::Propose(Request::anonymous(Body::Feeds(Box::new(step))));
-        let asked = self.router().ask(shard, &request, Instant::now() + ANSWER);
+        let asked = self.router.ask(shard, &request, Instant::now() + ANSWER);
         asked.await.map(drop).map_err(not_read)
     }
 }

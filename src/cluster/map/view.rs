@@ -10,18 +10,16 @@ use tokio::time::Instant;
 use super::planned::{not_begun, slots_row};
 use super::shards::moving_slots;
 use crate::node::Node;
-use crate::rpc::errors::{not_read, unexpected};
+use crate::rpc::errors::unexpected;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::About;
 use quorate_base::{Error, GroupId, Millis, NodeId, Result};
 use quorate_machine::map::{ClusterMap, MapChange, Member, Move, Why};
-use quorate_machine::{Body, Read, Response, Seen};
+use quorate_machine::{Body, Response};
 use quorate_ring::planner;
 
 /// The group that stores the map.
 const HOME: GroupId = GroupId::Coordinator(0);
-/// Time to read the map. Long enough for an election.
-const READ: Duration = Duration::from_secs(2);
 /// Time for the nodes and leaders to answer. Short, so that those that are gone don't hold up the list.
 const ANSWER: Duration = Duration::from_secs(1);
 
@@ -79,13 +77,7 @@ pub enum Reason {
 /// # Errors
 /// [`Error::Unavailable`] if no leader answers, [`Error::Retry`] if there is no map yet.
 pub async fn read_map(node: &Node) -> Result<Box<ClusterMap>> {
-    let request = PeerRequest::Read(Read::Map(0));
-    match node.router().ask(HOME, &request, Instant::now() + READ).await {
-        Ok(PeerReply::Seen(Seen::Map(Some(map)))) => Ok(map),
-        Ok(PeerReply::Seen(Seen::Map(None))) => Err(Error::Retry("there is no cluster map yet".into())),
-        Ok(other) => Err(unexpected(&other)),
-        Err(error) => Err(not_read(error)),
-    }
+    node.router().read_map().await
 }
 
 /// Changes the cluster map.
@@ -93,7 +85,13 @@ pub async fn read_map(node: &Node) -> Result<Box<ClusterMap>> {
 /// # Errors
 /// [`Error::Invalid`] with the reason if the map refuses the change. All but [`Error::Unknown`] mean that nothing was changed.
 pub async fn change_map(node: &Node, change: MapChange) -> Result<()> {
-    match node.change(Body::Map(Box::new(change))).await? {
+    match node
+        .parts()
+        .basics
+        .writer
+        .change(Body::Map(Box::new(change)))
+        .await?
+    {
         Response::Done => Ok(()),
         Response::MapRefused(why) => Err(Error::Invalid(why.to_string())),
         other => Err(unexpected(&PeerReply::Response(other))),

@@ -35,7 +35,7 @@ use crate::rpc::payloads::{Fullness, MemoryRequest};
 use crate::rpc::router::Router;
 use crate::settings::Settings;
 use quorate_base::memory::Policy;
-use quorate_base::{Error, GroupId, NodeId};
+use quorate_base::{Error, ErrorKind, GroupId, NodeId};
 use quorate_host::{Clock, LookAtMemory};
 use quorate_machine::{Command, Shard};
 use quorate_raft::{Group, Used};
@@ -121,10 +121,13 @@ impl Memory {
     /// A better text for an error that names `maxmemory` although the machine's memory is short.
     #[must_use]
     pub(crate) fn explain(&self, error: &str) -> Option<String> {
-        let known = Error::OutOfMemory.to_string();
-        if !error.contains(&known) {
+        if !matches!(
+            ErrorKind::of(error),
+            ErrorKind::OutOfMemory | ErrorKind::Discarded
+        ) {
             return None;
         }
+        let known = Error::OutOfMemory.to_string();
         let map = self.inner.map.get();
         let fullest = self.inner.fullnesses.tightest(map.nodes.keys())?;
         fullest.by_machine.then(|| error.replace(&known, MACHINE_IS_FULL))

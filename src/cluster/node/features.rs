@@ -2,37 +2,34 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::Node;
-use super::state::{IsPaused, Pauser, ServerCommands};
-use crate::blocking::queued_client::QueuedClient;
+use super::state::{Pauser, ServerCommands};
+use crate::execute::batches::forward::Guards;
 use crate::memory::nodes_here;
 use crate::pubsub::PubSub;
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::payloads::{ClientPause, Kind, Source};
 use crate::scripts::Scripts;
+use crate::services::chores::IsPaused;
 use crate::settings::Settings;
 use crate::tracking::{Inbox, Placed, Tracking, TrackingOptions};
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, Reply};
 use quorate_host::tls::Credentials;
 use quorate_machine::commands::Spec;
-use quorate_machine::commands::Waits;
 use quorate_machine::{ChannelMessage, Rules, Shard};
 use quorate_raft::Group;
-
-/// Pause before a node is tried again.
-const PAUSE: Duration = Duration::from_millis(20);
 
 impl Node {
     /// Lets other nodes pause the clients of this one.
     pub fn pause_clients_by(&self, pauser: Pauser, is_paused: IsPaused) {
         // Can't fail: this is called once.
-        let _ = self.node_state().pauser.set((pauser, is_paused));
+        let _ = self.node_state().pauser.set(pauser);
+        let _ = self.parts().services.chores.is_paused.set(is_paused);
     }
 
     /// Begins or ends a pause of the clients of all other linked nodes. Returns when the requests that were running there have ended.
@@ -51,23 +48,6 @@ impl Node {
         }
     }
 
-    /// Sends a request to a node until it answers. Returns false if it doesn't within the limit.
-    pub(super) async fn tell(&self, node: NodeId, ask: &PeerRequest, limit: Instant) -> bool {
-        loop {
-            // Any group will do, because the request isn't about one.
-            let reply = self
-                .router()
-                .ask_member(node, GroupId::Coordinator(0), ask, limit);
-            if reply.await.is_some() {
-                return true;
-            }
-            if Instant::now() + PAUSE >= limit {
-                return false;
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-    }
-
     /// Lets this node and the others tell when its certificate expires.
     pub fn show_certificate(&self, certificate: Arc<Credentials>) {
         // Can't fail: this is called once.
@@ -82,14 +62,21 @@ impl Node {
 
     /// Lets scripts call commands about the server.
     pub fn answer_scripts_by(&self, commands: ServerCommands) {
+        // Weak, because the node owns the component that keeps this function.
+        let node = Arc::downgrade(&self.inner);
+        let ask = move |request| match node.upgrade() {
+            Some(inner) => commands(Node { inner }, request),
+            None => Box::pin(std::future::ready(Reply::err("ERR this node has stopped"))),
+        };
+        let surroundings = &self.parts().computing.surroundings;
         // Can't fail: this is called once.
-        let _ = self.node_state().server_commands.set(commands);
+        let _ = surroundings.server_commands.set(Box::new(ask));
     }
 
     /// Lets scripts that other gateways forward run with the rights of their users.
-    pub fn guard_scripts_by(&self, guards: super::state::Guards) {
+    pub fn guard_scripts_by(&self, guards: Guards) {
         // Can't fail: this is called once.
-        let _ = self.node_state().guards.set(guards);
+        let _ = self.parts().batching.forwarder.guards.set(guards);
     }
 
     /// Delivers a message that belongs to no transaction. Returns the number of subscribers that got it.
@@ -109,6 +96,12 @@ impl Node {
     #[must_use]
     pub fn commits_messages(&self) -> bool {
         self.agreed_rules() >= Rules::ORDERED_MESSAGES
+    }
+
+    /// Whether shards can tell apart the transactions that share a commit. They can once an upgrade is final.
+    #[must_use]
+    pub fn knows_segments(&self) -> bool {
+        self.agreed_rules() >= Rules::SEGMENTS
     }
 
     /// As [`PubSub::subscribers`].
@@ -165,12 +158,6 @@ impl Node {
     #[must_use]
     pub fn placed_now(&self) -> Placed {
         Placed::now(self.router().map())
-    }
-
-    /// Joins the wait queues of these keys, at the place of a client that has waited since `since`.
-    #[must_use]
-    pub fn join_wait_queues(&self, waits: &Waits, since: Instant) -> QueuedClient {
-        QueuedClient::join(waits, since, self.new_waiter(), &self.ring(), self.router())
     }
 
     /// Number of clients, of all nodes, that wait for keys of shards led here.

@@ -1,30 +1,26 @@
 //! A running node, as the modules above and the gateway use it.
 
 mod features;
-mod leaving;
+mod handles;
+pub(crate) mod parts;
 mod service;
-mod settings;
 pub(crate) mod state;
-mod users;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::sync::watch;
 
+use self::parts::{Parts, Wiring};
 use self::state::NodeState;
-use crate::execution_state::ExecutionState;
-use crate::rpc::payloads::WaiterId;
 use crate::rpc::router::Router;
-use quorate_base::limits::THREADS_PER_COORDINATOR;
-use quorate_base::{GroupId, Millis, Mutant, NodeId, RequestId, mutant};
+use quorate_base::{GroupId, NodeId};
 use quorate_config::Config;
-use quorate_host::Clock;
+use quorate_host::{Clock, random_u64};
 use quorate_machine::map::ClusterMap;
 use quorate_raft::{DiskLevel, Group, Groups, Links, Missing};
-use quorate_ring::Ring;
 use quorate_storage::Identity;
 
 /// A running node. Cheap to clone.
@@ -33,7 +29,7 @@ pub struct Node {
     pub(super) inner: Arc<Inner>,
 }
 
-/// What a node consists of. `start/` assembles it.
+/// What a node consists of.
 pub(super) struct Inner {
     pub config: Arc<Config>,
     pub id: NodeId,
@@ -43,8 +39,7 @@ pub(super) struct Inner {
     pub links: Links,
     pub router: Router,
     pub node_state: NodeState,
-    /// Number of [`WaiterId`]s given so far.
-    pub waits: AtomicU64,
+    pub parts: Parts,
     pub boot: u32,
     pub fatal: watch::Receiver<Option<String>>,
     pub stopping: Arc<AtomicBool>,
@@ -57,14 +52,46 @@ impl Drop for Inner {
 }
 
 impl Node {
-    #[must_use]
-    pub fn id(&self) -> NodeId {
-        self.inner.id
+    pub(crate) fn new(
+        config: Arc<Config>,
+        identity: Identity,
+        groups: Arc<Groups>,
+        links: Links,
+        router: Router,
+        node_state: NodeState,
+        fatal: watch::Receiver<Option<String>>,
+    ) -> Node {
+        // Distinguishes this process's proposals from those of the node's earlier processes.
+        let boot = random_u64() as u32;
+        let stopping = Arc::default();
+        let parts = Parts::new(&Wiring {
+            config: &config,
+            groups: &groups,
+            router: &router,
+            state: &node_state,
+            stopping: &stopping,
+            boot,
+        });
+        let inner = Arc::new(Inner {
+            config,
+            id: router.me(),
+            clock: node_state.leader_watch.clocks().clock(),
+            identity,
+            groups,
+            links,
+            router,
+            node_state,
+            parts,
+            boot,
+            fatal,
+            stopping,
+        });
+        Node { inner }
     }
 
     #[must_use]
-    pub fn databases(&self) -> u16 {
-        self.config().cluster.databases
+    pub fn id(&self) -> NodeId {
+        self.inner.id
     }
 
     #[must_use]
@@ -78,38 +105,9 @@ impl Node {
         self.inner.config.threads_of(self.inner.id)
     }
 
-    /// Which shard has which slot, by the newest cluster map that this node has seen. Take it once for all keys of a request, or they may
-    /// be looked up in different rings.
-    #[must_use]
-    pub fn ring(&self) -> Arc<Ring> {
-        let map = self.inner.router.map();
-        // A mutant's second node starts with a wrong ring, and keeps it.
-        if mutant::is(Mutant::StaleRing) && self.inner.id == 2 {
-            return Arc::clone(map.founding());
-        }
-        map.ring()
-    }
-
-    /// The ring of the cluster's first start. Cursors of `SCAN` follow it.
-    #[must_use]
-    pub fn first_ring(&self) -> &Ring {
-        self.inner.router.map().founding()
-    }
-
     #[must_use]
     pub fn cluster_id(&self) -> u128 {
         self.inner.identity.cluster_id
-    }
-
-    /// The latest time that any group may have: that of the foremost clock, or replicated time if that is later. A deadline or an expiry
-    /// that counted from this node's clock alone might be over before it is set.
-    #[must_use]
-    pub fn now(&self) -> Millis {
-        let clocks = self.node_state().leader_watch.clocks();
-        if mutant::is(Mutant::TtlsByGatewayClock) {
-            return self.inner.groups.now(clocks.now());
-        }
-        self.inner.groups.now(clocks.latest())
     }
 
     /// Whether any other node has no link to this one.
@@ -128,12 +126,6 @@ impl Node {
     #[must_use]
     pub fn recent_stall(&self) -> Option<Duration> {
         self.router().stalls().recent()
-    }
-
-    /// As [`Node::now`], but later than any time that a client or script has got here.
-    #[must_use]
-    pub fn precise_now(&self) -> quorate_base::Micros {
-        self.execution().time.tick(self.now())
     }
 
     #[must_use]
@@ -190,13 +182,6 @@ impl Node {
         self.router().missing()
     }
 
-    /// Whether the cluster has a node with this id, or had one that was removed.
-    #[must_use]
-    pub fn has_had(&self, node: NodeId) -> bool {
-        let map = self.inner.router.map().get();
-        map.nodes.contains_key(&node) || map.removed.contains(&node)
-    }
-
     /// Whether the newest cluster map that this node has seen lists it as removed.
     #[must_use]
     pub fn was_removed(&self) -> bool {
@@ -248,39 +233,7 @@ impl Node {
         &self.inner.node_state
     }
 
-    pub(crate) fn execution(&self) -> &ExecutionState {
-        &self.inner.node_state.execution
-    }
-
-    /// An id for a client that is about to join wait queues.
-    pub(crate) fn new_waiter(&self) -> WaiterId {
-        WaiterId {
-            node: self.inner.id,
-            boot: self.inner.boot,
-            number: self.inner.waits.fetch_add(1, Ordering::Relaxed),
-        }
-    }
-
-    #[must_use]
-    pub fn request_timeout(&self) -> Duration {
-        Duration::from_millis(self.inner.config.timeouts.request_ms)
-    }
-
-    pub(crate) fn txn_timeout(&self) -> Duration {
-        Duration::from_millis(self.inner.config.timeouts.txn_ms)
-    }
-
-    /// The coordinator of a transaction that its client has numbered. Only the number counts, so that a retry reaches the same coordinator.
-    /// That is one of the first ones, since nodes learn of added ones at different times.
-    pub(crate) fn coordinator_of(&self, id: RequestId) -> GroupId {
-        let count = u128::from(self.inner.config.cluster.coordinators);
-        GroupId::Coordinator(u16::try_from((id.session ^ u128::from(id.seq)) % count).unwrap_or(0))
-    }
-
-    /// Chooses the coordinator of any other transaction over `shards`. Each coordinator is one task, so a node with many threads spreads
-    /// transactions over several by their `hash`.
-    pub(crate) fn coordinator_near(&self, shards: impl Iterator<Item = u16>, hash: u64) -> GroupId {
-        let pick = hash as usize % self.threads().div_ceil(THREADS_PER_COORDINATOR);
-        GroupId::Coordinator(self.router().nearest_coordinator(shards, pick))
+    pub(crate) fn parts(&self) -> &Parts {
+        &self.inner.parts
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
+use std::sync::Weak;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -39,7 +40,7 @@ impl Service for NodeState {
         match request {
             PeerRequest::Script(request) => Box::pin(self.scripts.answer(request)),
             PeerRequest::Pause(pause) => match self.pauser.get() {
-                Some((pauser, _)) => Box::pin(pauser(pause).map(|()| PeerReply::Set)),
+                Some(pauser) => Box::pin(pauser(pause).map(|()| PeerReply::Set)),
                 None => done(PeerReply::Set),
             },
             PeerRequest::PubSub(request) => done(PeerReply::PubSub(self.pubsub.answer(request))),
@@ -47,18 +48,18 @@ impl Service for NodeState {
                 Box::pin(self.sources.answer(router, request).map(PeerReply::Track))
             }
             PeerRequest::Settings(changes) => Box::pin(async move {
-                self.set_settings(&changes, router);
-                self.settle(router).await;
+                self.local_settings.set_settings(&changes, router);
+                self.local_settings.settle(router).await;
                 PeerReply::Set
             }),
             PeerRequest::NewSettings(stored) => Box::pin(async move {
-                self.learn_settings(&stored, router);
-                self.settle(router).await;
+                self.local_settings.learn_settings(&stored, router);
+                self.local_settings.settle(router).await;
                 PeerReply::Set
             }),
             PeerRequest::Memory(request) => done(self.memory.answer(router.group(id).as_ref(), request)),
             PeerRequest::Contended(keys) => {
-                self.execution.contention.note(&keys);
+                self.contention.note(&keys);
                 done(PeerReply::Set)
             }
             PeerRequest::Disk { node, level } => {
@@ -77,8 +78,8 @@ impl Service for NodeState {
                 PeerReply::Set
             }),
             PeerRequest::Copy(request) => Box::pin(self.copies.answer(router, id, request)),
-            PeerRequest::Visit(visit) => match self.execution.host.get().and_then(|host| host(*visit)) {
-                Some(visited) => Box::pin(visited.map(PeerReply::Visited)),
+            PeerRequest::Visit(visit) => match self.forwarder.get().and_then(Weak::upgrade) {
+                Some(forwarder) => Box::pin(forwarder.host(*visit).map(PeerReply::Visited)),
                 None => done(PeerReply::Visited(Visited::Ended(
                     Forwarded::Returned,
                     Vec::new(),

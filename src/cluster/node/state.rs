@@ -2,7 +2,7 @@
 //! is lost when the process ends, and nothing durable depends on it.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -11,9 +11,10 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::blocking::blocked_clients::BlockedClients;
+use crate::blocking::contention::Contention;
 use crate::commit::drivers::Drivers;
 use crate::copies::Copies;
-use crate::execution_state::ExecutionState;
+use crate::execute::batches::forward::Forwarder;
 use crate::health::Health;
 use crate::memory::Memory;
 use crate::pubsub::events::{self, Missed};
@@ -23,6 +24,7 @@ use crate::rpc::known_users::KnownUsers;
 use crate::rpc::payloads::{ClientPause, TrafficPoint};
 use crate::rpc::router::Router;
 use crate::scripts::Scripts;
+use crate::services::settings::LocalSettings;
 use crate::settings::Settings;
 use crate::tracking::{Sources, Tracking};
 use crate::upkeep::coverage::Coverage;
@@ -32,20 +34,13 @@ use quorate_base::{GroupId, Millis, NodeId, Reply};
 use quorate_config::Config;
 use quorate_host::tls::Credentials;
 use quorate_host::{BoxFuture, LookAtMemory};
-use quorate_machine::commands::Guard;
 use quorate_raft::{Clocks, Group};
-
-/// Whether a node's clients are paused.
-pub(crate) type IsPaused = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Begins or ends a pause of a node's clients. The future ends when the requests that were running have.
 pub(crate) type Pauser = Box<dyn Fn(Option<ClientPause>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Answers a command about the server, such as `INFO`, that a script has called.
 pub(crate) type ServerCommands = Box<dyn Fn(Node, Vec<Bytes>) -> BoxFuture<'static, Reply> + Send + Sync>;
-
-/// Makes the guard for scripts of the user with this name. `None`: there is no such user.
-pub(crate) type Guards = Box<dyn Fn(&Node, &Bytes) -> Option<Guard> + Send + Sync>;
 
 /// Tells how busy the node was in so many of the last steps.
 pub(crate) type Traffic = Box<dyn Fn(usize) -> Vec<TrafficPoint> + Send + Sync>;
@@ -58,15 +53,14 @@ pub(crate) struct NodeState {
     pub grows_replicas: bool,
     /// Blocked clients that wait for keys of the shards led here.
     pub blocked_clients: BlockedClients,
-    pub execution: Arc<ExecutionState>,
+    /// Keys on which transactions of several gateways have failed.
+    pub contention: Arc<Contention>,
+    /// Runs the jobs of other gateways. Set when the node has started. Weak, because it holds the router, which holds this state.
+    pub forwarder: Arc<OnceLock<Weak<Forwarder>>>,
     /// Loaded scripts, and those that are running.
     pub scripts: Scripts,
     /// Pauses this node's clients. Set when it begins to serve them.
-    pub pauser: Arc<OnceLock<(Pauser, IsPaused)>>,
-    /// Set at the same time.
-    pub server_commands: Arc<OnceLock<ServerCommands>>,
-    /// Set at the same time.
-    pub guards: Arc<OnceLock<Guards>>,
+    pub pauser: Arc<OnceLock<Pauser>>,
     /// Set at the same time.
     pub traffic: Arc<OnceLock<Traffic>>,
     /// Subscriptions of this node's clients.
@@ -77,6 +71,7 @@ pub(crate) struct NodeState {
     pub tracking: Tracking,
     /// The settings that `CONFIG SET` changes.
     pub settings: Settings,
+    pub local_settings: LocalSettings,
     /// Memory limits and eviction.
     pub memory: Memory,
     /// Keys that reads didn't find, for `keymiss` events.
@@ -128,12 +123,15 @@ impl NodeState {
             started: Instant::now(),
             grows_replicas: config.cluster.grow_replicas && config.founders().len() < 3,
             blocked_clients: BlockedClients::new(clock),
-            execution: Arc::new(ExecutionState::new(me, config.threads_of(me))),
-            guards: Arc::default(),
+            contention: Arc::default(),
+            forwarder: Arc::default(),
+            local_settings: LocalSettings {
+                settings: settings.clone(),
+                memory: memory.clone(),
+            },
             traffic: Arc::default(),
             scripts: Scripts::default(),
             pauser: Arc::default(),
-            server_commands: Arc::default(),
             pubsub: PubSub::default(),
             sources: Sources::default(),
             tracking,
@@ -166,13 +164,12 @@ impl NodeState {
     pub(crate) fn run(&self, router: &Router) {
         quorate_host::spawn(self.leader_watch.clone().run(router.clone()));
         quorate_host::spawn(self.tracking.clone().run(router.clone(), router.me()));
-        quorate_host::spawn(Arc::clone(&self.execution.recent).tidy());
         quorate_host::spawn(gaps::run(self.pubsub.clone(), router.clone()));
         quorate_host::spawn(directory::run(self.pubsub.clone(), router.clone()));
         let (missed, pubsub) = (self.missed.clone(), self.pubsub.clone());
         quorate_host::spawn(missed.run(pubsub, router.clone(), self.settings.clone()));
-        quorate_host::spawn(self.clone().follow_settings(router.clone()));
-        self.apply_settings(router);
+        quorate_host::spawn(self.local_settings.clone().follow_settings(router.clone()));
+        self.local_settings.apply_settings(router);
     }
 
     /// Starts the tasks that report writes to this group: to blocked clients, to gateways with `CLIENT TRACKING`, and

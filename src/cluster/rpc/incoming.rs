@@ -16,7 +16,7 @@ use quorate_base::limits::LARGE_BYTES;
 use quorate_base::slot::slot_of;
 use quorate_base::{AttemptId, GroupId, NodeId, codec, gateway_of};
 use quorate_host::elsewhere;
-use quorate_machine::{Body, Request, Response, Touches};
+use quorate_machine::{Body, Rank, Request, Response, Touches, in_commit_order};
 use quorate_raft::{Applied, Group, GroupError, Responder, SlowSteps, WeakGroup};
 use quorate_txn::Forwarded;
 
@@ -177,7 +177,11 @@ fn with_messages(applied: Applied, vote: Option<(AttemptId, WeakGroup)>) -> Peer
             .interest(|interest, _| interest.notices.of_vote(attempt))
     });
     match (applied.response, messages) {
-        (Response::Vote(vote), Some(messages)) if !messages.is_empty() => PeerReply::Vote(vote, messages),
+        (Response::Vote(vote), Some(messages)) if !messages.is_empty() => match messages[0].0 {
+            // Without segments, the coordinator may be of a release that knows no ranks.
+            Rank::MAX => PeerReply::Vote(vote, in_commit_order([messages])),
+            _ => PeerReply::RankedVote(vote, messages),
+        },
         (response, _) => PeerReply::Response(response),
     }
 }

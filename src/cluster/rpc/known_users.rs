@@ -108,7 +108,7 @@ impl KnownUsers {
                 self.inner.are_set.store(known.are_set(), Ordering::Release);
                 self.inner
                     .has_feeds
-                    .store(known.feeds().next().is_some(), Ordering::Release);
+                    .store(known.all_feeds().next().is_some(), Ordering::Release);
                 // Last, because the node may rely on the users as soon as their version shows.
                 self.inner.version.store(known.version(), Ordering::Release);
             }

@@ -30,8 +30,8 @@ use quorate_machine::commands::Need;
 use quorate_machine::settings::StoredSettings;
 use quorate_machine::users::Users;
 use quorate_machine::{
-    Body, ChannelMessage, ClusterState, Command, Decision, Digest, Holdings, Listing, Member, Read, Request,
-    Response, Seen, SlotState, Vote,
+    Body, ChannelMessage, ClusterState, Command, Decision, Digest, Holdings, Listing, Member, NOT_FINAL,
+    Rank, RankedMessages, Read, Request, Response, Seen, SlotState, Vote,
 };
 use quorate_raft::{DiskLevel, GroupError, SlowStep};
 use quorate_ring::relief::Load;
@@ -230,6 +230,7 @@ impl PeerRequest {
     #[must_use]
     pub fn since(&self) -> u32 {
         match self {
+            PeerRequest::Read(read) if read.is_watch() => 19,
             PeerRequest::Read(Read::Pipeline { .. } | Read::Settings | Read::Captured { .. })
             | PeerRequest::Captured { .. }
             | PeerRequest::Copy(CopyRequest::ValkeyPart { .. })
@@ -378,14 +379,19 @@ pub enum PeerReply {
     Entry(EntryReply),
     /// With the fields of `PulseWithLoad`.
     PulseWithVitals(Pulse, Option<u8>, bool, Box<Vitals>),
+    /// As `Vote`, on a prepare with segments.
+    RankedVote(Vote, RankedMessages),
 }
 
 impl PeerReply {
     /// A participant's vote, with its messages.
-    pub(crate) fn into_vote(self) -> Option<(Vote, Vec<ChannelMessage>)> {
+    pub(crate) fn into_vote(self) -> Option<(Vote, RankedMessages)> {
         match self {
             PeerReply::Response(Response::Vote(vote)) => Some((vote, Vec::new())),
-            PeerReply::Vote(vote, messages) => Some((vote, messages)),
+            PeerReply::Vote(vote, messages) => {
+                Some((vote, messages.into_iter().map(|one| (Rank::MAX, one)).collect()))
+            }
+            PeerReply::RankedVote(vote, messages) => Some((vote, messages)),
             _ => None,
         }
     }
@@ -404,6 +410,7 @@ impl PeerReply {
             }
             PeerReply::Seen(Seen::Captured(page)) => page.records.iter().map(|record| record.weight()).sum(),
             PeerReply::Vote(_, messages) => messages.iter().map(ChannelMessage::weight).sum(),
+            PeerReply::RankedVote(_, messages) => messages.iter().map(|(_, one)| one.weight()).sum(),
             PeerReply::Copy(CopyReply::Part { bytes, .. }) => bytes.len(),
             _ => 0,
         }
@@ -428,8 +435,23 @@ impl From<GroupError> for Failure {
             GroupError::NotLeader(leader) => Failure::NotLeader(leader),
             GroupError::Busy => Failure::Busy,
             GroupError::NoRoom(why) => Failure::NoRoom(why),
+            GroupError::NotFinal => Failure::NoRoom(NOT_FINAL.into()),
             GroupError::Unknown(why) => Failure::Unknown(why),
             GroupError::Stopped(why) => Failure::Stopped(why),
+        }
+    }
+}
+
+impl From<Failure> for GroupError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::NotLeader(leader) => GroupError::NotLeader(leader),
+            Failure::Busy => GroupError::Busy,
+            // The released encoding has no variant for it.
+            Failure::NoRoom(why) if why == NOT_FINAL => GroupError::NotFinal,
+            Failure::NoRoom(why) => GroupError::NoRoom(why),
+            Failure::Unknown(why) => GroupError::Unknown(why),
+            Failure::Stopped(why) => GroupError::Stopped(why),
         }
     }
 }
@@ -503,6 +525,16 @@ mod tests {
     }
 
     #[test]
+    fn votes_are_encoded_as_in_the_versions_that_they_came_with() {
+        let of = |reply: PeerReply| codec::encode(&reply).expect("it can be encoded");
+        let (yes, message) = (|| Vote::Yes(Vec::new()), || ChannelMessage::new("c", "m"));
+        let plain = of(PeerReply::Vote(yes(), vec![message()]));
+        assert_eq!(plain[..], [37, 0, 0, 1, 0, 1, b'c', 1, b'm']);
+        let ranked = of(PeerReply::RankedVote(yes(), vec![(5, message())]));
+        assert_eq!(ranked[..], [44, 0, 0, 1, 5, 0, 1, b'c', 1, b'm']);
+    }
+
+    #[test]
     fn replies_and_values_count_as_large() {
         let large = |bytes: usize| Reply::bulk(vec![0; bytes]);
         let seen = Seen::Run {
@@ -520,5 +552,14 @@ mod tests {
         };
         assert_eq!(PeerReply::Seen(values).weight(), 4000);
         assert_eq!(PeerReply::Seen(Seen::Conflict).weight(), 0);
+    }
+
+    #[test]
+    fn an_upgrade_that_is_not_final_travels_as_its_released_text() {
+        let text = "the command needs an upgrade that is not finalized yet: see `quorate upgrade`";
+        assert_eq!(Failure::from(GroupError::NotFinal), Failure::NoRoom(text.into()));
+        for error in [GroupError::NotFinal, GroupError::NoRoom("full".into())] {
+            assert_eq!(GroupError::from(Failure::from(error.clone())), error);
+        }
     }
 }

@@ -1,14 +1,35 @@
 //! Looks for a newer cluster map at once. A request whose keys have moved to another shard can't wait until a pulse tells of it.
 
+use std::time::Duration;
+
 use tokio::time::Instant;
 
+use super::errors::{not_read, unexpected};
 use super::messages::{PeerReply, PeerRequest};
 use super::router::Router;
-use quorate_base::GroupId;
+use quorate_base::{Error, GroupId, Result};
 use quorate_host::BoxFuture;
+use quorate_machine::map::ClusterMap;
 use quorate_machine::{Read, Seen};
 
+/// Time to read the map. Long enough for an election.
+const READ: Duration = Duration::from_secs(2);
+
 impl Router {
+    /// The newest cluster map, by a linearizable read.
+    pub(crate) async fn read_map(&self) -> Result<Box<ClusterMap>> {
+        let request = PeerRequest::Read(Read::Map(0));
+        match self
+            .ask(GroupId::Coordinator(0), &request, Instant::now() + READ)
+            .await
+        {
+            Ok(PeerReply::Seen(Seen::Map(Some(map)))) => Ok(map),
+            Ok(PeerReply::Seen(Seen::Map(None))) => Err(Error::Retry("there is no cluster map yet".into())),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) => Err(not_read(error)),
+        }
+    }
+
     /// Whether a group has refused a request only because it doesn't follow the map's rules yet. For a moment after the start of a cluster
     /// or the end of an upgrade, that is so, and this node's map may be as far behind. Boxed, since this calls its caller.
     pub(super) fn follows_soon<'a>(&'a self, ask: &'a PeerRequest, limit: Instant) -> BoxFuture<'a, bool> {

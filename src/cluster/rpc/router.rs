@@ -28,8 +28,8 @@ use quorate_base::limits::LARGE_BYTES;
 use quorate_base::measures::Count;
 use quorate_base::{GroupId, NodeId, codec};
 use quorate_host::{Stripes, elsewhere};
-use quorate_machine::{NOT_FINAL, Read};
-use quorate_raft::{Group, Groups, Links, SlowSteps};
+use quorate_machine::Read;
+use quorate_raft::{Group, GroupError, Groups, Links, SlowSteps};
 
 /// Pause after a try that found no leader. It doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -51,6 +51,15 @@ pub enum RouteError {
 }
 
 impl RouteError {
+    /// The error after a leader's lasting refusal. `is_open`: an earlier try may have been executed.
+    fn refused(is_open: bool, error: &GroupError) -> RouteError {
+        if is_open {
+            RouteError::Unknown(error.to_string())
+        } else {
+            RouteError::NoRoom(error.to_string())
+        }
+    }
+
     /// The error after the last try. `open` is the failure of a try that may have been executed.
     fn after(open: Option<String>, why: String) -> RouteError {
         open.map_or(RouteError::NotDone(why), RouteError::Unknown)
@@ -206,22 +215,19 @@ impl Router {
                         (Failure::Unknown(self.silence(group, target)), true)
                     }
                 };
-            let hint = match failure {
-                Failure::Busy if open.is_none() && Instant::now() >= deadline => {
+            let hint = match GroupError::from(failure) {
+                GroupError::Busy if open.is_none() && Instant::now() >= deadline => {
                     return Err(RouteError::Busy);
                 }
-                Failure::Busy => Some(target),
-                Failure::NoRoom(why)
-                    if why == NOT_FINAL
-                        && Instant::now() < deadline
-                        && self.follows_soon(ask, limit).await =>
-                {
+                GroupError::Busy => Some(target),
+                GroupError::NotFinal if Instant::now() < deadline && self.follows_soon(ask, limit).await => {
                     Some(target)
                 }
-                Failure::NoRoom(why) if open.is_some() => return Err(RouteError::Unknown(why)),
-                Failure::NoRoom(why) => return Err(RouteError::NoRoom(why)),
-                Failure::NotLeader(hint) => hint.filter(|&node| node != target && search.follows_hint()),
-                Failure::Unknown(why) | Failure::Stopped(why) => {
+                error @ (GroupError::NotFinal | GroupError::NoRoom(_)) => {
+                    return Err(RouteError::refused(open.is_some(), &error));
+                }
+                GroupError::NotLeader(hint) => hint.filter(|&node| node != target && search.follows_hint()),
+                GroupError::Unknown(why) | GroupError::Stopped(why) => {
                     last = why;
                     if sent {
                         open = Some(last.clone());
@@ -334,11 +340,12 @@ impl Router {
     /// Whether to read from the follower on this node, because it is probably up to date and answers sooner than the
     /// leader.
     fn reads_here(&self, group: GroupId, leader: NodeId, ask: &PeerRequest) -> bool {
-        matches!(
-            ask,
-            PeerRequest::Read(Read::Run { .. } | Read::Pipeline { .. } | Read::Values { .. })
-        ) && leader != self.inner.me
-            && self.follower(group).is_some_and(|group| group.seems_current())
+        let PeerRequest::Read(read @ (Read::Run { .. } | Read::Pipeline { .. } | Read::Values { .. })) = ask
+        else {
+            return false;
+        };
+        let answers = |group: Group| group.seems_current() && !group.peek(|state| state.needs_watches(read));
+        leader != self.inner.me && self.follower(group).is_some_and(answers)
     }
 
     /// This node's replica, if it is a follower that may serve reads. It sends its vote along, which counts towards

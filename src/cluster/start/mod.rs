@@ -15,7 +15,6 @@ mod tasks;
 mod term;
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -31,8 +30,8 @@ use self::opened::Opened;
 use self::replicas::Replicas;
 use crate::joining::host::Callers;
 use crate::joining::remembered::{keep_map, last_map, last_settings, with_store};
+use crate::node::Node;
 use crate::node::state::NodeState;
-use crate::node::{Inner, Node};
 use crate::rpc::failpoints;
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::router::Router;
@@ -42,7 +41,7 @@ use crate::upkeep::{archiving, bootstrap};
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_config::{ArchiveSection, Config, Reads};
 use quorate_host::BoxFuture;
-use quorate_host::{Listener, Network, Uptime, blocking, random_u64};
+use quorate_host::{Listener, Network, Uptime, blocking};
 use quorate_machine::Rules;
 use quorate_machine::map::ClusterMap;
 use quorate_raft::halting::Gates;
@@ -254,25 +253,8 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     recall_settings(&store, &node_state).await;
     let service = Arc::new(node_state.clone());
     let router = Router::new(id, Arc::clone(&groups), links.clone(), map, service);
-    // Distinguishes this process's proposals from those of the node's earlier processes.
-    let boot = random_u64() as u32;
     let (fatal_tx, fatal) = watch::channel(None);
-    let node = Node {
-        inner: Arc::new(Inner {
-            config,
-            id,
-            clock: node_state.leader_watch.clocks().clock(),
-            identity,
-            groups,
-            links,
-            router,
-            node_state,
-            waits: AtomicU64::new(0),
-            boot,
-            fatal,
-            stopping: Arc::default(),
-        }),
-    };
+    let node = Node::new(config, identity, groups, links, router, node_state, fatal);
     let (replicas, late) = start_groups(&node, &store, &journal, &snapshots, env.uptime).await?;
     drop(verified);
     watch_disk_and_health(&node, journal);

@@ -128,7 +128,7 @@ impl Repairing {
             for (node, reply) in others.into_iter().zip(replies) {
                 if let Some(PeerReply::ClusterState(theirs)) = reply {
                     state.users.learn(theirs.users);
-                    state.learn_settings(&theirs.settings, router);
+                    state.local_settings.learn_settings(&theirs.settings, router);
                     router.map().learn(theirs.map);
                     met.insert(node);
                 }

@@ -170,17 +170,6 @@ pub(super) fn start_tasks(
     let memory = inner.node_state.memory.clone();
     quorate_host::spawn(memory.run(router.clone()));
     start_executing(node);
-    let weak = Arc::downgrade(inner);
-    let host = move |visit| {
-        Some(Box::pin(
-            Node {
-                inner: weak.upgrade()?,
-            }
-            .host(visit),
-        ) as _)
-    };
-    // Can't fail: this is called once.
-    let _ = node.execution().host.set(Box::new(host));
     let coverage = inner.node_state.coverage.clone();
     quorate_host::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
     start_housekeeping(node, fatal);
@@ -200,9 +189,14 @@ fn serve_replicas(replicas: &Replicas, late: Vec<Late>, fatal: &watch::Sender<Op
 fn start_executing(node: &Node) {
     let router = node.router().clone();
     quorate_host::spawn(async move { router.stalls().watch().await });
-    quorate_host::spawn(node.clone().start_batches());
-    quorate_host::spawn(node.clone().do_chores());
-    quorate_host::spawn(node.clone().keep_feeds());
+    let parts = node.parts();
+    quorate_host::spawn(Arc::clone(&parts.computing.fetcher.recent).tidy());
+    quorate_host::spawn(Arc::clone(&parts.batching.batches).start_batches());
+    quorate_host::spawn(Arc::clone(&parts.services.chores).do_chores());
+    quorate_host::spawn(Arc::clone(&parts.feeding.keeper).keep_feeds());
+    let forwarder = Arc::downgrade(&parts.batching.forwarder);
+    // Can't fail: this is called once.
+    let _ = node.node_state().forwarder.set(forwarder);
 }
 
 pub(super) fn measure_load(node: &Node, busy_time: BusyTime) {

@@ -125,13 +125,13 @@ pub fn replica_figures(node: &Node) -> Vec<ReplicaFigures> {
 /// How transactions of this node's clients over several shards have ended.
 #[must_use]
 pub fn outcomes(node: &Node) -> &Outcomes {
-    &node.execution().outcomes
+    &node.parts().basics.writer.outcomes
 }
 
 /// How many transactions of this node's clients were sent to the homes of their keys, by what became of them.
 #[must_use]
 pub fn sent_home(node: &Node) -> [(&'static str, u64); 3] {
-    let sent = &node.execution().jobs.sent_home;
+    let sent = &node.parts().basics.jobs.sent_home;
     [
         ("committed", sent.committed.get()),
         ("returned", sent.returned.get()),

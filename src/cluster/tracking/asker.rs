@@ -1,15 +1,11 @@
 //! Knows for which tracking client the current task runs commands. A task-local value, so that the code that
 //! executes requests doesn't have to pass it on. Tasks of clients that don't track have none.
 
-use bytes::Bytes;
-
-use super::Tracking;
 use super::table::Written;
+use super::{Tracking, authors};
 use crate::rpc::known_map::KnownMap;
-use crate::rpc::router::Router;
 use quorate_base::{GroupId, RequestId};
 use quorate_machine::{Command, Touches};
-use quorate_ring::Ring;
 
 /// A client that tracks.
 #[derive(Clone)]
@@ -41,6 +37,10 @@ impl Placed {
             moves: moves(map),
             map: map.clone(),
         }
+    }
+
+    pub(super) fn shard_of(&self, key: &[u8]) -> GroupId {
+        GroupId::Shard(self.map.ring().shard_of(key))
     }
 
     fn is_over(&self) -> bool {
@@ -79,6 +79,7 @@ pub async fn run_for_client<F: Future>(asker: Option<TrackingClient>, what: F) -
 
 /// Records the number of a request, so that a `NOLOOP` client's writes are recognized when a source reports them.
 pub(crate) fn numbered(request: RequestId) {
+    authors::numbered(request);
     // An error means that the current client doesn't track.
     let _ = ASKER.try_with(|asker| {
         if asker.not_own {
@@ -110,6 +111,7 @@ pub(crate) fn writes<'a>(
 /// Invalidates the current client's keys that its request has written. Called before the reply, because the
 /// source may report the write only later.
 pub(crate) fn wrote(request: RequestId, written: Option<Vec<(GroupId, Written)>>) {
+    authors::wrote();
     let Some(written) = written else { return };
     // Cannot fail: `written` is from the same task.
     let _ = ASKER.try_with(|asker| {
@@ -120,21 +122,8 @@ pub(crate) fn wrote(request: RequestId, written: Option<Vec<(GroupId, Written)>>
     });
 }
 
-/// Whether the current client tracks.
+/// The current client, if it tracks.
 #[must_use]
-pub(crate) fn is_tracking() -> bool {
-    ASKER.try_with(|_| ()).is_ok()
-}
-
-/// Registers keys that a script has used although it did not declare them. Returns true if the client tracks them: they have to be read
-/// again then, because they may have changed before they were registered.
-pub(crate) async fn remember_found(keys: &[Bytes], ring: &Ring, router: &Router) -> bool {
-    let reader = ASKER.try_with(|asker| asker.reads.then(|| (asker.id, asker.tracking.clone())));
-    match reader {
-        Ok(Some((id, tracking))) if !keys.is_empty() => {
-            tracking.remember(id, keys, ring, router).await;
-            true
-        }
-        _ => false,
-    }
+pub(crate) fn current() -> Option<TrackingClient> {
+    ASKER.try_with(Clone::clone).ok()
 }

@@ -17,6 +17,7 @@
 //! everything ([`feed`]).
 
 mod asker;
+mod authors;
 mod feed;
 mod inbox;
 mod source;
@@ -34,7 +35,8 @@ use tokio::time::Instant;
 
 pub(crate) use asker::Placed;
 pub use asker::{TrackingClient, run_for_client};
-pub(crate) use asker::{is_tracking, numbered, remember_found, writes, wrote};
+pub(crate) use asker::{current, numbered, writes, wrote};
+pub(crate) use authors::{Authors, keys_written};
 use feed::{Feed, Following, ask};
 use inbox::Invalidation;
 pub use inbox::{Inbox, Invalidations, PendingInvalidations};

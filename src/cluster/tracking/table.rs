@@ -15,9 +15,9 @@ use smallvec::SmallVec;
 pub(crate) use own::Written;
 
 use super::inbox::{Inbox, Invalidation};
+use quorate_base::GroupId;
 use quorate_base::database::split;
 use quorate_base::limits::TRACKED_BYTES_MAX;
-use quorate_base::{GroupId, RequestId};
 use quorate_machine::Changes;
 
 /// The options of `CLIENT TRACKING`.
@@ -71,8 +71,8 @@ pub(crate) struct Table {
     /// Clients that track prefixes.
     broadcast: BTreeSet<u64>,
     /// Recent writes for which their own client needs no more invalidations: client and time.
-    writes: BTreeMap<RequestId, (u64, u64)>,
-    writes_in_order: VecDeque<RequestId>,
+    writes: BTreeMap<own::Write, (u64, u64)>,
+    writes_in_order: VecDeque<own::Write>,
     /// Version of [`Table::prefixes`].
     pub version: u64,
 }
@@ -294,7 +294,7 @@ impl Table {
         }
         let mut by_prefix: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
         for (key, by) in changes.keys {
-            let writer = by.and_then(|by| self.writes.get(&by).copied());
+            let writer = by.and_then(|by| self.writer_of(by, &key));
             let entry = self.remove(group, &key);
             for &(id, read_at) in entry.iter().flat_map(|entry| entry.clients.iter()) {
                 // A client that has read the key after its own write is told: with this entry gone, later writes
@@ -393,6 +393,7 @@ mod tests {
     use tokio::sync::Notify;
 
     use super::*;
+    use quorate_base::RequestId;
 
     const GROUP: GroupId = GroupId::Shard(0);
 

@@ -55,7 +55,7 @@ pub(crate) async fn change<T>(
     edit: impl Fn(&Accounts) -> Result<(Edit, T), Reply> + Send,
 ) -> Result<T, Reply> {
     for _ in 0..TRIES {
-        let users = node.newest_users().await;
+        let users = node.cluster_users().newest_users().await;
         let users = users.map_err(|error| Reply::err(error.to_string()))?;
         let accounts = Accounts::of(&users);
         let (edit, result) = edit(&accounts)?;
@@ -63,7 +63,7 @@ pub(crate) async fn change<T>(
         if edit.removed.is_empty() && edit.put.is_empty() {
             // This may repeat a change that is stored, but has failed or still waits for some node. Its `OK` promises as much.
             if users.are_set() {
-                let spread = node.spread_users().await;
+                let spread = node.cluster_users().spread_users().await;
                 spread.map_err(|error| Reply::err(error.to_string()))?;
             }
             return Ok(result);
@@ -83,7 +83,7 @@ pub(crate) async fn change<T>(
                 "ERR all users together may have {USERS_BYTES_MAX} bytes of rules"
             )));
         }
-        let changed = node.change_users(change).await;
+        let changed = node.cluster_users().change_users(change).await;
         if changed.map_err(|error| Reply::err(error.to_string()))? {
             return Ok(result);
         }

@@ -58,7 +58,7 @@ impl Configured {
 
     /// Puts the config into effect. To be called before the node serves any client.
     pub(crate) async fn apply(&self, node: &Node) {
-        node.users_settled().await;
+        node.cluster_users().users_settled().await;
         while !self.edit(&Accounts::of(&node.users().get())).put.is_empty() {
             if let Err(Reply::Error(why)) = change(node, |accounts| Ok((self.edit(accounts), ()))).await {
                 tracing::warn!("the users of the config file are not in effect yet: {why}");

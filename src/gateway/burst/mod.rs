@@ -4,28 +4,33 @@
 //!  commands on one shard ───────▶ one request                                      ┐
 //!  reads on several shards ─────▶ all shards at once; again where keys have changed ┴ `shards.rs`
 //!  more than two such steps ────▶ one transaction; if it is refused, step by step
-//!  scripts, numbered commands and commands over shards: each kind by itself
+//!  writes among EXECs, PUBLISH ─▶ the same; both in `joined.rs`
+//!  other scripts, numbered commands and commands over shards: each kind by itself
 //! ```
 //!
 //! A step begins when the one before it has ended. Connections that expect no order between slots send to all shards at once. `order.rs`
 //! has what happens after a failure.
 
+mod exec;
+mod joined;
 mod order;
 mod run;
 mod shards;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+pub(crate) use self::exec::{Exec, discarded, reached, rolled_back};
+pub(crate) use self::joined::first_key;
 pub(crate) use self::order::{Order, Rest, after_failure, is_failure};
 pub(crate) use self::run::run;
 use crate::connections::tracking_options::ToRemember;
 use crate::observe::stats::StatsSlot;
 use quorate_base::{Reply, RequestId, Result};
 use quorate_cluster::{Node, Outcome};
-use quorate_machine::{Command, Touches};
+use quorate_machine::{ChannelMessage, Command, Touches};
 
 /// A client's number for a request, and the smallest number whose reply the client may still ask for.
 pub(crate) type Number = (RequestId, u64);
@@ -38,17 +43,47 @@ pub(crate) enum Item {
     Numbered(Command, Number),
     /// A command on all keys that reads only these shards.
     OnShards(Command, Vec<u16>),
+    /// A transaction without conditions or a number.
+    Exec(Box<Exec>),
+    Publish(Box<ChannelMessage>),
     Ready(Reply),
     /// The error for a command that Redis would have run. See [`Order`].
     Refused(Reply),
+}
+
+impl Item {
+    /// A reply that is known already. With `is_failure`, the writes behind it are refused.
+    pub(crate) fn known(reply: Reply, is_failure: bool) -> Item {
+        if is_failure {
+            Item::Refused(reply)
+        } else {
+            Item::Ready(reply)
+        }
+    }
+
+    fn commands(&self) -> &[Command] {
+        match self {
+            Item::Run(command) | Item::Numbered(command, _) | Item::OnShards(command, _) => {
+                std::slice::from_ref(command)
+            }
+            Item::Exec(exec) => &exec.commands,
+            Item::Publish(_) | Item::Ready(_) | Item::Refused(_) => &[],
+        }
+    }
+
+    fn is_exec_or_message(&self) -> bool {
+        matches!(self, Item::Exec(_) | Item::Publish(_))
+    }
 }
 
 /// Data commands that were received together and haven't run yet.
 #[derive(Default)]
 pub(crate) struct Burst {
     pub items: Vec<Item>,
-    /// Where each command is counted, or `None` if it was refused.
+    /// Where each command is counted, or `None` if it was refused or is counted elsewhere.
     pub places: SmallVec<[Option<StatsSlot>; 16]>,
+    /// For each `EXEC` among `places`, where its commands are counted.
+    pub queued: VecDeque<Vec<Option<StatsSlot>>>,
     /// The first request that has to run, for the slow log.
     pub first: Vec<Bytes>,
     /// What the client may cache of the replies.
@@ -60,7 +95,7 @@ pub(crate) struct Burst {
 }
 
 impl Burst {
-    /// A burst for at most this many requests. It allocates only when the first command is added, which those inside `MULTI` never are.
+    /// A burst for at most this many requests. It allocates only when the first command is added, which those of a lone `MULTI` never are.
     pub(crate) fn for_requests(expected: usize) -> Burst {
         Burst {
             expected,

@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use quorate_base::{Error, Mutant, Reply, mutant};
+use quorate_base::{Error, ErrorKind, Mutant, Reply, mutant};
 
 #[derive(Debug, Default)]
 pub(crate) struct Order {
@@ -30,9 +30,10 @@ pub(crate) fn after_failure() -> Reply {
 /// Whether a reply that doesn't come from a script is an error that Redis wouldn't have given.
 #[must_use]
 pub(crate) fn is_failure(reply: &Reply) -> bool {
-    let Reply::Error(why) = reply else { return false };
-    let code = why.split(' ').next().unwrap_or_default();
-    ["ABORTED", "CLUSTERDOWN", "MISCONF", "TRYAGAIN", "UNKNOWN"].contains(&code) || reply.is_over_limit()
+    matches!(
+        reply.error_kind(),
+        Some(ErrorKind::Temporary | ErrorKind::DiskFull | ErrorKind::Unknown | ErrorKind::OverLimit)
+    )
 }
 
 impl Order {

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 
 use super::order::{Order, after_failure};
-use super::{Item, note_writes, only};
+use super::{Item, discarded, note_writes, only, reached};
+use quorate_base::Reply;
 use quorate_base::limits::{BURST_COMMANDS_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
-use quorate_base::{Error, Reply};
-use quorate_cluster::{Execution, MoveWaits, Node, Outcome};
+use quorate_cluster::{Execution, MoveWaits, Node};
 use quorate_machine::Command;
 use quorate_ring::Ring;
 
@@ -17,7 +17,7 @@ const SCRIPTS_MAX: usize = 100;
 /// Most commands with numbers that run together.
 const NUMBERED_MAX: usize = 256;
 /// Most steps that run one after another where they could be one transaction. That takes about as long as two steps.
-const STEPS_MAX: usize = 2;
+pub(super) const STEPS_MAX: usize = 2;
 
 /// A burst while it runs. The items that have run are [`Item::Ready`].
 pub(super) struct Running<'a> {
@@ -35,10 +35,12 @@ pub(super) struct Running<'a> {
     /// Set while keys move to another shard.
     pub waits: Option<MoveWaits>,
     /// False once a transaction of several items was refused. They run apart then, so that the error concerns only the one that causes it.
-    /// Also false while there are change feeds, in which each item is an entry of its own.
-    may_join: bool,
+    /// Also false during an upgrade if there are change feeds, which can't tell the items of a commit apart yet.
+    pub may_join: bool,
+    /// The `EXEC`s and messages before this place run by themselves.
+    pub unmixed_until: usize,
     /// Set once a transaction was refused because memory is full. Only commands that need none join the next ones.
-    is_full: bool,
+    pub is_full: bool,
 }
 
 /// Runs the items, removes them, and returns their replies in order. If the replies are large, some items are left, to be run when these
@@ -49,7 +51,9 @@ pub(crate) async fn run(
     order: &mut Order,
     wrote: &mut BTreeSet<u16>,
 ) -> Vec<Reply> {
+    let is_mixed = items.iter().any(Item::is_exec_or_message);
     let mut running = Running {
+        unmixed_until: if is_mixed { 0 } else { items.len() },
         node,
         items,
         at: 0,
@@ -58,7 +62,7 @@ pub(crate) async fn run(
         bytes: 0,
         reads_max: BURST_COMMANDS_MAX,
         waits: None,
-        may_join: !node.users().has_feeds(),
+        may_join: !node.users().has_feeds() || node.knows_segments(),
         is_full: false,
     };
     while running.advance() && (running.bytes < PIPELINE_REPLIES_BYTES || running.at == 0) {
@@ -95,19 +99,36 @@ impl Running<'_> {
     fn refuse_writes(&mut self) -> bool {
         let (ring, mut any) = (self.node.ring(), false);
         for item in &mut self.items[self.at..] {
-            if let Item::Run(command) = item
-                && command.is_write()
-                && self.order.refuses(self.node.shard_of(command, &ring))
-            {
-                (*item, any) = (Item::Ready(after_failure()), true);
-            }
+            let writes = item.commands().iter().any(Command::is_write);
+            let reply = match item {
+                Item::Run(command) if writes && self.order.refuses(self.node.shard_of(command, &ring)) => {
+                    after_failure()
+                }
+                Item::Exec(_) if writes => discarded(&after_failure()),
+                Item::Publish(_) => after_failure(),
+                _ => continue,
+            };
+            (*item, any) = (Item::Ready(reply), true);
         }
         any
     }
 
     /// Runs the next item, and those that can run with it. The rarer futures are boxed, because each connection has memory for this one.
     async fn step(&mut self) {
-        match &self.items[self.at] {
+        if let Some(places) = self.next_mixed() {
+            return Box::pin(self.run_as_transaction(&places)).await;
+        }
+        match &mut self.items[self.at] {
+            Item::Exec(exec) => {
+                let exec = std::mem::take(&mut **exec);
+                let reply = Box::pin(exec.run(self.node, Vec::new(), None, self.order, self.wrote)).await;
+                self.order.note(&reply);
+                self.answer(self.at, reply, None);
+            }
+            Item::Publish(message) => {
+                let subscribers = Box::pin(self.node.publish((**message).clone())).await;
+                self.answer(self.at, reached(subscribers), None);
+            }
             Item::Numbered(..) => Box::pin(self.run_numbered()).await,
             Item::Run(Command::Eval(_)) if self.may_join => {
                 let is_script = |item: &&Item| matches!(item, Item::Run(Command::Eval(_)));
@@ -189,44 +210,6 @@ impl Running<'_> {
         }
     }
 
-    /// Runs the items at these places atomically, or the first of them if they are slow.
-    async fn run_as_transaction(&mut self, places: &[usize]) {
-        let mut request = Execution {
-            commands: Vec::with_capacity(places.len()),
-            is_pipeline: places.len() > 1,
-            ..Execution::default()
-        };
-        for &at in places {
-            match &self.items[at] {
-                Item::Run(command) => request.commands.push(command.clone()),
-                Item::OnShards(command, shards) => {
-                    request.commands.push(command.clone());
-                    request.shards = Some(shards.clone());
-                }
-                _ => {}
-            }
-        }
-        note_writes(self.node, &request.commands, self.wrote);
-        let replies = match self.node.execute(request).await {
-            Ok(Outcome::Replies(replies)) if (1..=places.len()).contains(&replies.len()) => replies,
-            Err(error) if places.len() == 1 || !error.is_definite() => {
-                vec![self.order.reply_to(&error, None); places.len()]
-            }
-            outcome if places.len() == 1 => vec![only(outcome)],
-            Err(Error::OutOfMemory) if !self.is_full => {
-                self.is_full = true;
-                return;
-            }
-            _ => {
-                self.may_join = false;
-                return;
-            }
-        };
-        for (&at, reply) in places.iter().zip(replies) {
-            self.answer(at, reply, None);
-        }
-    }
-
     /// Runs the next numbered commands at the same time, in no particular order: each is a request of its own, which the scheduler may
     /// commit together with others.
     async fn run_numbered(&mut self) {
@@ -275,6 +258,6 @@ pub(super) struct OnShard {
 type OnShards = smallvec::SmallVec<[OnShard; 1]>;
 
 /// Whether a command does the same in a transaction as by itself, and costs about as much there.
-fn can_join(command: &Command, is_full: bool) -> bool {
+pub(super) fn can_join(command: &Command, is_full: bool) -> bool {
     quorate_cluster::can_join(command) && command.weight() <= LARGE_BYTES && !(is_full && command.grows())
 }

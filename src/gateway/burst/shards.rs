@@ -1,8 +1,8 @@
 //! A step of a burst that sends one request to each of its shards, all at the same time.
 //!
-//! On a connection that expects an order, only reads go to several shards at once. Those whose keys have not changed since before the step
-//! were all right when it began, so they are in order. The first one with a changed key was right later, when its shard answered, and so
-//! were those of the same shard that come next. The reads behind them may show an older state, so they are sent again.
+//! On a connection that expects an order, only reads go to several shards at once. Reads of unchanged keys linearize at the start of
+//! the step. The first read of a changed key linearizes when its shard answers, and so do the reads of that shard which directly follow
+//! it. Any later read may show an older state than these, so it is sent again.
 
 use std::vec::IntoIter;
 
@@ -72,9 +72,16 @@ impl Running<'_> {
             async move { Part::new(shard, node.execute_on(shard, commands, since).await) }
         });
         let mut parts = all(requests).await;
+        let planner = node.planner();
         if !parts.iter().any(|part| part.has_moved) {
             self.waits = None;
-        } else if !Box::pin(self.waits.get_or_insert_with(|| MoveWaits::of(node)).wait(node)).await {
+        } else if !Box::pin(
+            self.waits
+                .get_or_insert_with(|| MoveWaits::of(planner))
+                .wait(planner),
+        )
+        .await
+        {
             for part in parts.iter_mut().filter(|part| part.has_moved) {
                 part.error = Some(Error::moved());
             }
@@ -96,11 +103,14 @@ impl Running<'_> {
                 continue;
             }
             let (reply, command) = (part.replies.next(), part.commands.next());
+            // Another shard may have answered before the one with the changed key did. And a read without a reply runs in a later step,
+            // so the replies behind it would be older than its own.
             if is_checked && in_order && (reply.is_none() || changed.is_some_and(|shard| shard != one.shard))
             {
                 in_order = false;
                 self.reads_max = READS_MIN.max(READS_GROWTH * count);
             }
+            // This comes after the check, since the first read of a changed key is still in order.
             match part.unchanged.checked_sub(1) {
                 Some(left) => part.unchanged = left,
                 None if mutant::is(Mutant::PipelineReadsUnchecked) => {}
@@ -108,6 +118,7 @@ impl Running<'_> {
             }
             match (reply.filter(|_| in_order), command) {
                 (Some(reply), _) => self.answer(one.at, reply, Some(one.shard)),
+                // Safe to send again: either the shard has not run it, or it is a read.
                 (None, Some(command)) => self.items[one.at] = Item::Run(command),
                 (None, None) => self.answer(one.at, Reply::err("ERR stopped: a command is missing"), None),
             }

@@ -20,7 +20,7 @@ pub(crate) async fn backup(node: &Node, args: &[Bytes]) -> Reply {
             let Some(time) = number(time) else {
                 return Reply::err("ERR BACKUP DONE needs the time of a backup, from BACKUP BEGIN");
             };
-            let noted = node.note_backup(time).await;
+            let noted = node.cluster_settings().note_backup(time).await;
             noted.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
         }
         [word, names @ ..] if word.eq_ignore_ascii_case(b"end") => {
@@ -28,14 +28,14 @@ pub(crate) async fn backup(node: &Node, args: &[Bytes]) -> Reply {
             let Some(copied) = copied else {
                 return Reply::err("ERR BACKUP END needs the names of copies, from BACKUP BEGIN");
             };
-            node.drop_copies(&copied).await;
+            node.copier().drop_copies(&copied).await;
             Reply::ok()
         }
         [word, version] if word.eq_ignore_ascii_case(b"raise") => {
             let Some(version) = number(version) else {
                 return Reply::err("ERR BACKUP RAISE needs a version, from the manifest of a backup");
             };
-            let raised = node.raise_versions(version).await;
+            let raised = node.copier().raise_versions(version).await;
             raised.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
         }
         _ => Reply::err("ERR try QUORATE BACKUP BEGIN, END name …, DONE time or RAISE version"),
@@ -50,6 +50,7 @@ fn number(text: &[u8]) -> Option<u64> {
 async fn begin(node: &Node) -> Result<serde_json::Value> {
     // While the first coordinator has no leader, nobody can change the settings, and a backup is needed most.
     let settings = node
+        .cluster_settings()
         .newest_settings()
         .await
         .unwrap_or_else(|_| node.settings().stored());

@@ -246,7 +246,7 @@ async fn set(node: &Node, pairs: &[Bytes]) -> Reply {
     {
         return reply;
     }
-    match node.change_settings(changes).await {
+    match node.cluster_settings().change_settings(changes).await {
         Err(error) if password.is_some() => Reply::err(format!(
             "ERR requirepass was changed, but the cluster failed before it had the other settings: {error}"
         )),
@@ -311,14 +311,14 @@ pub(crate) async fn config(node: &Node, shared: &Shared, args: &[Bytes]) -> Repl
             }
             Reply::ok()
         }
-        _ => done(node.rewrite_settings().await),
+        _ => done(node.cluster_settings().rewrite_settings().await),
     }
 }
 
 /// `QUORATE SETTINGS [RESET name …]`: lists the settings that the cluster stores, or lets the config files count again for some.
 pub(crate) async fn stored(node: &Node, args: &[Bytes]) -> Reply {
     match args {
-        [] => match node.newest_settings().await {
+        [] => match node.cluster_settings().newest_settings().await {
             Ok(stored) => {
                 let values = stored.values().clone().into_iter();
                 Reply::Map(
@@ -336,7 +336,7 @@ pub(crate) async fn stored(node: &Node, args: &[Bytes]) -> Reply {
                 .map(|name| setting(name))
                 .collect::<Result<Vec<_>, _>>()
             {
-                Ok(settings) => done(node.reset_settings(&settings).await),
+                Ok(settings) => done(node.cluster_settings().reset_settings(&settings).await),
                 Err(name) => Reply::err(format!(
                     "ERR '{:.64}' is not a setting that CONFIG SET can change",
                     name.escape_debug().to_string()

@@ -1,6 +1,6 @@
 //! Writes keys and libraries of functions as an RDB file, for clients that ask for it by `SYNC`.
 //!
-//! The file stands for one moment, at which the shards were copied (`cluster/execute/copying.rs`). Memory holds a few parts of it, whatever
+//! The file stands for one moment, at which the shards were copied (`cluster/services/copying.rs`). Memory holds a few parts of it, whatever
 //! the cluster has.
 
 use std::collections::BTreeMap;
@@ -54,9 +54,9 @@ pub(crate) type Position = (Bytes, Id);
 
 /// Copies all shards at one moment, and finds that moment in the feeds. A feed that doesn't get there in time is left out.
 pub(crate) async fn copy_with_positions(node: &Node) -> Result<(ClusterCopy, Vec<Position>)> {
-    let feeds = node.running_feeds().await;
-    let copy = node.copy_all().await?;
-    let found = join_all(feeds.iter().map(|feed| node.feed_position(feed, copy.id))).await;
+    let feeds = node.feeds().running_feeds().await;
+    let copy = node.copier().copy_all().await?;
+    let found = join_all(feeds.iter().map(|feed| node.feeds().feed_position(feed, copy.id))).await;
     let mut positions = Vec::new();
     for (feed, found) in feeds.into_iter().zip(found) {
         match found {
@@ -109,7 +109,7 @@ impl Export {
                     }
                     Err(error) if error.is_disk_full() => {
                         tracing::warn!("the export is not a point-in-time snapshot: {error}");
-                        node.copy_each().await?
+                        node.copier().copy_each().await?
                     }
                     Err(error) => return Err(error),
                 };
@@ -120,7 +120,7 @@ impl Export {
                 }
             }
             Content::Shard(copied) => export.copied.push(copied),
-            Content::Functions => export.libraries = node.libraries().await?,
+            Content::Functions => export.libraries = node.functions().libraries().await?,
             Content::Nothing => {}
         }
         Ok(export)
@@ -148,14 +148,14 @@ impl Export {
         for copied in &self.copied {
             let mut next = Some(PartStart::default());
             while let Some(from) = next {
-                let part = node.copied_part(*copied, from, self.dialect).await;
+                let part = node.copier().copied_part(*copied, from, self.dialect).await;
                 let (bytes, following) = part.map_err(io::Error::other)?;
                 file.add(&bytes);
                 send(file.take(), &to).await?;
                 next = following;
                 if self.is_owner && touched.elapsed() >= TOUCH {
                     touched = Instant::now();
-                    node.touch_copies(&self.copied).await;
+                    node.copier().touch_copies(&self.copied).await;
                 }
             }
         }
@@ -165,7 +165,7 @@ impl Export {
     /// Frees the copies, unless they belong to a backup.
     pub(crate) async fn end(&self, node: &Node) {
         if self.is_owner {
-            node.drop_copies(&self.copied).await;
+            node.copier().drop_copies(&self.copied).await;
         }
     }
 }

@@ -20,14 +20,16 @@ pub(crate) async fn feed(node: &Node, database: u16, number: Number, args: &[Byt
         b"help" => Ok(help::reply("feed")),
         b"list" => node
             .feeds()
+            .list()
             .await
             .map(|all| Reply::Array(all.iter().map(info).collect())),
         b"info" => node
+            .feeds()
             .describe_feed(&key())
             .await
             .map(|found| found.as_ref().map_or(Reply::Nil, info)),
-        _ if !node.knows_feeds() => Ok(Reply::err(format!("ERR {NOT_FINAL}"))),
-        b"drop" => node.drop_feed(&key(), number).await,
+        _ if !node.feeds().knows_feeds() => Ok(Reply::err(format!("ERR {NOT_FINAL}"))),
+        b"drop" => node.feeds().drop_feed(&key(), number).await,
         _ => match options(node, &args[1], &args[2..]) {
             Ok(options) => create(node, &key(), options, number).await,
             Err(reply) => Ok(reply),
@@ -53,17 +55,18 @@ fn options(node: &Node, name: &[u8], args: &[Bytes]) -> std::result::Result<Opti
 
 /// Replies when the feed gets all later changes.
 async fn create(node: &Node, key: &Bytes, options: Options, number: Number) -> Result<Reply> {
-    let users = node.newest_users().await?;
+    let users = node.cluster_users().newest_users().await?;
     if users.feeds().filter(|other| other.key != key).count() >= FEEDS_MAX {
         return Ok(Reply::err(format!(
             "ERR a cluster may have {FEEDS_MAX} feeds. Drop one, or let several groups read the same"
         )));
     }
     let reply = node
+        .feeds()
         .create_feed(new_feed(key, options, Format::Json), None, number)
         .await?;
     if !reply.is_error() {
-        node.feed_begun(key).await?;
+        node.feeds().feed_begun(key).await?;
     }
     Ok(reply)
 }

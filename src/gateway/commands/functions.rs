@@ -1,4 +1,4 @@
-//! `FUNCTION`: loads, lists, deletes, dumps and restores libraries of functions. `cluster/execute/functions.rs` changes the replicated libraries.
+//! `FUNCTION`: loads, lists, deletes, dumps and restores libraries of functions. `cluster/execute/computed/functions.rs` changes the replicated libraries.
 
 use std::time::Duration;
 
@@ -57,12 +57,16 @@ fn failed(error: Error) -> Reply {
 }
 
 async fn change(node: &Node, change: FunctionChange, is_repeated: bool) -> Answer {
-    let reply = node.change_libraries(change.clone()).await.map_err(failed)?;
+    let reply = node
+        .functions()
+        .change_libraries(change.clone())
+        .await
+        .map_err(failed)?;
     if !is_repeated || !reply.is_error() {
         return Ok(reply);
     }
     // Only now, because the other masters may get the change at the same time.
-    let stored = node.libraries().await.map_err(failed)?;
+    let stored = node.functions().libraries().await.map_err(failed)?;
     let has = |library: &Library| {
         stored
             .get(&library.name)
@@ -93,7 +97,7 @@ async fn load(node: &Node, args: &[Bytes], is_repeated: bool) -> Answer {
     if !replace {
         // As in Redis, this error precedes errors in the code. The state machine checks again, since the library may appear meanwhile.
         let name = quorate_script::library_name(code)?;
-        let stored = node.libraries().await.map_err(failed)?;
+        let stored = node.functions().libraries().await.map_err(failed)?;
         if stored
             .get(&name)
             .is_some_and(|old| !is_repeated || old.code != code)
@@ -108,7 +112,7 @@ async fn load(node: &Node, args: &[Bytes], is_repeated: bool) -> Answer {
 async fn try_library(node: &Node, code: &Bytes) -> Result<Library, Reply> {
     // Copied: a slice of a request's buffer would keep the whole buffer alive.
     let code = Bytes::copy_from_slice(code);
-    node.try_library(code).await.map_err(failed)?
+    node.functions().try_library(code).await.map_err(failed)?
 }
 
 async fn list(node: &Node, args: &[Bytes]) -> Answer {
@@ -124,7 +128,7 @@ async fn list(node: &Node, args: &[Bytes]) -> Answer {
             return Err(Reply::err(format!("ERR Unknown argument {}", text(arg))));
         }
     }
-    let libraries = node.libraries().await.map_err(failed)?;
+    let libraries = node.functions().libraries().await.map_err(failed)?;
     let matches = |library: &Library| pattern.is_none_or(|pattern| fits(pattern, library));
     let listed = libraries
         .iter()
@@ -167,7 +171,9 @@ fn listed(library: &Library, with_code: bool) -> Reply {
 }
 
 async fn dump(node: &Node) -> Answer {
-    Ok(Reply::bulk(node.libraries().await.map_err(failed)?.dump()))
+    Ok(Reply::bulk(
+        node.functions().libraries().await.map_err(failed)?.dump(),
+    ))
 }
 
 /// Redis's error for too many arguments.
@@ -218,7 +224,7 @@ async fn flush(node: &Node, args: &[Bytes]) -> Answer {
 }
 
 async fn stats(node: &Node) -> Answer {
-    let libraries = node.libraries().await.map_err(failed)?;
+    let libraries = node.functions().libraries().await.map_err(failed)?;
     let functions = libraries.iter().map(|library| library.functions.len()).sum();
     let running = node.scripts().running_function().map(|(eval, since)| {
         let name = eval.function.clone().unwrap_or_default();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::burst::reached;
 use crate::catalogue::errors::{arity, text};
 use quorate_base::Reply;
 use quorate_cluster::{Kind, Node};
@@ -13,7 +14,7 @@ use quorate_machine::glob::matches;
 /// `PUBLISH channel message`, `SPUBLISH channel message`.
 pub(crate) async fn publish(node: &Node, name: &str, args: &[Bytes]) -> Reply {
     let message = ChannelMessage::of_command(name.as_bytes(), &args[0], &args[1]);
-    Reply::Int(i64::try_from(node.publish(message).await).unwrap_or(i64::MAX))
+    reached(node.publish(message).await)
 }
 
 /// `PUBSUB CHANNELS [pattern] | NUMSUB [channel …] | NUMPAT | SHARDCHANNELS [pattern] | SHARDNUMSUB [channel …]`, for the whole cluster or

@@ -30,13 +30,13 @@ pub(crate) async fn txn(node: &Node, args: &[Bytes]) -> Reply {
     };
     match (sub.as_slice(), &rest[1..]) {
         (b"info", []) => info(node, id).await,
-        (b"status", []) => match node.status_of(id).await {
+        (b"status", []) => match node.lookup().status_of(id).await {
             Ok(known) => word(known),
             Err(error) => Reply::err(error.to_string()),
         },
-        (b"resolve", []) => word(node.resolve_now(id).await),
+        (b"resolve", []) => word(node.lookup().resolve_now(id).await),
         (b"wait", [ms]) => match limit(ms) {
-            Some(limit) => word(node.wait_for(id, limit).await),
+            Some(limit) => word(node.lookup().wait_for(id, limit).await),
             None => Reply::err(format!(
                 "ERR the timeout of TXN WAIT must be 0 to {TXN_WAIT_MS_MAX} milliseconds"
             )),
@@ -128,7 +128,8 @@ fn under_way(known: &TransactionRow, now: Millis) -> Fields {
 
 /// All that is known about a transaction. Unlike `TXN STATUS`, this never decides it.
 async fn info(node: &Node, id: TxnId) -> Reply {
-    let ((known, unasked), overview) = futures::join!(node.known_of(id), status::overview(node, Some(id)));
+    let ((known, unasked), overview) =
+        futures::join!(node.lookup().known_of(id), status::overview(node, Some(id)));
     let rows = overview
         .rows()
         .map(|(at, row)| Reply::Map(row_fields(*at, row, overview.at)));

@@ -74,7 +74,7 @@ impl HangUp {
             (*buffer, self.parts) = (BytesMut::from(&buffer[..]), Vec::new());
         }
         if let Some(stall) = self.node.recent_stall() {
-            Box::pin(self.node.await_users_after_stall()).await;
+            Box::pin(self.node.cluster_users().await_users_after_stall()).await;
             // The requests may have waited in the socket for as long as the node stood still.
             if stall >= STALLED && self.has_ended(stream, buffer) {
                 self.caller.abandon();

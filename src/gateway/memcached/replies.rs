@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::request::{Counted, OUT_OF_MEMORY};
 use super::stats::{Counter, Stats};
-use quorate_base::Reply;
+use quorate_base::error::NO_ROOM;
+use quorate_base::{ErrorKind, Reply};
 use quorate_machine::commands::memcached::Word;
 
 /// An item from a reply.
@@ -66,14 +67,11 @@ pub(crate) fn wrong(reply: &Reply) -> String {
     match reply {
         Reply::Error(text) => {
             let text = text.replace(['\r', '\n'], " ");
-            if text.starts_with("OOM ") {
-                OUT_OF_MEMORY.into()
-            } else if let Some(why) = text.strip_prefix("MISCONF ") {
-                format!("SERVER_ERROR out of disk space: {why}")
-            } else if text.starts_with("CLIENT_ERROR ") || text.starts_with("SERVER_ERROR ") {
-                text
-            } else {
-                format!("SERVER_ERROR {text}")
+            match ErrorKind::of(&text) {
+                ErrorKind::OutOfMemory => OUT_OF_MEMORY.into(),
+                ErrorKind::DiskFull => text.replacen(NO_ROOM, "SERVER_ERROR out of disk space: ", 1),
+                ErrorKind::Memcached => text,
+                _ => format!("SERVER_ERROR {text}"),
             }
         }
         _ => "SERVER_ERROR ERR stopped: an unexpected reply".into(),
@@ -83,13 +81,9 @@ pub(crate) fn wrong(reply: &Reply) -> String {
 /// `gat` touches each key by itself. If any key fails, the client gets a single error instead of all values. An unknown outcome takes
 /// precedence over errors that say that nothing happened.
 pub(crate) fn failed_touch(replies: &[Reply]) -> Result<(), String> {
-    let unknown = |text: &str| text.starts_with("UNKNOWN ");
-    let errors = replies.iter().filter_map(|reply| match reply {
-        Reply::Error(text) => Some((unknown(text), reply)),
-        _ => None,
-    });
+    let errors = replies.iter().filter(|reply| reply.is_error());
     let count = errors.clone().count();
-    let Some((_, worst)) = errors.max_by_key(|(unknown, _)| *unknown) else {
+    let Some(worst) = errors.max_by_key(|reply| reply.error_kind() == Some(ErrorKind::Unknown)) else {
         return Ok(());
     };
     let touched = replies.len() - count;

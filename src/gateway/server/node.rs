@@ -405,8 +405,8 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
         Box::new(move || asked.pause.holds(true)),
     );
     let guarded = Arc::clone(&shared);
-    node.guard_scripts_by(Box::new(move |node, name| {
-        let (shared, users) = (Arc::clone(&guarded), node.users().clone());
+    node.guard_scripts_by(Box::new(move |users, name| {
+        let (shared, users) = (Arc::clone(&guarded), users.clone());
         let login = shared.doors.login_of(&users, name)?;
         Some(Guard::new(name.clone(), move |request, _| {
             let checked = shared.doors.check(&users, &mut login.clone(), request);
@@ -482,8 +482,8 @@ async fn announce(starting: &Starting, node: &Node, ready: &watch::Sender<bool>,
         starting.ready().await;
         node.repaired().await;
         quorate_cluster::newest_rules(node).await;
-        quorate_host::spawn(node.clone().keep_users_confirmed());
-        futures::join!(node.settings_settled(), users.apply(node));
+        quorate_host::spawn(Arc::clone(node.cluster_users()).keep_users_confirmed());
+        futures::join!(node.cluster_settings().settings_settled(), users.apply(node));
         quorate_host::spawn(users.warn(node.clone()));
         starting.open();
     };

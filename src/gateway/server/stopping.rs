@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Stops a node that others outlive.
 pub(crate) async fn leave(starting: &Starting, shared: &Shared, node: &Node) {
     shared.stopping.cancel();
-    tokio::join!(hand_over(node), node.give_up_leases());
+    tokio::join!(hand_over(node), node.leaving().give_up_leases());
     // Before that, connections wait for the start and not for signals.
     if starting.is_open() {
         let answered = async {
@@ -49,7 +49,7 @@ pub(crate) async fn leave(starting: &Starting, shared: &Shared, node: &Node) {
 }
 
 async fn hand_over(node: &Node) {
-    let left = node.hand_over_all(Instant::now() + HAND_OVER).await;
+    let left = node.leaving().hand_over_all(Instant::now() + HAND_OVER).await;
     if !left.is_empty() {
         tracing::info!(
             "cannot transfer leadership of {} group(s): no other node can take over now",

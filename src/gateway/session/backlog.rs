@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::commands::info::replication::replication_id;
 use quorate_base::database::{DATABASES_MAX, name_of, split};
-use quorate_base::limits::BACKLOG_BYTES;
+use quorate_base::limits::{BACKLOG_BYTES, FEED_ENTRY_BYTES};
 use quorate_base::{Error, Millis, Reply, Result};
 use quorate_cluster::{Execution, Node, Outcome, new_feed};
 use quorate_machine::Command;
@@ -21,8 +21,8 @@ use quorate_machine::values::stream::Id;
 /// How long the stream outlives its last replica, and how often a replica renews it.
 const LIFE_MS: Millis = 10 * 60 * 1000;
 const RENEW: Duration = Duration::from_secs(30);
-/// Most entries of one read.
-const ENTRIES: &str = "1024";
+/// Most bytes of one read. No entry is longer, so a read finds the next one.
+const READ_BYTES: u64 = FEED_ENTRY_BYTES as u64;
 /// The stream is read after this time, even if its leader has told of no entries.
 const LOOK: Duration = Duration::from_secs(2);
 /// How long reads may fail, and the pause between them.
@@ -76,9 +76,9 @@ impl Backlog {
     /// Creates the stream if there is none, and waits until it gets all changes. The caller sets the offset.
     pub(super) async fn open(node: &Node) -> Result<Backlog> {
         let key = replication_key();
-        let found = node.describe_feed(&key).await?;
+        let found = node.feeds().describe_feed(&key).await?;
         if found.is_some_and(|found| found.feed.progress.ended.is_some()) {
-            node.drop_feed(&key, None).await?;
+            node.feeds().drop_feed(&key, None).await?;
         }
         let options = Options {
             max_age_ms: Millis::MAX,
@@ -87,9 +87,11 @@ impl Backlog {
         };
         let feed = new_feed(&key, options, Format::Replication);
         // The reply is an error if the stream exists already.
-        node.create_feed(feed, Some(node.now() + LIFE_MS), None).await?;
+        node.feeds()
+            .create_feed(feed, Some(node.now() + LIFE_MS), None)
+            .await?;
         renew(node).await?;
-        let filter = node.feed_begun(&key).await?;
+        let filter = node.feeds().feed_begun(&key).await?;
         Ok(Backlog { filter, offset: 0 })
     }
 
@@ -101,7 +103,8 @@ impl Backlog {
         let Some(offset) = next.and_then(|next| next.checked_sub(1)) else {
             return Ok(None);
         };
-        let Some(Description { feed, last, .. }) = node.describe_feed(&replication_key()).await? else {
+        let Some(Description { feed, last, .. }) = node.feeds().describe_feed(&replication_key()).await?
+        else {
             return Ok(None);
         };
         let is_kept = (feed.trimmed.seq..=last.seq).contains(&offset) && feed.progress.ended.is_none();
@@ -117,14 +120,16 @@ impl Backlog {
     /// A place behind all writes that were committed before the call. The stream gets writes a little after their commit, so only a cut
     /// can tell, which stops all writes for some milliseconds. `None` if there is no stream.
     pub(super) async fn committed(node: &Node) -> Result<Option<Backlog>> {
-        let found = node.describe_feed(&replication_key()).await?;
+        let found = node.feeds().describe_feed(&replication_key()).await?;
         let runs = |it: &Description| it.feed.has_begun() && it.feed.progress.ended.is_none();
         let Some(filter) = found.filter(runs).map(|it| it.feed.filter) else {
             return Ok(None);
         };
-        let copy = node.copy_all().await?;
-        node.drop_copies(&copy.copied().collect::<Vec<_>>()).await;
-        let offset = node.feed_position(&filter, copy.id).await?.seq;
+        let copy = node.copier().copy_all().await?;
+        node.copier()
+            .drop_copies(&copy.copied().collect::<Vec<_>>())
+            .await;
+        let offset = node.feeds().feed_position(&filter, copy.id).await?.seq;
         Ok(Some(Backlog { filter, offset }))
     }
 
@@ -171,19 +176,21 @@ impl Backlog {
             key: self.filter.key.clone(),
             command: Box::new(FeedCommand::Describe),
         };
-        let after = format!("0-{}", self.offset);
-        let read = command("xread", &["COUNT", ENTRIES, "STREAMS", "", &after])?;
+        let [from, to] = [1, READ_BYTES].map(|ahead| format!("0-{}", self.offset + ahead));
+        let read = command("xrange", &["", &from, &to])?;
         run(node, vec![describe, read]).await
     }
 
     fn bytes_in(&self, replies: &[Reply]) -> std::result::Result<BytesMut, String> {
-        let is_same =
-            |reply| Description::from_reply(reply).is_some_and(|it| it.feed.filter.id == self.filter.id);
-        let read = match replies {
-            [_, Reply::Error(why)] => return Err(why.clone()),
-            [described, read] if is_same(described) => read,
+        let found = replies.first().and_then(Description::from_reply);
+        let (feed, read) = match (found, replies) {
+            (_, [_, Reply::Error(why)]) => return Err(why.clone()),
+            (Some(found), [_, read]) if found.feed.filter.id == self.filter.id => (found.feed, read),
             _ => return Err("the replication stream was removed".into()),
         };
+        if self.offset < feed.trimmed.seq {
+            return Err("it is further behind than the backlog reaches".into());
+        }
         let mut bytes = BytesMut::new();
         for (id, piece) in entries(read) {
             let end = id
@@ -195,11 +202,14 @@ impl Backlog {
             let from = lacking.and_then(|lacking| piece.len().checked_sub(usize::try_from(lacking).ok()?));
             bytes.extend_from_slice(&piece[from.ok_or("the replication stream has a gap")?..]);
         }
-        Ok(bytes)
+        match feed.progress.ended {
+            Some(why) if bytes.is_empty() => Err(format!("the replication stream has ended: {why}")),
+            _ => Ok(bytes),
+        }
     }
 }
 
-/// The ids and the only values of the entries in a reply to `XREAD`.
+/// The ids and the only values of the entries in a reply to `XRANGE`.
 fn entries(reply: &Reply) -> Vec<(&Bytes, &Bytes)> {
     match reply {
         Reply::Array(items) => match &items[..] {
@@ -209,7 +219,6 @@ fn entries(reply: &Reply) -> Vec<(&Bytes, &Bytes)> {
             },
             items => items.iter().flat_map(entries).collect(),
         },
-        Reply::Keyed(streams) => streams.iter().flat_map(|(_, read)| entries(read)).collect(),
         _ => Vec::new(),
     }
 }

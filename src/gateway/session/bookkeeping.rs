@@ -43,6 +43,16 @@ impl Bookkeeper {
         self.shared.stats.ran(places, replies, took, spread);
     }
 
+    /// Counts commands that `EXEC` has run, and their errors.
+    pub(super) fn count_queued(&self, places: &[Option<StatsSlot>], replies: &[Reply], took: Duration) {
+        self.count(places, replies, took);
+        for reply in replies {
+            if let Reply::Error(why) = reply {
+                self.shared.stats.error(why);
+            }
+        }
+    }
+
     /// Looks at the keys of data commands that are about to run.
     pub(super) fn note_keys(&self, items: &[Item]) {
         let command = |at: usize| match items.get(at) {

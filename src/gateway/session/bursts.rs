@@ -1,4 +1,4 @@
-//! Runs the requests that have arrived together: consecutive data commands in a [`Burst`], all others one by one.
+//! Runs the requests that have arrived together: consecutive data commands, transactions and messages in a [`Burst`], all others one by one.
 
 use std::collections::VecDeque;
 
@@ -7,6 +7,7 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::blocking::Blocking;
+use super::joining::Joining;
 use super::numbered::{self, WORDS};
 use super::requests::{SELECT, Session};
 use super::socket::Stop;
@@ -29,6 +30,7 @@ enum Kind {
     /// `OBJECT IDLETIME` or `FREQ`, which the gateway answers when the commands before it have run.
     Access(&'static Spec),
     Select(&'static GatewayCommand),
+    Joins(Joining),
     /// It can't join a burst.
     Other,
 }
@@ -73,8 +75,8 @@ impl Session {
             if request.is_empty() {
                 continue;
             }
-            let (kind, is_paused_or_monitored) =
-                (self.kind_of(&request), self.shared.is_paused_or_monitored());
+            let kind = self.kind_of(&request, &burst, requests.is_empty());
+            let is_paused_or_monitored = self.shared.is_paused_or_monitored();
             if (is_paused_or_monitored || matches!(kind, Kind::Access(_) | Kind::Other))
                 && !burst.items.is_empty()
             {
@@ -101,11 +103,20 @@ impl Session {
                     command = Some(SELECT);
                     self.take_select(own, request, &mut burst);
                 }
+                Kind::Joins(joining) => {
+                    command = table::full_name(&request).or(command);
+                    self.join(joining, request, &mut burst).await;
+                    if self.transaction.is_open() {
+                        continue;
+                    }
+                }
                 Kind::Other => {
                     let request = table::renamed(request);
                     command = table::full_name(&request).or(command);
                     self.show(command);
-                    self.answer(&request).await;
+                    let reply = self.reply_to(&request).await;
+                    self.reply(&reply);
+                    self.tell_stale();
                     let prepares_next = self.transaction.is_open() || self.transaction.number().is_some();
                     if prepares_next || request[0].eq_ignore_ascii_case(b"client") {
                         continue;
@@ -122,15 +133,21 @@ impl Session {
         stop
     }
 
-    fn kind_of(&self, request: &[Bytes]) -> Kind {
-        let gathers = !self.transaction.is_open()
-            && self.transaction.number().is_none()
+    fn kind_of(&self, request: &[Bytes], burst: &Burst, is_last: bool) -> Kind {
+        let gathers = self.transaction.number().is_none()
             && !self.only_listens()
             && !self.subscriptions.monitors()
             && !self.state.no_database
             && !self.refused_state.holds_up_data();
         if !gathers {
             return Kind::Other;
+        }
+        let other = || {
+            self.joining(request, burst, is_last)
+                .map_or(Kind::Other, Kind::Joins)
+        };
+        if self.transaction.is_open() {
+            return other();
         }
         if numbered::called(request).is_some() {
             return Kind::Call;
@@ -142,7 +159,7 @@ impl Session {
             Some(spec) => Kind::Data(spec),
             None => table::find(&request[0])
                 .filter(|own| own.name == SELECT)
-                .map_or(Kind::Other, Kind::Select),
+                .map_or_else(other, Kind::Select),
         }
     }
 
@@ -160,7 +177,7 @@ impl Session {
     }
 
     /// Checks a request for a burst. Returns false if it is refused, and then adds the error to the burst.
-    fn admits(
+    pub(super) fn admits(
         &mut self,
         arity: Result<(), Reply>,
         place: StatsSlot,
@@ -242,12 +259,8 @@ impl Session {
         if let Kind::Access(_) = kind {
             let args = with_keys(spec, args, self.state.database);
             let reply = Box::pin(object::access(&self.node, &args)).await;
-            let item = if is_failure(&reply) {
-                Item::Refused(reply)
-            } else {
-                Item::Ready(reply)
-            };
-            burst.push(item, Some(place), request);
+            let has_failed = is_failure(&reply);
+            burst.push(Item::known(reply, has_failed), Some(place), request);
             return None;
         }
         let parsed = self.parse(spec, args);
@@ -288,6 +301,7 @@ impl Session {
         self.books.count(&burst.places[..replies.len()], &replies, took);
         self.books
             .note_if_slow(&self.state.name, &burst.first, replies.len() - 1, took);
+        self.count_joined(burst, &replies, took);
         burst.places.drain(..replies.len());
         if burst.items.is_empty() {
             burst.remember = ToRemember::default();

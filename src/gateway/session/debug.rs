@@ -53,7 +53,9 @@ pub(super) async fn debug(
         }
         (b"set-active-expire", [on]) => {
             let on = u64::from(parse_i64(on).is_some_and(|on| on != 0));
-            node.change_until_restart(vec![(Setting::ActiveExpire, on)]).await;
+            node.cluster_settings()
+                .change_until_restart(vec![(Setting::ActiveExpire, on)])
+                .await;
             Reply::ok()
         }
         (b"reload", _) => status::save(node)

@@ -11,24 +11,25 @@
 //!
 //! A queued `LOCKCHECK` or `XACKCHECK` is a condition for the whole transaction, strict or not: unless it holds, nothing takes effect.
 
-use std::vec::IntoIter;
-
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::multi::{Multi, Queued};
 use super::requests::Session;
-use crate::burst;
-use crate::connections::tracking_options::{On, ToRemember};
-use crate::observe::stats::StatsSlot;
-use quorate_base::{Error, Mutant, Reply, RequestId, mutant};
+use crate::burst::{Exec, Number, first_key, rolled_back};
+use crate::connections::tracking_options::ToRemember;
+use quorate_base::limits::LARGE_BYTES;
+use quorate_base::{Mutant, Reply, mutant};
 use quorate_cluster::{Execution, Outcome, run_for_client};
 use quorate_machine::commands::{Spec, find};
 use quorate_machine::gateway_commands::Effect;
-use quorate_machine::{ChannelMessage, Command, Condition, Touches};
+use quorate_machine::{ChannelMessage, Command, Condition};
 
 /// Queued commands with their names.
 type Queue = Vec<(&'static str, Queued)>;
+
+/// The gateway's own commands that run after the commit, with their places in the queue and their names.
+type Later = Vec<(usize, &'static str, Vec<Bytes>)>;
 
 impl Session {
     pub(super) async fn exec(&mut self) -> Reply {
@@ -60,7 +61,7 @@ impl Session {
         &mut self,
         mut multi: Multi,
         mut conditions: Vec<Condition>,
-        id: Option<(RequestId, u64)>,
+        id: Option<Number>,
     ) -> Reply {
         let _room = multi.take_room();
         let checks = match checks(&multi.queue) {
@@ -71,60 +72,102 @@ impl Session {
         if self.node.commits_messages() {
             commit_messages(&mut multi.queue, id.is_some());
         }
-        if multi.strict {
-            let answer = self.exec_strict(multi.queue, conditions, id).await;
-            return self.explain_conflict(answer, checks).await;
+        let before = multi
+            .strict
+            .then(|| (self.state.clone(), self.transaction.number()));
+        let answer = self.commit_queue(multi, conditions, id).await;
+        if let Some((state, number)) = before.filter(|_| !matches!(answer, Reply::Array(_))) {
+            self.state = state;
+            self.transaction.set_number(number);
+            self.transaction.unwatch();
+            // Among others the user, by whom a change of the users decides which connections to close.
+            self.show_state();
         }
-        let begun = Instant::now();
-        let execution = Execution {
-            commands: data(&multi.queue),
-            conditions,
-            id,
-            exec: true,
-            strict: false,
-            shards: None,
-            is_pipeline: false,
-        };
-        let remember = remember(self.tracker.on(), &multi.queue);
-        let asker = self.tracker.asker(&remember).await;
-        burst::note_writes(&self.node, &execution.commands, &mut self.wrote);
-        self.shared.hot_keys.look_at(&execution.commands);
-        let mut reached = self.count_subscribers(&execution.commands).await;
-        let mut replies = match run_for_client(asker, self.node.execute(execution)).await {
-            Ok(Outcome::Replies(replies)) => replies.into_iter(),
-            Ok(Outcome::Conflict) => return self.explain_conflict(Reply::NilArray, checks).await,
-            Ok(Outcome::Failed(_, reply)) => return reply,
-            Err(error) => return self.exec_failed(&error),
-        };
-        let places: Vec<_> = multi
-            .queue
-            .iter()
-            .map(|(name, _)| Some(StatsSlot::named(name)))
-            .collect();
-        let mut all = Vec::with_capacity(multi.queue.len());
-        for (name, queued) in multi.queue {
-            all.push(match queued {
-                Queued::Data(command) => reply_to_data(&command, replies.next(), &mut reached),
-                Queued::Failed(reply) => reply,
-                Queued::Own(request) => self.own_queued(name, &request).await,
-            });
-        }
-        multi.scripts.restore(&self.node);
-        self.count_queued(&places, &all, begun);
-        Reply::Array(all)
+        self.explain_conflict(answer, checks).await
     }
 
-    /// The reply to each `PUBLISH` among the commands, which shards don't know. It is counted before the commit, since a subscriber may
-    /// leave as soon as it has the message.
-    async fn count_subscribers(&self, commands: &[Command]) -> IntoIter<Reply> {
-        let mut counts = Vec::new();
-        for command in commands {
-            if let Command::Publish { messages, .. } = command {
-                let reached = Box::pin(self.node.subscribers(&messages[0])).await;
-                counts.push(Reply::Int(i64::try_from(reached).unwrap_or(i64::MAX)));
+    async fn commit_queue(&mut self, multi: Multi, conditions: Vec<Condition>, id: Option<Number>) -> Reply {
+        let (begun, places, mut remember) = (Instant::now(), multi.places(), ToRemember::default());
+        let (exec, later) = match self.prepare(multi.queue, multi.strict, &mut remember).await {
+            Ok(prepared) => prepared,
+            Err(reply) => return reply,
+        };
+        let asker = self.tracker.asker(&remember).await;
+        let run = exec.run(&self.node, conditions, id, &mut self.order, &mut self.wrote);
+        let mut answer = run_for_client(asker, run).await;
+        if let Reply::Array(all) = &mut answer {
+            for (at, name, request) in later {
+                all[at] = self.own_queued(name, &request).await;
             }
+            multi.scripts.restore(&self.node);
+            let took = begun.elapsed();
+            self.books.count_queued(&places, all, took);
+            self.shared.history.took(took, all.len());
         }
-        counts.into_iter()
+        answer
+    }
+
+    /// Prepares a transaction that [`is_plain`] for a burst. The error is the reply to `EXEC`.
+    pub(super) async fn prepare_plain(
+        &mut self,
+        mut multi: Multi,
+        remember: &mut ToRemember,
+    ) -> Result<Exec, Reply> {
+        self.permit_queue(&mut multi)?;
+        commit_messages(&mut multi.queue, true);
+        let (exec, _) = self.prepare(multi.queue, multi.strict, remember).await?;
+        Ok(exec)
+    }
+
+    /// Does all that precedes the commit. The error is the reply to `EXEC`.
+    ///
+    /// A strict transaction runs the gateway's own commands here: if a later command fails, their effects on the session can be undone,
+    /// while data commands can't be undone after their commit.
+    async fn prepare(
+        &mut self,
+        queue: Queue,
+        is_strict: bool,
+        remember: &mut ToRemember,
+    ) -> Result<(Exec, Later), Reply> {
+        let mut later = Later::new();
+        let mut exec = Exec {
+            commands: Vec::with_capacity(queue.len()),
+            queue: Vec::with_capacity(queue.len()),
+            is_strict,
+        };
+        for (at, (name, queued)) in queue.into_iter().enumerate() {
+            let effect = queued.effect();
+            let reply = match queued {
+                Queued::Data(command) => {
+                    exec.commands.push(command);
+                    None
+                }
+                // Retries of this request fail here, too, so no strict one can have committed.
+                Queued::Failed(reply) => Some(reply),
+                // A message can't be taken back, so it is published when nothing can fail any more.
+                Queued::Own(request) if !is_strict || effect == Effect::Publishes => {
+                    later.push((at, name, request));
+                    Some(Reply::Nil)
+                }
+                Queued::Own(_) if effect == Effect::ChangesFunctions => {
+                    Some(Reply::err("ERR changes of functions cannot be rolled back"))
+                }
+                Queued::Own(_) if effect == Effect::ChangesServer => {
+                    Some(Reply::err("ERR changes of the server cannot be rolled back"))
+                }
+                Queued::Own(request) => Some(self.own_queued(name, &request).await),
+            };
+            if is_strict && let Some(Reply::Error(why)) = &reply {
+                return Err(rolled_back(at, name, why));
+            }
+            exec.queue.push((name, reply));
+        }
+        let data = exec.queue.iter().filter(|(_, known)| known.is_none());
+        for ((name, _), command) in data.zip(&exec.commands) {
+            remember.add(self.tracker.on(), name, command);
+        }
+        self.shared.hot_keys.look_at(&exec.commands);
+        Ok((exec, later))
     }
 
     /// Replaces the reply to a transaction whose conditions didn't hold by the error of a check that fails, if there is one. Otherwise a
@@ -154,17 +197,6 @@ impl Session {
         matches!(self.node.execute(look).await, Ok(Outcome::Conflict))
     }
 
-    fn count_queued(&self, places: &[Option<StatsSlot>], replies: &[Reply], begun: Instant) {
-        let took = begun.elapsed();
-        self.books.count(places, replies, took);
-        self.shared.history.took(took, replies.len());
-        for reply in replies {
-            if let Reply::Error(why) = reply {
-                self.shared.stats.error(why);
-            }
-        }
-    }
-
     async fn own_queued(&mut self, name: &str, request: &[Bytes]) -> Reply {
         let tracked = self.tracker.on().is_some();
         let reply = Box::pin(self.simple(name, request.get(1..).unwrap_or_default())).await;
@@ -175,131 +207,35 @@ impl Session {
         }
         reply
     }
-
-    /// Runs the gateway's own commands first: if a later command fails, their effects on the session are undone here, while data commands
-    /// can't be undone after their commit.
-    async fn exec_strict(
-        &mut self,
-        queue: Queue,
-        conditions: Vec<Condition>,
-        id: Option<(RequestId, u64)>,
-    ) -> Reply {
-        let (state, number) = (self.state.clone(), self.transaction.number());
-        let answer = self.try_strict(queue, conditions, id).await;
-        if !matches!(answer, Reply::Array(_)) {
-            self.state = state;
-            self.transaction.set_number(number);
-            self.transaction.unwatch();
-            // Among others the user, by whom a change of the users decides which connections to close.
-            self.show_state();
-        }
-        answer
-    }
-
-    async fn try_strict(
-        &mut self,
-        queue: Queue,
-        conditions: Vec<Condition>,
-        id: Option<(RequestId, u64)>,
-    ) -> Reply {
-        let mut all = Vec::with_capacity(queue.len());
-        for (at, (name, queued)) in queue.iter().enumerate() {
-            let effect = queued.effect();
-            let reply = match queued {
-                Queued::Data(_) => None,
-                // A message can't be taken back, so it is published when nothing can fail any more.
-                Queued::Own(_) if effect == Effect::Publishes => None,
-                Queued::Own(_) if effect == Effect::ChangesFunctions => {
-                    Some(Reply::err("ERR changes of functions cannot be rolled back"))
-                }
-                Queued::Own(_) if effect == Effect::ChangesServer => {
-                    Some(Reply::err("ERR changes of the server cannot be rolled back"))
-                }
-                // Retries of this request fail here, too, so none can have committed.
-                Queued::Failed(reply) => Some(reply.clone()),
-                Queued::Own(request) => Some(self.own_queued(name, request).await),
-            };
-            if let Some(Reply::Error(why)) = &reply {
-                return rolled_back(at, name, why);
-            }
-            all.push(reply);
-        }
-        let execution = Execution {
-            commands: data(&queue),
-            conditions,
-            id,
-            exec: true,
-            strict: true,
-            shards: None,
-            is_pipeline: false,
-        };
-        let remember = remember(self.tracker.on(), &queue);
-        let asker = self.tracker.asker(&remember).await;
-        let begun = Instant::now();
-        burst::note_writes(&self.node, &execution.commands, &mut self.wrote);
-        self.shared.hot_keys.look_at(&execution.commands);
-        let mut reached = self.count_subscribers(&execution.commands).await;
-        let mut replies = match run_for_client(asker, self.node.execute(execution)).await {
-            Ok(Outcome::Replies(replies)) => replies.into_iter(),
-            Ok(Outcome::Conflict) => return Reply::NilArray,
-            Ok(Outcome::Failed(place, reply)) => return data_command_failed(&queue, place, &reply),
-            Err(error) => return self.exec_failed(&error),
-        };
-        let mut answers = Vec::with_capacity(all.len());
-        for (reply, (name, queued)) in all.into_iter().zip(&queue) {
-            answers.push(match (reply, queued) {
-                (Some(reply), _) => reply,
-                (None, Queued::Own(request)) => self.own_queued(name, request).await,
-                (None, Queued::Data(command)) => reply_to_data(command, replies.next(), &mut reached),
-                (None, Queued::Failed(reply)) => reply.clone(),
-            });
-        }
-        let places: Vec<_> = queue
-            .iter()
-            .map(|(name, _)| Some(StatsSlot::named(name)))
-            .collect();
-        self.count_queued(&places, &answers, begun);
-        Reply::Array(answers)
-    }
-
-    /// The reply to an `EXEC` that the cluster could not run.
-    fn exec_failed(&mut self, error: &Error) -> Reply {
-        let reply = self.order.reply_to(error, None);
-        if *error == Error::OutOfMemory || error.is_disk_full() {
-            return Reply::err(format!("EXECABORT Transaction discarded because of: {error}"));
-        }
-        reply
-    }
 }
 
-/// The reply to a data command that has run. `reached` has those to `PUBLISH`.
-fn reply_to_data(command: &Command, reply: Option<Reply>, reached: &mut IntoIter<Reply>) -> Reply {
-    match command {
-        Command::Publish { .. } => reached.next(),
-        _ => reply,
-    }
-    .unwrap_or(Reply::Nil)
+/// Whether a transaction needs nothing of its session once it is prepared: it has data commands, perhaps messages, no checks, and is too
+/// small to have memory reserved.
+pub(super) fn is_plain(multi: &Multi) -> bool {
+    let needs_session =
+        |queued: &Queued| matches!(queued, Queued::Own(_)) && queued.effect() != Effect::Publishes;
+    !multi.is_spoilt()
+        && multi.memory() <= LARGE_BYTES
+        && data(&multi.queue).next().is_some()
+        && !multi.queue.iter().any(|(_, queued)| needs_session(queued))
+        && checks(&multi.queue).is_ok_and(|checks| checks.is_empty())
 }
 
-/// Makes each `PUBLISH` a data command, if the transaction has others or a number.
-fn commit_messages(queue: &mut Queue, is_numbered: bool) {
+/// Makes each `PUBLISH` a data command, if the transaction has others or `even_alone` is set.
+fn commit_messages(queue: &mut Queue, even_alone: bool) {
     if !queue
         .iter()
         .any(|(_, queued)| queued.effect() == Effect::Publishes)
     {
         return;
     }
-    let commands = data(queue);
-    let first_key = commands.iter().find_map(|command| match command.touches() {
-        Touches::Keys(keys) => keys.first().copied().cloned(),
-        Touches::Everything | Touches::Shard(_) => None,
-    });
-    for (name, queued) in queue.iter_mut().filter(|_| is_numbered || !commands.is_empty()) {
+    let (key, commits) = (first_key(data(queue)), even_alone || data(queue).next().is_some());
+    for (name, queued) in queue.iter_mut().filter(|_| commits) {
         if queued.effect() == Effect::Publishes
             && let Queued::Own(request) = queued
         {
             *queued = Queued::Data(Command::Publish {
-                key: first_key.clone().unwrap_or_default(),
+                key: key.clone(),
                 messages: vec![ChannelMessage::of_command(
                     name.as_bytes(),
                     &request[1],
@@ -308,16 +244,6 @@ fn commit_messages(queue: &mut Queue, is_numbered: bool) {
             });
         }
     }
-}
-
-fn remember(on: Option<&On>, queue: &Queue) -> ToRemember {
-    let mut remember = ToRemember::default();
-    for (name, queued) in queue {
-        if let Queued::Data(command) = queued {
-            remember.add(on, name, command);
-        }
-    }
-    remember
 }
 
 /// The queued commands that are conditions. The error is the reply to `EXEC`: one of them can't run, so the others may not either.
@@ -341,29 +267,9 @@ fn checks(queue: &Queue) -> Result<Vec<Command>, Reply> {
     checks.collect()
 }
 
-fn data(queue: &Queue) -> Vec<Command> {
-    let data = queue.iter().filter_map(|(_, queued)| match queued {
-        Queued::Data(command) => Some(command.clone()),
+fn data(queue: &Queue) -> impl Iterator<Item = &Command> {
+    queue.iter().filter_map(|(_, queued)| match queued {
+        Queued::Data(command) => Some(command),
         Queued::Failed(_) | Queued::Own(_) => None,
-    });
-    data.collect()
-}
-
-fn rolled_back(at: usize, name: &str, why: &str) -> Reply {
-    let place = at + 1;
-    Reply::err(format!(
-        "EXECABORT Transaction rolled back because of command {place} ('{name}'): {why}"
-    ))
-}
-
-/// The reply to a strict transaction whose data command number `place` has failed.
-fn data_command_failed(queue: &Queue, place: usize, reply: &Reply) -> Reply {
-    let is_data = |(_, (_, queued)): &(usize, &(&str, Queued))| matches!(queued, Queued::Data(_));
-    let failed = queue.iter().enumerate().filter(is_data).nth(place);
-    let (at, name) = failed.map_or((place, "?"), |(at, (name, _))| (at, *name));
-    let why = match reply {
-        Reply::Error(why) => why,
-        _ => "ERR the command failed",
-    };
-    rolled_back(at, name, why)
+    })
 }

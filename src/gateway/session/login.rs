@@ -155,11 +155,7 @@ impl Session {
     /// As [`Session::permit`], for a request of a burst. The commands before it have not run yet.
     pub(super) fn refusal_in_burst(&mut self, request: &[Bytes]) -> Option<Item> {
         let refused = self.check_rights(request).err()?;
-        Some(if refused.is_temporary() {
-            Item::Refused(refused.reply())
-        } else {
-            Item::Ready(refused.reply())
-        })
+        Some(Item::known(refused.reply(), refused.is_temporary()))
     }
 
     pub(super) fn check_rights(&mut self, request: &[Bytes]) -> Result<(), Refused> {

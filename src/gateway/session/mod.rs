@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!  socket ─▶ bursts ─┬▶ data commands: a burst
+//!                    ├▶ joining: MULTI … EXEC and PUBLISH in a pipeline, into that burst
 //!                    └▶ requests ─┬▶ MULTI: multi ─▶ exec
 //!                                 └▶ the gateway's own commands: here, or in `commands/`
 //! ```
@@ -19,6 +20,7 @@ mod debug;
 mod exec;
 mod gathering;
 mod input;
+mod joining;
 mod leases;
 mod login;
 mod multi;

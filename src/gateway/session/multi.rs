@@ -6,6 +6,7 @@ use super::client_state::ClientState;
 use crate::catalogue::table;
 use crate::commands::scripts::QueuedScripts;
 use crate::connections::large::{Large, Room};
+use crate::observe::stats::StatsSlot;
 use quorate_base::Reply;
 use quorate_base::limits::{TXN_BYTES_MAX, TXN_COMMAND_BYTES, TXN_MEMORY_BYTES_MAX};
 use quorate_machine::Command;
@@ -168,6 +169,14 @@ impl Multi {
     #[must_use]
     pub(crate) fn memory(&self) -> usize {
         self.bytes + self.queue.len() * TXN_COMMAND_BYTES
+    }
+
+    /// Where the queued commands are counted.
+    pub(super) fn places(&self) -> Vec<Option<StatsSlot>> {
+        self.queue
+            .iter()
+            .map(|(name, _)| Some(StatsSlot::named(name)))
+            .collect()
     }
 
     /// The number of queued commands.

@@ -42,7 +42,7 @@ pub(super) fn clients_number(
     let session = text(0).and_then(|session| u128::from_str_radix(session, 16).ok());
     match (session, number(1), number(2)) {
         // The id of a gateway's request names the only group that can have executed it, which isn't true of clients' requests.
-        (Some(session), ..) if gateway_of(session).is_some_and(|(id, _)| node.has_had(id)) => {
+        (Some(session), ..) if gateway_of(session).is_some_and(|(id, _)| node.planner().has_had(id)) => {
             Err(Reply::err(format!(
                 "ERR {subcommand} needs another session: this one belongs to a gateway"
             )))

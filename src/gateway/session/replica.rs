@@ -85,7 +85,7 @@ impl Replica {
         }
         let begun = match self.prepare(node, args).await {
             Ok(begun) => begun,
-            Err(error) => return Reply::err(error.to_string()),
+            Err(error) => return self.refusal(name, &error),
         };
         replies.close();
         // Only PSYNC has a reply before the data.
@@ -93,9 +93,17 @@ impl Replica {
         Reply::Simple(begun.into())
     }
 
+    /// Redis tries `PSYNC` again only after `NOMASTERLINK` and `LOADING`. After any other error it goes on with `SYNC`, which has no offsets.
+    fn refusal(&self, name: &str, error: &Error) -> Reply {
+        if name == "psync" && !self.wants_only_file {
+            return Reply::err(format!("NOMASTERLINK cannot serve a replica now: {error}"));
+        }
+        Reply::err(error.to_string())
+    }
+
     /// Finds out what the client gets, and returns the reply to `PSYNC`.
     async fn prepare(&mut self, node: &Node, args: &[Bytes]) -> quorate_base::Result<String> {
-        let follows = !self.wants_only_file && self.content == Content::All && node.knows_feeds();
+        let follows = !self.wants_only_file && self.content == Content::All && node.feeds().knows_feeds();
         if !follows {
             self.due = Some(Box::new(Export::prepare(node, self.content).await?));
             return Ok(format!("FULLRESYNC {} 0", random_mark()));
@@ -109,15 +117,23 @@ impl Replica {
             ));
         }
         let mut backlog = Backlog::open(node).await?;
-        let libraries = node.libraries().await?.version();
+        let libraries = node.functions().libraries().await?.version();
         let mut export = Export::prepare(node, Content::All).await?;
         export.dialect = self.dialect;
         let position = match export.cut {
             // A cut doesn't stop changes of libraries, so one may be neither in the file nor behind its offset.
-            Some(_) if !node.libraries().await.is_ok_and(|now| now.version() == libraries) => Err(
-                Error::Retry("the libraries of functions have just changed".into()),
-            ),
-            Some(cut) => node.feed_position(&backlog.filter, cut).await,
+            Some(_)
+                if !node
+                    .functions()
+                    .libraries()
+                    .await
+                    .is_ok_and(|now| now.version() == libraries) =>
+            {
+                Err(Error::Retry(
+                    "the libraries of functions have just changed".into(),
+                ))
+            }
+            Some(cut) => node.feeds().feed_position(&backlog.filter, cut).await,
             None => Err(Error::disk_full(
                 "a replica can't begin while a disk is full. `quorate export` still works",
             )),
@@ -365,7 +381,7 @@ async fn next_bytes(node: &Node, backlog: Option<&Backlog>) -> io::Result<BytesM
         return backlog.following(node).await;
     }
     sleep(PING_INTERVAL).await;
-    if node.knows_feeds() {
+    if node.feeds().knows_feeds() {
         return Err(io::Error::other(
             "the upgrade is final, so it can get changes now",
         ));
@@ -399,6 +415,14 @@ mod tests {
         assert!(configured(&["ip-address", "db-1.example"]).is_ok());
         assert!(configured(&["ip-address", "a\r\nrole:slave"]).is_err());
         assert!(configured(&["capa"]).is_err() && configured(&["nosuch", "1"]).is_err());
+    }
+
+    #[test]
+    fn psync_fails_with_an_error_that_redis_retries() {
+        let refusal = Replica::default().refusal("psync", &Error::disk_full("no room"));
+        assert!(
+            matches!(refusal, Reply::Error(text) if text.starts_with("NOMASTERLINK ") && text.contains("no room"))
+        );
     }
 
     #[test]

@@ -148,8 +148,8 @@ impl Session {
         reply
     }
 
-    /// Runs one request and replies. Counts it, unless `MULTI` has only queued it.
-    pub(super) async fn answer(&mut self, request: &[Bytes]) {
+    /// Runs one request and returns its reply. Counts it, unless `MULTI` has only queued it.
+    pub(super) async fn reply_to(&mut self, request: &[Bytes]) -> Reply {
         let (begun, queues) = (Instant::now(), self.transaction.is_open());
         let reply = self.dispatch(request).await;
         let took = begun.elapsed();
@@ -179,8 +179,7 @@ impl Session {
             self.books.count(&[place], std::slice::from_ref(&reply), took);
             self.books.note_if_slow(&self.state.name, request, 0, took);
         }
-        self.reply(&reply);
-        self.tell_stale();
+        reply
     }
 
     pub(super) fn note_outcome(&mut self, name: &str, request: &[Bytes], reply: &Reply) {
@@ -335,12 +334,7 @@ impl Session {
         if own.is_some_and(|own| own.name == "exec") {
             self.transaction.discard();
             self.transaction.set_number(None);
-            let why = if let Reply::Error(text) = &reply {
-                text.trim_start_matches("ERR ")
-            } else {
-                ""
-            };
-            return Reply::err(format!("EXECABORT Transaction discarded because of: {why}"));
+            return burst::discarded(&reply);
         }
         self.transaction.spoil();
         reply

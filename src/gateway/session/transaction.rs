@@ -133,7 +133,7 @@ impl Transaction {
                 "ERR a key may have {KEY_BYTES_MAX} bytes at the most, and all that a connection watches {WATCHED_BYTES_MAX}"
             ));
         }
-        match node.versions(&keys).await {
+        match node.watch_keys(&keys).await {
             Ok(conditions) => {
                 self.watched.add(conditions);
                 Reply::ok()
@@ -144,6 +144,11 @@ impl Transaction {
                 Reply::err(error.to_string())
             }
         }
+    }
+
+    /// Whether the next `EXEC` depends on a `WATCH`, even a refused one.
+    pub(super) fn has_watched(&self) -> bool {
+        !self.watched.conditions.is_empty() || self.refused_watch.is_some()
     }
 
     pub(super) fn unwatch(&mut self) {

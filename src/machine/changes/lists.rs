@@ -5,7 +5,9 @@
 
 use std::ops::Range;
 
-use super::{Output, text};
+use bytes::Bytes;
+
+use super::{Output, State, shared, text};
 use crate::values::list::{self, End};
 use crate::values::{Item, ValueRef};
 
@@ -56,6 +58,36 @@ pub(super) fn change(before: ValueRef<'_>, after: ValueRef<'_>, out: &mut Output
     plan.emit(before, after, out);
 }
 
+/// The arguments of `LREM`, if all that has changed is that a large list has lost one element near an end, as queues do. Costs by the
+/// distance from that end.
+pub(crate) fn removal_near_end(before: State<'_>, after: State<'_>) -> Option<Vec<Bytes>> {
+    let ((before, old_expiry), (after, expiry)) = before.zip(after)?;
+    if before.large()?.len() != after.large()?.len() + 1 || old_expiry != expiry {
+        return None;
+    }
+    let overlap = list::overlap(before, after, EDITS_MAX).filter(|it| it.len == after.len())?;
+    let (end, count, depth) = match overlap.before {
+        0 => (End::Right, -1, overlap.len - overlap.unequal.first()?),
+        _ => (End::Left, 1, overlap.unequal.last()? + 1),
+    };
+    if depth > EDITS_MAX {
+        return None;
+    }
+    let old: Vec<_> = list::iter(before, end).take(depth + 1).collect();
+    let new: Vec<_> = list::iter(after, end).take(depth).collect();
+    let at = old
+        .iter()
+        .zip(&new)
+        .take_while(|(old, new)| ***old == ***new)
+        .count();
+    let is_first = old[..at].iter().all(|other| **other != *old[at]);
+    let is_only_change = old[at + 1..]
+        .iter()
+        .zip(&new[at..])
+        .all(|(old, new)| **old == **new);
+    (is_first && is_only_change).then(|| vec![text(&count), shared(old[at])])
+}
+
 /// The plan for large lists in which no element has been removed or inserted in the middle.
 fn by_numbers(before: ValueRef<'_>, after: ValueRef<'_>) -> Option<Plan> {
     let overlap = list::overlap(before, after, EDITS_MAX)?;
@@ -100,17 +132,14 @@ impl Plan {
                 .into_iter()
                 .rev()
         };
-        let pushed = |end, count| from(end, count).map(|item| [item.to_bytes()]);
+        let pushed = |end, count| from(end, count).map(|item| [shared(item)]);
         let pop = |command, count: usize, out: &mut Output<'_>| {
             if count > 0 {
                 out.command(command, [text(&count)]);
             }
         };
         if self.old.is_empty() {
-            out.batches(
-                "RPUSH",
-                list::iter(after, End::Left).map(|item| [item.to_bytes()]),
-            );
+            out.batches("RPUSH", list::iter(after, End::Left).map(|item| [shared(item)]));
             return pop("LPOP", before.len(), out);
         }
         if (self.old.start, self.new.start) == (1, 1) {

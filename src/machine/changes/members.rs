@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{ELEMENTS_MAX, Output, Replaced, copy, text};
+use super::{ELEMENTS_MAX, Output, Replaced, copy, shared, text};
 use crate::values::members::MemberValue;
 use crate::values::zset::Score;
 use crate::values::{Item, Members, ValueRef, hash, set, zset};
@@ -91,7 +91,7 @@ impl<'a, V> Delta<'a, V> {
         if !self.removed.is_empty() && self.removed.len() == before.len() {
             return Err(Replaced);
         }
-        out.batches(command, self.removed.iter().map(|name| [name.to_bytes()]));
+        out.batches(command, self.removed.iter().map(|name| [shared(*name)]));
         Ok(())
     }
 }
@@ -111,7 +111,7 @@ pub(super) fn set(before: ValueRef<'_>, after: ValueRef<'_>, out: &mut Output<'_
         (Some(_), None) => return Err(Replaced),
     };
     delta.remove("SREM", before, out)?;
-    out.batches("SADD", delta.written.iter().map(|(name, ())| [name.to_bytes()]));
+    out.batches("SADD", delta.written.iter().map(|(name, ())| [shared(*name)]));
     Ok(())
 }
 
@@ -127,7 +127,7 @@ pub(super) fn zset(before: ValueRef<'_>, after: ValueRef<'_>, out: &mut Output<'
         delta
             .written
             .iter()
-            .map(|(name, score)| [score_text(*score), name.to_bytes()]),
+            .map(|(name, score)| [score_text(*score), shared(*name)]),
     );
     Ok(())
 }
@@ -175,7 +175,7 @@ pub(super) fn hash(before: ValueRef<'_>, after: ValueRef<'_>, out: &mut Output<'
         delta
             .written
             .iter()
-            .map(|(name, value)| [name.to_bytes(), value.to_bytes()]),
+            .map(|(name, value)| [shared(*name), shared(*value)]),
     );
     expire_fields(after, delta.written.iter().map(|(name, _)| &**name), out);
     Ok(())

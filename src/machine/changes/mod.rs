@@ -17,7 +17,8 @@ mod tests;
 
 use bytes::Bytes;
 
-use crate::values::{Kind, Value, ValueRef};
+pub(crate) use self::lists::removal_near_end;
+use crate::values::{Item, Kind, Value, ValueRef};
 use quorate_base::Millis;
 
 /// The most elements in one command. A field with its value, or a member with its score, is one element.
@@ -114,6 +115,14 @@ impl Output<'_> {
 
 fn text(value: &impl ToString) -> Bytes {
     value.to_string().into()
+}
+
+/// Shares all but short elements with their collection, so that describing it costs by their number and not by their size.
+fn shared(item: Item<'_>) -> Bytes {
+    match item {
+        Item::Blob(blob) if blob.len() > 64 => Bytes::from_owner(blob.clone()),
+        short => copy(&short),
+    }
 }
 
 fn copy(bytes: &[u8]) -> Bytes {

@@ -16,8 +16,8 @@ use super::transfer::Transfer;
 use super::{Command, Done, table};
 use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
-use quorate_base::Reply;
 use quorate_base::database::split;
+use quorate_base::{ErrorKind, Reply};
 
 /// The function that executes a command of the table.
 pub(crate) type Run = fn(&mut Overlay<'_>, &mut Args<'_>) -> Done;
@@ -138,7 +138,7 @@ impl Call {
         let waits = self.spec.waiting().and_then(|waiting| waiting(&self.args))?;
         match self.run(&mut Overlay::new(&NOTHING, 0, 0)) {
             // Without keys there is no consumer group either, so this error says nothing about the arguments.
-            Err(Reply::Error(text)) if text.starts_with("NOGROUP") => Some(waits),
+            Err(Reply::Error(text)) if ErrorKind::of(&text) == ErrorKind::NoGroup => Some(waits),
             found => found.is_ok().then_some(waits),
         }
     }

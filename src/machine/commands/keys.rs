@@ -405,6 +405,7 @@ pub(crate) fn copy(view: &mut Overlay<'_>, copy: &CopyCommand) -> super::Done {
     // The copy shares its memory, but only until it is changed or loaded from a snapshot.
     view.claim(&copy.to, size_of_copy(value))?;
     view.put(&copy.to, value.for_other_key(), expires);
+    view.note_copied(&copy.from);
     Ok(Reply::Int(1))
 }
 

@@ -4,13 +4,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
-use super::{Cause, Change, Feed};
-use crate::changes::{State, between};
+use super::describe::Compared;
+use super::{Cause, Change, Feed, RankedChanges};
+use crate::changes::State;
 use crate::keyspace::{Keyspace, Object, Stored};
-use crate::{Arrangement, Held, Libraries};
+use crate::{Arrangement, Held, Libraries, Rules};
 use quorate_base::database::{key_in, name_of, split};
-use quorate_base::{AttemptId, Millis, Mutant, mutant};
+use quorate_base::{AttemptId, Millis};
 
 /// What the current transaction has written so far. Empty between transactions.
 #[derive(Debug, Clone, Default)]
@@ -38,9 +40,7 @@ impl Keyspace {
     }
 
     fn keep_before(&mut self, key: &[u8]) {
-        let (database, name) = split(key);
-        let is_wanted = self.queues.feeds().any(|(it, _)| it.matches(database, name));
-        if is_wanted && !self.open.before.contains_key(key) {
+        if self.queues.want(key) && !self.open.before.contains_key(key) {
             let held = self
                 .state(key)
                 .map(|(value, expires)| (value.to_value(), expires));
@@ -52,36 +52,36 @@ impl Keyspace {
     #[inline]
     pub(crate) fn end_transaction(&mut self, attempt: Option<AttemptId>, cause: Option<Cause>) {
         if !self.queues.is_empty() {
+            if attempt.is_some_and(|attempt| self.queues.has_staged(attempt)) {
+                self.open.before.clear();
+            }
             self.compare(cause);
             let changes = std::mem::take(&mut self.open.changes);
-            self.queues.commit(self.open.time, attempt, changes);
+            self.queues.commit(self.open.time, attempt, changes, self.rules);
+        }
+    }
+
+    /// Ends a commit whose changes were captured segment by segment.
+    pub(crate) fn end_segments(&mut self, changes: RankedChanges) {
+        self.open.before.clear();
+        for changes in changes.into_transactions() {
+            self.queues.commit(self.open.time, None, changes, self.rules);
         }
     }
 
     /// Turns the written keys into changes.
     fn compare(&mut self, cause: Option<Cause>) {
         let mut changes = std::mem::take(&mut self.open.changes);
-        for (key, held) in std::mem::take(&mut self.open.before) {
-            let mut add = |command: &'static str, args, cause| {
-                changes.push(Change {
-                    database: split(&key).0,
-                    command: command.into(),
-                    name: Some(name_of(&key)),
-                    args,
-                    cause,
-                });
-            };
-            let mut before = held.as_ref().map(|(value, expires)| (value.view(), *expires));
-            // A consumer's own copy of the key may have expired, too.
-            let has_expired =
-                |(_, expires): &mut (_, Option<Millis>)| expires.is_some_and(|at| at <= self.open.time);
-            if before.take_if(has_expired).is_some() && !mutant::is(Mutant::FeedLosesChange) {
-                add("DEL", Vec::new(), Some(Cause::Expired));
-            }
-            between(before, self.state(&key), &mut |command, args| {
-                add(command, args, cause);
-            });
-        }
+        let before = std::mem::take(&mut self.open.before);
+        let keys = before
+            .iter()
+            .map(|(key, held)| Compared::new(key, held, self.state(key), true));
+        self.describe(
+            &mut keys.collect::<SmallVec<[_; 2]>>(),
+            self.open.time,
+            cause,
+            &mut changes,
+        );
         self.open.changes = changes;
     }
 
@@ -90,19 +90,21 @@ impl Keyspace {
         if self.queues.is_empty() {
             return;
         }
-        let change = |command: &'static str, args| Change {
-            database: 0,
-            command: command.into(),
-            name: None,
-            args,
-            cause: None,
-        };
+        let change = |command, args| Change::new(0, command, args);
         let gone = before.iter().filter(|it| after.get(&it.name) != Some(it));
         let new = after.iter().filter(|it| before.get(&it.name) != Some(it));
         let changes = gone
             .map(|it| change("FUNCTION DELETE", vec![it.name.clone().into()]))
             .chain(new.map(|it| change("FUNCTION LOAD", vec![it.code.clone()])));
-        self.queues.commit(time, None, changes.collect());
+        self.queues.commit(time, None, changes.collect(), self.rules);
+    }
+
+    /// The part of [`Keyspace::bytes`] that is kept for Redis replicas, and that `maxmemory` leaves out.
+    pub(crate) fn backlog_bytes(&self) -> u64 {
+        let (database, name) = super::REPLICATION;
+        let stored = self.database(database).and_then(|database| database.get(name));
+        let backlog = stored.filter(|it| self.rules >= Rules::LEAN_FEEDS && Feed::of(it.value()).is_some());
+        backlog.map_or(0, |it| it.cost(self.rules))
     }
 
     /// Whether the key is a feed. Feeds are not evicted, flushed or swapped, since they have to tell of that.
@@ -158,12 +160,12 @@ impl Keyspace {
 
 /// The commands that arrange databases in this way.
 fn commands_of(arrangement: &Arrangement) -> Vec<Change> {
-    let change = |database, command: &'static str, args: &[u16]| Change {
-        database,
-        command: command.into(),
-        name: None,
-        args: args.iter().map(|arg| arg.to_string().into()).collect(),
-        cause: None,
+    let change = |database, command, args: &[u16]| {
+        Change::new(
+            database,
+            command,
+            args.iter().map(|arg| arg.to_string().into()).collect(),
+        )
     };
     if arrangement.is_all_empty() {
         return vec![change(0, "FLUSHALL", &[])];

@@ -10,16 +10,23 @@
 //! where the last one stopped.
 
 mod capture;
+mod change;
+mod describe;
 mod filter;
+mod pieces;
 mod queue;
+mod segments;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::change::{Cause, Change};
 pub use self::filter::{Filter, Options};
-pub use self::queue::{Cause, Change, FeedStep, Page, Queues, Record, What};
+pub use self::pieces::Piece;
+pub use self::queue::{FeedStep, Page, Queues, Record, What};
+pub use self::segments::RankedChanges;
 use crate::values::ValueRef;
 use crate::values::stream::{self, Id};
 use quorate_base::Millis;
@@ -27,11 +34,15 @@ use quorate_base::database::{DATABASES_MAX, key_in};
 
 pub(crate) use self::capture::Open;
 pub(crate) use self::queue::Section;
+pub(crate) use self::segments::Before;
+
+/// The database and the name of [`replication_key`].
+pub(crate) const REPLICATION: (u16, &[u8]) = (DATABASES_MAX - 1, b"quorate:replication");
 
 /// The key of the feed that Redis replicas follow. Few clusters have its database.
 #[must_use]
 pub fn replication_key() -> Bytes {
-    key_in(DATABASES_MAX - 1, &Bytes::from_static(b"quorate:replication"))
+    key_in(REPLICATION.0, &Bytes::from_static(REPLICATION.1))
 }
 
 /// What makes a stream a feed.
@@ -61,8 +72,8 @@ pub struct Progress {
     /// The number of appends. Each names the one that it follows, so that two mergers can't both append.
     pub step: u64,
     pub shards: BTreeMap<u16, Merged>,
-    /// An oversized transaction of which only the first parts are appended: the shard whose first unmerged record belongs to it, and how
-    /// many parts.
+    /// A commit of which only the first entries are appended: the shard whose first unmerged record belongs to it, and how
+    /// many entries.
     pub partial: Option<(u16, u32)>,
     /// The last cuts, with the ids of their marks. The feed begins with its first cut.
     pub cuts: Vec<(u64, Id)>,
@@ -118,6 +129,6 @@ pub struct Description {
     pub last: Id,
     pub length: u64,
     pub bytes: u64,
-    /// The id of the first entry.
+    /// The id of the first entry that retention can remove.
     pub oldest: Option<Id>,
 }

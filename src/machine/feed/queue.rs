@@ -1,35 +1,15 @@
 //! The records that a shard keeps for each feed until the merger has appended them. They are numbered from 0, in the order of their commits.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Filter;
+use super::{Change, Filter, Piece, RankedChanges};
+use crate::Rules;
+use quorate_base::database::split;
 use quorate_base::limits::{CAPTURED_BYTES_MAX, FEED_PAGE_BYTES};
 use quorate_base::{AttemptId, Millis, Mutant, mutant};
-
-/// A Redis command that repeats an effect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
-    pub database: u16,
-    /// In upper case, with the subcommand if there is one.
-    pub command: Cow<'static, str>,
-    /// The key's name. `None`: the change is about whole databases, or about libraries of functions.
-    pub name: Option<Bytes>,
-    /// The arguments behind the key.
-    pub args: Vec<Bytes>,
-    pub cause: Option<Cause>,
-}
-
-/// Why a key was removed without a command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Cause {
-    Expired,
-    Evicted,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
@@ -47,9 +27,29 @@ pub enum What {
     /// This shard's part of a transaction over shards. It may have no changes, since its reads order it too.
     Part(AttemptId, Vec<Change>),
     /// So many shards were closed under this id. If all of them have this record, it is a state that the cluster had.
-    Cut { id: u64, shards: u16 },
+    Cut {
+        id: u64,
+        shards: u16,
+    },
     /// Slots have arrived from a shard, whose records below this number must come first.
-    After { shard: u16, below: u64 },
+    After {
+        shard: u16,
+        below: u64,
+    },
+    /// As `Part`, of a commit with several transactions.
+    Parts(AttemptId, RankedChanges),
+    Piece(Piece),
+}
+
+impl What {
+    /// The changes of a commit.
+    pub fn changes_mut(&mut self) -> Option<&mut Vec<Change>> {
+        match self {
+            What::Whole(changes) | What::Part(_, changes) => Some(changes),
+            What::Parts(_, ranked) => Some(&mut ranked.changes),
+            What::Cut { .. } | What::After { .. } | What::Piece(_) => None,
+        }
+    }
 }
 
 impl Record {
@@ -57,6 +57,8 @@ impl Record {
     pub fn changes(&self) -> &[Change] {
         match &self.what {
             What::Whole(changes) | What::Part(_, changes) => changes,
+            What::Parts(_, ranked) => &ranked.changes,
+            What::Piece(piece) => &piece.changes,
             What::Cut { .. } | What::After { .. } => &[],
         }
     }
@@ -64,11 +66,7 @@ impl Record {
     /// About the memory that it takes, in bytes.
     #[must_use]
     pub fn weight(&self) -> usize {
-        let words = self
-            .changes()
-            .iter()
-            .flat_map(|it| it.name.iter().chain(&it.args));
-        128 * (1 + self.changes().len()) + words.map(|word| word.len() + 48).sum::<usize>()
+        128 + self.changes().iter().map(Change::weight).sum::<usize>()
     }
 }
 
@@ -122,12 +120,27 @@ pub(crate) struct Head {
 struct Queue {
     head: Head,
     records: imbl::Vector<Arc<Record>>,
+    /// The changes of the prepared attempts that have segments.
+    staged: BTreeMap<AttemptId, Arc<RankedChanges>>,
     bytes: usize,
 }
 
 impl Queue {
     fn first(&self) -> u64 {
         self.head.end - self.records.len() as u64
+    }
+
+    /// Adds the record of a commit, in pieces if it is large.
+    fn push_commit(&mut self, time: Millis, follows: u64, mut what: What, rules: Rules) {
+        if rules >= Rules::LEAN_FEEDS
+            && let Some(changes) = what.changes_mut()
+            && changes.iter().map(Change::weight).sum::<usize>() > FEED_PAGE_BYTES
+        {
+            for piece in Piece::all_of(std::mem::take(changes)) {
+                self.push(time, follows, What::Piece(piece));
+            }
+        }
+        self.push(time, follows, what);
     }
 
     /// Adds a record. A queue that is too large loses all of them, which ends its feed, so that writers can go on.
@@ -148,6 +161,7 @@ pub(crate) enum Section {
     Head(Box<Head>),
     /// Further records of the feed with this id.
     Records(u64, Vec<Arc<Record>>),
+    Staged(u64, AttemptId, Arc<RankedChanges>),
 }
 
 /// The queues of a shard, by the ids of their feeds. Cheap to clone.
@@ -181,6 +195,7 @@ impl Queues {
                 last_cut: None,
             },
             records: imbl::Vector::new(),
+            staged: BTreeMap::new(),
             bytes: 0,
         });
     }
@@ -229,30 +244,69 @@ impl Queues {
         }
     }
 
+    /// Whether any feed has the changes of this key.
+    pub(super) fn want(&self, key: &[u8]) -> bool {
+        let (database, name) = split(key);
+        self.feeds().any(|(filter, _)| filter.matches(database, name))
+    }
+
+    /// As [`Queues::want`], without the feed of replicas.
+    pub(super) fn consumers_want(&self, key: &[u8]) -> bool {
+        let (database, name) = split(key);
+        self.feeds()
+            .any(|(filter, _)| !filter.is_for_replicas() && filter.matches(database, name))
+    }
+
+    /// Keeps the changes of a prepared attempt until it ends. A feed that starts meanwhile doesn't need them: it begins with a cut, which
+    /// waits for the attempt.
+    pub(crate) fn stage(&mut self, attempt: AttemptId, all: &RankedChanges) {
+        for queue in self.0.values_mut() {
+            queue
+                .staged
+                .insert(attempt, Arc::new(all.concerning(&queue.head.filter)));
+        }
+    }
+
+    pub(super) fn has_staged(&self, attempt: AttemptId) -> bool {
+        self.0.values().any(|queue| queue.staged.contains_key(&attempt))
+    }
+
     pub(crate) fn abort(&mut self, attempt: AttemptId) {
         for queue in self.0.values_mut() {
             queue.head.prepared.remove(&attempt);
+            queue.staged.remove(&attempt);
         }
     }
 
     /// Records a transaction for each feed, with the changes that concern it.
-    pub(super) fn commit(&mut self, time: Millis, attempt: Option<AttemptId>, mut all: Vec<Change>) {
+    pub(super) fn commit(
+        &mut self,
+        time: Millis,
+        attempt: Option<AttemptId>,
+        mut all: Vec<Change>,
+        rules: Rules,
+    ) {
         let mut queues = self.0.values_mut().peekable();
         while let Some(queue) = queues.next() {
             let is_last = queues.peek().is_none();
-            let mut changes = if is_last {
+            let concerns = |change: &Change| change.concerns(&queue.head.filter);
+            let changes = if is_last {
+                all.retain(concerns);
                 std::mem::take(&mut all)
             } else {
-                all.clone()
+                all.iter().filter(|change| concerns(change)).cloned().collect()
             };
-            changes.retain(|change| change.concerns(&queue.head.filter));
             match attempt {
                 Some(attempt) => {
                     let follows = queue.head.prepared.remove(&attempt).unwrap_or(0);
-                    queue.push(time, follows, What::Part(attempt, changes));
+                    let what = match queue.staged.remove(&attempt) {
+                        Some(ranked) => What::Parts(attempt, Arc::unwrap_or_clone(ranked)),
+                        None => What::Part(attempt, changes),
+                    };
+                    queue.push_commit(time, follows, what, rules);
                 }
                 None if changes.is_empty() => {}
-                None => queue.push(time, queue.head.end, What::Whole(changes)),
+                None => queue.push_commit(time, queue.head.end, What::Whole(changes), rules),
             }
         }
     }
@@ -292,7 +346,13 @@ impl Queues {
                 from += records.len() as u64;
                 (!records.is_empty()).then_some(Section::Records(feed, records))
             });
-            std::iter::once(Section::Head(Box::new(queue.head.clone()))).chain(pages)
+            let staged = queue
+                .staged
+                .iter()
+                .map(move |(&attempt, ranked)| Section::Staged(feed, attempt, Arc::clone(ranked)));
+            std::iter::once(Section::Head(Box::new(queue.head.clone())))
+                .chain(pages)
+                .chain(staged)
         })
     }
 
@@ -304,9 +364,17 @@ impl Queues {
                 let queue = Queue {
                     head,
                     records,
+                    staged: BTreeMap::new(),
                     bytes: 0,
                 };
                 self.0.insert(queue.head.filter.id, queue);
+            }
+            Section::Staged(feed, attempt, ranked) => {
+                let queue = self
+                    .0
+                    .get_mut(&feed)
+                    .ok_or("the snapshot holds changes that belong to no feed")?;
+                queue.staged.insert(attempt, ranked);
             }
             Section::Records(feed, records) => {
                 let fits = |queue: &&mut Queue| records.len() as u64 <= queue.first();
@@ -317,18 +385,5 @@ impl Queues {
             }
         }
         Ok(())
-    }
-}
-
-impl Change {
-    fn concerns(&self, filter: &Filter) -> bool {
-        let is_named = |arg: &Bytes| filter.database.is_none_or(|only| *arg == only.to_string());
-        match (&self.name, &*self.command) {
-            (Some(name), _) => filter.matches(self.database, name),
-            (None, "FLUSHDB") => filter.has_database(self.database),
-            (None, "SWAPDB") => self.args.iter().any(is_named),
-            (None, "FUNCTION DELETE" | "FUNCTION LOAD") => filter.key == super::replication_key(),
-            (None, _) => true,
-        }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::Key;
+use super::absent::AbsentKeys;
 use super::tracked::Tracked;
 use crate::commands::Need;
 use crate::notices::Notices;
@@ -32,6 +33,8 @@ pub struct WriteWatch {
     pub tracked: Tracked,
     /// Keyspace events.
     pub notices: Notices,
+    /// Absent keys under `WATCH`. Other writes count for them than for [`WriteWatch::note`].
+    pub(crate) absent: AbsentKeys,
     /// Only in a fork of the state (`fork.rs`).
     listed: Option<Listed>,
 }
@@ -79,6 +82,7 @@ impl WriteWatch {
     pub(crate) fn fork(&self) -> WriteWatch {
         WriteWatch {
             notices: self.notices.fork(),
+            absent: AbsentKeys::for_fork(),
             listed: Some(Listed::Keys(Vec::new())),
             ..WriteWatch::default()
         }
@@ -87,6 +91,7 @@ impl WriteWatch {
     /// Records the writes and messages of a fork.
     pub(crate) fn join(&mut self, fork: &mut WriteWatch) {
         self.notices.join(&mut fork.notices);
+        self.absent.join(&mut fork.absent);
         if mutant::is(Mutant::ForkHidesWrites) {
             return;
         }
@@ -102,6 +107,7 @@ impl WriteWatch {
     /// To be called when a snapshot has replaced the state.
     pub fn note_other_state(&mut self) {
         self.note_all();
+        self.absent.note_all();
         self.notices.forget_prepared();
     }
 

@@ -16,6 +16,15 @@ impl Overlay<'_> {
         self.touched.is_some()
     }
 
+    /// For a command that has set a key: if that has expired at once, it counts as created and deleted for `WATCH`. Adds no event.
+    pub(crate) fn note_if_gone(&mut self, key: &Bytes) {
+        if self.rules() >= crate::Rules::EXACT_WATCHES && self.before(key) == Before::Absent {
+            let touched = self.touched.take();
+            self.write(key, None);
+            self.touched = touched;
+        }
+    }
+
     /// Takes the writes that were recorded since the last call.
     pub(crate) fn take_touched(&mut self) -> Vec<Touched> {
         self.touched.as_mut().map(std::mem::take).unwrap_or_default()

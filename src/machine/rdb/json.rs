@@ -63,7 +63,7 @@ pub(super) fn load(r: &mut Reader<'_>) -> Result<Value, Refused> {
     r.budget.take(text.len())?;
     match Parsed::of(&text) {
         Ok(parsed) => Ok(parsed.value()),
-        Err(reply) if reply.is_over_limit() => Err(Refused::TooLarge(JSON_BYTES_MAX)),
+        Err(reply) if reply.resembles_limit() => Err(Refused::TooLarge(JSON_BYTES_MAX)),
         Err(_) => Err(Refused::Format),
     }
 }

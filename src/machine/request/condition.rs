@@ -1,10 +1,12 @@
 //! The conditions of requests. Logs and snapshots store them, so their variants and fields keep their order.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::Yield;
 use crate::values::ValueRef;
+use crate::{Segment, Yield};
 use quorate_base::{Micros, Millis};
 
 /// A condition for a request: that data has not changed since it was read, or that a lock or an entry of a stream is still held.
@@ -47,6 +49,15 @@ pub enum Condition {
     /// The key's value and expiry have this digest, without the fields that have expired. A request with [`Condition::At`] has it for a
     /// hash with fields that expire before that time, since the removal of each changes the version.
     Digest { key: Bytes, digest: u64 },
+    /// Always holds, and tells which commands belong to which client's transaction (`segments.rs`).
+    Segments(Vec<Segment>),
+    /// Always holds. The replies to these commands of a prepare are not stored (`unrecorded.rs`). Several ranges come in ascending order.
+    Unrecorded(Range<usize>),
+    /// Always holds, and marks the read of a `WATCH` (`shard/watching.rs`).
+    Watch,
+    /// Always holds. The leader has found that all [`Condition::Absent`] held when it got the request. If they alone fail, although their
+    /// keys are absent, the answer is `Moved` and not `Conflict` (`shard/watching.rs`).
+    Renewed,
 }
 
 impl Condition {
@@ -66,6 +77,7 @@ impl Condition {
                 ..
             } => delivery.weight(),
             Condition::Yield(Yield::Peak { key, .. }) => key.len(),
+            Condition::Segments(segments) => size_of_val(&segments[..]),
             _ => 0,
         };
         32 + self.key().map_or(0, Bytes::len) + more
@@ -86,6 +98,10 @@ impl Condition {
             | Condition::RepliesWithin(_)
             | Condition::Yield(_)
             | Condition::At(_)
+            | Condition::Segments(_)
+            | Condition::Watch
+            | Condition::Renewed
+            | Condition::Unrecorded(_)
             | Condition::AllowsOom => None,
         }
     }

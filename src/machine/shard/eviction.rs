@@ -34,6 +34,12 @@ impl Shard {
         self.keyspace.bytes()
     }
 
+    /// The part of [`Shard::bytes`] that counts against `maxmemory`: all but the backlog of Redis replicas, which has its own limit.
+    #[must_use]
+    pub fn used_memory(&self) -> u64 {
+        self.keyspace.bytes() - self.keyspace.backlog_bytes()
+    }
+
     /// The recorded uses of keys on this replica. Not part of the replicated state.
     pub fn access(&mut self) -> &mut Access {
         &mut self.keyspace.access
@@ -152,7 +158,10 @@ impl Shard {
             keys: keys.into_iter().map(|key| (key, None)).collect(),
         };
         let last_change = self.head.last_change();
+        // For a client that has watched them after their expiry, these keys stay as absent as they were.
+        let absent = std::mem::take(&mut self.keyspace.interest.absent);
         self.write(writes, version);
+        self.keyspace.interest.absent = absent;
         self.note_sweep(last_change);
         self.sweep_fields(EXPIRE_KEYS_MAX - expired, version);
     }

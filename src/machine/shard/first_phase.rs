@@ -8,6 +8,7 @@ use super::yielding::Yield;
 use super::{Applying, Intent, Shard};
 use crate::overlay::Overlay;
 use crate::request::{Body, Condition, No, Prepare, Request, Response, Ticket, Vote};
+use crate::unrecorded;
 use quorate_base::limits::{PARKED_MAX, PREPARED_MAX};
 use quorate_base::{AttemptId, Millis, Mutant, mutant};
 
@@ -110,6 +111,9 @@ impl Shard {
         };
         self.drop_expired_fields_of(&prepare.conditions, applying.version);
         if !self.may_prepare(&prepare.conditions) {
+            if self.needs_renewal(&prepare.conditions) {
+                return self.refuse(prepare, No::Moved);
+            }
             return self.refuse(prepare, No::Condition);
         }
         let left_out = applying.left_out(&prepare.commands, &prepare.conditions, self.keyspace.rules);
@@ -122,13 +126,16 @@ impl Shard {
         view.grants = self.keyspace.grants.within(applying.version);
         view.room = room;
         view.record(self.keyspace.interest.notices.collects());
-        let mut replies = match replies::of_buffered(&prepare.commands, &prepare.conditions, &mut view) {
-            Ok(replies) => replies,
+        let replies::Buffered {
+            mut replies,
+            published,
+            changes,
+        } = match replies::of_buffered(&prepare.commands, &prepare.conditions, &mut view) {
+            Ok(ran) => ran,
             Err(_) if defers(&view) => return self.refuse(prepare, No::Moved),
             Err(failed) => return self.refuse(prepare, No::Failed(failed)),
         };
         stamp(&prepare.commands, &mut replies, &view.writes, applying.version);
-        let notices = view.take_published();
         if let Some(failed) = failed(prepare.strict, &prepare.commands, &replies) {
             return self.refuse(prepare, No::Failed(failed));
         }
@@ -143,18 +150,21 @@ impl Shard {
             at: applying.index,
             scope: prepare.scope.detached(),
             writes: view.writes,
-            replies: replies.clone(),
+            replies: unrecorded::stored(&replies, &prepare.conditions),
             is_long_for_feeds: !self.keyspace.queues.is_empty()
                 && (prepare.is_long() || self.takes_long(&prepare.commands)),
         };
         self.keyspace.grants = grants;
         self.note_script_time(&prepare.conditions, applying.time);
         self.store(prepare.attempt, intent);
+        if let Some(changes) = changes {
+            self.keyspace.queues.stage(prepare.attempt, &changes);
+        }
         let rules = self.keyspace.rules;
         self.keyspace
             .interest
             .notices
-            .prepared(prepare.attempt, notices, rules);
+            .prepared(prepare.attempt, published, rules);
         Response::Vote(Vote::Yes(replies))
     }
 

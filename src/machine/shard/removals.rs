@@ -1,5 +1,5 @@
 //! Remembers when keys were last removed. A transaction that has read an absent key finds out with this whether the key existed in the
-//! meantime.
+//! meantime. It may also hear of other keys, which `watching.rs` makes up for.
 
 use std::collections::BTreeMap;
 

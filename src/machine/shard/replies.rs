@@ -12,10 +12,13 @@ use super::eviction::out_of_memory;
 use super::room::defers;
 use super::strict::Failed;
 use crate::commands::{Command, ReplySize, Touches};
+use crate::feed::{Before, RankedChanges};
 use crate::keyspace::Keyspace;
+use crate::notices::Publication;
 use crate::overlay::Overlay;
 use crate::request::Condition;
 use crate::rules::Rules;
+use crate::segments::{Rank, divide, segments_in};
 use quorate_base::limits::{
     BULK_BYTES_MAX, LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES, REPLIES_BYTES_MAX, SHARDS_MAX,
 };
@@ -90,7 +93,8 @@ pub(crate) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool)
             break;
         };
         bytes += weight;
-        let is_last = bytes >= PIPELINE_REPLIES_BYTES || reply.is_over_limit() || view.has_used_up_room();
+        let is_last =
+            bytes >= PIPELINE_REPLIES_BYTES || is_over_limit(&reply, view.rules()) || view.has_used_up_room();
         replies.push(reply);
         if is_last {
             break;
@@ -105,39 +109,74 @@ pub(super) fn of_all(commands: &[Command], view: &mut Overlay<'_>) -> Vec<Reply>
     commands.iter().map(run).collect()
 }
 
-/// Runs a transaction on a view that buffers its writes.
+/// What a request has produced besides its buffered writes.
+#[derive(Default)]
+pub(super) struct Buffered {
+    pub replies: Vec<Reply>,
+    pub published: Vec<(Rank, Vec<Publication>)>,
+    /// `None`: feeds take all writes for one transaction.
+    pub changes: Option<RankedChanges>,
+}
+
+/// Runs the transactions of a request on a view that buffers their writes.
 ///
 /// # Errors
-/// The replies are too large, or a command is beyond a limit, so the writes must be dropped.
+/// The replies are too large, a command is beyond a limit, or one of a strict segment has failed. The writes must be dropped then.
 pub(super) fn of_buffered(
     commands: &[Command],
     conditions: &[Condition],
     view: &mut Overlay<'_>,
-) -> Result<Vec<Reply>, Failed> {
+) -> Result<Buffered, Failed> {
+    let mut all = Buffered::default();
     if view.rules() < Rules::WHOLE_REPLIES {
-        return Ok(truncated(commands, view, false));
+        all.replies = truncated(commands, view, false);
+        all.published.push((Rank::MAX, view.take_published()));
+        return Ok(all);
     }
-    let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     let limits = conditions.iter().filter_map(|condition| match condition {
         Condition::RepliesWithin(most) => usize::try_from(*most).ok(),
         _ => None,
     });
-    let most = limits.fold(REPLIES_BYTES_MAX, usize::min);
-    for (at, command) in (0..).zip(commands) {
-        let mut reply = run_one(command, view, false);
-        bytes += reply.weight();
-        if bytes > most {
-            reply = Reply::too_large(most);
+    let (most, segments, mut bytes) = (
+        limits.fold(REPLIES_BYTES_MAX, usize::min),
+        segments_in(conditions),
+        0,
+    );
+    all.replies.reserve_exact(commands.len());
+    all.changes = RankedChanges::if_needed(commands, !segments.is_empty(), view);
+    for (segment, range) in divide(commands.len(), segments) {
+        let before = all
+            .changes
+            .is_some()
+            .then(|| Before::of(&commands[range.clone()], view));
+        for at in range {
+            let mut reply = run_one(&commands[at], view, false);
+            bytes += reply.weight();
+            if bytes > most {
+                reply = Reply::too_large(most);
+            }
+            if view.is_out_of_room() {
+                reply = out_of_memory();
+            }
+            let fails = segment.is_strict && reply.is_error() && !mutant::is(Mutant::SegmentsNeverStrict);
+            if fails || is_over_limit(&reply, view.rules()) || view.is_out_of_room() {
+                return Err(Failed { at: at as u32, reply });
+            }
+            all.replies.push(reply);
         }
-        if view.is_out_of_room() {
-            reply = out_of_memory();
+        if let Some((changes, before)) = all.changes.as_mut().zip(before) {
+            changes.add(segment.rank, &before, view);
         }
-        if reply.is_over_limit() || view.is_out_of_room() {
-            return Err(Failed { at, reply });
-        }
-        replies.push(reply);
+        all.published
+            .extend(Some((segment.rank, view.take_published())).filter(|(_, some)| !some.is_empty()));
     }
-    Ok(replies)
+    // A change of whole databases reaches all shards, so none of them tells the transactions apart then.
+    all.changes.take_if(|_| {
+        commands
+            .iter()
+            .any(|one| one.is_write() && !matches!(one.touches(), Touches::Keys(_)))
+    });
+    Ok(all)
 }
 
 /// The last element of a large vote under [`Rules::WHOLE_REPLIES`]; no command replies with it. It tells the coordinator to abort the
@@ -194,6 +233,15 @@ fn elements(view: &Overlay<'_>, key: &Bytes) -> usize {
     match view.writes.keys.get(key) {
         Some(written) => written.as_ref().map_or(0, |(value, _)| value.len()),
         None => view.kept(key).map_or(0, |object| object.value().len()),
+    }
+}
+
+/// Whether a limit has refused a command, so that those behind it must not run.
+fn is_over_limit(reply: &Reply, rules: Rules) -> bool {
+    if rules >= Rules::EXACT_LIMITS {
+        reply.is_over_limit()
+    } else {
+        reply.resembles_limit()
     }
 }
 

@@ -61,7 +61,7 @@ impl Shard {
                 .values()
                 .filter(|intent| self.head.time < intent.since + UNMEASURED_MS)
                 .flat_map(|intent| intent.writes.growths(&self.keyspace));
-            (self.bytes() + prepared.map(|(_, bytes)| bytes).sum::<u64>()).saturating_sub(budget.from)
+            (self.used_memory() + prepared.map(|(_, bytes)| bytes).sum::<u64>()).saturating_sub(budget.from)
         });
         let soft = if may_exceed() { u64::MAX } else { budget.room.soft };
         Room { soft, ..budget.room }.after(taken)

@@ -11,6 +11,7 @@ use crate::commands::Command;
 use crate::overlay::{Done, Overlay};
 use crate::request::{Condition, Mode, Refusal, Response};
 use crate::rules::Rules;
+use crate::segments::{Segment, segments_in};
 use quorate_base::{Mutant, mutant};
 
 impl Shard {
@@ -30,6 +31,9 @@ impl Shard {
         };
         self.drop_expired_fields_of(conditions, applying.version);
         if !self.may_run(conditions) {
+            if self.needs_renewal(conditions) {
+                return Response::Refused(Refusal::Moved);
+            }
             return Response::Conflict;
         }
         let (version, time, seed) = (applying.version, self.head.time, applying.seed);
@@ -43,7 +47,7 @@ impl Shard {
         self.note_script_time(conditions, applying.time);
         let publishes = self.keyspace.interest.notices.publishes();
         let is_bounded = self.keyspace.rules >= Rules::WHOLE_REPLIES;
-        if !self.may_roll_back(commands, mode, room) {
+        if !self.may_roll_back(commands, mode, room) && !self.tells_apart(segments_in(conditions)) {
             let mut view = Overlay::direct(&mut self.keyspace, version, time, seed);
             view.record(publishes);
             view.room = room;
@@ -63,25 +67,50 @@ impl Shard {
             }
             return Response::Replies(replies);
         }
-        let mut view = Overlay::new(&self.keyspace, time, seed);
+        self.run_buffered(commands, conditions, mode, room, applying)
+    }
+
+    fn run_buffered(
+        &mut self,
+        commands: &[Command],
+        conditions: &[Condition],
+        mode: Mode,
+        room: Room,
+        applying: &mut Applying,
+    ) -> Response {
+        let version = applying.version;
+        let mut view = Overlay::new(&self.keyspace, self.head.time, applying.seed);
         view.grants = self.keyspace.grants.within(version);
-        view.record(publishes);
+        view.record(self.keyspace.interest.notices.publishes());
         view.room = room;
-        let replies = match replies::of_buffered(commands, conditions, &mut view) {
-            Ok(replies) => replies,
+        let ran = match replies::of_buffered(commands, conditions, &mut view) {
+            Ok(ran) => ran,
             Err(_) if defers(&view) => return Response::Refused(Refusal::Moved),
             Err(failed) => return Response::Failed(failed),
         };
         applying.spend(&view);
-        let notices = view.take_published();
         let (writes, grants) = (view.writes, view.grants);
-        if let Some(failed) = failed(mode == Mode::Strict, commands, &replies) {
+        if let Some(failed) = failed(mode == Mode::Strict, commands, &ran.replies) {
             return Response::Failed(failed);
         }
         self.keyspace.grants = grants;
-        self.keyspace.interest.notices.tell(notices);
-        self.write(writes, version);
-        Response::Replies(replies)
+        self.keyspace
+            .interest
+            .notices
+            .tell(ran.published.into_iter().flat_map(|(_, some)| some).collect());
+        self.write_as(writes, version, version);
+        match ran.changes {
+            Some(changes) => self.keyspace.end_segments(changes),
+            None => self.keyspace.end_transaction(None, None),
+        }
+        Response::Replies(ran.replies)
+    }
+
+    /// Whether it matters where these segments end.
+    fn tells_apart(&self, segments: &[Segment]) -> bool {
+        segments
+            .iter()
+            .any(|segment| segment.is_strict || !self.keyspace.queues.is_empty())
     }
 
     /// Whether the commands have to write to a buffer.

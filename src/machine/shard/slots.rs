@@ -72,6 +72,10 @@ impl SlotState {
                 Condition::Given(_) => is_outdated,
                 Condition::Time(_)
                 | Condition::RepliesWithin(_)
+                | Condition::Segments(_)
+                | Condition::Watch
+                | Condition::Renewed
+                | Condition::Unrecorded(_)
                 | Condition::AllowsOom
                 | Condition::At(_)
                 | Condition::Yield(_) => false,
@@ -219,6 +223,7 @@ impl Shard {
     pub(super) fn note_moved(&mut self, version: u64) {
         self.head.note_write(version);
         self.keyspace.interest.note_all();
+        self.keyspace.interest.absent.note_all();
     }
 
     fn expect_slots(&mut self, id: u64, slots: SlotSet, term: u64) -> bool {

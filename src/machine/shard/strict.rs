@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::Command;
-use quorate_base::{Error, Mutant, Reply, mutant};
+use quorate_base::{Error, ErrorKind, Mutant, Reply, mutant};
 
 /// Why a strict transaction was rolled back: the first failed command of one shard.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ impl Failed {
     /// Whether the command failed because memory is full.
     #[must_use]
     pub fn for_memory(&self) -> bool {
-        matches!(&self.reply, Reply::Error(why) if why.starts_with("OOM "))
+        self.reply.error_kind() == Some(ErrorKind::OutOfMemory)
     }
 
     /// Tells the failure of a command from the refusal of the whole request.
@@ -29,7 +29,8 @@ impl Failed {
     pub fn of_command(self) -> Result<Failed, Error> {
         match &self.reply {
             _ if self.for_memory() => Err(Error::OutOfMemory),
-            Reply::Error(why) if self.reply.is_over_limit() => {
+            // The shard's rules aren't known here, and under older ones this fails a transaction that isn't strict.
+            Reply::Error(why) if self.reply.resembles_limit() => {
                 Err(Error::Invalid(why.trim_start_matches("ERR ").into()))
             }
             _ => Ok(self),

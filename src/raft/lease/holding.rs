@@ -183,6 +183,7 @@ impl Group {
     /// Asks the leader first. So no promises are given after its failure, and they don't delay the election.
     async fn acquire(&self, links: &Links) -> Option<Lease> {
         let (inner, shared) = (&self.inner, &self.inner.shared);
+        // Taken before any request, so that the lease ends before the promises however long their answers take.
         let (mut asked, mut clock) = ((inner.leases.uptime)(), inner.clocks.own());
         let encoded = inner.journal.with(inner.id.number(), |log| log.vote.clone())?;
         let vote: Vote = format::decode(&encoded).ok()?;
@@ -211,6 +212,7 @@ impl Group {
             } else {
                 told.index
             };
+            // The leader asks for no receipts up to this index, so reads must wait for these entries.
             shared.leases.holding.announce(vote, index);
             leader_time = Some(told.now);
         }
@@ -267,7 +269,7 @@ impl Group {
             if state.machine.rules() < Rules::READ_LEASES {
                 return None;
             }
-            if state.machine.takes_long([read]) {
+            if state.machine.takes_long([read]) || state.machine.needs_watches(read) {
                 return None;
             }
             shared.leases.holding.note_use();

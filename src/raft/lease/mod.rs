@@ -10,6 +10,28 @@
 //! The leader gets its own lease in the same way. Every node gives promises when it is asked, so nodes needn't agree on who may hold
 //! leases, and that can change at any time.
 //!
+//! # Why a read under a lease is linearizable
+//!
+//! The holder may answer from its applied state if no committed entry beyond that state changes the read's keys. It can't know which
+//! entries are committed, but it knows of all that may be:
+//!
+//! 1. **No other leader commits.** The lease rests on promises of a quorum that includes the leader. An election needs one of them to store
+//!    another vote, and its log store delays that until the promise has ended. Promises are only in memory, so a replica that restarts acts
+//!    as if it had just given one.
+//! 2. **This leader commits nothing that the holder hasn't heard of.** A commit needs a follower's acknowledgement. The leader holds that
+//!    back until each other holder has confirmed that the entry exists, or its lease has ended. Entries from before the grant are covered,
+//!    too, since the grant tells where the log ends.
+//! 3. **The holder treats all these entries as committed.** It answers only if it has the content of each one that it hasn't applied, and
+//!    none may change the keys. For example, with `SET a 1` received but not applied, it answers `GET b`, and leaves `GET a` to the leader.
+//!    It does the same with a read that meets a lock, or an expiry that isn't logged.
+//!
+//! A leader needs only the first step, and a current state. It must have applied an entry of its own term, and so all that earlier leaders
+//! have committed. It must also have applied every commit index that it has sent, since a follower may have shown those entries to a
+//! client.
+//!
+//! A lost message only ends a lease or delays a write: writes wait up to `PROMISE` for a holder that has failed. But unlike Raft itself,
+//! the argument depends on the speed of clocks, and on the group staying the same:
+//!
 //! - **Clocks.** The giver of a promise counts from when it is asked. The holder counts four fifths of that time from before it has asked,
 //!   by a clock that goes on during suspension. So each clock may run a tenth too fast or too slow.
 //! - **Members.** A lease rests on a quorum of the members by which it was acquired, and ends when they change. `members/known.rs` tells why

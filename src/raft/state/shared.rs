@@ -274,7 +274,7 @@ impl Shared {
     }
 
     fn add_up(&self, state: &mut State) {
-        let bytes = state.machine.as_shard().map_or(0, Shard::bytes);
+        let bytes = state.machine.as_shard().map_or(0, Shard::used_memory);
         if bytes != state.bytes {
             self.used.change(state.bytes, bytes);
             state.bytes = bytes;

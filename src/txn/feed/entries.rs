@@ -1,9 +1,11 @@
 //! The fields and ids of a feed's entries. `docs/messaging.md` describes them for users.
 
 use std::fmt::Write as _;
+use std::io::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 
 use quorate_base::Millis;
 use quorate_base::limits::FEED_ENTRY_BYTES;
@@ -14,7 +16,10 @@ use quorate_machine::values::stream::Id;
 /// The entries of one append.
 pub(super) struct Entries {
     format: Format,
-    pub all: Vec<(Id, Packed)>,
+    all: Vec<(Id, Packed)>,
+    /// The replication stream, whose entries may end anywhere, and the database that every replica has selected at its end.
+    stream: Vec<u8>,
+    selected: Option<u16>,
     pub last: Id,
     pub bytes: usize,
 }
@@ -25,18 +30,51 @@ impl Entries {
         Entries {
             format,
             all,
+            stream: Vec::new(),
+            selected: None,
             last,
             bytes,
         }
     }
 
     pub(super) fn add(&mut self, time: Millis, fields: Packed) {
-        match self.format {
-            Format::Json => (self.last.ms, self.last.seq) = (self.last.ms.max(time), self.last.seq + 1),
-            Format::Replication => self.last.seq += fields.items().last().map_or(0, <[u8]>::len) as u64,
-        }
         self.bytes += fields.bytes();
-        self.all.push((self.last, fields));
+        match self.format {
+            Format::Json => {
+                (self.last.ms, self.last.seq) = (self.last.ms.max(time), self.last.seq + 1);
+                self.all.push((self.last, fields));
+            }
+            Format::Replication => {
+                let bytes = fields.items().last().unwrap_or_default();
+                self.stream.extend_from_slice(bytes);
+                self.last.seq += bytes.len() as u64;
+                // The bytes may select a database, or be the mark at which a new replica begins.
+                self.selected = None;
+            }
+        }
+    }
+
+    pub(super) fn add_transaction(&mut self, time: Millis, changes: &[&Change]) {
+        if self.format == Format::Json {
+            for fields in encode(changes, self.format) {
+                self.add(time, fields);
+            }
+            return;
+        }
+        let before = self.stream.len();
+        push_resp(&mut self.stream, changes, &mut self.selected);
+        self.bytes += self.stream.len() - before;
+        self.last.seq += (self.stream.len() - before) as u64;
+    }
+
+    pub(super) fn finish(mut self) -> Vec<(Id, Packed)> {
+        let mut end = self.last;
+        end.seq -= self.stream.len() as u64;
+        for piece in self.stream.chunks(FEED_ENTRY_BYTES) {
+            end.seq += piece.len() as u64;
+            self.all.push((end, resp_entry(piece)));
+        }
+        self.all
     }
 
     pub(super) fn add_mark(&mut self, time: Millis) {
@@ -48,14 +86,19 @@ impl Entries {
     }
 }
 
+fn resp_entry(piece: &[u8]) -> Packed {
+    Packed::of(&[&b"resp"[..], piece])
+}
+
 /// The entries of a transaction: none without changes, several if it is oversized.
 pub(super) fn encode(changes: &[&Change], format: Format) -> Vec<Packed> {
     if changes.is_empty() {
         return Vec::new();
     }
     if format == Format::Replication {
-        let entry = |piece: &[u8]| Packed::of(&[&b"resp"[..], piece]);
-        return resp(changes).chunks(FEED_ENTRY_BYTES).map(entry).collect();
+        let mut bytes = Vec::new();
+        push_resp(&mut bytes, changes, &mut None);
+        return bytes.chunks(FEED_ENTRY_BYTES).map(resp_entry).collect();
     }
     let text = json(changes);
     if text.len() <= FEED_ENTRY_BYTES {
@@ -103,6 +146,12 @@ fn json(changes: &[&Change]) -> String {
 }
 
 fn push_json(text: &mut String, bytes: &[u8]) {
+    let is_plain = |byte: &u8| *byte >= b' ' && *byte != b'"' && *byte != b'\\';
+    if bytes.iter().all(is_plain)
+        && let Ok(plain) = std::str::from_utf8(bytes)
+    {
+        return text.extend(["\"", plain, "\""]);
+    }
     if let Ok(Ok(string)) = std::str::from_utf8(bytes).map(serde_json::to_string)
         // Control characters take six bytes each, and a bitmap has little else.
         && string.len() <= 2 * bytes.len() + 64
@@ -114,33 +163,36 @@ fn push_json(text: &mut String, bytes: &[u8]) {
     text.push_str(r#""}"#);
 }
 
-/// The changes as a Redis sends them to its replicas. Each transaction selects its database, so a replica can go on at any of them.
-fn resp(changes: &[&Change]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let mut push = |words: &[&[u8]]| {
-        bytes.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-        for word in words {
-            bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-            bytes.extend_from_slice(word);
-            bytes.extend_from_slice(b"\r\n");
-        }
-    };
-    let mut selected = None;
-    push(&[b"MULTI"]);
+/// Adds a transaction as a Redis sends it to its replicas, which have selected this database.
+fn push_resp(bytes: &mut Vec<u8>, changes: &[&Change], selected: &mut Option<u16>) {
+    // A merger of any release may have to go on with an oversized transaction, so all must encode that alike.
+    let is_bare = matches!(changes, [only] if only.weight() <= FEED_ENTRY_BYTES);
+    if !is_bare {
+        push_command(bytes, "MULTI", None, &[]);
+    }
     for change in changes {
         if selected.replace(change.database) != Some(change.database) {
-            push(&[b"SELECT", change.database.to_string().as_bytes()]);
+            push_command(bytes, "SELECT", None, &[change.database.to_string().into()]);
         }
-        let args = change.name.iter().chain(&change.args).map(|arg| &arg[..]);
-        push(
-            &change
-                .command
-                .split(' ')
-                .map(str::as_bytes)
-                .chain(args)
-                .collect::<Vec<_>>(),
-        );
+        push_command(bytes, &change.command, change.name.as_ref(), &change.args);
     }
-    push(&[b"EXEC"]);
-    bytes
+    if !is_bare {
+        push_command(bytes, "EXEC", None, &[]);
+    }
+}
+
+fn push_command(bytes: &mut Vec<u8>, command: &str, name: Option<&Bytes>, args: &[Bytes]) {
+    let args = name.into_iter().chain(args).map(|arg| &arg[..]);
+    let words = command.split(' ').map(str::as_bytes).chain(args);
+    push_length(bytes, b'*', words.clone().count());
+    for word in words {
+        push_length(bytes, b'$', word.len());
+        bytes.extend_from_slice(word);
+        bytes.extend_from_slice(b"\r\n");
+    }
+}
+
+fn push_length(bytes: &mut Vec<u8>, kind: u8, length: usize) {
+    // Writing to a vector can't fail.
+    let _ = write!(bytes, "{}{length}\r\n", char::from(kind));
 }

@@ -17,8 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use self::entries::{Entries, encode};
-use quorate_base::limits::{BATCH_BYTES_MAX, CAPTURED_BYTES_MAX};
+use quorate_base::limits::{BATCH_BYTES_MAX, CAPTURED_BYTES_MAX, FEED_PAGE_BYTES};
 use quorate_base::{AttemptId, Millis, Mutant, mutant};
+use quorate_machine::Rank;
 use quorate_machine::commands::Append;
 use quorate_machine::feed::{Change, Description, Format, Page, Progress, Record, What};
 use quorate_machine::values::Packed;
@@ -37,9 +38,9 @@ enum Joint {
 impl Joint {
     fn of(record: &Record) -> Option<Joint> {
         match record.what {
-            What::Part(attempt, _) => Some(Joint::Attempt(attempt)),
+            What::Part(attempt, _) | What::Parts(attempt, _) => Some(Joint::Attempt(attempt)),
             What::Cut { id, .. } => Some(Joint::Cut(id)),
-            What::Whole(_) | What::After { .. } => None,
+            What::Whole(_) | What::After { .. } | What::Piece(_) => None,
         }
     }
 }
@@ -53,6 +54,27 @@ struct Source {
     records: BTreeMap<u64, Arc<Record>>,
     /// The number of the first record that is not read.
     next: u64,
+    /// The number of the first piece whose record is not read yet, and the changes of the pieces since.
+    joining: Option<(u64, Vec<Change>)>,
+    /// For the records that came in pieces, the number of the first one. Pieces count as merged only together with their record.
+    first_pieces: BTreeMap<u64, u64>,
+}
+
+impl Source {
+    /// Keeps a piece. Returns any other record, with the changes of its pieces.
+    fn join(&mut self, number: u64, mut record: Arc<Record>) -> Option<Arc<Record>> {
+        if let What::Piece(piece) = &record.what {
+            piece.join(&mut self.joining.get_or_insert((number, Vec::new())).1);
+            return None;
+        }
+        if let Some((first, joined)) = self.joining.take()
+            && let Some(changes) = Arc::make_mut(&mut record).what.changes_mut()
+        {
+            *changes = joined;
+            self.first_pieces.insert(number, first);
+        }
+        Some(record)
+    }
 }
 
 /// Begun before the shards of a survey are asked, and told their first pages.
@@ -94,7 +116,9 @@ pub struct Merger {
     read: u64,
     /// Whether the records that were read are a state that the cluster had.
     is_quiet: bool,
-    /// The entries of the transaction in [`Progress::partial`].
+    /// The weight of the records that are read and not merged.
+    bytes: usize,
+    /// The entries of the commit in [`Progress::partial`].
     oversized: Vec<Packed>,
 }
 
@@ -103,8 +127,14 @@ impl Merger {
     pub fn new(description: &Description) -> Merger {
         let progress = description.feed.progress.clone();
         let sources = progress.shards.iter().map(|(&shard, merged)| {
-            let (records, next) = (BTreeMap::new(), merged.below);
-            (shard, Source { records, next })
+            let next = merged.below;
+            (
+                shard,
+                Source {
+                    next,
+                    ..Source::default()
+                },
+            )
         });
         Merger {
             feed: description.feed.filter.id,
@@ -116,6 +146,7 @@ impl Merger {
             joints: BTreeMap::new(),
             incomplete: BTreeSet::new(),
             read: 0,
+            bytes: 0,
             is_quiet: false,
             oversized: Vec::new(),
         }
@@ -131,6 +162,12 @@ impl Merger {
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.sources.values().map(|source| source.records.len()).sum()
+    }
+
+    /// Whether so much waits that [`Merger::append`] may take long.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.bytes >= FEED_PAGE_BYTES
     }
 
     /// Whether records wait for a survey.
@@ -159,6 +196,10 @@ impl Merger {
             if merged.contains(number) {
                 continue;
             }
+            let Some(record) = source.join(number, record) else {
+                continue;
+            };
+            self.bytes += record.weight();
             if let Some(joint) = Joint::of(&record) {
                 if !self.joints.contains_key(&joint) {
                     self.incomplete.insert(joint);
@@ -216,7 +257,12 @@ impl Merger {
         }
         let first_of =
             |(&shard, source): (_, &Source)| Some((source.records.first_key_value()?.1.time, shard));
-        let mut firsts: Vec<(Millis, u16)> = self.sources.iter().filter_map(first_of).collect();
+        let firsts = self.sources.iter().filter_map(first_of);
+        let (_, oldest) = firsts.clone().min()?;
+        if let Some(parts) = self.ready(oldest) {
+            return Some((oldest, parts));
+        }
+        let mut firsts: Vec<(Millis, u16)> = firsts.collect();
         firsts.sort_unstable();
         firsts
             .iter()
@@ -252,7 +298,7 @@ impl Merger {
             (self.progress.is_marked, has_merged) = (true, true);
         }
         self.last = entries.last;
-        (has_merged || self.progress.ended.is_some()).then(|| self.store(entries.all))
+        (has_merged || self.progress.ended.is_some()).then(|| self.store(entries.finish()))
     }
 
     /// An append without changes. It applies the feed's retention, and tells replicas that their connections work.
@@ -262,7 +308,7 @@ impl Merger {
             entries.add_mark(0);
         }
         self.last = entries.last;
-        self.store(entries.all)
+        self.store(entries.finish())
     }
 
     /// Lets the next append end the feed.
@@ -285,13 +331,14 @@ impl Merger {
         }
     }
 
-    /// Adds the entry of these records, or the next part of it.
+    /// Adds the entries of these records. Of a large commit, it adds only the next one.
     fn merge(&mut self, shard: u16, parts: &Parts, entries: &mut Entries) {
         let records = parts
             .iter()
             .map(|(shard, number)| Arc::clone(&self.sources[shard].records[number]));
         let records: Vec<Arc<Record>> = records.collect();
         let time = records.iter().map(|record| record.time).max().unwrap_or(0);
+        let weight = || records.iter().map(|record| record.weight()).sum::<usize>();
         match records[0].what {
             What::Cut { id, shards } if parts.len() == usize::from(shards) => {
                 entries.add_mark(time);
@@ -301,9 +348,18 @@ impl Merger {
                 self.progress.is_marked = true;
             }
             _ if self.progress.cuts.is_empty() => {}
+            _ if self.progress.partial.is_none() && weight() <= BATCH_BYTES_MAX => {
+                for changes in transactions_of(&records).values() {
+                    entries.add_transaction(time, changes);
+                    self.progress.is_marked = false;
+                }
+            }
             _ => {
                 if self.oversized.is_empty() {
-                    self.oversized = encode(&changes_of(&records), self.format);
+                    self.oversized = transactions_of(&records)
+                        .values()
+                        .flat_map(|changes| encode(changes, self.format))
+                        .collect();
                 }
                 let done = self.progress.partial.take().map_or(0, |(_, done)| done);
                 if let Some(fields) = self.oversized.get(done as usize) {
@@ -320,17 +376,33 @@ impl Merger {
         if let Some(joint) = Joint::of(&records[0]) {
             self.joints.remove(&joint);
         }
+        self.bytes -= weight();
         for (&shard, &number) in parts {
-            self.sources.entry(shard).or_default().records.remove(&number);
-            self.progress.shards.entry(shard).or_default().insert(number);
+            let source = self.sources.entry(shard).or_default();
+            source.records.remove(&number);
+            for merged in source.first_pieces.remove(&number).unwrap_or(number)..=number {
+                self.progress.shards.entry(shard).or_default().insert(merged);
+            }
         }
     }
 }
 
-/// The changes of a transaction. Each shard of a commit begins with the same changes of whole databases, which must happen only once.
-fn changes_of(records: &[Arc<Record>]) -> Vec<&Change> {
-    let mut all: Vec<&Change> = records[0].changes().iter().collect();
-    let others = records[1..].iter().flat_map(|record| record.changes());
-    all.extend(others.filter(|change| change.name.is_some()));
+/// The changes of each transaction of a commit.
+fn transactions_of(records: &[Arc<Record>]) -> BTreeMap<Rank, Vec<&Change>> {
+    let mut all: BTreeMap<Rank, Vec<&Change>> = BTreeMap::new();
+    for (part, record) in records.iter().enumerate() {
+        let ranks = match &record.what {
+            What::Parts(_, ranked) if !mutant::is(Mutant::FeedJoinsTransactions) => &ranked.ranks[..],
+            _ => &[],
+        };
+        for (at, change) in record.changes().iter().enumerate() {
+            // Each shard of a commit begins with the same changes of whole databases, which must happen only once.
+            if part == 0 || change.name.is_some() {
+                all.entry(ranks.get(at).copied().unwrap_or(Rank::MAX))
+                    .or_default()
+                    .push(change);
+            }
+        }
+    }
     all
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::{Job, Number};
-use crate::{Optimistic, Plan, Ran, Used, Work};
+use super::{Job, Number, Tried};
+use crate::{Execution, Gather, Optimistic, Plan, Ran, Transaction, Used, Work};
 use quorate_base::{GroupId, Mutant, Reply, RequestId, mutant};
 use quorate_machine::key_table::key_hash;
-use quorate_machine::{Command, Condition, Member, Touches};
+use quorate_machine::{Command, Condition, Failed, Member, Rank, Rules, Segment, Touches};
 
 /// Which replies of each shard belong to one part of a commit.
 type Share = Vec<(u16, Range<usize>)>;
@@ -35,31 +35,36 @@ pub struct Commit {
     pub coordinator: Option<GroupId>,
     own: Option<Number>,
     shares: Vec<Share>,
+    segments: BTreeMap<u16, Vec<Segment>>,
+    /// The number of clients' transactions so far.
+    ranks: Rank,
     /// The plan of the effects without its work, and how many commands precede those that ask for stamps.
     effects: Option<(Plan, usize)>,
 }
 
 impl Commit {
-    /// The commit of one request.
+    /// The commit of one request. The plan keeps only how to merge replies.
     #[must_use]
-    pub fn of(work: BTreeMap<u16, Work>) -> Commit {
-        Commit {
-            work,
-            ..Commit::default()
+    pub fn of(request: &Execution, plan: &mut Plan, rules: Rules) -> Commit {
+        let mut commit = Commit::default();
+        if request.is_pipeline {
+            commit.mark(plan, request.each_transaction());
         }
+        commit.mark_read(request, plan, rules);
+        commit.work = std::mem::take(&mut plan.work);
+        commit.with_segments(rules)
     }
 
     /// The commit of jobs that have plans. Each shard runs their commands in the order of the jobs. The plans keep only how to merge
     /// replies: if the commit fails, the jobs are planned again.
     #[must_use]
-    pub fn of_plans<'a>(jobs: impl Iterator<Item = &'a mut Job>) -> Commit {
+    pub fn of_plans<'a>(jobs: impl Iterator<Item = &'a mut Job>, rules: Rules) -> Commit {
         let mut commit = Commit::default();
         for job in jobs {
-            let mut work = job
-                .plan
-                .as_mut()
-                .map(|plan| std::mem::take(&mut plan.work))
-                .unwrap_or_default();
+            let plan = job.plan.get_or_insert_default();
+            commit.mark(plan, job.request.each_transaction());
+            commit.mark_read(&job.request, plan, rules);
+            let mut work = std::mem::take(&mut plan.work);
             if mutant::is(Mutant::WatchesLeftOut) {
                 for work in work.values_mut() {
                     work.conditions.clear();
@@ -67,26 +72,32 @@ impl Commit {
             }
             commit.add(work, job.number);
         }
-        commit
+        commit.with_segments(rules)
     }
 
     /// The commit of computed jobs. They have read what `touched` names, and `commands` repeat their effects. `plan` splits commands and
-    /// conditions by shard; `None` is returned if it can't.
+    /// conditions by shard; `None` is returned if it can't. `transactions` are from [`Scratch::transactions`](crate::Scratch::transactions).
     #[must_use]
     pub fn of_run(
         jobs: &[(&Job, &Ran)],
         mut commands: Vec<Command>,
+        transactions: &[Transaction],
         touched: &[Condition],
         used: &Used,
         plan: impl Fn(&[Command], &[Condition]) -> Option<Plan>,
     ) -> Option<Commit> {
         let mut commit = Commit::default();
+        // Messages and changes of whole databases don't tell which job they are of.
+        let has_other_effects = commands.iter().any(|command| {
+            matches!(command, Command::Publish { .. }) || !matches!(command.touches(), Touches::Keys(_))
+        });
         // Without an effect, a record matters only if another copy of the job may come.
-        let is_recorded = |number: &Number| {
-            number.is_clients || !commands.is_empty() && !mutant::is(Mutant::ForwardedUnnumbered)
+        let is_recorded = |number: &Number, ran: &Ran| {
+            let has_effect = has_other_effects || !ran.written.is_empty() && !commands.is_empty();
+            number.is_clients || has_effect && !mutant::is(Mutant::ForwardedUnnumbered)
         };
         for (job, ran) in jobs.iter().filter(|(_, ran)| ran.failed.is_none()) {
-            let Some(number) = job.number.filter(is_recorded) else {
+            let Some(number) = job.number.filter(|number| is_recorded(number, ran)) else {
                 continue;
             };
             let (key, replies) = (job.record_key(), ran.replies.clone());
@@ -102,9 +113,68 @@ impl Commit {
         let writes = commands.len();
         commands.extend(used.ask(!commit.members.is_empty()));
         let mut effects = plan(&commands, &commit.conditions)?;
+        commit.mark(&effects, transactions.iter().cloned());
         commit.add(std::mem::take(&mut effects.work), None);
         commit.effects = (commands.len() > writes).then_some((effects, writes));
-        Some(commit)
+        // There are no transactions under older rules.
+        Some(commit.with_segments(Rules::SEGMENTS))
+    }
+
+    /// Notes where the transactions of the plan that is added next will end on each shard.
+    fn mark(&mut self, plan: &Plan, transactions: impl Iterator<Item = Transaction>) {
+        for Transaction { commands, is_strict } in transactions {
+            let rank = self.ranks;
+            for (shard, at) in plan.gather[commands].iter().flat_map(Gather::places) {
+                let end = (self.work.get(&shard).map_or(0, |work| work.commands.len()) + at + 1) as u32;
+                let segments = self.segments.entry(shard).or_default();
+                match segments.last_mut() {
+                    Some(last) if last.rank == rank => last.end = last.end.max(end),
+                    _ => segments.push(Segment { rank, end, is_strict }),
+                }
+            }
+            self.ranks += 1;
+        }
+    }
+
+    /// Keeps the replies to the plan that is added next off the disk, if its request can simply run again when they are lost.
+    fn mark_read(&self, request: &Execution, plan: &mut Plan, rules: Rules) {
+        if rules < Rules::UNRECORDED_READS || request.id.is_some() || !request.only_reads() {
+            return;
+        }
+        for (shard, work) in &mut plan.work {
+            let first = self.work.get(shard).map_or(0, |all| all.commands.len());
+            let commands = first..first + work.commands.len();
+            work.conditions.push(Condition::Unrecorded(commands));
+        }
+    }
+
+    fn with_segments(mut self, rules: Rules) -> Commit {
+        if rules >= Rules::SEGMENTS {
+            for (shard, segments) in std::mem::take(&mut self.segments) {
+                self.work
+                    .entry(shard)
+                    .or_default()
+                    .conditions
+                    .push(Condition::Segments(segments));
+            }
+        }
+        self
+    }
+
+    /// What has become of each job of [`Commit::of_plans`] if a strict one has failed at this shard. Its error is not its answer yet, since
+    /// it may be due to the writes of earlier jobs, which are dropped.
+    #[must_use]
+    pub fn after_failure(&self, shard: u16, failed: &Failed) -> Vec<Tried> {
+        let has_failed =
+            |(of, range): &(u16, Range<usize>)| *of == shard && range.contains(&(failed.at as usize));
+        let tried = |share: &Share| {
+            if share.iter().any(has_failed) {
+                Tried::Unfinished
+            } else {
+                Tried::Skipped
+            }
+        };
+        self.shares.iter().map(tried).collect()
     }
 
     fn add(&mut self, work: BTreeMap<u16, Work>, number: Option<Number>) {

@@ -1,4 +1,6 @@
-//! A request in the scheduler ([`Job`]), and what becomes of it after each try.
+//! A request on its way to an answer ([`Job`]). Each turn of its loop is [`Job::classify`], an attempt, and [`Job::after`].
+//!
+//! A job is tried again only if its last attempt is known to have had no effect. An unknown outcome ends the loop, so no request runs twice.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -6,14 +8,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Lane, Needs, Shards};
-use crate::{Execution, Optimistic, Outcome, Plan};
+use crate::{Execution, Optimistic, Outcome, Plan, Ran, Route, Situation, classify, with_locks};
 use quorate_base::limits::OPTIMISTIC_TRIES_MAX;
 use quorate_base::{Error, GroupId, Mutant, RequestId, Result, mutant};
 use quorate_machine::key_table::key_hash;
-use quorate_machine::{Command, Condition};
+use quorate_machine::{Condition, Rules, unrecorded};
 
 /// After so many tries that failed because keys had changed or were moving, a job runs alone: the cause may be the key of another.
 const SHARED_TRIES_MAX: u32 = 12;
+/// A job with a plan leaves the batches after so many have failed because of strict jobs. Each failure removes only one of those.
+const SKIPS_MAX: u32 = 3;
 
 /// The number under which a job's outcome is recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,8 +42,12 @@ pub struct Job {
     pub is_alone: bool,
     /// Whether its transaction has the job's own number. That finds an earlier copy's outcome, but allows only one try.
     pub has_own_txn: bool,
-    /// Whether its writes cause keyspace events.
-    pub has_events: bool,
+    /// The route of its last attempt.
+    route: Option<Route>,
+    /// False after a commit has failed that its plan has shared with others.
+    may_merge: bool,
+    /// Whether it is a read of several shards whose keys have kept changing.
+    needs_locks: bool,
     /// Whether it needs all keys of all shards.
     pub needs_all: bool,
     /// Whether it runs on this node even if its keys have another home.
@@ -50,7 +58,7 @@ pub struct Job {
     pub timeouts: u32,
 }
 
-/// What one batch has made of a job.
+/// What one attempt has made of a job.
 #[derive(Debug, Clone)]
 pub enum Tried {
     /// The batch is committed.
@@ -68,6 +76,29 @@ pub enum Tried {
     Late(Error),
     /// The batch has ended with this error.
     Error(Error),
+}
+
+impl Tried {
+    /// The result of a plan that was attempted by itself.
+    #[must_use]
+    pub fn of_own(result: Result<Outcome>) -> Tried {
+        match result {
+            Ok(outcome) => Tried::Ended(outcome),
+            Err(error) if error.is_moved() || !error.is_definite() => Tried::Error(error),
+            Err(error) => Tried::Failed(error),
+        }
+    }
+
+    /// The result of a computed job whose batch is committed, or has this `unknown` outcome.
+    #[must_use]
+    pub fn of_run(ran: Ran, unknown: Option<&Error>) -> Tried {
+        match unknown {
+            None => Tried::Ended(Outcome::of(ran.replies, ran.failed)),
+            Some(error) if ran.failed.is_none() => Tried::Error(error.clone()),
+            // The commit has nothing of this job, but it may have failed only because of writes that never happen.
+            Some(_) => Tried::Skipped,
+        }
+    }
 }
 
 /// What the home of a job's keys has made of it.
@@ -93,8 +124,12 @@ pub enum Next {
     CheckConditions,
     /// As `Again`, when its keys have moved.
     AwaitMove,
-    /// Commit its plan as a transaction of its own.
-    Leave,
+}
+
+/// Whether a read was committed, but only the stored form of its replies has arrived (`machine/unrecorded.rs`).
+fn is_lost(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Replies(replies) if replies.first().is_some_and(unrecorded::is_placeholder))
+        && !mutant::is(Mutant::LostRepliesAnswered)
 }
 
 fn hash_of(what: &(impl Hash + ?Sized)) -> u64 {
@@ -105,22 +140,69 @@ fn hash_of(what: &(impl Hash + ?Sized)) -> u64 {
 
 impl Job {
     #[must_use]
-    pub fn new(request: Execution, plan: Option<Plan>, number: Option<Number>) -> Job {
-        let keys = Optimistic::keys(&request.commands);
+    pub fn new(request: Execution, number: Option<Number>) -> Job {
         Job {
-            // Commands on all keys name none.
-            is_alone: keys.is_none() && plan.is_none(),
-            needs_all: keys.is_none() && plan.is_some(),
-            keys: keys.unwrap_or_default(),
             request,
-            plan,
+            plan: None,
+            keys: Vec::new(),
             number,
+            is_alone: false,
             has_own_txn: false,
-            has_events: false,
+            route: None,
+            may_merge: true,
+            needs_locks: false,
+            needs_all: false,
             stays: false,
             conflicts: 0,
             timeouts: 0,
         }
+    }
+
+    /// A computed job at the home of its keys.
+    #[must_use]
+    pub fn forwarded(request: Execution, number: Number, keys: Vec<Bytes>) -> Job {
+        Job {
+            keys,
+            route: Some(Route::Compute { is_alone: false }),
+            stays: true,
+            ..Job::new(request, Some(number))
+        }
+    }
+
+    /// Whether it has been classified as computed.
+    #[must_use]
+    pub fn is_computed(&self) -> bool {
+        matches!(self.route, Some(Route::Compute { .. }))
+    }
+
+    /// Chooses the route of the next attempt, and makes its plan.
+    pub fn classify(&mut self, situation: &impl Situation) -> Route {
+        // It stays so, with the keys that it has found: the record of its number has another form than that of a plan.
+        if self.is_computed() {
+            return Route::Compute {
+                is_alone: self.is_alone,
+            };
+        }
+        self.plan = situation.plan(&self.request);
+        let mut route = classify(&self.request, self.plan.as_ref(), situation);
+        if route == Route::Snapshot && self.needs_locks {
+            route = with_locks(&self.request, situation);
+        }
+        if route == Route::Merge && !self.may_merge {
+            route = Route::Commit;
+        }
+        if matches!(route, Route::Merge | Route::Compute { .. }) {
+            // Commands on all keys name none.
+            let keys = Optimistic::keys(&self.request.commands);
+            self.needs_all = keys.is_none() && route == Route::Merge;
+            self.keys = keys.unwrap_or_default();
+        }
+        if let Route::Compute { is_alone } = route {
+            (self.plan, self.is_alone, self.conflicts) = (None, is_alone, 0);
+            self.has_own_txn = self.number.is_some() && situation.rules() < Rules::NUMBERED_BATCHES;
+            self.timeouts = u32::from(is_alone && !situation.are_led(&Vec::from_iter(&self.keys)));
+        }
+        *self.route.insert(route)
     }
 
     /// The key that the replies of a computed job are recorded with. It doesn't depend on what a run finds, so a retry has the same.
@@ -149,19 +231,11 @@ impl Job {
             .map(|key| key_hash(key))
             .chain(unknown)
             .filter(|_| !is_late);
-        // Conditions are checked before all commands of a commit, so they would miss the writes of earlier jobs. And messages of plans
-        // are published shard by shard, not in the order of the jobs.
-        let publishes = |command: &Command| self.has_events || matches!(command, Command::Publish { .. });
-        let is_ordered =
-            self.plan.is_some() && self.request.commands.iter().any(publishes) && !self.is_read();
-        let own = self
-            .keys
-            .iter()
-            .filter(|_| is_ordered && !mutant::is(Mutant::MergedMessagesUnordered));
         Needs {
             keys: keys.collect(),
             is_alone: self.is_alone || is_late && !self.request.conditions.is_empty(),
-            own: own.chain(watched.clone()).map(|key| key_hash(key)).collect(),
+            // Conditions are checked before all commands of a commit, so they would miss the writes of earlier jobs.
+            own: watched.clone().map(|key| key_hash(key)).collect(),
             lane: Lane {
                 is_computed: self.plan.is_none(),
                 is_blocking: self.request.is_blocking(),
@@ -169,20 +243,6 @@ impl Job {
                 shards,
             },
         }
-    }
-
-    /// Whether it is a read that takes locks ([`with_locks`](crate::with_locks)).
-    fn is_read(&self) -> bool {
-        self.plan.is_some() && self.request.only_reads()
-    }
-
-    /// What to do with a job with a plan whose keys are moving. A read may need no locks after the move.
-    #[must_use]
-    pub fn after_move(&self) -> Next {
-        if self.is_read() {
-            return Next::Answer(Err(Error::moved()));
-        }
-        Next::Leave
     }
 
     fn has_clients_number(&self) -> bool {
@@ -199,16 +259,17 @@ impl Job {
         Next::Answer(result)
     }
 
-    /// Decides how the job goes on after a batch. `is_overdue`: its deadline has passed.
+    /// Decides how the job goes on after an attempt. `is_overdue`: its deadline has passed.
     pub fn after(&mut self, tried: Tried, is_overdue: bool) -> Next {
+        if !self.is_computed() {
+            return self.after_plan(tried, is_overdue);
+        }
         if !matches!(tried, Tried::Late(_) | Tried::Error(_)) {
             self.timeouts = 0;
         }
         match tried {
             Tried::Ended(outcome) => self.ended(Ok(outcome)),
             Tried::Error(error) if !error.is_definite() => self.after_unknown(error),
-            Tried::Error(error) if error.is_moved() && self.plan.is_some() => self.after_move(),
-            _ if self.plan.is_some() => Next::Leave,
             Tried::Failed(error) => self.ended(Err(error)),
             Tried::Skipped => Next::Again,
             Tried::Unfinished if self.is_alone && is_overdue => self.give_up(),
@@ -227,8 +288,41 @@ impl Job {
         }
     }
 
+    fn after_plan(&mut self, tried: Tried, is_overdue: bool) -> Next {
+        match tried {
+            Tried::Ended(outcome) if is_lost(&outcome) && is_overdue => {
+                let why = "the replies to the read were lost between the nodes: send it again";
+                return Next::Answer(Err(Error::Unavailable(why.into())));
+            }
+            // By itself, since the replies of its batch may have been too large together.
+            Tried::Ended(outcome) if is_lost(&outcome) => self.may_merge = false,
+            // A transaction of its own has settled its number, so these are final.
+            Tried::Ended(outcome) => return Next::Answer(Ok(outcome)),
+            Tried::Failed(error) => return Next::Answer(Err(error)),
+            // A read has no effect, whether it was committed or not.
+            Tried::Error(Error::Unknown { why, .. }) if self.needs_locks && self.number.is_none() => {
+                return Next::Answer(Err(Error::Unavailable(why)));
+            }
+            Tried::Error(error) if !error.is_definite() => return self.after_unknown(error),
+            // A read may need no locks after the move. In a batch of writes, the keys may be another job's.
+            Tried::Error(error)
+                if error.is_moved() && (self.needs_locks || self.route != Some(Route::Merge)) =>
+            {
+                self.needs_locks = false;
+                self.conflicts += 1;
+                return Next::AwaitMove;
+            }
+            Tried::Changed if self.route == Some(Route::Snapshot) => self.needs_locks = true,
+            // Another job has made the batch fail, and leaves it.
+            Tried::Skipped if !is_overdue && self.conflicts < SKIPS_MAX => self.conflicts += 1,
+            // By itself, it fails only for reasons of its own.
+            _ => self.may_merge = false,
+        }
+        Next::Again
+    }
+
     fn after_unknown(&self, error: Error) -> Next {
-        if mutant::is(Mutant::UnknownJobsRunAgain) && self.plan.is_none() {
+        if mutant::is(Mutant::UnknownJobsRunAgain) && self.is_computed() {
             return Next::Again;
         }
         Next::Answer(Err(match (error, self.number) {

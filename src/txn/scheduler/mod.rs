@@ -7,9 +7,38 @@
 //!   └─────────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
+//! # Why batching is correct
+//!
+//! Clients must not be able to tell a batch from its jobs running one after another. The jobs of a batch were all sent before it began, and
+//! none gets its replies before the commit. So they are concurrent, and may all take effect at the commit, in the order of the batch.
+//!
+//! **Each job sees the jobs before it, and no others.** Jobs with plans are concatenated in the same order on every shard, and the commit
+//! is atomic. Computed jobs run in that order on values that were read before, perhaps stale and at different moments. Their commit has a
+//! condition for each value, so it succeeds only if all are current at once. Even a job that only reads or that fails has to wait for this,
+//! since it may have seen stale values, or writes of earlier jobs that never happen.
+//!
+//! **`WATCH` sees writes of the same batch.** Shards check all conditions before the first command. If `SET a 1` preceded a job that
+//! watches `a`, the check would miss it. So a job joins no batch that already has a key which it watches. A script may write keys that it
+//! doesn't name, so a computed job is checked again just before it runs (`Scratch::may_run`).
+//!
+//! **Jobs keep their boundaries.** The commit tells each shard where a client's transaction ends (`machine/segments.rs`), so feeds and
+//! events show the clients' transactions, not the batch.
+//!
+//! **No job runs twice.** A job is tried again only if its last attempt is known to have had no effect. A client may also send a copy
+//! through another node. So a numbered job is recorded by the coordinator that its number names, which refuses a batch with a number that
+//! it knows. A batch has one coordinator, so jobs whose numbers name different ones never share it.
+//!
+//! **One job's failure isn't another's.** If a shared commit is refused, the cause may be any of its jobs, so they run again, in the end
+//! alone. Even the error of a strict job with a plan isn't its answer yet: it may be due to earlier jobs' writes, which were dropped. Only
+//! an unknown outcome is passed on to all jobs in the commit.
+//!
+//! # What only affects speed
+//!
 //! Batches that run at the same time have no key in common, so those of one node don't make each other fail. A job that has to wait is not
-//! overtaken on its keys, except by jobs that join a batch which has these keys already. That only affects speed and fairness: the
-//! conditions of a commit decide whether it is valid.
+//! overtaken on its keys, except by jobs that join a batch which has these keys already. Nothing above relies on that. So keys can be
+//! hashes, and a slow batch can be released while it still runs.
+//!
+//! Not here: any order among the batches of different nodes. `cluster/execute/batches/` keeps those from starving each other.
 
 mod commit;
 mod job;
@@ -240,13 +269,16 @@ impl<T> Scheduler<T> {
         let mut owner = None;
         for &key in &needs.keys {
             match self.owner(key) {
+                // Its keys are in two batches, and it can join only one.
                 Some(batch) if *owner.get_or_insert(batch) != batch => return None,
+                // Otherwise a job with many keys might never find all of them free.
                 None if wanted.contains(&key) && !mutant::is(Mutant::WaitingJobsOvertaken) => return None,
                 _ => {}
             }
         }
         if let Some(owner) = owner {
             let is_taken = |&key: &u64| self.owner(key).is_some() && !mutant::is(Mutant::WatchersJoinWriters);
+            // An owner that is not forming runs already, so the job waits for its end.
             let at = forming.iter().position(|batch| batch.id == owner)?;
             let joins = forming[at].admits(needs) && !needs.own.iter().any(is_taken);
             forming[at].taken.shares_keys |= joins;

@@ -3,6 +3,7 @@
 
 mod across_nodes;
 mod hidden_writes;
+mod joined;
 mod json;
 mod messages;
 mod order;

@@ -1,4 +1,4 @@
-//! One try of a batch: runs its jobs if they are computed, and commits them together.
+//! One attempt of a job by itself, or of a batch, whose jobs are committed together.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,11 +6,11 @@ use std::rc::Rc;
 
 use quorate_base::Error;
 use quorate_base::events::Events;
-use quorate_machine::{Command, Condition, Decision, Held, Publication, Read, Seen};
-use quorate_txn::{Commit, Job, Outcome, Protocol, Ran, Scratch, Tried, Used};
+use quorate_machine::{Command, Condition, Decision, Held, Publication, Read, Rules, Seen};
+use quorate_txn::{Commit, Job, Outcome, Plan, Protocol, Ran, Route, Scratch, Transaction, Tried, Used};
 
 use super::World;
-use super::commits::{Replies, by_shard, unavailable};
+use super::commits::{Ended, Replies, by_shard, unavailable};
 use super::gateway::{Gateway, Ticket, recorded};
 use super::ops::{Op, key, number_of, plan, shard_of};
 
@@ -34,14 +34,32 @@ fn value_in(seen: Seen) -> (Held, Condition) {
     }
 }
 
-/// The results of a batch whose outcome is unknown. Its id says nothing about the jobs that are not in its commit.
-fn without_outcome(runs: Vec<Result<Ran, Tried>>, error: &Error) -> Vec<Tried> {
-    let tried = |run: Result<Ran, Tried>| match run {
-        Ok(Ran { failed: None, .. }) => Tried::Error(error.clone()),
-        Ok(_) => Tried::Skipped,
+/// The replies to a batch, or the result of all its jobs.
+fn replies_of(ended: Result<Ended, Error>) -> Result<Replies, Tried> {
+    match ended.map_err(Tried::Error)? {
+        Ended::Replies(replies) => Ok(replies),
+        Ended::Conflict => Err(Tried::Changed),
+        Ended::Failed(_, failed) => unreachable!("effects have failed with {failed:?}"),
+    }
+}
+
+fn tried_of(runs: Vec<Result<Ran, Tried>>, unknown: Option<&Error>) -> Vec<Tried> {
+    let tried = |run| match run {
+        Ok(ran) => Tried::of_run(ran, unknown),
         Err(tried) => tried,
     };
     runs.into_iter().map(tried).collect()
+}
+
+fn outcome_of(plan: &Plan, ended: Ended) -> Outcome {
+    match ended {
+        Ended::Replies(replies) => Outcome::Replies(plan.merge(&replies)),
+        Ended::Conflict => Outcome::Conflict,
+        Ended::Failed(shard, failed) => {
+            let at = plan.command_at(shard, failed.at as usize);
+            Outcome::Failed(at.expect("a command of the plan"), failed.reply)
+        }
+    }
 }
 
 impl World {
@@ -50,14 +68,13 @@ impl World {
     }
 
     pub async fn attempt(self: &Rc<Self>, gateway: &Gateway, all: &mut [Ticket]) -> Vec<Tried> {
-        let tried = match &*all {
-            [Ticket { job, .. }] if job.plan.is_some() => self
-                .commit_plan(gateway, job)
-                .await
-                .map(|outcome| vec![Tried::Ended(outcome)])
-                .map_err(Tried::Error),
-            [Ticket { job, .. }, ..] if job.plan.is_some() => self.merge(gateway, all).await,
-            _ => self.compute(gateway, all).await,
+        let is_computed = all[0].job.is_computed();
+        let tried = match all {
+            _ if is_computed => self.compute(gateway, all).await,
+            [one] => Ok(vec![
+                self.attempt_plan(gateway, &mut one.job, Route::Commit).await,
+            ]),
+            _ => self.merge(gateway, all).await,
         };
         let tried = tried.unwrap_or_else(|tried| vec![tried; all.len()]);
         for tried in &tried {
@@ -74,31 +91,62 @@ impl World {
         tried
     }
 
-    /// Commits a job's plan as a transaction of its own.
-    pub async fn commit_plan(self: &Rc<Self>, gateway: &Gateway, job: &Job) -> Result<Outcome, Error> {
-        let work = &job.plan.as_ref().expect("a job with a plan").work;
-        let committed = if job.number.is_none() && work.len() == 1 {
-            self.write(gateway, work).await
-        } else {
-            let number = job
-                .number
-                .unwrap_or_else(|| gateway.number(self.some_coordinator()));
-            self.transact(gateway, number, work, &[]).await
+    /// Sends a job to the shards of its plan, without others.
+    pub async fn attempt_plan(self: &Rc<Self>, gateway: &Gateway, job: &mut Job, route: Route) -> Tried {
+        let mut plan = job.plan.take().expect("a job with a plan");
+        let ended = match route {
+            _ if self.fault(self.profile.crash / 4) => Err(Error::moved()),
+            Route::Read | Route::Snapshot => match self.read_plan(&mut plan, route).await.transpose() {
+                Some(ended) => ended,
+                None => return Tried::Changed,
+            },
+            _ => {
+                let commit = Commit::of(&job.request, &mut plan, Rules::NEWEST);
+                let strict = job.request.is_all_or_nothing();
+                if route == Route::Write {
+                    self.write(gateway, &commit, strict).await
+                } else {
+                    let number = job
+                        .number
+                        .unwrap_or_else(|| gateway.number(self.some_coordinator()));
+                    self.transact(gateway, number, &commit, strict).await
+                }
+            }
         };
-        Ok(committed?.map_or(Outcome::Conflict, |replies| recorded(job, replies)))
+        Tried::of_own(ended.map(|ended| outcome_of(&plan, ended)))
+    }
+
+    /// Reads without locks. `None`: the keys have changed meanwhile. So short a run has few such changes, so some are made up.
+    async fn read_plan(self: &Rc<Self>, plan: &mut Plan, route: Route) -> Result<Option<Ended>, Error> {
+        let (work, is_snapshot) = (std::mem::take(&mut plan.work), route == Route::Snapshot);
+        let Some((replies, unchanged)) = self.read_each(work, is_snapshot).await? else {
+            return Ok(Some(Ended::Conflict));
+        };
+        if is_snapshot {
+            if self.chance(300) || !self.hold(&unchanged).await? {
+                return Ok(None);
+            }
+            self.count("snapshots read");
+        }
+        Ok(Some(Ended::Replies(replies)))
     }
 
     /// Commits jobs that have plans. An error is the result of all of them.
-    async fn merge(self: &Rc<Self>, gateway: &Gateway, all: &[Ticket]) -> Result<Vec<Tried>, Tried> {
-        // A gateway plans a job again if it leaves. Here it keeps its plan.
-        let mut jobs: Vec<Job> = all.iter().map(|ticket| ticket.job.clone()).collect();
-        let commit = Commit::of_plans(jobs.iter_mut());
-        let mut replies = self.commit(gateway, &commit, &all[0].job).await?;
-        self.count("merged batches");
-        let ended = |(at, ticket): (usize, &Ticket)| {
-            Tried::Ended(recorded(&ticket.job, commit.take_share(at, &mut replies)))
+    async fn merge(self: &Rc<Self>, gateway: &Gateway, all: &mut [Ticket]) -> Result<Vec<Tried>, Tried> {
+        let commit = Commit::of_plans(all.iter_mut().map(|ticket| &mut ticket.job), Rules::NEWEST);
+        let mut replies = match self.commit(gateway, &commit, &all[0].job).await {
+            Ok(Ended::Failed(shard, failed)) => {
+                self.count("batches with a strict failure");
+                return Ok(commit.after_failure(shard, &failed));
+            }
+            ended => replies_of(ended)?,
         };
-        Ok(all.iter().enumerate().map(ended).collect())
+        self.count("merged batches");
+        let plans = all.iter().filter_map(|ticket| ticket.job.plan.as_ref());
+        let ended = |(at, plan): (usize, &Plan)| {
+            Tried::Ended(Outcome::Replies(plan.merge(&commit.take_share(at, &mut replies))))
+        };
+        Ok(plans.enumerate().map(ended).collect())
     }
 
     async fn commit(
@@ -106,13 +154,13 @@ impl World {
         gateway: &Gateway,
         commit: &Commit,
         first: &Job,
-    ) -> Result<Replies, Tried> {
+    ) -> Result<Ended, Error> {
         if self.fault(self.profile.crash / 4) {
-            return Err(Tried::Error(if self.chance(500) {
+            return Err(if self.chance(500) {
                 Error::moved()
             } else {
                 Error::OutOfMemory
-            }));
+            });
         }
         let protocol = commit.protocol();
         self.count(match protocol {
@@ -122,16 +170,16 @@ impl World {
             Protocol::Shared(Some(_)) => "commits with members",
             Protocol::Own(..) => "commits under a job's number",
         });
-        let transact = |number| self.transact(gateway, number, &commit.work, &commit.members);
-        let committed = match protocol {
-            Protocol::Check => self.check(&commit.conditions).await,
-            Protocol::Write => self.write(gateway, &commit.work).await,
+        let transact = |number| self.transact(gateway, number, commit, false);
+        match protocol {
+            Protocol::Check if self.hold(&commit.conditions).await? => Ok(Ended::Replies(Replies::new())),
+            Protocol::Check => Ok(Ended::Conflict),
+            Protocol::Write => self.write(gateway, commit, false).await,
             Protocol::Shared(group) => {
                 transact(gateway.number(group.unwrap_or_else(|| self.some_coordinator()))).await
             }
             Protocol::Own(..) => transact(first.number.expect("the number of the only job")).await,
-        };
-        committed.map_err(Tried::Error)?.ok_or(Tried::Changed)
+        }
     }
 
     /// Reads, runs and commits computed jobs. An error is the result of all of them.
@@ -141,6 +189,9 @@ impl World {
         }
         let mut fetched = self.fetch_all(gateway, all).await?;
         let mut scratch = Scratch::of(self.spare.take().unwrap_or_default(), self.now(), false);
+        if self.profile.has_feed {
+            scratch.keep_apart();
+        }
         for (&n, (held, _)) in &fetched {
             scratch.hold(&key(n), held.clone());
         }
@@ -149,7 +200,7 @@ impl World {
             .map(|ticket| self.run_job(ticket, &mut scratch, &mut fetched))
             .collect();
         let touched: Vec<Condition> = fetched.into_values().map(|(_, condition)| condition).collect();
-        let (mut commands, published) = scratch.commit();
+        let ((mut commands, published), transactions) = (scratch.commit(), scratch.transactions());
         let used = Used::new(&touched, &commands, scratch.values(), shard_of);
         self.spare.set(
             scratch
@@ -165,14 +216,15 @@ impl World {
             .zip(&runs)
             .filter_map(|(ticket, run)| Some((&ticket.job, run.as_ref().ok()?)));
         let ran: Vec<(&Job, &Ran)> = ran.collect();
-        let commit = Commit::of_run(&ran, commands, &touched, &used, plan).expect("effects have a plan");
+        let commit = Commit::of_run(&ran, commands, &transactions, &touched, &used, plan)
+            .expect("effects have a plan");
         let committed = if ran.is_empty() {
             Ok(Replies::new())
         } else {
-            self.commit(gateway, &commit, ran[0].0).await
+            replies_of(self.commit(gateway, &commit, ran[0].0).await)
         };
         let mut replies = match committed {
-            Err(Tried::Error(error)) if !error.is_definite() => return Ok(without_outcome(runs, &error)),
+            Err(Tried::Error(error)) if !error.is_definite() => return Ok(tried_of(runs, Some(&error))),
             committed => committed?,
         };
         if let Protocol::Own(..) = commit.protocol() {
@@ -191,11 +243,7 @@ impl World {
             };
             gateway.recent.borrow_mut().insert(n, (stamped.held, condition));
         }
-        let ended = |ran: Ran| Tried::Ended(Outcome::of(ran.replies, ran.failed));
-        Ok(runs
-            .into_iter()
-            .map(|run| run.map_or_else(|tried| tried, ended))
-            .collect())
+        Ok(tried_of(runs, None))
     }
 
     /// The outcome of an earlier copy, for a job that is about to use its own number.
@@ -231,22 +279,49 @@ impl World {
         Ok(fetched)
     }
 
-    /// Runs a job after those before it. A key that a script finds is read from a replica, or else the job is unfinished.
+    /// Runs a job after those before it. A pipeline ends before a later transaction that fails or is unfinished.
     fn run_job(
         &self,
         ticket: &mut Ticket,
         scratch: &mut Scratch,
         fetched: &mut Fetched,
     ) -> Result<Ran, Tried> {
-        let Job { request, keys, .. } = &mut ticket.job;
-        if !scratch.may_run(&request.conditions) {
+        if !scratch.may_run(&ticket.job.request.conditions) {
             return Err(Tried::Skipped);
         }
         if self.fault(self.profile.crash / 4) {
             return Err(Tried::Failed(Error::Invalid("the script was killed".into())));
         }
-        let (effects, mut ops) = (RefCell::default(), ticket.ops.iter());
-        let ran = scratch.run(&request.commands, request.strict, 0, &effects, |_, view| {
+        let mut all = Ran::default();
+        let transactions: Vec<_> = ticket.job.request.each_transaction().collect();
+        for transaction in transactions {
+            match self.run_transaction(ticket, transaction, scratch, fetched) {
+                Some(ran) if ran.failed.is_none() => {
+                    all.replies.extend(ran.replies);
+                    all.written.extend(ran.written);
+                }
+                ran if all.replies.is_empty() => return ran.ok_or(Tried::Unfinished),
+                _ => {
+                    self.count("pipelines cut short");
+                    break;
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// A key that a script finds is read from a replica. `None` if that fails.
+    fn run_transaction(
+        &self,
+        ticket: &mut Ticket,
+        transaction: Transaction,
+        scratch: &mut Scratch,
+        fetched: &mut Fetched,
+    ) -> Option<Ran> {
+        let Transaction { commands, is_strict } = transaction;
+        let Job { request, keys, .. } = &mut ticket.job;
+        let (effects, mut ops) = (RefCell::default(), ticket.ops[commands.clone()].iter());
+        scratch.run(&request.commands[commands], is_strict, 0, &effects, |_, view| {
             ops.next()?.run(self.profile.keys as usize, &mut |op| {
                 if let Op::Append(n) = op
                     && !fetched.contains_key(&n)
@@ -266,7 +341,6 @@ impl World {
                 effects.borrow_mut().note(&command, &reply, view);
                 Some(reply)
             })
-        });
-        ran.ok_or(Tried::Unfinished)
+        })
     }
 }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use quorate_base::{Error, GroupId, Millis, RequestId, Result};
 use quorate_machine::{Body, Decision, Request, Response};
-use quorate_txn::{Execution, Job, Number, Outcome};
+use quorate_txn::{Execution, Job, Number, Outcome, Transaction};
 
 use super::commits::by_shard;
 use super::gateway::recorded;
@@ -50,16 +50,19 @@ impl World {
         self.clients.set(self.clients.get() - 1);
     }
 
-    fn some_ops(&self, is_strict: bool) -> Rc<[Op]> {
+    /// The commands of one transaction. Only the first one may fail.
+    fn some_ops(&self, is_strict: bool) -> Vec<Op> {
         let key = || self.below(self.profile.keys) as usize;
         let first = key();
-        let mut ops = vec![match self.below(4) {
-            _ if is_strict => Op::Fickle(first),
-            _ if !self.chance(self.profile.scripted) => Op::Append(first),
-            0 => Op::Look(first),
-            1 => Op::Fickle(first),
-            _ => Op::Find(first),
-        }];
+        let mut ops = match (self.chance(self.profile.scripted), self.below(4)) {
+            (false, _) if self.chance(if is_strict { 700 } else { 80 }) => {
+                vec![Op::Probe(first), Op::Append(first)]
+            }
+            (false, _) => vec![Op::Append(first)],
+            (true, 0) if !is_strict => vec![Op::Look(first)],
+            (true, 2..) if !is_strict => vec![Op::Find(first)],
+            (true, _) => vec![Op::Fickle(first)],
+        };
         for _ in 0..self.below(5).div_ceil(2) {
             ops.push(if self.chance(600) {
                 Op::Append(key())
@@ -70,12 +73,27 @@ impl World {
         if ops[0] != Op::Look(first) && self.chance(300) {
             ops.push(Op::Publish(first));
         }
-        ops.into()
+        ops
+    }
+
+    /// Makes `ops` the first transaction of a pipeline, and adds others. They publish nothing, so that a job has at most one message.
+    fn add_transactions(&self, ops: &mut Vec<Op>, is_strict: bool) -> Vec<Transaction> {
+        self.count("pipelines of transactions");
+        let commands = 0..ops.len();
+        let mut all = vec![Transaction { commands, is_strict }];
+        for _ in 0..=self.below(2) {
+            let (first, is_strict) = (ops.len(), self.chance(self.profile.strict));
+            let more = self.some_ops(is_strict).into_iter();
+            ops.extend(more.filter(|op| !matches!(op, Op::Publish(_))).take(2));
+            let commands = first..ops.len();
+            all.push(Transaction { commands, is_strict });
+        }
+        all
     }
 
     /// Draws a job, reads the key that it watches, and adds it to the history.
     async fn some_job(self: &Rc<Self>, number: Option<Number>) -> (Job, Rc<[Op]>, u8) {
-        let strict = self.chance(self.profile.scripted / 4);
+        let strict = self.chance(self.profile.strict);
         let (mut ops, mut watched, mut conditions) = (self.some_ops(strict), None, Vec::new());
         if number.is_none() && !strict && self.chance(100) {
             ops = [(); 3]
@@ -89,26 +107,42 @@ impl World {
             watched = Some((n, held.map_or(0, |(value, _)| text_in(&value).len())));
             conditions.push(condition);
         }
-        let mark = self
-            .history
+        let is_pipeline =
+            number.is_none() && watched.is_none() && self.chance(if strict { 250 } else { 500 });
+        let mut transactions = Vec::new();
+        if is_pipeline && (strict || self.chance(300)) {
+            transactions = self.add_transactions(&mut ops, strict);
+        }
+        let (ops, mark) = (Rc::<[Op]>::from(ops), self.history.borrow().next_mark());
+        // Not from the request, whose division into transactions is under test.
+        let whole = |commands| Transaction {
+            commands,
+            is_strict: strict,
+        };
+        let meant = match &transactions[..] {
+            [] if is_pipeline => (0..ops.len()).map(|at| whole(at..at + 1)).collect(),
+            [] => vec![whole(0..ops.len())],
+            all => all.to_vec(),
+        };
+        self.note(|| format!("job {mark} is {ops:?} in {meant:?}, watches {watched:?}, {number:?}"));
+        self.history
             .borrow_mut()
-            .begin(ops.clone(), strict, watched, number, self.unique());
-        self.note(|| format!("job {mark} is {ops:?}, strict: {strict}, watches {watched:?}, {number:?}"));
-        let is_pipeline = number.is_none() && watched.is_none() && !strict && self.chance(500);
+            .begin(ops.clone(), meant, watched, number, self.unique());
         let request = Execution {
             commands: ops.iter().map(|op| op.command(mark)).collect(),
             conditions,
             id: number.map(|number| (number.id, number.below)),
             exec: !is_pipeline,
-            strict,
-            shards: None,
+            strict: strict && !is_pipeline,
             is_pipeline,
+            transactions,
+            ..Execution::default()
         };
         let plan = plan(&request.commands, &request.conditions);
-        if is_pipeline && plan.as_ref().is_some_and(|plan| plan.work.len() > 1) {
+        if is_pipeline && plan.is_some_and(|plan| plan.work.len() > 1) {
             self.count("pipelines over shards");
         }
-        (Job::new(request, plan, number), ops, mark)
+        (Job::new(request, number), ops, mark)
     }
 
     /// Sends a copy of a job to some gateway. The slot gets whether its answer is final.

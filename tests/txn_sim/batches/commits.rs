@@ -1,13 +1,13 @@
-//! How a gateway commits work, and settles numbers, like `src/cluster/execute/transact.rs` and `unanswered.rs`.
+//! How a gateway reads, commits work, and settles numbers, like `src/cluster/execute/shards/writer.rs` and `unanswered.rs`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quorate_base::{Error, GroupId, Reply, RequestId, Result};
 use quorate_machine::{
-    Body, Condition, Decide, Decision, Member, Mode, Read, Request, Response, Seen, scope_of,
+    Body, Condition, Decide, Decision, Failed, Mode, Read, Request, Response, Seen, scope_of,
 };
-use quorate_txn::{Answer, Number, Part, Txn, Work};
+use quorate_txn::{Answer, Commit, Number, Part, Txn, Work};
 
 use super::gateway::Gateway;
 use super::ops::plan;
@@ -15,8 +15,14 @@ use super::{ANSWER_MS, COORDINATORS, World};
 
 /// The replies of each shard.
 pub type Replies = BTreeMap<u16, Vec<Reply>>;
-/// The end of a commit. `Ok(None)`: a condition didn't hold.
-pub type Committed = Result<Option<Replies>>;
+
+/// What the shards have made of a read or a commit.
+pub enum Ended {
+    Replies(Replies),
+    Conflict,
+    /// A command of a strict transaction has failed at this shard.
+    Failed(u16, Failed),
+}
 
 pub fn with_watermark(body: Body, below: u64) -> Request {
     Request {
@@ -59,31 +65,47 @@ impl World {
     }
 
     /// Whether the conditions hold. They have all held before, so then they have held at one moment.
-    pub async fn check(self: &Rc<Self>, conditions: &[Condition]) -> Committed {
-        for (shard, Work { commands, conditions }) in plan(&[], conditions).unwrap_or_default().work {
+    pub async fn hold(self: &Rc<Self>, conditions: &[Condition]) -> Result<bool> {
+        let work = plan(&[], conditions).unwrap_or_default().work;
+        Ok(self.read_each(work, false).await?.is_some())
+    }
+
+    /// Reads one shard after another. With `versions`, also returns the conditions that the keys are unchanged. `None`: a conflict.
+    pub async fn read_each(
+        self: &Rc<Self>,
+        work: BTreeMap<u16, Work>,
+        versions: bool,
+    ) -> Result<Option<(Replies, Vec<Condition>)>> {
+        let (mut all, mut unchanged) = (Replies::new(), Vec::new());
+        for (shard, Work { commands, conditions }) in work {
             let read = Read::Run {
                 commands,
                 conditions,
                 seed: 0,
-                versions: false,
+                versions,
                 misses: false,
             };
-            if self.read(shard, &read).await.ok_or_else(unavailable)? == Seen::Conflict {
-                return Ok(None);
+            match self.read(shard, &read).await.ok_or_else(unavailable)? {
+                Seen::Run { replies, touched, .. } => {
+                    all.insert(shard, replies);
+                    unchanged.extend(touched);
+                }
+                Seen::Conflict => return Ok(None),
+                other => unreachable!("a read is answered with {other:?}"),
             }
         }
-        Ok(Some(Replies::new()))
+        Ok(Some((all, unchanged)))
     }
 
     /// Commits the work of a single shard as one log entry.
-    pub async fn write(self: &Rc<Self>, gateway: &Gateway, work: &BTreeMap<u16, Work>) -> Committed {
-        let (&shard, work) = work.first_key_value().expect("one shard has work");
+    pub async fn write(self: &Rc<Self>, gateway: &Gateway, commit: &Commit, strict: bool) -> Result<Ended> {
+        let (&shard, work) = commit.work.first_key_value().expect("one shard has work");
         let (Work { commands, conditions }, group) = (work.clone(), GroupId::Shard(shard));
         let (Number { id, below, .. }, deadline) = (gateway.number(group), self.now() + self.profile.timeout);
         let body = Body::Run {
             commands,
             conditions,
-            mode: Mode::Together,
+            mode: if strict { Mode::Strict } else { Mode::Together },
         };
         let request = Request {
             id: Some(id),
@@ -97,8 +119,9 @@ impl World {
             .ok_or_else(|| unknown(id))?;
         gateway.finish(id);
         match response {
-            Response::Replies(replies) => Ok(Some([(shard, replies)].into())),
-            Response::Conflict => Ok(None),
+            Response::Replies(replies) => Ok(Ended::Replies([(shard, replies)].into())),
+            Response::Conflict => Ok(Ended::Conflict),
+            Response::Failed(failed) => Ok(Ended::Failed(shard, failed)),
             other => Err(Error::Retry(format!("{other:?}"))),
         }
     }
@@ -108,9 +131,9 @@ impl World {
         self: &Rc<Self>,
         gateway: &Gateway,
         number: Number,
-        work: &BTreeMap<u16, Work>,
-        members: &[Member],
-    ) -> Committed {
+        commit: &Commit,
+        strict: bool,
+    ) -> Result<Ended> {
         let part = |(&shard, work): (&u16, &Work)| Part {
             shard: GroupId::Shard(shard),
             scope: scope_of(&work.commands, &work.conditions),
@@ -122,9 +145,9 @@ impl World {
             below: number.below,
             started: self.now(),
             deadline: self.now() + self.profile.timeout,
-            parts: work.iter().map(part).collect(),
-            strict: false,
-            members: members.to_vec(),
+            parts: commit.work.iter().map(part).collect(),
+            strict,
+            members: commit.members.clone(),
         };
         if self.leader(number.coordinator).is_none() && self.chance(300) {
             gateway.finish(number.id);
@@ -145,10 +168,12 @@ impl World {
             _ => self.settle(number).await?,
         };
         gateway.finish(number.id);
-        if replies.is_none() && answer != Some(Answer::Conflict) {
-            return Err(Error::Aborted("the transaction was aborted".into()));
+        match (replies, answer) {
+            (Some(replies), _) => Ok(Ended::Replies(replies)),
+            (None, Some(Answer::Conflict)) => Ok(Ended::Conflict),
+            (None, Some(Answer::Failed(GroupId::Shard(shard), failed))) => Ok(Ended::Failed(shard, failed)),
+            (None, _) => Err(Error::Aborted("the transaction was aborted".into())),
         }
-        Ok(replies)
     }
 
     /// Logs an abort under a number. Returns the recorded replies if it is committed instead.

@@ -7,14 +7,14 @@ use std::rc::Rc;
 use quorate_base::{Error, GroupId, Millis, RequestId, Result};
 use quorate_machine::{Condition, Held, Rules};
 use quorate_txn::{
-    BatchId, Execution, Forwarded, Job, Next, Number, Optimistic, Outcome, Route, Scheduler, Situation,
-    Tried, classify, with_locks,
+    BatchId, Execution, Forwarded, Job, Next, Number, Optimistic, Outcome, Plan, Route, Scheduler, Situation,
+    Tried,
 };
 
 use super::super::checks::check;
 use super::commits::Replies;
 use super::groups::place_of;
-use super::ops::{Op, number_of, shard_of};
+use super::ops::{Op, number_of, plan, shard_of};
 use super::tasks::{Process, Slot};
 use super::{ANSWER_MS, HEALING_MS, World};
 
@@ -131,12 +131,16 @@ impl Situation for Known<'_> {
         self.0.chance(self.0.profile.scripted / 3)
     }
 
-    fn is_tracked(&self) -> bool {
-        self.0.chance(30)
+    fn plan(&self, request: &Execution) -> Option<Plan> {
+        plan(&request.commands, &request.conditions)
+    }
+
+    fn has_events(&self) -> bool {
+        false
     }
 
     fn has_feeds(&self) -> bool {
-        false
+        self.0.profile.has_feed
     }
 
     /// The scheduler would lose its trust for the rest of so short a run, so it is mostly not asked.
@@ -147,7 +151,8 @@ impl Situation for Known<'_> {
 
 /// The outcome of a job, from the replies that are recorded under its number.
 pub fn recorded(job: &Job, mut replies: Replies) -> Outcome {
-    Outcome::Replies(match &job.plan {
+    let plan = plan(&job.request.commands, &job.request.conditions);
+    Outcome::Replies(match plan.filter(|_| !job.is_computed()) {
         Some(plan) => plan.merge(&replies),
         None => Optimistic::replies(replies.remove(&shard_of(&job.record_key())).unwrap_or_default()),
     })
@@ -158,7 +163,7 @@ impl World {
         self.gateways.borrow()[self.below(self.profile.gateways) as usize].clone()
     }
 
-    /// Executes a client's request.
+    /// The loop of a client's request: classify, attempt, decide what follows.
     pub async fn serve(
         self: &Rc<Self>,
         gateway: &Rc<Gateway>,
@@ -175,70 +180,68 @@ impl World {
             deadline,
         };
         gateway.jobs.set(gateway.jobs.get() + 1);
-        let (request, known) = (&ticket.job.request, Known(self, gateway));
-        let mut next = match classify(request, ticket.job.plan.as_ref(), &known) {
-            Route::Merge => Next::Again,
-            // All reads take locks here.
-            Route::Snapshot if with_locks(request, &known) == Route::Merge => {
-                self.count("reads scheduled");
-                Next::Again
-            }
-            Route::Read | Route::Snapshot | Route::Write | Route::Commit => Next::Leave,
-            Route::Compute { is_alone } => {
-                (ticket.job.plan, ticket.job.is_alone) = (None, is_alone);
-                Next::Again
+        let result = loop {
+            let route = ticket.job.classify(&Known(self, gateway));
+            let job = &ticket.job;
+            let may_leave = route == (Route::Compute { is_alone: false })
+                && !job.stays
+                && job.request.transactions.is_empty();
+            let next = if may_leave && self.chance(self.profile.forwarded) {
+                self.forward(gateway, &mut ticket).await
+            } else {
+                self.try_here(gateway, &mut ticket, route).await
+            };
+            match next {
+                Next::Answer(result) => break result,
+                Next::Settle(result) => break self.settle_failed(&ticket.job, result).await,
+                _ => {}
             }
         };
-        loop {
-            let Job {
-                plan,
-                is_alone,
-                stays,
-                ..
-            } = &ticket.job;
-            let may_leave = next == Next::Again && plan.is_none() && !is_alone && !stays;
-            next = match next {
-                Next::Answer(result) => {
-                    gateway.jobs.set(gateway.jobs.get() - 1);
-                    return result;
-                }
-                _ if may_leave && self.chance(self.profile.forwarded) => {
-                    self.forward(gateway, &mut ticket).await
-                }
-                next => self.go_on(gateway, &mut ticket, next).await,
-            };
-        }
+        gateway.jobs.set(gateway.jobs.get() - 1);
+        result
     }
 
-    async fn go_on(self: &Rc<Self>, gateway: &Rc<Gateway>, ticket: &mut Ticket, next: Next) -> Next {
-        self.note(|| format!("gateway {}, job {}: {next:?}", gateway.name, ticket.mark));
-        let job = &ticket.job;
-        match next {
-            Next::AwaitMove if self.now() > ticket.deadline => Next::Answer(Err(Error::moved())),
-            Next::Again | Next::AwaitMove => {
-                let tried;
+    /// Makes one attempt, and does what has to precede the next one.
+    async fn try_here(self: &Rc<Self>, gateway: &Rc<Gateway>, ticket: &mut Ticket, route: Route) -> Next {
+        if route == Route::Merge && ticket.job.request.only_reads() {
+            self.count("reads scheduled");
+        }
+        let tried;
+        match route {
+            Route::Merge | Route::Compute { .. } => {
                 (*ticket, tried) = self.schedule(gateway, ticket.clone()).await;
-                self.note(|| format!("gateway {}, job {}: {tried:?}", gateway.name, ticket.mark));
-                ticket.job.after(tried, self.now() > ticket.deadline)
             }
-            Next::CheckConditions => match self.check(&job.request.conditions).await {
-                Ok(held) => {
-                    gateway.scheduler.borrow_mut().note_watches(held.is_some());
-                    held.map_or_else(|| job.ended(Ok(Outcome::Conflict)), |_| Next::Again)
+            _ => tried = self.attempt_plan(gateway, &mut ticket.job, route).await,
+        }
+        self.note(|| {
+            format!(
+                "gateway {}, job {}, {route:?}: {tried:?}",
+                gateway.name, ticket.mark
+            )
+        });
+        let (job, is_overdue) = (&mut ticket.job, self.now() > ticket.deadline);
+        match job.after(tried, is_overdue) {
+            Next::AwaitMove if is_overdue => Next::Answer(Err(Error::moved())),
+            Next::CheckConditions => match self.hold(&job.request.conditions).await {
+                Ok(holds) => {
+                    gateway.scheduler.borrow_mut().note_watches(holds);
+                    if holds {
+                        Next::Again
+                    } else {
+                        job.ended(Ok(Outcome::Conflict))
+                    }
                 }
                 Err(error) => Next::Answer(Err(error)),
             },
-            Next::Leave => Next::Answer(self.commit_plan(gateway, job).await),
-            Next::Settle(result) => {
-                self.count("numbers settled");
-                Next::Answer(match self.settle(job.number.expect("a client's number")).await {
-                    Ok(None) => result,
-                    Ok(Some(replies)) => Ok(recorded(job, replies)),
-                    Err(error) => Err(error),
-                })
-            }
-            Next::Answer(_) | Next::LookUp => unreachable!("the caller deals with {next:?}"),
+            next => next,
         }
+    }
+
+    /// Makes a result without an effect final, unless another copy of the job is committed.
+    async fn settle_failed(self: &Rc<Self>, job: &Job, result: Result<Outcome>) -> Result<Outcome> {
+        self.count("numbers settled");
+        let replies = self.settle(job.number.expect("a client's number")).await?;
+        replies.map_or(result, |replies| Ok(recorded(job, replies)))
     }
 
     /// Sends a job to another gateway as its home.
@@ -255,7 +258,7 @@ impl World {
                 gateway.name, ticket.mark, home.name
             )
         });
-        copy.job.number = Some(number);
+        copy.job = Job::forwarded(copy.job.request, number, copy.job.keys);
         let answer = slot.clone();
         self.send(move |world| {
             copy.order = world.unique();
@@ -263,7 +266,8 @@ impl World {
                 home.jobs.set(home.jobs.get() + 1);
                 let mut next = Next::Again;
                 while copy.job.at_home(&next).is_none() {
-                    next = world.go_on(&home, &mut copy, next).await;
+                    let route = copy.job.classify(&Known(&world, &home));
+                    next = world.try_here(&home, &mut copy, route).await;
                 }
                 world.reply(answer, copy.job.at_home(&next));
                 home.jobs.set(home.jobs.get() - 1);

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use quorate_base::{AttemptId, GroupId, Millis};
 use quorate_machine::{
-    Batch, Body, Machine, Origin, Read, ReadOutcome, Refusal, Request, Response, Seen, Ticket, Vote,
+    Batch, Body, Machine, Origin, Read, ReadOutcome, Refusal, Request, Response, Seen, Shard, Ticket, Vote,
 };
 
 use super::super::log::thawed;
@@ -50,9 +50,15 @@ impl Group {
         self.machine = thawed(&self.machine, usize::MAX);
     }
 
+    pub fn has_prepared(&self) -> bool {
+        self.machine
+            .as_shard()
+            .is_some_and(|shard| shard.prepared().next().is_some())
+    }
+
     pub fn is_idle(&self) -> bool {
         match &self.machine {
-            Machine::Shard(shard) => shard.prepared().next().is_none() && shard.parked() == 0,
+            Machine::Shard(shard) => !self.has_prepared() && shard.parked() == 0,
             Machine::Coordinator(log) => log.staged().is_empty() && log.unretired().is_empty(),
         }
     }
@@ -118,7 +124,7 @@ impl World {
         }
     }
 
-    fn apply(self: &Rc<Self>, id: GroupId, request: Request, slot: Slot<Response>) {
+    pub fn apply(self: &Rc<Self>, id: GroupId, request: Request, slot: Slot<Response>) {
         if !self.is_led(id) {
             return;
         }
@@ -197,11 +203,14 @@ impl World {
     pub fn values(&self) -> Values {
         let value = |n| {
             let group = self.group(GroupId::Shard(shard_of(&key(n))));
-            let object = group.machine.as_shard()?.keyspace().get(&key(n))?;
-            Some(text_in(&object.value().to_value()).to_vec())
+            value_at(group.machine.as_shard().expect("a shard's log"), n)
         };
-        (0..self.profile.keys as usize)
-            .map(|n| value(n).unwrap_or_default())
-            .collect()
+        (0..self.profile.keys as usize).map(value).collect()
     }
+}
+
+/// The value of the key with this number. Empty if the shard doesn't have it.
+pub fn value_at(shard: &Shard, n: usize) -> Vec<u8> {
+    let stored = shard.keyspace().get(&key(n));
+    stored.map_or_else(Vec::new, |it| text_in(&it.value().to_value()).to_vec())
 }

@@ -5,6 +5,8 @@
 //! | outcomes | all copies of a job have the same replies; a job that was refused has no effect, and one that is said to be committed has |
 //! | strict serializability | in some order that agrees with real time, a model gives the same replies and final values, and watches hold |
 //! | conflicts | a job gets a conflict only if its watched key was written |
+//! | failures | a strict job fails only because of its own writes, or of committed ones |
+//! | feed | each transaction that has written is exactly one entry, behind those of its pipeline and of the jobs that it depends on |
 //! | messages | the message of each job with an effect is published once, in the order of the writes to each key; no other is |
 //!
 //! A client sends its next job after the answer to the one before, so real time includes the order of a connection.
@@ -13,10 +15,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quorate_base::{AttemptId, Error, GroupId, Reply, Result};
-use quorate_machine::ChannelMessage;
-use quorate_txn::{Number, Outcome};
+use quorate_machine::{ChannelMessage, RankedMessages, in_commit_order};
+use quorate_txn::{Number, Outcome, Transaction};
 
 use super::super::checks::check;
+use super::feed::{Written, written};
 use super::ops::{Op, Values, length_in};
 
 const SERIAL: &str = "strict serializability";
@@ -32,7 +35,7 @@ pub fn is_final(result: &Result<Outcome>) -> bool {
 struct Record {
     mark: u8,
     ops: Rc<[Op]>,
-    is_strict: bool,
+    transactions: Vec<Transaction>,
     /// A key, and its length when it was watched.
     watched: Option<(usize, usize)>,
     number: Option<Number>,
@@ -49,12 +52,12 @@ struct Record {
 #[derive(Default)]
 pub struct Messages {
     /// What came with the votes of each attempt. `None`: it is published.
-    voted: BTreeMap<AttemptId, Option<BTreeMap<GroupId, Vec<ChannelMessage>>>>,
+    voted: BTreeMap<AttemptId, Option<BTreeMap<GroupId, RankedMessages>>>,
     marks: Vec<u8>,
 }
 
 impl Messages {
-    pub fn vote(&mut self, attempt: AttemptId, shard: GroupId, messages: Vec<ChannelMessage>) {
+    pub fn vote(&mut self, attempt: AttemptId, shard: GroupId, messages: RankedMessages) {
         if !messages.is_empty()
             && let Some(voted) = self.voted.entry(attempt).or_insert(Some(BTreeMap::new()))
         {
@@ -62,13 +65,10 @@ impl Messages {
         }
     }
 
-    /// To be called before a participant commits. The first one finds the messages published, by the order of their shards.
+    /// To be called before a participant commits. The first one finds the messages published.
     pub fn commit(&mut self, attempt: AttemptId) {
         let voted = self.voted.get_mut(&attempt).and_then(Option::take);
-        voted
-            .into_iter()
-            .flat_map(BTreeMap::into_values)
-            .for_each(|messages| self.publish(messages));
+        self.publish(in_commit_order(voted.unwrap_or_default().into_values()));
     }
 
     pub fn publish(&mut self, messages: Vec<ChannelMessage>) {
@@ -84,20 +84,24 @@ pub struct History {
 }
 
 impl History {
-    /// Adds a job, and returns its mark.
+    pub fn next_mark(&self) -> u8 {
+        FIRST_MARK + self.records.len() as u8
+    }
+
+    /// Adds the job with the next mark.
     pub fn begin(
         &mut self,
         ops: Rc<[Op]>,
-        is_strict: bool,
+        transactions: Vec<Transaction>,
         watched: Option<(usize, usize)>,
         number: Option<Number>,
         began: u64,
-    ) -> u8 {
-        let mark = FIRST_MARK + self.records.len() as u8;
+    ) {
+        let mark = self.next_mark();
         self.records.push(Record {
             mark,
             ops,
-            is_strict,
+            transactions,
             watched,
             number,
             began,
@@ -105,7 +109,6 @@ impl History {
             is_confirmed: false,
             answer: None,
         });
-        mark
     }
 
     pub fn add_copy(&mut self, mark: u8) -> u32 {
@@ -143,41 +146,65 @@ impl History {
         }
     }
 
-    pub fn judge(&self, values: &Values) {
+    /// `feed` has the entries of the feed, if there is one.
+    pub fn judge(&self, values: &Values, feed: Option<&[Written]>) {
         for record in &self.records {
             let has_written = record.has_written(values);
             let is_refused = record.copies == 0 || record.answer.is_some() && record.replies().is_none();
             check(!(is_refused && has_written), "outcomes", || {
                 format!("{record:?} has written to {values:?}")
             });
-            let only_reads = record.ops.iter().all(|op| matches!(op, Op::Get(_) | Op::Look(_)));
+            // A pipeline may end after its first transaction.
+            let only_reads = !record.writes_in(&record.transactions[0]);
             check(
                 !record.is_confirmed || has_written || only_reads,
                 "outcomes",
                 || format!("{record:?} has not written to {values:?}"),
             );
-            if let Some((Ok(Outcome::Conflict), answered)) = record.answer {
-                let writer = record.watched.and_then(|(n, length)| values[n].get(length));
-                let had_begun = |mark: &u8| self.records[usize::from(mark - FIRST_MARK)].began < answered;
-                check(writer.is_some_and(had_begun), "conflicts", || {
-                    format!("{record:?} had none in {values:?}")
-                });
-            }
+            self.check_cause(record, values);
         }
         let mut model = vec![Vec::new(); values.len()];
-        for record in self.serial_order(values) {
-            record.replay(&mut model);
-        }
+        let order = self.serial_order(values).into_iter();
+        let jobs: Vec<_> = order
+            .map(|record| (record, record.replay(&mut model, values)))
+            .collect();
         check(model == *values, SERIAL, || {
             format!("the values are {values:?} instead of {model:?}")
         });
         self.check_messages(values);
+        if let Some(feed) = feed {
+            check_feed(feed, &jobs, values);
+        }
+    }
+
+    /// Checks that a conflict, or the failure of a probe, has a write as its cause.
+    fn check_cause(&self, record: &Record, values: &Values) {
+        let Some((Ok(outcome), answered)) = &record.answer else {
+            return;
+        };
+        let had_begun = |mark: &u8| self.records[usize::from(mark - FIRST_MARK)].began < *answered;
+        let was_longer = |(n, length): (usize, usize)| values[n].get(length).is_some_and(had_begun);
+        let why = || format!("{record:?} has no cause in {values:?}");
+        if *outcome == Outcome::Conflict {
+            check(record.watched.is_some_and(was_longer), "conflicts", why);
+        } else if let Outcome::Failed(at, _) = *outcome
+            && let Op::Probe(n) = record.ops[at]
+        {
+            let is_strict = |one: &Transaction| one.is_strict && one.commands.contains(&at);
+            let has_value = was_longer((n, 0)) || record.ops[..at].contains(&Op::Append(n));
+            check(
+                has_value && record.transactions.iter().any(is_strict),
+                "failures",
+                why,
+            );
+        }
     }
 
     fn check_messages(&self, values: &Values) {
         let marks = &self.messages.marks;
         for record in &self.records {
-            let is_due = record.has_written(values) && matches!(record.ops.last(), Some(Op::Publish(_)));
+            let is_due =
+                record.has_written(values) && record.ops.iter().any(|op| matches!(op, Op::Publish(_)));
             let (first, last) = span_of(record.mark, marks).unwrap_or_default();
             check(last - first == usize::from(is_due), "messages", || {
                 format!("{marks:?} are published for {record:?}")
@@ -201,14 +228,9 @@ impl History {
             .map(|record| (record, record.spans(values)))
             .collect();
         let precedes = |(one, its): &(&Record, Vec<Span>), (other, others): &(&Record, Vec<Span>)| {
-            let is_before = |a: &Span| {
-                others
-                    .iter()
-                    .any(|b| a.key == b.key && a.to <= b.from && a.from < b.to)
-            };
             let had_ended =
                 one.outcome().is_some() && one.answer.as_ref().is_some_and(|(_, at)| *at < other.began);
-            one.mark != other.mark && (had_ended || its.iter().any(is_before))
+            one.mark != other.mark && (had_ended || is_before(its, others))
         };
         let mut order = Vec::new();
         while !left.is_empty() {
@@ -232,6 +254,35 @@ struct Span {
     to: usize,
 }
 
+/// Whether one job has used a key before another one, and at least one of them has written it.
+fn is_before(one: &[Span], other: &[Span]) -> bool {
+    let precedes = |a: &Span, b: &Span| a.key == b.key && a.to <= b.from && a.from < b.to;
+    one.iter().any(|a| other.iter().any(|b| precedes(a, b)))
+}
+
+/// Compares the entries of a feed with what the transactions of each job have written. The jobs are in a serial order.
+fn check_feed(feed: &[Written], jobs: &[(&Record, Vec<Written>)], values: &Values) {
+    let (mut earlier, mut count) = (Vec::<(Vec<Span>, usize)>::new(), 0);
+    for (record, entries) in jobs.iter().filter(|(_, entries)| !entries.is_empty()) {
+        let at = feed.windows(entries.len()).position(|some| some == &entries[..]);
+        check(at.is_some(), "feed", || {
+            format!("{feed:?} lacks the entries {entries:?} of {record:?}")
+        });
+        let (spans, at) = (record.spans(values), at.unwrap_or(0));
+        let overtakes = earlier
+            .iter()
+            .any(|(its, place)| at < *place && is_before(its, &spans));
+        check(!overtakes, "feed", || {
+            format!("{record:?} is too early in {feed:?}")
+        });
+        earlier.push((spans, at));
+        count += entries.len();
+    }
+    check(feed.len() == count, "feed", || {
+        format!("{count} transactions have written, but the entries are {feed:?}")
+    });
+}
+
 /// Where the first of these marks is, and where the last one ends.
 fn span_of(mark: u8, marks: &[u8]) -> Option<(usize, usize)> {
     let is_it = |other: &u8| *other == mark;
@@ -243,10 +294,19 @@ impl Record {
         values.iter().any(|value| value.contains(&self.mark))
     }
 
-    /// The outcome, if the client was told that the commands have run.
+    fn writes_in(&self, transaction: &Transaction) -> bool {
+        self.ops[transaction.commands.clone()]
+            .iter()
+            .any(|op| op.writes())
+    }
+
+    /// The outcome, if it tells on which values the commands have run.
     fn outcome(&self) -> Option<&Outcome> {
-        let outcome = self.answer.as_ref()?.0.as_ref().ok()?;
-        (*outcome != Outcome::Conflict).then_some(outcome)
+        match self.answer.as_ref()?.0.as_ref().ok()? {
+            Outcome::Conflict => None,
+            Outcome::Failed(at, _) if matches!(self.ops[*at], Op::Probe(_)) => None,
+            outcome => Some(outcome),
+        }
     }
 
     fn replies(&self) -> Option<&[Reply]> {
@@ -280,34 +340,50 @@ impl Record {
         (0..values.len()).filter_map(span).collect()
     }
 
-    /// Runs the job on the model, and compares the outcome with the one that the client was told.
-    fn replay(&self, model: &mut Values) {
+    /// Runs the job on the model, and compares the outcome with the one that the client was told. Returns what each transaction has written.
+    fn replay(&self, model: &mut Values, values: &Values) -> Vec<Written> {
         let holds = self.watched.is_none_or(|(n, length)| model[n].len() == length);
         check(holds, SERIAL, || {
             format!("{self:?} has run on {model:?} despite its watch")
         });
-        let (before, keys) = (model.clone(), model.len());
-        let mut call = |op| {
-            Some(match op {
-                Op::Append(n) => {
-                    model[n].push(self.mark);
-                    Reply::Int(model[n].len().try_into().ok()?)
-                }
-                Op::Get(n) if model[n].is_empty() => Reply::Nil,
-                Op::Get(n) => Reply::Bulk(model[n].clone().into()),
-                _ => Reply::ok(),
-            })
-        };
-        let replies: Vec<Reply> = self.ops.iter().filter_map(|op| op.run(keys, &mut call)).collect();
-        let failed = (self.is_strict && replies[0].is_error()).then(|| (0, replies[0].clone()));
-        if failed.is_some() {
-            model.clone_from(&before);
+        let marks_in = |all: &Values| all.iter().flatten().filter(|mark| **mark == self.mark).count();
+        let (mut replies, mut failed, mut entries) = (Vec::new(), None, Vec::new());
+        for transaction in &self.transactions {
+            let (first, keys) = (transaction.commands.start, model.len());
+            // Only the final values tell where a pipeline with an unknown outcome was cut short.
+            let may_end = first > 0 && (transaction.is_strict || matches!(self.ops[first], Op::Find(_)));
+            if may_end && marks_in(model) == marks_in(values) {
+                break;
+            }
+            let (before, ops) = (model.clone(), self.ops[transaction.commands.clone()].iter());
+            replies.extend(ops.filter_map(|op| op.run(keys, &mut |op| Some(self.call(op, model)))));
+            if transaction.is_strict && replies[first].is_error() {
+                (*model, failed) = (before, Some((first, replies[first].clone())));
+                break;
+            }
+            entries.extend(self.writes_in(transaction).then(|| written(&before, model)));
         }
         let expected = Outcome::of(replies, failed);
         check(
             self.outcome().is_none_or(|told| *told == expected),
             SERIAL,
-            || format!("{self:?} should have had {expected:?} after {before:?}"),
+            || format!("{self:?} should have had {expected:?}, and left {model:?}"),
         );
+        entries
+    }
+
+    /// Runs a command that is no script on the model.
+    fn call(&self, op: Op, model: &mut Values) -> Reply {
+        match op {
+            Op::Append(n) => {
+                model[n].push(self.mark);
+                Reply::Int(model[n].len().try_into().expect("a length"))
+            }
+            Op::Get(n) if model[n].is_empty() => Reply::Nil,
+            Op::Get(n) => Reply::Bulk(model[n].clone().into()),
+            Op::Probe(n) if model[n].is_empty() => Reply::Int(0),
+            Op::Probe(_) => Reply::wrong_type(),
+            _ => Reply::ok(),
+        }
     }
 }

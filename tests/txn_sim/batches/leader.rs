@@ -124,7 +124,7 @@ impl World {
     }
 
     /// Sends a request once, and ignores the answer.
-    fn tell(self: &Rc<Self>, group: GroupId, body: Body) {
+    pub fn tell(self: &Rc<Self>, group: GroupId, body: Body) {
         self.propose(group, &Request::anonymous(body), &self.tasks.slot());
     }
 

@@ -3,17 +3,19 @@
 //! ```text
 //!  clients.rs ─▶ gateway.rs ─a batch─▶ attempt.rs ─▶ commits.rs ─▶ leader.rs ─▶ groups.rs
 //!      │           └─ forwards jobs to another gateway
-//!      └─ what was asked and answered ─▶ history.rs ◀─ the final values, and the messages that were published
+//!      └─ what was asked and answered ─▶ history.rs ◀─ the final values, the published messages, and the entries of feed.rs
 //! ```
 //!
-//! Each party is a task in simulated time (`tasks.rs`). The gateways imitate `src/cluster/execute`. Messages are lost, duplicated, delayed
-//! and reordered; gateways and leaders die; groups are silent for a while, or restart from their snapshots.
+//! Each party is a task in simulated time (`tasks.rs`). The gateways take their decisions from `Job`, `Tried` and `Commit`, and replace
+//! the waiting and sending of `src/cluster/execute`. Messages are lost, duplicated, delayed and reordered; gateways, leaders and mergers
+//! die; groups are silent for a while, or restart from their snapshots.
 //!
 //! Not covered: expiry, removals, commands on all keys, moves of slots, older rules, and clocks that disagree.
 
 mod attempt;
 mod clients;
 mod commits;
+mod feed;
 mod gateway;
 mod groups;
 mod history;
@@ -28,6 +30,7 @@ use std::rc::Rc;
 use quorate_base::{GroupId, Millis};
 use quorate_machine::keyspace::Keyspace;
 
+use self::feed::Feed;
 use self::gateway::Gateway;
 use self::groups::Group;
 use self::history::History;
@@ -57,11 +60,13 @@ struct Profile {
     delay: u64,
     /// The rate of each kind of crash, in every 10 ms.
     crash: u64,
-    /// The rates of jobs that have a client's number, that watch a key, that have a script, and that are forwarded.
+    /// The rates of jobs that have a client's number, that watch a key, that have a script, that are strict, and that are forwarded.
     numbered: u64,
     watching: u64,
     scripted: u64,
+    strict: u64,
     forwarded: u64,
+    has_feed: bool,
     /// How long a scheduler may wait before it starts batches.
     linger: Millis,
     /// How long a transaction may take. A job may take three times as long.
@@ -84,7 +89,9 @@ impl Profile {
             numbered: any(&[0, 250, 600, 1000]),
             watching: any(&[0, 200, 500]),
             scripted: any(&[0, 0, 400, 800, 1000]),
+            strict: any(&[0, 150, 350]),
             forwarded: any(&[0, 200, 700]),
+            has_feed: any(&[0, 0, 0, 0, 1]) == 1,
             linger: any(&[3, 10, 20]),
             timeout: any(&[40, 100, 200]),
             calm: any(&[100, 300, 600]),
@@ -115,6 +122,7 @@ struct World {
     leaders: RefCell<[Option<Rc<Leader>>; COORDINATORS as usize]>,
     gateways: RefCell<Vec<Rc<Gateway>>>,
     history: RefCell<History>,
+    feed: RefCell<Option<Feed>>,
     /// The number of clients that have not finished.
     clients: Cell<u64>,
     counter: Cell<u64>,
@@ -139,6 +147,7 @@ pub fn run(seed: u64, traced: bool) -> Result<(Stats, Vec<String>), Failure> {
         leaders: RefCell::default(),
         gateways: RefCell::default(),
         history: RefCell::default(),
+        feed: RefCell::default(),
         clients: Cell::new(0),
         counter: Cell::new(0),
         spare: Cell::default(),
@@ -160,6 +169,8 @@ impl World {
         let gateways = (0..self.profile.gateways).map(|_| Gateway::new(self.unique()));
         self.gateways.replace(gateways.collect());
         (0..COORDINATORS).for_each(|n| self.elect(n));
+        self.feed
+            .replace(self.profile.has_feed.then(|| self.begin_feed()));
         self.clients.set(self.profile.clients);
         for _ in 0..self.profile.clients {
             self.spawn(&self.outside, async |world| world.client().await);
@@ -169,6 +180,7 @@ impl World {
                 world.tasks.sleep(10).await;
                 world.disturb();
                 world.tick_leaders();
+                world.merge_feed();
                 (0..SHARDS).for_each(|shard| world.recover(GroupId::Shard(shard)));
             }
         });
@@ -187,7 +199,8 @@ impl World {
                 "rest: late messages have left something unfinished"
             );
         }
-        self.history.borrow().judge(&self.values());
+        let entries = self.feed.take().map(|feed| self.read_feed(feed));
+        self.history.borrow().judge(&self.values(), entries.as_deref());
     }
 
     fn is_at_rest(&self) -> bool {
@@ -211,7 +224,18 @@ impl World {
         let some_group = || self.groups[self.below(self.groups.len() as u64) as usize].borrow_mut();
         if self.fault(crash * 2) {
             self.count("restarts");
-            some_group().restart();
+            // A shard captures the changes of a batch at its prepare, so they must outlast a restart.
+            match self
+                .groups
+                .iter()
+                .find(|group| self.profile.has_feed && group.borrow().has_prepared() && self.chance(700))
+            {
+                Some(group) => {
+                    self.count("restarts with prepared changes");
+                    group.borrow_mut().restart();
+                }
+                None => some_group().restart(),
+            }
         }
         if self.fault(crash / 2) {
             self.count("silences");

@@ -10,6 +10,7 @@ use quorate_machine::{ChannelMessage, Command, Condition};
 use quorate_txn::Plan;
 
 use super::SHARDS;
+use test_support::feed::command_in;
 
 const NAMES: &[u8] = b"abcdefghi";
 
@@ -44,6 +45,8 @@ pub fn text_in(value: &Value) -> &[u8] {
 pub enum Op {
     Append(usize),
     Get(usize),
+    /// `LLEN`, which fails once its key has a value. An append to that key follows it, so the history shows when it has run.
+    Probe(usize),
     /// Publishes the job's mark.
     Publish(usize),
     /// A script that reads its key.
@@ -55,11 +58,16 @@ pub enum Op {
 }
 
 impl Op {
+    pub fn writes(self) -> bool {
+        matches!(self, Op::Append(_) | Op::Find(_) | Op::Fickle(_))
+    }
+
     pub fn command(self, mark: u8) -> Command {
         let value = Bytes::copy_from_slice(&[mark]);
         match self {
             Op::Append(n) => Command::Append { key: key(n), value },
             Op::Get(n) => Command::Get { key: key(n) },
+            Op::Probe(n) => command_in(0, &["LLEN".into(), key(n)]),
             Op::Publish(n) => Command::Publish {
                 key: key(n),
                 messages: vec![ChannelMessage::new("marks", value)],

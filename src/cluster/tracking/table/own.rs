@@ -17,30 +17,38 @@ pub(crate) enum Written {
     Everything,
 }
 
+/// A request, or its write of one key if it has the writes of several clients.
+pub(super) type Write = (RequestId, Option<Bytes>);
+
 impl Table {
     /// The client's request was executed: invalidates the keys that the client may have cached. Their entries
     /// stay for other clients, until the source reports the write.
     pub(crate) fn wrote(&mut self, id: u64, request: RequestId, group: GroupId, written: Written) {
+        if self.invalidate_own(id, group, written) {
+            self.writes(id, request);
+        }
+    }
+
+    /// Returns whether the client was told of keys by their prefixes.
+    pub(crate) fn invalidate_own(&mut self, id: u64, group: GroupId, written: Written) -> bool {
         let Some(client) = self.clients.get_mut(&id).filter(|client| !client.request.not_own) else {
-            return;
+            return false;
         };
         let keys = match written {
             Written::Keys(keys) => keys,
             Written::Everything => {
                 client.flushed_at = self.moment;
-                return self.tell(id, Invalidation::All);
+                self.tell(id, Invalidation::All);
+                return false;
             }
         };
         if let Some(prefixes) = &client.request.prefixes {
             let wanted = |key: &Bytes| prefixes.iter().any(|prefix| split(key).1.starts_with(prefix));
             let reply: Vec<Bytes> = keys.into_iter().filter(wanted).collect();
-            if !reply.is_empty() {
-                self.writes(id, request);
+            for key in &reply {
+                self.tell(id, Invalidation::ByPrefix(Bytes::copy_from_slice(key)));
             }
-            for key in reply {
-                self.tell(id, Invalidation::ByPrefix(Bytes::copy_from_slice(&key)));
-            }
-            return;
+            return !reply.is_empty();
         }
         for key in keys {
             let entry = self.keys.get_mut(&group).and_then(|keys| keys.get_mut(&key));
@@ -52,14 +60,40 @@ impl Table {
                 self.tell(id, Invalidation::Key(Bytes::copy_from_slice(&key)));
             }
         }
+        false
     }
 
     /// Records a request, so that its client gets no second invalidation (or none at all, with `NOLOOP`) when
     /// the source reports the write.
     pub(crate) fn writes(&mut self, id: u64, request: RequestId) {
+        self.note_write(id, (request, None));
+    }
+
+    /// As [`Table::writes`], for the keys that only this client writes in a shared commit. That may end without an answer, so only a client
+    /// with `NOLOOP` can do without the source's report.
+    pub(crate) fn writes_keys<'a>(
+        &mut self,
+        id: u64,
+        request: RequestId,
+        keys: impl Iterator<Item = &'a Bytes>,
+    ) {
+        if self.clients.get(&id).is_some_and(|client| client.request.not_own) {
+            keys.for_each(|key| self.note_write(id, (request, Some(Bytes::copy_from_slice(key)))));
+        }
+    }
+
+    /// The client that has written a key by this request, and when.
+    pub(super) fn writer_of(&self, request: RequestId, key: &Bytes) -> Option<(u64, u64)> {
+        self.writes
+            .get(&(request, None))
+            .or_else(|| self.writes.get(&(request, Some(key.clone()))))
+            .copied()
+    }
+
+    fn note_write(&mut self, id: u64, write: Write) {
         self.moment += 1;
-        if self.writes.insert(request, (id, self.moment)).is_none() {
-            self.writes_in_order.push_back(request);
+        if self.writes.insert(write.clone(), (id, self.moment)).is_none() {
+            self.writes_in_order.push_back(write);
         }
         if self.writes_in_order.len() > TRACKED_WRITES_MAX
             && let Some(oldest) = self.writes_in_order.pop_front()

@@ -331,6 +331,7 @@ impl Mover {
                 Ok(other) => self.wait(&format!("waits: unexpected answer {other:?}")).await?,
                 Err(GroupError::NotLeader(_) | GroupError::Stopped(_)) => return Err(Halt::Deposed),
                 Err(GroupError::Busy) => self.wait("waits: overloaded").await?,
+                Err(error @ GroupError::NotFinal) => self.wait(&format!("waits: {error}")).await?,
                 Err(GroupError::NoRoom(why) | GroupError::Unknown(why)) => {
                     self.wait(&format!("waits: {why}")).await?;
                 }

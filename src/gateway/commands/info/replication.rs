@@ -27,7 +27,7 @@ pub(super) async fn stream(node: &Node) -> Option<Description> {
     if status::lacks_nodes(node) && !status::readiness(node).can_serve {
         return None;
     }
-    let found = timeout(TIMEOUT, node.describe_feed(&replication_key())).await;
+    let found = timeout(TIMEOUT, node.feeds().describe_feed(&replication_key())).await;
     found.ok()?.ok()?.filter(|it| it.feed.progress.ended.is_none())
 }
 
@@ -122,7 +122,7 @@ pub(super) fn replication(source: &Source<'_>) -> Vec<Line> {
         None => format!("{:032x}{:08x}", node.cluster_id(), 0),
     };
     // `quorate import` sees by this whether it can follow the cluster.
-    let sends_changes = source.topology.is_none() && node.knows_feeds();
+    let sends_changes = source.topology.is_none() && node.feeds().knows_feeds();
     lines.extend([
         line("master_failover_state", "no-failover"),
         line("master_replid", id),

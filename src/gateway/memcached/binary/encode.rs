@@ -11,7 +11,7 @@ use crate::memcached::request::{
     UNKNOWN_COMMAND, VERSION,
 };
 use crate::memcached::stats::{Counter, Stats};
-use quorate_base::Reply;
+use quorate_base::{ErrorKind, Reply};
 use quorate_machine::commands::memcached::{NOT_A_NUMBER, Word};
 
 /// The first byte of an answer.
@@ -21,8 +21,6 @@ const NOT_FOUND: (u16, &str) = (0x01, "Not found");
 /// Nothing happened, and the same request may succeed later. memcached itself doesn't send this status and 0x83 to 0x85, but clients know
 /// them.
 const TEMPORARY_FAILURE: u16 = 0x86;
-/// The beginnings of errors with that status.
-const TEMPORARY: [&str; 4] = ["TRYAGAIN ", "ABORTED ", "CLUSTERDOWN ", "loading: "];
 
 /// The status and the text for an error, which is given as the text protocol words it.
 fn status(line: &str) -> (u16, &str) {
@@ -40,7 +38,9 @@ fn status(line: &str) -> (u16, &str) {
             let status = match line {
                 OUT_OF_MEMORY => 0x82,
                 DELAYED_FLUSH => 0x83, // not supported
-                _ if TEMPORARY.iter().any(|start| text.starts_with(start)) => TEMPORARY_FAILURE,
+                _ if ErrorKind::of(text) == ErrorKind::Temporary || text.starts_with("loading: ") => {
+                    TEMPORARY_FAILURE
+                }
                 _ => 0x84, // internal error
             };
             (status, text)

@@ -136,3 +136,29 @@ fn a_delayed_entry_that_is_due_leaves_the_group_that_a_dump_has_given_to_the_cop
             .contains(&"XGROUP DESTROY k \0quorate:delayed".into())
     );
 }
+
+#[test]
+fn a_removal_near_an_end_of_a_large_list_is_found_there() {
+    let numbers: Vec<String> = (0..5000).map(|number| number.to_string()).collect();
+    for (commands, expected) in [
+        ("LREM k 0 7", Some(["1", "7"])),
+        ("LREM k 0 4990", Some(["-1", "4990"])),
+        ("LREM k 0 7; LSET k 3 x", None),
+        ("LREM k 0 7; LSET k 3000 x", None),
+        ("LPOP k", None),
+    ] {
+        let mut keyspace = Keyspace::default();
+        keyspace.follow(crate::Rules::NEWEST);
+        run(&mut keyspace, &format!("RPUSH k {}", numbers.join(" ")), NOW);
+        let before = state(&keyspace);
+        for line in commands.split("; ") {
+            run(&mut keyspace, line, NOW);
+        }
+        let found = removal_near_end(borrowed(&before), borrowed(&state(&keyspace)));
+        assert_eq!(
+            found,
+            expected.map(|args| args.map(Bytes::from).to_vec()),
+            "{commands}"
+        );
+    }
+}

@@ -428,6 +428,9 @@ fn hsetex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         }
         (true, true)
     })?;
+    if set && matches!(times, Some(Change::At(at)) if at <= now) {
+        view.note_if_gone(&key);
+    }
     Ok(Reply::Int(i64::from(set)))
 }
 

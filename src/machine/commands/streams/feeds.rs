@@ -4,13 +4,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{View, edit, read};
+use crate::Rules;
 use crate::commands::Done;
 use crate::feed::{Description, Feed, Progress};
 use crate::overlay::Overlay;
-use crate::values::stream::{self, Group, Id, Stream};
+use crate::values::stream::{self, Fields, Group, Id, Stream};
 use crate::values::{Kind, Packed, Value};
 use quorate_base::database::shown;
 use quorate_base::{Millis, Mutant, Reply, codec, mutant};
+
+/// So many marks in a row may outlast the retention. Each backup adds one to a feed without changes.
+const OLD_MARKS_MAX: usize = 1024;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum FeedCommand {
@@ -70,8 +74,8 @@ impl FeedCommand {
                 if !feed.is_some_and(|feed| append.follows(feed)) {
                     return Ok(Reply::Nil);
                 }
-                let now = view.now();
-                edit(view, key, |stream| (append.add_to(stream, now), true))?;
+                let (now, rules) = (view.now(), view.rules());
+                edit(view, key, |stream| (append.add_to(stream, now, rules), true))?;
                 describe(view, key)
             }
         }
@@ -85,7 +89,7 @@ impl Append {
     }
 
     /// Adds the entries, and removes those that retention doesn't keep. The new ones stay whatever their size, for readers that keep up.
-    fn add_to(&self, stream: &mut Stream, now: Millis) {
+    fn add_to(&self, stream: &mut Stream, now: Millis, rules: Rules) {
         let Some(mut feed) = stream.feed().cloned() else {
             return;
         };
@@ -94,16 +98,20 @@ impl Append {
             stream.add((*id).max(stream.last.next().unwrap_or(Id::MAX)), fields);
         }
         let max_bytes = feed.max_bytes.min(self.max_bytes);
-        while let Some((first, fields)) = stream.first().filter(|(first, _)| *first <= before) {
+        while let Some((marks, (first, fields))) =
+            next_to_go(stream, rules).filter(|(_, (first, _))| *first <= before)
+        {
             // The later parts of a transaction are useless without the first.
-            let is_rest =
-                matches!(fields.items().collect::<Vec<_>>()[..], [_, _, b"part", part, ..] if part != b"1");
+            let is_rest = fields.items().nth(2) == Some(b"part")
+                && fields.items().nth(3).is_some_and(|part| part != b"1");
             let is_kept =
                 stream.entry_bytes() as u64 <= max_bytes && first.ms.saturating_add(feed.max_age_ms) > now;
             if is_kept && !is_rest {
                 break;
             }
-            stream.trim(1, |_, _| true);
+            for _ in 0..=marks {
+                stream.trim(1, |_, _| true);
+            }
             feed.trimmed = first;
         }
         feed.progress.clone_from(&self.progress);
@@ -111,9 +119,17 @@ impl Append {
     }
 }
 
+/// The entry that retention removes next, and the number of marks before it, which go with it. If marks went by themselves, a reader that
+/// has all changes would find a gap.
+fn next_to_go(stream: &Stream, rules: Rules) -> Option<(usize, (Id, Fields<'_>))> {
+    let stays = |fields: &Fields<'_>| rules >= Rules::LEAN_FEEDS && fields.items().nth(2) == Some(b"mark");
+    let mut entries = stream.range(..).enumerate();
+    entries.find(|(marks, (_, fields))| *marks >= OLD_MARKS_MAX || !stays(fields))
+}
+
 fn describe(view: &Overlay<'_>, key: &Bytes) -> Done {
     let stream = view.get(key).and_then(|(value, _)| stream::of(value));
-    let Some(description) = stream.and_then(Description::of) else {
+    let Some(description) = stream.and_then(|stream| Description::of(stream, view.rules())) else {
         return Ok(Reply::Nil);
     };
     let encoded = codec::encode(&description);
@@ -123,14 +139,13 @@ fn describe(view: &Overlay<'_>, key: &Bytes) -> Done {
 }
 
 impl Description {
-    #[must_use]
-    pub fn of(stream: &Stream) -> Option<Description> {
+    fn of(stream: &Stream, rules: Rules) -> Option<Description> {
         Some(Description {
             feed: stream.feed()?.clone(),
             last: stream.last,
             length: stream.len() as u64,
             bytes: stream.entry_bytes() as u64,
-            oldest: stream.first().map(|(id, _)| id),
+            oldest: next_to_go(stream, rules).map(|(_, (id, _))| id),
         })
     }
 

@@ -17,7 +17,7 @@ use crate::commands::{Spec, table};
 use crate::values::stream::{Id, Stream};
 use quorate_base::database::name_of;
 use quorate_base::limits::REPLIES_BYTES_MAX;
-use quorate_base::{Millis, Reply};
+use quorate_base::{ErrorKind, Millis, Reply};
 
 commands! {
     "xread" "Returns entries of streams beyond ids, waiting for some." {
@@ -338,7 +338,7 @@ impl Command {
 /// Completes the error for a missing stream or group as `XREADGROUP` replies it.
 fn in_group(error: Reply) -> Reply {
     match error {
-        Reply::Error(text) if text.starts_with("NOGROUP") => {
+        Reply::Error(text) if ErrorKind::of(&text) == ErrorKind::NoGroup => {
             Reply::Error(format!("{text} in XREADGROUP with GROUP option"))
         }
         other => other,

@@ -202,6 +202,7 @@ fn run(view: View<'_, '_>, a: &mut Args<'_>, read_only: bool) -> Done {
         text,
         written: BTreeMap::new(),
     };
+    let writes_same = view.rules() < crate::Rules::EXACT_WATCHES;
     let mut replies = Vec::new();
     for (step, overflow) in steps {
         let (field, old) = match step {
@@ -224,7 +225,7 @@ fn run(view: View<'_, '_>, a: &mut Args<'_>, read_only: bool) -> Done {
                 (new, new)
             }
         };
-        if let Some(new) = new {
+        if let Some(new) = new.filter(|new| writes_same || *new != old) {
             field.write(&mut draft, new);
         }
         let shown = shown.and_then(|number| i64::try_from(number).ok());

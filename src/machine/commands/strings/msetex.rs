@@ -97,6 +97,9 @@ fn msetex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
         };
         let expires = absolute(expiry, old, view.now());
         write(view, key, Some((&value[..], expires)), events);
+        if expires.is_some_and(|at| at <= view.now()) {
+            view.note_if_gone(key);
+        }
     }
     Ok(Reply::Int(1))
 }

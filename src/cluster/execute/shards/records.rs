@@ -1,0 +1,220 @@
+//! Finds the recorded replies of a numbered job, for a retry or for a job whose home didn't answer.
+//!
+//! Correctness doesn't depend on looking before a run, since another gateway may be running a copy and have no record of it yet. The
+//! coordinator refuses a commit under a number that has an outcome.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::ShardOutcome;
+use super::number::Number;
+use super::settler::Settler;
+use super::writer::{Writer, by_shard};
+use crate::execute::planner::Planner;
+use crate::execute::time::ClusterTime;
+use crate::rpc::errors::{not_read, unexpected};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use quorate_base::slot::slot_of;
+use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, Result, mutant};
+use quorate_machine::map::ClusterMap;
+use quorate_machine::{Decision, Fate, Read, ReadOutcome, Rules, Seen};
+use quorate_ring::Ring;
+use quorate_txn::{Answer, Execution, Job, Optimistic, Outcome, Plan, Work};
+
+pub(crate) struct Records {
+    pub router: Router,
+    pub planner: Arc<Planner>,
+    pub time: Arc<ClusterTime>,
+    pub settler: Arc<Settler>,
+    pub writer: Arc<Writer>,
+}
+
+impl Records {
+    /// The recorded outcome of an earlier copy of a numbered job; `None` if there is no record.
+    ///
+    /// # Errors
+    /// [`Error::Aborted`] if the earlier copy was aborted, which is final; otherwise as for a read.
+    pub(crate) async fn recall(&self, job: &Job, deadline: Instant) -> Result<Option<Outcome>> {
+        let Some(number) = job.number.filter(|_| !mutant::is(Mutant::RecordsFollowKeys)) else {
+            return Ok(None);
+        };
+        match self.status_in(number.coordinator, number.id, deadline).await? {
+            Seen::Decision(Decision::Commit { participants, .. }) => {
+                Ok(Some(self.recorded(&by_shard(participants), job)))
+            }
+            Seen::Decision(Decision::Abort) => Err(Error::Aborted(
+                "the request was aborted under this number before: send it with a new one".into(),
+            )),
+            _ => Ok(None),
+        }
+    }
+
+    /// Looks for the record on the shards of the job's keys, where the first release stored those of scripts that touched a single shard.
+    pub(crate) async fn recall_from_shards(&self, job: &Job, deadline: Instant) -> Result<Option<Outcome>> {
+        let Some((id, _)) = job.request.id else {
+            return Ok(None);
+        };
+        let ring = self.planner.ring();
+        let keys = job
+            .keys
+            .iter()
+            .map(|key| &key[..])
+            .chain(job.keys.is_empty().then_some(&[][..]));
+        let mut shards: BTreeSet<u16> = keys.map(|key| ring.shard_of(key)).collect();
+        shards.retain(|&shard| self.may_have_old_record(shard, id));
+        let looks = shards
+            .into_iter()
+            .map(|shard| async move { (shard, self.status_in(GroupId::Shard(shard), id, deadline).await) });
+        for (shard, seen) in join_all(looks).await {
+            if is_unknown(&seen?) {
+                continue;
+            }
+            // The shard knows the number, so it returns the recorded replies and runs nothing.
+            let asked = self.planner.write_options(&job.request);
+            return match self.writer.write_one(shard, Work::default(), asked).await? {
+                ShardOutcome::Replies(replies, _) => Ok(Some(Outcome::Replies(Optimistic::replies(replies)))),
+                ShardOutcome::Conflict => Err(Error::Aborted("its keys changed while it ran".into())),
+                ShardOutcome::Failed(failed) => {
+                    let failed = Optimistic::failed(&Optimistic::replies(vec![failed.reply]));
+                    Ok(failed.map(|(at, reply)| Outcome::Failed(at, reply)))
+                }
+                // There is no record any more, so the request is run.
+                ShardOutcome::Moved(_) => Ok(None),
+            };
+        }
+        Ok(None)
+    }
+
+    /// A replica that follows later rules has applied all entries of the first release, so it knows without asking its leader.
+    fn may_have_old_record(&self, shard: u16, id: RequestId) -> bool {
+        let Some(group) = self.router.group(GroupId::Shard(shard)) else {
+            return true;
+        };
+        let now = group.now();
+        !group.peek(|machine| {
+            let status = machine.read(&Read::Status(id), now, u64::MAX);
+            machine.rules() > Rules::FIRST && matches!(&status, ReadOutcome::Ready(seen) if is_unknown(seen))
+        })
+    }
+
+    async fn status_in(&self, group: GroupId, id: RequestId, deadline: Instant) -> Result<Seen> {
+        match self
+            .router
+            .ask(group, &PeerRequest::Read(Read::Status(id)), deadline)
+            .await
+        {
+            Ok(PeerReply::Seen(seen)) => Ok(seen),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) => Err(not_read(error)),
+        }
+    }
+
+    /// Extracts the replies of a computed job from the record of its commit. A retry of `EXEC` may have other keys than the copy that
+    /// was committed.
+    pub(crate) fn recorded(&self, replies: &BTreeMap<u16, Vec<Reply>>, job: &Job) -> Outcome {
+        let first = |shard| replies.get(&shard)?.first().cloned();
+        let elsewhere = || replies.keys().find_map(|&shard| first(shard).filter(is_record));
+        let recalled = self.record_with(&job.record_key(), first).or_else(elsewhere);
+        Outcome::Replies(Optimistic::replies(recalled.into_iter().collect()))
+    }
+
+    /// The record that was stored with this key: the reply `of` the shard that had it, which may have given it away since.
+    fn record_with(&self, key: &Bytes, of: impl Fn(u16) -> Option<Reply>) -> Option<Reply> {
+        let past = self.router.map().past();
+        let slot = usize::from(slot_of(key));
+        let earlier = past.iter().filter_map(|map| map.slots.owners.get(slot).copied());
+        let shards: Vec<u16> = std::iter::once(self.planner.ring().shard_of(key))
+            .chain(earlier)
+            .chain([self.planner.first_ring().shard_of(key)])
+            .collect();
+        let record = shards.iter().find_map(|&shard| of(shard).filter(is_record));
+        record.or_else(|| shards.iter().find_map(|&shard| of(shard)))
+    }
+
+    /// The replies to a numbered request. They may be those to another copy, which was planned by an older or a newer map.
+    pub(crate) async fn recorded_replies(
+        &self,
+        request: &Execution,
+        plan: &Plan,
+        replies: &BTreeMap<u16, Vec<Reply>>,
+    ) -> Vec<Reply> {
+        if plan.fits(replies) {
+            return plan.merge(replies);
+        }
+        let plan_by = |map: Arc<ClusterMap>| {
+            let ring = Ring::from_map(self.planner.first_ring(), &map.slots);
+            let shard_of = |key: &[u8]| ring.shard_of(key);
+            Plan::new(&request.commands, &request.conditions, ring.shards(), &shard_of)
+        };
+        let fitting = || {
+            let maps = std::iter::once(self.router.map().get()).chain(self.router.map().past());
+            maps.filter_map(plan_by).find(|other| other.fits(replies))
+        };
+        let (mut found, limit) = (fitting(), Instant::now() + self.planner.request_timeout());
+        if found.is_none() {
+            Box::pin(self.router.look_for_map(limit)).await;
+            found = fitting();
+        }
+        // A retry of `EXEC` may have other commands. The replies of a single shard need no plan, wherever its keys are now.
+        let mut replied = replies.values().filter(|replies| !replies.is_empty());
+        if let (None, Some(only), None) = (&found, replied.next(), replied.next()) {
+            let mut all = only.clone();
+            all.resize(
+                request.commands.len(),
+                Reply::err("ERR the request that was executed under this number had fewer commands"),
+            );
+            return all;
+        }
+        found.as_ref().unwrap_or(plan).merge(replies)
+    }
+
+    /// The result of a job that had no effect. Another copy of it may have been committed, or may be soon.
+    pub(crate) async fn settle_failed(&self, job: &Job, result: Result<Outcome>) -> Result<Outcome> {
+        let Some(number) = job.number else {
+            return result;
+        };
+        let why = result
+            .as_ref()
+            .map_or_else(Error::to_string, |_| "it had no effect here".into());
+        let open = self.writer.number(job.request.id, number.coordinator);
+        self.settle_number(job, open, number.coordinator, why)
+            .await?
+            .map_or(result, Ok)
+    }
+
+    /// Logs an abort under the number of a job, unless it is committed. Then its recorded outcome is returned.
+    pub(crate) async fn settle_number(
+        &self,
+        job: &Job,
+        number: Number,
+        coordinator: GroupId,
+        why: String,
+    ) -> Result<Option<Outcome>> {
+        let ends = self.time.now() + self.planner.txn_timeout().as_millis() as u64;
+        let limit = Instant::now() + self.planner.request_timeout();
+        Ok(
+            match self
+                .settler
+                .resolve(coordinator, number, ends, limit, why)
+                .await?
+            {
+                Answer::Committed(participants) => Some(self.recorded(&by_shard(participants), job)),
+                _ => None,
+            },
+        )
+    }
+}
+
+fn is_unknown(status: &Seen) -> bool {
+    matches!(status, Seen::Nothing | Seen::Request(Fate::Unknown))
+}
+
+/// Other replies of a transaction are rarely arrays.
+fn is_record(reply: &Reply) -> bool {
+    matches!(reply, Reply::Array(_))
+}

@@ -1,0 +1,177 @@
+//! Hands out a node's components, with shortcuts to what most requests need of them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::Node;
+use crate::blocking::queued_client::QueuedClient;
+use crate::execute::computed::functions::Functions;
+use crate::execute::planner::Planner;
+use crate::execute::shards::independent::Answered;
+use crate::feeds::Feeds;
+use crate::rpc::known_users::KnownUsers;
+use crate::services::copying::Copier;
+use crate::services::leaving::Leaving;
+use crate::services::outcome::OutcomeLookup;
+use crate::services::settings::ClusterSettings;
+use crate::services::users::ClusterUsers;
+use quorate_base::{Millis, Result};
+use quorate_host::BoxFuture;
+use quorate_machine::commands::Waits;
+use quorate_machine::{Command, Condition, Rules};
+use quorate_ring::Ring;
+use quorate_txn::{Execution, Outcome};
+
+impl Node {
+    #[must_use]
+    pub fn planner(&self) -> &Planner {
+        &self.parts().basics.planner
+    }
+
+    #[must_use]
+    pub fn functions(&self) -> &Functions {
+        &self.parts().computing.functions
+    }
+
+    #[must_use]
+    pub fn lookup(&self) -> &OutcomeLookup {
+        &self.parts().services.lookup
+    }
+
+    #[must_use]
+    pub fn copier(&self) -> &Arc<Copier> {
+        &self.parts().services.copier
+    }
+
+    #[must_use]
+    pub fn cluster_users(&self) -> &Arc<ClusterUsers> {
+        &self.parts().services.cluster_users
+    }
+
+    #[must_use]
+    pub fn cluster_settings(&self) -> &ClusterSettings {
+        &self.parts().services.cluster_settings
+    }
+
+    #[must_use]
+    pub fn leaving(&self) -> &Leaving {
+        &self.parts().services.leaving
+    }
+
+    #[must_use]
+    pub fn feeds(&self) -> &Feeds {
+        &self.parts().feeding.feeds
+    }
+
+    /// The users as this node knows them.
+    #[must_use]
+    pub fn users(&self) -> &KnownUsers {
+        &self.node_state().users
+    }
+
+    /// As `Executor::execute`.
+    pub fn execute(&self, request: Execution) -> BoxFuture<'_, Result<Outcome>> {
+        self.parts().batching.executor.execute(request)
+    }
+
+    /// As `Independent::execute_on`.
+    pub fn execute_on(
+        &self,
+        shard: u16,
+        commands: Vec<Command>,
+        since: Option<u64>,
+    ) -> BoxFuture<'_, Result<Answered>> {
+        self.parts().basics.independent.execute_on(shard, commands, since)
+    }
+
+    /// As `Independent::settled`.
+    #[must_use]
+    pub fn settled(&self, shard: u16) -> u64 {
+        self.parts().basics.independent.settled(shard)
+    }
+
+    /// As `Reader::versions`.
+    pub async fn versions(&self, keys: &[Bytes]) -> Result<Vec<Condition>> {
+        self.parts().basics.reader.versions(keys, false).await
+    }
+
+    /// As `Reader::versions`, for `WATCH`.
+    pub async fn watch_keys(&self, keys: &[Bytes]) -> Result<Vec<Condition>> {
+        self.parts().basics.reader.versions(keys, true).await
+    }
+
+    /// As `Waiters::join_wait_queues`.
+    #[must_use]
+    pub fn join_wait_queues(&self, waits: &Waits, since: Instant) -> QueuedClient {
+        self.parts().basics.waiters.join_wait_queues(waits, since)
+    }
+
+    /// As `ClusterTime::now`.
+    #[must_use]
+    pub fn now(&self) -> Millis {
+        self.parts().basics.time.now()
+    }
+
+    /// As `ClusterTime::precise_now`.
+    #[must_use]
+    pub fn precise_now(&self) -> quorate_base::Micros {
+        self.parts().basics.time.precise_now()
+    }
+
+    /// As `Planner::ring`.
+    #[must_use]
+    pub fn ring(&self) -> Arc<Ring> {
+        self.parts().basics.planner.ring()
+    }
+
+    /// As `Planner::first_ring`.
+    #[must_use]
+    pub fn first_ring(&self) -> &Ring {
+        self.parts().basics.planner.first_ring()
+    }
+
+    /// As `Planner::databases`.
+    #[must_use]
+    pub fn databases(&self) -> u16 {
+        self.parts().basics.planner.databases()
+    }
+
+    /// As `Planner::request_timeout`.
+    #[must_use]
+    pub fn request_timeout(&self) -> Duration {
+        self.parts().basics.planner.request_timeout()
+    }
+
+    /// As `Planner::shard_of`.
+    #[must_use]
+    pub fn shard_of(&self, command: &Command, ring: &Ring) -> Option<u16> {
+        self.parts().basics.planner.shard_of(command, ring)
+    }
+
+    /// As `Planner::have_slots_moved`.
+    #[must_use]
+    pub fn have_slots_moved(&self, ring: &Ring) -> bool {
+        self.parts().basics.planner.have_slots_moved(ring)
+    }
+
+    /// As `Planner::can_transact`.
+    #[must_use]
+    pub fn can_transact(&self, shards: &BTreeSet<u16>) -> bool {
+        self.parts().basics.planner.can_transact(shards)
+    }
+
+    /// As `Planner::reads_pipelines`.
+    #[must_use]
+    pub fn reads_pipelines(&self) -> bool {
+        self.parts().basics.planner.reads_pipelines()
+    }
+
+    /// As `Planner::agreed_rules`.
+    pub(crate) fn agreed_rules(&self) -> Rules {
+        self.parts().basics.planner.agreed_rules()
+    }
+}

@@ -1,0 +1,401 @@
+//! Builds the components of a node. Each gets only those that were built before it, so they form no cycle.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use super::state::NodeState;
+use crate::execute::Executor;
+use crate::execute::batches::attempt::Attempts;
+use crate::execute::batches::forward::Forwarder;
+use crate::execute::batches::reserving::Reservations;
+use crate::execute::batches::schedule::Batches;
+use crate::execute::batches::timing::Timing;
+use crate::execute::batches::turns::Turns;
+use crate::execute::computed::fetcher::Fetcher;
+use crate::execute::computed::functions::Functions;
+use crate::execute::computed::runner::Runner;
+use crate::execute::computed::values::Surroundings;
+use crate::execute::planner::Planner;
+use crate::execute::shards::independent::Independent;
+use crate::execute::shards::plans::Plans;
+use crate::execute::shards::reader::Reader;
+use crate::execute::shards::records::Records;
+use crate::execute::shards::settler::Settler;
+use crate::execute::shards::writer::Writer;
+use crate::execute::situation::LiveSituation;
+use crate::execute::time::ClusterTime;
+use crate::execute::waiters::Waiters;
+use crate::feeds::Feeds;
+use crate::feeds::context::MergeContext;
+use crate::feeds::keeper::Keeper;
+use crate::feeds::pages::Pages;
+use crate::jobs::Jobs;
+use crate::profiles::ScriptProfiles;
+use crate::rpc::router::Router;
+use crate::services::chores::Chores;
+use crate::services::copying::Copier;
+use crate::services::leaving::Leaving;
+use crate::services::outcome::OutcomeLookup;
+use crate::services::settings::ClusterSettings;
+use crate::services::users::ClusterUsers;
+use quorate_config::Config;
+use quorate_raft::Groups;
+
+/// What exists before the components.
+pub(crate) struct Wiring<'a> {
+    pub config: &'a Arc<Config>,
+    pub groups: &'a Arc<Groups>,
+    pub router: &'a Router,
+    pub state: &'a NodeState,
+    pub stopping: &'a Arc<AtomicBool>,
+    pub boot: u32,
+}
+
+pub(crate) struct Parts {
+    pub basics: Basics,
+    pub computing: Computing,
+    pub batching: Batching,
+    pub services: Services,
+    pub feeding: Feeding,
+}
+
+impl Parts {
+    pub(crate) fn new(wiring: &Wiring<'_>) -> Parts {
+        let basics = basics(wiring);
+        let computing = computing(wiring, &basics);
+        let batching = batching(wiring, &basics, &computing);
+        let services = services(wiring, &basics, &batching);
+        let feeding = feeding(wiring, &basics, &batching, &services);
+        Parts {
+            basics,
+            computing,
+            batching,
+            services,
+            feeding,
+        }
+    }
+}
+
+/// What the node knows, and the ways to its groups.
+pub(crate) struct Basics {
+    pub planner: Arc<Planner>,
+    pub time: Arc<ClusterTime>,
+    pub situation: Arc<LiveSituation>,
+    pub waiters: Arc<Waiters>,
+    pub reader: Arc<Reader>,
+    pub settler: Arc<Settler>,
+    pub writer: Arc<Writer>,
+    pub records: Arc<Records>,
+    pub plans: Arc<Plans>,
+    pub independent: Arc<Independent>,
+    pub jobs: Arc<Jobs>,
+}
+
+fn planner(wiring: &Wiring<'_>) -> Arc<Planner> {
+    Arc::new(Planner {
+        router: wiring.router.clone(),
+        config: Arc::clone(wiring.config),
+        agreed: wiring.state.leader_watch.agreed().clone(),
+    })
+}
+
+fn basics(wiring: &Wiring<'_>) -> Basics {
+    let Wiring { router, state, .. } = *wiring;
+    let jobs = Arc::new(Jobs::new(wiring.config.threads_of(router.me())));
+    let planner = planner(wiring);
+    let time = Arc::new(ClusterTime::new(
+        router.clone(),
+        Arc::clone(wiring.groups),
+        state.leader_watch.clocks().clone(),
+        Arc::clone(&planner),
+    ));
+    let situation = Arc::new(LiveSituation {
+        settings: state.settings.clone(),
+        users: state.users.clone(),
+        contention: Arc::clone(&state.contention),
+        jobs: Arc::clone(&jobs),
+        planner: Arc::clone(&planner),
+    });
+    let waiters = Arc::new(Waiters::new(router.clone(), wiring.boot, Arc::clone(&planner)));
+    let reader = Arc::new(Reader {
+        router: router.clone(),
+        settings: state.settings.clone(),
+        missed: state.missed.clone(),
+        planner: Arc::clone(&planner),
+    });
+    let settler = Arc::new(Settler {
+        router: router.clone(),
+    });
+    let writer = Arc::new(Writer::new(
+        router.clone(),
+        Arc::clone(&planner),
+        Arc::clone(&time),
+        Arc::clone(&settler),
+    ));
+    let records = Arc::new(Records {
+        router: router.clone(),
+        planner: Arc::clone(&planner),
+        time: Arc::clone(&time),
+        settler: Arc::clone(&settler),
+        writer: Arc::clone(&writer),
+    });
+    let plans = Arc::new(Plans {
+        planner: Arc::clone(&planner),
+        situation: Arc::clone(&situation),
+        reader: Arc::clone(&reader),
+        writer: Arc::clone(&writer),
+        records: Arc::clone(&records),
+    });
+    let independent = Arc::new(Independent::new(
+        router.clone(),
+        state.memory.clone(),
+        state.missed.clone(),
+        Arc::clone(&planner),
+        Arc::clone(&reader),
+        Arc::clone(&writer),
+    ));
+    Basics {
+        planner,
+        time,
+        situation,
+        waiters,
+        reader,
+        settler,
+        writer,
+        records,
+        plans,
+        independent,
+        jobs,
+    }
+}
+
+/// What runs jobs at the gateway.
+pub(crate) struct Computing {
+    pub functions: Arc<Functions>,
+    pub fetcher: Arc<Fetcher>,
+    pub surroundings: Arc<Surroundings>,
+    pub runner: Arc<Runner>,
+    pub profiles: Arc<ScriptProfiles>,
+}
+
+fn computing(wiring: &Wiring<'_>, basics: &Basics) -> Computing {
+    let Wiring { router, state, .. } = *wiring;
+    let profiles = Arc::default();
+    let functions = Arc::new(Functions {
+        router: router.clone(),
+        settings: state.settings.clone(),
+        scripts: state.scripts.clone(),
+        planner: Arc::clone(&basics.planner),
+        time: Arc::clone(&basics.time),
+        settler: Arc::clone(&basics.settler),
+        writer: Arc::clone(&basics.writer),
+    });
+    let fetcher = Arc::new(Fetcher::new(
+        router.clone(),
+        Arc::clone(&state.contention),
+        Arc::clone(&basics.planner),
+        Arc::clone(&basics.time),
+        Arc::clone(&basics.reader),
+    ));
+    let surroundings = Arc::new(Surroundings::new(
+        router.clone(),
+        state.pubsub.clone(),
+        Arc::clone(&basics.planner),
+        Arc::clone(&basics.time),
+        Arc::clone(&fetcher),
+    ));
+    let runner = Arc::new(Runner {
+        settings: state.settings.clone(),
+        users: state.users.clone(),
+        memory: state.memory.clone(),
+        scripts: state.scripts.clone(),
+        profiles: Arc::clone(&profiles),
+        planner: Arc::clone(&basics.planner),
+        reader: Arc::clone(&basics.reader),
+        functions: Arc::clone(&functions),
+        fetcher: Arc::clone(&fetcher),
+        surroundings: Arc::clone(&surroundings),
+    });
+    Computing {
+        functions,
+        fetcher,
+        surroundings,
+        runner,
+        profiles,
+    }
+}
+
+/// The scheduler with all around it, and the loop of a request.
+pub(crate) struct Batching {
+    pub batches: Arc<Batches>,
+    pub forwarder: Arc<Forwarder>,
+    pub executor: Arc<Executor>,
+}
+
+fn attempts(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Arc<Attempts> {
+    let Wiring { router, state, .. } = *wiring;
+    let turns = Arc::new(Turns {
+        router: router.clone(),
+        settings: state.settings.clone(),
+        contention: Arc::clone(&state.contention),
+        planner: Arc::clone(&basics.planner),
+        fetcher: Arc::clone(&computing.fetcher),
+        waiters: Arc::clone(&basics.waiters),
+    });
+    let reservations = Arc::new(Reservations {
+        router: router.clone(),
+        planner: Arc::clone(&basics.planner),
+    });
+    let timing = Arc::new(Timing {
+        planner: Arc::clone(&basics.planner),
+        time: Arc::clone(&basics.time),
+    });
+    Arc::new(Attempts {
+        router: router.clone(),
+        settings: state.settings.clone(),
+        memory: state.memory.clone(),
+        pubsub: state.pubsub.clone(),
+        contention: Arc::clone(&state.contention),
+        planner: Arc::clone(&basics.planner),
+        time: Arc::clone(&basics.time),
+        writer: Arc::clone(&basics.writer),
+        records: Arc::clone(&basics.records),
+        plans: Arc::clone(&basics.plans),
+        fetcher: Arc::clone(&computing.fetcher),
+        runner: Arc::clone(&computing.runner),
+        turns,
+        reservations,
+        timing,
+    })
+}
+
+fn batching(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Batching {
+    let Wiring { router, state, .. } = *wiring;
+    let batches = Arc::new(Batches {
+        router: router.clone(),
+        settings: state.settings.clone(),
+        scripts: state.scripts.clone(),
+        jobs: Arc::clone(&basics.jobs),
+        profiles: Arc::clone(&computing.profiles),
+        planner: Arc::clone(&basics.planner),
+        plans: Arc::clone(&basics.plans),
+        attempts: attempts(wiring, basics, computing),
+    });
+    let forwarder = Arc::new(Forwarder {
+        router: router.clone(),
+        users: state.users.clone(),
+        scripts: state.scripts.clone(),
+        contention: Arc::clone(&state.contention),
+        jobs: Arc::clone(&basics.jobs),
+        planner: Arc::clone(&basics.planner),
+        writer: Arc::clone(&basics.writer),
+        records: Arc::clone(&basics.records),
+        batches: Arc::clone(&batches),
+        guards: OnceLock::new(),
+    });
+    let executor = Arc::new(Executor {
+        jobs: Arc::clone(&basics.jobs),
+        planner: Arc::clone(&basics.planner),
+        situation: Arc::clone(&basics.situation),
+        records: Arc::clone(&basics.records),
+        plans: Arc::clone(&basics.plans),
+        batches: Arc::clone(&batches),
+        forwarder: Arc::clone(&forwarder),
+    });
+    Batching {
+        batches,
+        forwarder,
+        executor,
+    }
+}
+
+/// The components of `services/`.
+pub(crate) struct Services {
+    pub lookup: Arc<OutcomeLookup>,
+    pub copier: Arc<Copier>,
+    pub chores: Arc<Chores>,
+    pub cluster_users: Arc<ClusterUsers>,
+    pub cluster_settings: Arc<ClusterSettings>,
+    pub leaving: Arc<Leaving>,
+}
+
+fn services(wiring: &Wiring<'_>, basics: &Basics, batching: &Batching) -> Services {
+    let Wiring { router, state, .. } = *wiring;
+    let lookup = Arc::new(OutcomeLookup {
+        router: router.clone(),
+        planner: Arc::clone(&basics.planner),
+    });
+    let copier = Arc::new(Copier {
+        router: router.clone(),
+        planner: Arc::clone(&basics.planner),
+    });
+    let chores = Arc::new(Chores::new(
+        router.clone(),
+        Arc::clone(wiring.stopping),
+        Arc::clone(&batching.executor),
+    ));
+    let cluster_users = Arc::new(ClusterUsers {
+        router: router.clone(),
+        users: state.users.clone(),
+        planner: Arc::clone(&basics.planner),
+        writer: Arc::clone(&basics.writer),
+    });
+    let cluster_settings = Arc::new(ClusterSettings {
+        router: router.clone(),
+        settings: state.settings.clone(),
+        local_settings: state.local_settings.clone(),
+        planner: Arc::clone(&basics.planner),
+        time: Arc::clone(&basics.time),
+        writer: Arc::clone(&basics.writer),
+    });
+    let leaving = Arc::new(Leaving {
+        router: router.clone(),
+        leader_watch: state.leader_watch.clone(),
+        heartbeat: Duration::from_millis(wiring.config.timeouts.heartbeat_ms),
+    });
+    Services {
+        lookup,
+        copier,
+        chores,
+        cluster_users,
+        cluster_settings,
+        leaving,
+    }
+}
+
+/// The commands on change feeds, and the task that runs their mergers.
+pub(crate) struct Feeding {
+    pub feeds: Arc<Feeds>,
+    pub keeper: Arc<Keeper>,
+}
+
+fn feeding(wiring: &Wiring<'_>, basics: &Basics, batching: &Batching, services: &Services) -> Feeding {
+    let Wiring { router, state, .. } = *wiring;
+    let feeds = Arc::new(Feeds {
+        users: state.users.clone(),
+        planner: Arc::clone(&basics.planner),
+        executor: Arc::clone(&batching.executor),
+        cluster_users: Arc::clone(&services.cluster_users),
+    });
+    let pages = Arc::new(Pages {
+        router: router.clone(),
+    });
+    let context = Arc::new(MergeContext {
+        router: router.clone(),
+        settings: state.settings.clone(),
+        planner: Arc::clone(&basics.planner),
+        time: Arc::clone(&basics.time),
+        copier: Arc::clone(&services.copier),
+        feeds: Arc::clone(&feeds),
+        pages: Arc::clone(&pages),
+    });
+    let keeper = Arc::new(Keeper {
+        router: router.clone(),
+        stopping: Arc::clone(wiring.stopping),
+        feeds: Arc::clone(&feeds),
+        pages: Arc::clone(&pages),
+        context,
+    });
+    Feeding { feeds, keeper }
+}

@@ -1,0 +1,145 @@
+//! A step of a burst that commits several items at once. That keeps their order, since all of them take effect, or none, or only the
+//! first ones. Those without a reply have had no effect, and are left to the next steps.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::exec::execute;
+use super::run::{Running, STEPS_MAX, can_join};
+use super::{Item, only};
+use quorate_base::Error;
+use quorate_cluster::{Execution, Outcome, Transaction};
+use quorate_machine::{Command, Touches};
+
+impl Running<'_> {
+    /// The places of the next items, if there are `EXEC`s or messages among them and they should share a commit.
+    pub(super) fn next_mixed(&mut self) -> Option<Vec<usize>> {
+        // A message that follows no command needs no quorum, so it must not wait for a commit.
+        if self.at < self.unmixed_until
+            || !self.may_join
+            || self.order.has_failed()
+            || matches!(self.items[self.at], Item::Publish(_))
+        {
+            return None;
+        }
+        let places: Vec<usize> = (self.at..self.items.len())
+            .filter(|&at| !matches!(self.items[at], Item::Ready(_)))
+            .take_while(|&at| self.can_mix(&self.items[at]))
+            .collect();
+        if self.gains_by_commit(&places) {
+            return Some(places);
+        }
+        self.unmixed_until = places.last()? + 1;
+        None
+    }
+
+    fn can_mix(&self, item: &Item) -> bool {
+        // Another item may make the commit a computed one, in which `LOCK` gets no token.
+        let joins = |command: &Command| can_join(command, self.is_full) && !command.takes_lock();
+        match item {
+            Item::Run(command) => joins(command),
+            Item::Exec(exec) => !exec.commands.is_empty() && exec.commands.iter().all(joins),
+            Item::Publish(_) => true,
+            _ => false,
+        }
+    }
+
+    fn gains_by_commit(&self, places: &[usize]) -> bool {
+        let is_plain = |at: &usize| matches!(self.items[*at], Item::Run(_));
+        let steps = places.chunk_by(|a, b| is_plain(a) && is_plain(b)).count();
+        let items = || places.iter().map(|&at| &self.items[at]);
+        let execs = items().filter(|item| matches!(item, Item::Exec(_))).count();
+        let commands = || items().flat_map(Item::commands);
+        // Reads need no log entry, and only a commit notices the failure of a strict transaction among others.
+        if steps <= STEPS_MAX && execs < 2 || !commands().any(Command::is_write) {
+            return false;
+        }
+        let (ring, mut shards) = (self.node.ring(), BTreeSet::new());
+        for command in commands() {
+            if let Touches::Keys(keys) = command.touches() {
+                shards.extend(keys.into_iter().map(|key| ring.shard_of(key)));
+            }
+        }
+        !shards.is_empty() && self.node.can_transact(&shards)
+    }
+
+    /// Runs the items at these places atomically, or the first of them if they are slow. A single one must be a data command.
+    pub(super) async fn run_as_transaction(&mut self, places: &[usize]) {
+        let request = self.request_for(places);
+        let count = request.commands.len();
+        let is_mixed = !request.transactions.is_empty();
+        let of_first = self.items[places[0]].commands().len();
+        let mut replies = match execute(self.node, request, self.wrote).await {
+            Ok(Outcome::Replies(replies)) if (of_first..=count).contains(&replies.len()) => replies,
+            Err(error) if places.len() == 1 || !error.is_definite() => {
+                let reply = self.order.reply_to(&error, None);
+                for &at in places {
+                    self.answer(at, reply.clone(), None);
+                }
+                return;
+            }
+            outcome if places.len() == 1 => vec![only(outcome)],
+            Err(Error::OutOfMemory) if !self.is_full => {
+                self.is_full = true;
+                return;
+            }
+            Ok(Outcome::Failed(..)) if is_mixed => {
+                self.unmixed_until = places[places.len() - 1] + 1;
+                return;
+            }
+            _ => {
+                self.may_join = false;
+                return;
+            }
+        }
+        .into_iter();
+        for &at in places {
+            let reply = match &mut self.items[at] {
+                Item::Exec(exec) => (replies.len() >= exec.commands.len()).then(|| exec.reply(&mut replies)),
+                _ => replies.next(),
+            };
+            let Some(reply) = reply else { break };
+            self.answer(at, reply, None);
+        }
+    }
+
+    fn request_for(&self, places: &[usize]) -> Execution {
+        let items = || places.iter().map(|&at| &self.items[at]);
+        let is_mixed = items().any(Item::is_exec_or_message);
+        let mut request = Execution {
+            commands: Vec::with_capacity(places.len()),
+            is_pipeline: places.len() > 1,
+            ..Execution::default()
+        };
+        for item in items() {
+            let start = request.commands.len();
+            request.commands.extend_from_slice(item.commands());
+            match item {
+                Item::OnShards(_, shards) => request.shards = Some(shards.clone()),
+                Item::Publish(message) => request.commands.push(Command::Publish {
+                    key: first_key(items().flat_map(Item::commands)),
+                    messages: vec![(**message).clone()],
+                }),
+                _ => {}
+            }
+            if is_mixed {
+                request.transactions.push(Transaction {
+                    commands: start..request.commands.len(),
+                    is_strict: matches!(item, Item::Exec(exec) if exec.is_strict)
+                        || matches!(item.commands(), [one] if one.is_all_or_nothing()),
+                });
+            }
+        }
+        request
+    }
+}
+
+/// The key for a [`Command::Publish`] beside these commands, so that it needs no further shard.
+pub(crate) fn first_key<'a>(mut commands: impl Iterator<Item = &'a Command>) -> Bytes {
+    let key = commands.find_map(|command| match command.touches() {
+        Touches::Keys(keys) => keys.first().copied().cloned(),
+        Touches::Everything | Touches::Shard(_) => None,
+    });
+    key.unwrap_or_default()
+}

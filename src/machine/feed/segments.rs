@@ -1,0 +1,96 @@
+//! Captures the changes of each segment of a commit (`machine/segments.rs`). That has to happen while its commands run, since the buffer
+//! keeps only the last value of a key. The keys of a prepare stay locked, so its changes are still right when it is committed.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+use super::describe::Compared;
+use super::{Change, Feed, Filter};
+use crate::changes::State;
+use crate::overlay::Overlay;
+use crate::{Command, Held, Rank, Touches};
+
+/// The changes of several transactions, in the order of their ranks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RankedChanges {
+    pub changes: Vec<Change>,
+    /// One for each change.
+    pub ranks: Vec<Rank>,
+}
+
+/// The keys that a segment may write and a feed wants, with their states before it.
+pub(crate) struct Before(BTreeMap<Bytes, Held>);
+
+/// A key as feeds see it, even if it has expired.
+fn state<'a>(view: &'a Overlay<'_>, key: &[u8]) -> State<'a> {
+    let state = match view.writes.keys.get(key) {
+        Some(written) => written.as_ref().map(|(value, expires)| (value.view(), *expires)),
+        None => view.kept(key).map(|stored| (stored.value(), stored.expires())),
+    };
+    state.filter(|(value, _)| Feed::of(*value).is_none())
+}
+
+impl Before {
+    pub(crate) fn of(commands: &[Command], view: &Overlay<'_>) -> Before {
+        let mut before = BTreeMap::new();
+        for command in commands.iter().filter(|command| command.is_write()) {
+            let Touches::Keys(keys) = command.touches() else {
+                continue;
+            };
+            for key in keys.into_iter().filter(|key| view.base().queues.want(key)) {
+                // Copied, because a slice would keep the whole log entry in memory.
+                before
+                    .entry(Bytes::copy_from_slice(key))
+                    .or_insert_with(|| state(view, key).map(|(value, expires)| (value.to_value(), expires)));
+            }
+        }
+        Before(before)
+    }
+}
+
+impl RankedChanges {
+    /// `None` if the buffered writes tell feeds all that they need. They tell neither where segments end, nor the source of a copy.
+    pub(crate) fn if_needed(
+        commands: &[Command],
+        has_segments: bool,
+        view: &Overlay<'_>,
+    ) -> Option<RankedChanges> {
+        let may_copy = |command: &Command| matches!(command, Command::Copy(_) | Command::Redo(_));
+        let is_needed = has_segments && !view.base().queues.is_empty()
+            || view.base().tells_transfers() && commands.iter().any(may_copy);
+        is_needed.then(RankedChanges::default)
+    }
+
+    /// Adds what a segment has done.
+    pub(crate) fn add(&mut self, rank: Rank, before: &Before, view: &Overlay<'_>) {
+        let keys = before.0.iter().map(|(key, held)| {
+            Compared::new(key, held, state(view, key), view.writes.keys.contains_key(key))
+        });
+        let mut keys: SmallVec<[_; 2]> = keys.collect();
+        view.base()
+            .describe(&mut keys, view.now(), None, &mut self.changes);
+        self.ranks.resize(self.changes.len(), rank);
+    }
+
+    pub(super) fn concerning(&self, filter: &Filter) -> RankedChanges {
+        let wanted = self
+            .changes
+            .iter()
+            .zip(&self.ranks)
+            .filter(|(change, _)| change.concerns(filter));
+        let (changes, ranks) = wanted.map(|(change, &rank)| (change.clone(), rank)).unzip();
+        RankedChanges { changes, ranks }
+    }
+
+    /// The changes of each transaction that has any.
+    pub(super) fn into_transactions(self) -> Vec<Vec<Change>> {
+        let mut changes = self.changes.into_iter();
+        self.ranks
+            .chunk_by(Rank::eq)
+            .map(|same| changes.by_ref().take(same.len()).collect())
+            .collect()
+    }
+}

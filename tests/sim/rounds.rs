@@ -1,0 +1,202 @@
+//! Counts Raft rounds per request, for each feature and workload (P22). A round is an entry in the log of any group.
+//!
+//! The seed chooses the feature. Its run has all workloads without the feature, and then with it. Time is simulated, so the sizes of batches
+//! don't depend on the machine's load.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorate::config::Reads;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use redis_protocol::resp2::types::BytesFrame as Frame;
+use serde_json::Value;
+
+use self::Feature::{Command, Events, Multi, Replica, Tracking};
+use crate::client::{Client, Sent, command, text};
+use crate::profile::{Profile, Scenario};
+use crate::verify::{ask, until};
+use crate::world::{World, client_address};
+
+#[derive(Debug, Clone, Copy)]
+pub enum Feature {
+    /// This command switches it on.
+    Command(&'static str),
+    /// All clients track keys, with these options.
+    Tracking(&'static [&'static str]),
+    /// Transactions begin with this command.
+    Multi(&'static str),
+    /// The classes of keyspace events, and the pattern of their subscriber.
+    Events(&'static str, &'static str),
+    Replica,
+}
+
+/// Each with the factor by which it may multiply the rounds. Those that get all changes need rounds of their own to store them.
+pub const FEATURES: &[(Feature, f64)] = &[
+    (Command("FEED CREATE feed PREFIX other:"), 1.5),
+    (Command("FEED CREATE feed"), 2.5),
+    (Replica, 2.5),
+    (Tracking(&[]), 1.5),
+    (Tracking(&["BCAST"]), 1.5),
+    (Tracking(&["NOLOOP"]), 1.5),
+    (Multi("MULTI STRICT"), 1.5),
+    (Events("Egx", "__keyevent@*__:expired"), 1.5),
+    (Events("KEA", "__key*"), 1.5),
+];
+
+/// The commands of a request, and how it is sent. `key` stands for one of many keys, and `hot` for one of eight.
+const WORKLOADS: &[(&str, Load)] = &[
+    ("SET key 1", CONCURRENT),
+    ("MULTI; DECR key; INCR key; EXEC", CONCURRENT),
+    ("MULTI; DECR hot; INCR hot; EXEC", CONCURRENT),
+    ("EVAL script 2 key key", CONCURRENT),
+    ("EVAL script 2 hot hot", CONCURRENT),
+    ("SET key 1", PIPELINED),
+    ("EVAL script 2 key key", PIPELINED),
+    ("MULTI; DECR key; INCR key; EXEC", PIPELINED),
+    ("SET key 1; PUBLISH news 1", PIPELINED),
+];
+const SCRIPT: &str = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])";
+
+#[derive(Clone, Copy)]
+struct Load {
+    clients: usize,
+    /// How many requests a client sends at once.
+    depth: usize,
+    /// Per request, without any feature.
+    rounds_max: f64,
+}
+
+/// By itself, a transaction over two shards takes two rounds in each of three groups.
+const CONCURRENT: Load = Load {
+    clients: 64,
+    depth: 1,
+    rounds_max: 1.5,
+};
+/// Step by step, a pipeline takes a round whenever the shard changes, which is at three of four requests.
+const PIPELINED: Load = Load {
+    clients: 1,
+    depth: 100,
+    rounds_max: 0.3,
+};
+/// How often each client sends.
+const REPEATS: usize = 5;
+/// Rounds per request that are put down to upkeep, such as transfers of leadership.
+const UPKEEP: f64 = 0.1;
+/// Longer than the delay of entries that no client waits for.
+const SETTLES: Duration = Duration::from_millis(30);
+
+impl Profile {
+    pub fn draw_rounds(seed: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            scenario: Scenario::Rounds(seed as usize % FEATURES.len()),
+            reads: Reads::Local,
+            snapshot_log_bytes: 16 << 20,
+            ..Profile::draw_unpublished(seed, rng)
+        }
+    }
+}
+
+impl World<'_> {
+    pub fn count_rounds(&mut self, place: usize) {
+        let ((feature, factor), history) = (FEATURES[place], self.history.clone());
+        self.heal();
+        self.run_for(Duration::from_secs(1));
+        self.run_client("rounds", async move {
+            let without = measure_all(None).await;
+            let mut listener = switch_on(feature).await;
+            let with = tokio::select! {
+                biased;
+                () = async { while listener.receive().await.is_ok() {} } => panic!("the connection of {feature:?} has ended"),
+                with = measure_all(Some(feature)) => with,
+            };
+            let mut cliffs = Vec::new();
+            for (((request, load), without), with) in WORKLOADS.iter().zip(without).zip(with) {
+                let row = format!("{} × {request}: {without:.2} without, {with:.2} with", load.depth);
+                history.tell(|| row.clone());
+                if without > load.rounds_max || with > without * factor + UPKEEP {
+                    cliffs.push(row);
+                }
+            }
+            assert!(cliffs.is_empty(), "too many rounds per request in the run of {feature:?}: {cliffs:#?}");
+        });
+    }
+}
+
+/// Returns a connection that has to be read for as long as the feature is in use.
+async fn switch_on(feature: Feature) -> Client {
+    let mut client = Client::new(client_address(0));
+    ask(&mut client, &["PING"]).await;
+    match feature {
+        Command(line) => drop(ask(&mut client, &line.split(' ').collect::<Vec<_>>()).await),
+        Events(classes, pattern) => {
+            ask(&mut client, &["CONFIG", "SET", "notify-keyspace-events", classes]).await;
+            ask(&mut client, &["PSUBSCRIBE", pattern]).await;
+        }
+        Replica => until(SETTLES, async || client.become_replica().await).await,
+        Tracking(_) | Multi(_) => {}
+    }
+    client
+}
+
+/// The rounds per request of each workload.
+async fn measure_all(feature: Option<Feature>) -> Vec<f64> {
+    let connect = async |_: usize| {
+        let mut client = Client::new(client_address(0));
+        if let Some(Tracking(options)) = feature {
+            client.tracking = Some(options);
+        }
+        ask(&mut client, &["PING"]).await;
+        client
+    };
+    let mut clients = join_all((0..CONCURRENT.clients).map(&connect)).await;
+    let (mut all, mut before) = (Vec::new(), log_entries().await);
+    for (request, load) in WORKLOADS {
+        let request = match feature {
+            Some(Multi(begin)) => request.replace("MULTI", begin),
+            _ => (*request).to_owned(),
+        };
+        let senders = clients.iter_mut().take(load.clients).zip(0..);
+        join_all(senders.map(|(client, seed)| send(client, &request, load.depth, seed))).await;
+        let after = log_entries().await;
+        assert!(after > before, "{request} has logged nothing");
+        all.push(f64::from(after - before) / f64::from((load.clients * load.depth * REPEATS) as u32));
+        before = after;
+    }
+    all
+}
+
+async fn send(client: &mut Client, request: &str, depth: usize, seed: u64) {
+    let mut rng = SmallRng::seed_from_u64(seed);
+    for _ in 0..REPEATS {
+        let lines = (0..depth).flat_map(|_| request.split("; "));
+        let commands: Vec<Frame> = lines.map(|line| draw_command(line, &mut rng)).collect();
+        let Sent::Replied(replies) = client.send(&commands).await else {
+            panic!("{request} is not answered");
+        };
+        let error = replies.iter().find(|reply| matches!(reply, Frame::Error(_)));
+        assert_eq!(error, None, "{request}");
+    }
+}
+
+fn draw_command(line: &str, rng: &mut SmallRng) -> Frame {
+    let fill_in = |word: &str| match word {
+        "key" => format!("key:{}", rng.random_range(0..20_000)),
+        "hot" => format!("hot:{}", rng.random_range(0..8)),
+        "script" => SCRIPT.to_owned(),
+        _ => word.to_owned(),
+    };
+    let words: Vec<String> = line.split(' ').map(fill_in).collect();
+    command(&words.iter().map(String::as_str).collect::<Vec<_>>())
+}
+
+/// Of all groups together. Each node has a replica of each.
+async fn log_entries() -> u32 {
+    tokio::time::sleep(SETTLES).await;
+    let status = ask(&mut Client::new(client_address(0)), &["QUORATE", "STATUS"]).await;
+    let status: Value = serde_json::from_str(&text(&status).expect("a text")).expect("JSON");
+    let groups = status["groups"].as_array().expect("groups").iter();
+    groups
+        .map(|group| group["last_log"].as_u64().expect("an index") as u32)
+        .sum()
+}
