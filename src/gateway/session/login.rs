@@ -147,6 +147,7 @@ impl Session {
         self.check_rights(request).map_err(|refused| {
             if refused.is_temporary() {
                 self.order.fail(None);
+                return self.state.replica.refusal(&request[0], refused.reply());
             }
             refused.reply()
         })

@@ -85,7 +85,7 @@ impl Replica {
         }
         let begun = match self.prepare(node, args).await {
             Ok(begun) => begun,
-            Err(error) => return self.refusal(name, &error),
+            Err(error) => return self.refusal(name.as_bytes(), Reply::err(error.to_string())),
         };
         replies.close();
         // Only PSYNC has a reply before the data.
@@ -94,11 +94,13 @@ impl Replica {
     }
 
     /// Redis tries `PSYNC` again only after `NOMASTERLINK` and `LOADING`. After any other error it goes on with `SYNC`, which has no offsets.
-    fn refusal(&self, name: &str, error: &Error) -> Reply {
-        if name == "psync" && !self.wants_only_file {
-            return Reply::err(format!("NOMASTERLINK cannot serve a replica now: {error}"));
+    pub(super) fn refusal(&self, name: &[u8], error: Reply) -> Reply {
+        match error {
+            Reply::Error(why) if name.eq_ignore_ascii_case(b"psync") && !self.wants_only_file => {
+                Reply::err(format!("NOMASTERLINK cannot serve a replica now: {why}"))
+            }
+            error => error,
         }
-        Reply::err(error.to_string())
     }
 
     /// Finds out what the client gets, and returns the reply to `PSYNC`.
@@ -419,7 +421,7 @@ mod tests {
 
     #[test]
     fn psync_fails_with_an_error_that_redis_retries() {
-        let refusal = Replica::default().refusal("psync", &Error::disk_full("no room"));
+        let refusal = Replica::default().refusal(b"psync", Reply::err("MISCONF no room"));
         assert!(
             matches!(refusal, Reply::Error(text) if text.starts_with("NOMASTERLINK ") && text.contains("no room"))
         );

@@ -150,6 +150,7 @@ fn a_node_that_is_cut_off_admits_nobody_by_what_it_knew() {
     for request in ["SUBSCRIBE news", "MONITOR", "SLOWLOG GET", "SET k w"] {
         refused(&call(&mut late, request), "CLUSTERDOWN this node is cut off");
     }
+    refused(&call(&mut open(3), "PSYNC ? -1"), "NOMASTERLINK");
     for request in ["PING", "INFO", "SELECT 0", "QUORATE STATUS", "AUTH default guess"] {
         let reply = call(&mut guesses, request);
         assert!(!matches!(reply, Reply::Error(_)), "{request}: {reply:?}");
