@@ -30,6 +30,8 @@ fn every_node_reads_under_leases_and_sees_each_acknowledged_write() {
     let mut mget = vec!["MGET"];
     mget.extend(keys.iter().map(String::as_str));
     let gets: Vec<_> = keys.iter().map(|key| words(&["GET", key])).collect();
+    // A `WATCH` of an absent key goes to the leader.
+    assert!(call(&mut nodes.client(1), &["SET", &keys[0], "there"]).is_ok());
     for node in NODES {
         // Each shard is read, and then checked for changes.
         wait_until_local(&nodes, node, 2 * keys.len(), |client| drop(call(client, &mget)));

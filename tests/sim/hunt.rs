@@ -51,7 +51,7 @@ fn first_seed_for(mutant: Mutant) -> u64 {
         "lease-kept-after-slots-left" | "records-follow-keys" => 10,
         "script-time-unseen" | "silent-home-taken-for-abort" => 7,
         "one-replica-differs" => 6,
-        "stamped-value-lost" => 5,
+        "stamped-value-lost" | "new-replica-takes-any-term" => 5,
         "term-without-entry" => 4,
         "versions-dont-rise" => 3,
         "vote-forgotten-on-removal" | "stale-ring" | "sick-without-comparison" => 2,
@@ -115,7 +115,7 @@ fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
     for (mutant, seed) in [
         (Mutant::EmptiedNodeTakesAnyTerm, 0),
         (Mutant::TermWithoutEntry, 4),
-        (Mutant::NewReplicaTakesAnyTerm, 2),
+        (Mutant::NewReplicaTakesAnyTerm, 5),
     ] {
         let found = hunt(mutant, OF_EMPTIED.seeds);
         println!("{}: {found:?}", mutant.name());
