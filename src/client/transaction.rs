@@ -73,7 +73,8 @@ impl Transaction {
         }
     }
 
-    /// Sends a request that reads keys, and turns the reply into the type that the caller wants.
+    /// Sends a request that reads keys, and turns the reply into the type that the caller wants. As with `WATCH`, the commit doesn't
+    /// notice changes of a stream's consumer groups.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if the connection broke; [`Error::Retry`] after [`Options::timeout`](super::Options::timeout);

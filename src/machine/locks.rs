@@ -179,6 +179,7 @@ pub fn scope_of(commands: &[Command], conditions: &[Condition]) -> Scope {
             | Condition::Absent { key, .. }
             | Condition::Held { key, .. }
             | Condition::Digest { key, .. }
+            | Condition::Entries { key, .. }
             | Condition::Pending { key, .. } => {
                 keys.push(key.clone());
             }

@@ -256,6 +256,9 @@ impl Shard {
             Some(Scope::All) => vec![Condition::Whole {
                 version: self.last_write(),
             }],
+            Some(Scope::Keys(keys)) if conditions.contains(&Condition::Watch) => {
+                keys.into_iter().map(|key| self.watched(key)).collect()
+            }
             Some(Scope::Keys(keys)) => keys.into_iter().map(|key| self.touched(key)).collect(),
         };
         ReadOutcome::Ready(Seen::Run {
@@ -320,6 +323,7 @@ impl Shard {
                     |it: Stored<'_>| Condition::digest(key.clone(), it.value(), it.expires()) == *condition;
                 self.living(key).is_some_and(is_same) || mutant::is(Mutant::DigestUnchecked)
             }
+            Condition::Entries { key, digest } => self.entries_digest(key) == Some(*digest),
             Condition::Held { key, token } => {
                 self.living(key).and_then(|it| it.value().token()) == Some(*token)
             }
@@ -344,6 +348,24 @@ impl Shard {
     fn living(&self, key: &[u8]) -> Option<Stored<'_>> {
         let object = self.keyspace.get(key);
         object.filter(|object| !object.expired(self.head.time))
+    }
+
+    /// See [`Condition::Entries`].
+    fn entries_digest(&self, key: &[u8]) -> Option<u64> {
+        let object = self.living(key)?;
+        Some(stream::of(object.value())?.entries_digest() ^ object.expires().unwrap_or(0))
+    }
+
+    /// The condition of a `WATCH`.
+    fn watched(&self, key: Bytes) -> Condition {
+        let has_groups = self
+            .living(&key)
+            .and_then(|it| stream::of(it.value()))
+            .is_some_and(stream::Stream::has_groups);
+        match self.entries_digest(&key) {
+            Some(digest) if has_groups => Condition::Entries { key, digest },
+            _ => self.touched(key),
+        }
     }
 
     /// Whether the entry is pending as it was delivered, at replicated time.

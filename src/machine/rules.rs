@@ -115,7 +115,8 @@ impl Rules {
     /// Large changes wait for feeds in pieces, and marks stay as long as the next change. The feed of replicas is registered, gets `RENAME`,
     /// `MOVE` and `COPY`, and doesn't count as used memory. Of the same release as [`Rules::RELEASE_0_3`].
     pub const LEAN_FEEDS: Rules = Rules::RELEASE_0_3;
-    /// [`Condition::Watch`] and [`Condition::Renewed`]. A `BITFIELD` that changes nothing writes nothing, and `MSETEX` and `HSETEX` with a
+    /// [`Condition::Watch`], [`Condition::Renewed`] and [`Condition::Entries`].
+    /// A `BITFIELD` that changes nothing writes nothing, and `MSETEX` and `HSETEX` with a
     /// time in the past write an absent key. Of the same release as [`Rules::RELEASE_0_3`].
     pub const EXACT_WATCHES: Rules = Rules::RELEASE_0_3;
     /// The newest rules that this program knows.
@@ -185,7 +186,7 @@ impl Request {
             Condition::Time(_) => Rules::SCRIPT_TIME,
             Condition::RepliesWithin(_) => Rules::WHOLE_REPLIES,
             Condition::Segments(_) => Rules::SEGMENTS,
-            Condition::Watch | Condition::Renewed => Rules::EXACT_WATCHES,
+            Condition::Watch | Condition::Renewed | Condition::Entries { .. } => Rules::EXACT_WATCHES,
             Condition::Unrecorded(_) => Rules::UNRECORDED_READS,
             Condition::AllowsOom => Rules::REDO,
             Condition::Yield(_) => Rules::YIELDS,

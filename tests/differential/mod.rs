@@ -236,7 +236,7 @@ impl Round<'_, '_> {
     }
 }
 
-/// Only in Quorate does WATCH notice these commands.
+/// Only in Quorate does WATCH notice these commands, if the stream had no group.
 fn changes_groups(args: &[Vec<u8>]) -> bool {
     let names: [&[u8]; 6] = [
         b"XREADGROUP",

@@ -202,3 +202,22 @@ fn writes_that_change_nothing_count_as_in_redis_8_under_the_newest_rules() {
         }
     }
 }
+
+#[test]
+fn a_watch_of_a_stream_notices_its_entries_but_not_its_consumers() {
+    for (text, aborts) in [
+        ("XREADGROUP GROUP g c STREAMS a >", false),
+        ("XREADGROUP GROUP g c STREAMS a >; XACK a g 1-1", false),
+        ("XGROUP DESTROY a g", false),
+        ("XADD a 2-1 f v; XDEL a 2-1", true),
+        ("XTRIM a MAXLEN 0", true),
+        ("EXPIRE a 100", true),
+        ("DEL a", true),
+    ] {
+        let mut talk = Talk::shard();
+        talk.run("XADD a 1-1 f v; XGROUP CREATE a g 0");
+        let watched = watch(&mut talk);
+        talk.run(text);
+        assert_eq!(exec(&mut talk, &watched) == Response::Conflict, aborts, "{text}");
+    }
+}

@@ -58,6 +58,9 @@ pub enum Condition {
     /// Always holds. The leader has found that all [`Condition::Absent`] held when it got the request. If they alone fail, although their
     /// keys are absent, the answer is `Moved` and not `Conflict` (`shard/watching.rs`).
     Renewed,
+    /// The key is a stream whose entries and expiry have this digest. A `WATCH` of a stream with groups has it: each read and
+    /// acknowledgement of a consumer changes the key's version, but Redis doesn't count them as writes.
+    Entries { key: Bytes, digest: u64 },
 }
 
 impl Condition {
@@ -91,6 +94,7 @@ impl Condition {
             | Condition::Absent { key, .. }
             | Condition::Held { key, .. }
             | Condition::Digest { key, .. }
+            | Condition::Entries { key, .. }
             | Condition::Pending { key, .. } => Some(key),
             Condition::Whole { .. }
             | Condition::Given(_)

@@ -67,6 +67,7 @@ impl SlotState {
                 | Condition::Absent { key, .. }
                 | Condition::Held { key, .. }
                 | Condition::Digest { key, .. }
+                | Condition::Entries { key, .. }
                 | Condition::Pending { key, .. } => refuses(key),
                 Condition::Whole { .. } => refuses_whole,
                 Condition::Given(_) => is_outdated,

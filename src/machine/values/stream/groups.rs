@@ -52,12 +52,12 @@ impl Stream {
     fn count_in(&mut self, name: &[u8], group: &Group) {
         self.group_bytes += group.weight();
         self.groups_with_dead += usize::from(group.has_dead());
-        self.digest = self.digest.wrapping_add(group_share(name, group.digest()));
+        self.group_digest = self.group_digest.wrapping_add(group_share(name, group.digest()));
     }
 
     fn count_out(&mut self, name: &[u8], group: &Group) {
         self.group_bytes -= group.weight();
         self.groups_with_dead -= usize::from(group.has_dead());
-        self.digest = self.digest.wrapping_sub(group_share(name, group.digest()));
+        self.group_digest = self.group_digest.wrapping_sub(group_share(name, group.digest()));
     }
 }

@@ -97,8 +97,9 @@ pub struct Stream {
     /// The weight of the entries, and that of the groups.
     bytes: usize,
     group_bytes: usize,
-    /// Sum of the shares of entries and groups.
+    /// The sum of the entries' shares, and that of the groups'.
     digest: u64,
+    group_digest: u64,
 }
 
 fn share(id: Id, fields: u64) -> u64 {
@@ -149,8 +150,23 @@ impl Stream {
 
     pub(super) fn digest(&self) -> u64 {
         let producers = self.producers().map_or(0, Producers::digest);
-        let own = self.digest.wrapping_add(self.delayed.digest);
+        let own = self
+            .digest
+            .wrapping_add(self.group_digest)
+            .wrapping_add(self.delayed.digest);
         own.wrapping_add(self.head()).wrapping_add(producers)
+    }
+
+    /// Changes with the entries, delayed ones included, even if one is added and removed again.
+    pub(crate) fn entries_digest(&self) -> u64 {
+        xxh3_64_with_seed(
+            &self.added.to_le_bytes(),
+            self.digest.wrapping_add(self.delayed.digest),
+        )
+    }
+
+    pub(crate) fn has_groups(&self) -> bool {
+        !self.groups.is_empty()
     }
 
     pub(super) fn digest_by_walk(&self) -> u64 {
