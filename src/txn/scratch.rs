@@ -148,12 +148,6 @@ impl Scratch {
         self.claimed
     }
 
-    /// Whether any transaction has written something.
-    #[must_use]
-    pub fn has_written(&self) -> bool {
-        !self.effects.is_empty()
-    }
-
     /// The commands to commit, and the events and messages that go with them.
     #[must_use]
     pub fn commit(&mut self) -> (Vec<Command>, Vec<Publication>) {

@@ -201,6 +201,25 @@ fn every_kind_of_write_invalidates_a_copy_once() {
 }
 
 #[test]
+fn a_transaction_may_opt_in_and_its_messages_invalidate_nothing() {
+    let cluster = cluster(3, 1);
+    let mut reader = Listening::tracking(cluster.addrs()[0], &["OPTIN"]);
+    for line in [
+        "MULTI",
+        "CLIENT CACHING YES",
+        "GET a",
+        "GET b",
+        "PUBLISH news 1",
+        "EXEC",
+    ] {
+        reader.call(&line.split(' ').collect::<Vec<_>>());
+    }
+    let mut writer = Client::open(cluster.addrs()[0]).expect("the node is up");
+    writer.call(&["SET", "b", "1"]).expect("the node is up");
+    reader.expect(&[stale("b")]);
+}
+
+#[test]
 fn tracking_options_choose_which_invalidations_go_where() {
     let cluster = cluster(3, 4);
     let addrs = cluster.addrs();

@@ -97,7 +97,10 @@ pub(crate) fn writes<'a>(
     }
     let written = |(group, commands): (GroupId, &[Command])| {
         let mut keys = Vec::new();
-        for command in commands.iter().filter(|command| command.is_write()) {
+        for command in commands
+            .iter()
+            .filter(|command| super::authors::writes_its_keys(command))
+        {
             match command.touches() {
                 Touches::Keys(more) => keys.extend(more.into_iter().cloned()),
                 Touches::Everything | Touches::Shard(_) => return (group, Written::Everything),

@@ -17,11 +17,16 @@ tokio::task_local! {
     static AUTHORS: Authors;
 }
 
+/// The key of a message only chooses its shard.
+pub(super) fn writes_its_keys(command: &Command) -> bool {
+    command.is_write() && !matches!(command, Command::Publish { .. })
+}
+
 /// The keys that these commands may write.
 pub(crate) fn keys_written(commands: &[Command]) -> impl Iterator<Item = &Bytes> {
     let keys = commands
         .iter()
-        .filter(|command| command.is_write())
+        .filter(|command| writes_its_keys(command))
         .filter_map(|command| match command.touches() {
             Touches::Keys(keys) => Some(keys),
             Touches::Everything | Touches::Shard(_) => None,

@@ -139,11 +139,16 @@ impl Session {
             let effect = queued.effect();
             let reply = match queued {
                 Queued::Data(command) => {
+                    remember.add(self.tracker.on(), name, &command);
                     exec.commands.push(command);
                     None
                 }
                 // Retries of this request fail here, too, so no strict one can have committed.
                 Queued::Failed(reply) => Some(reply),
+                // It concerns the reads behind it.
+                Queued::Own(request) if name == "client" && request[1].eq_ignore_ascii_case(b"caching") => {
+                    Some(self.own_queued(name, &request).await)
+                }
                 // A message can't be taken back, so it is published when nothing can fail any more.
                 Queued::Own(request) if !is_strict || effect == Effect::Publishes => {
                     later.push((at, name, request));
@@ -161,10 +166,6 @@ impl Session {
                 return Err(rolled_back(at, name, why));
             }
             exec.queue.push((name, reply));
-        }
-        let data = exec.queue.iter().filter(|(_, known)| known.is_none());
-        for ((name, _), command) in data.zip(&exec.commands) {
-            remember.add(self.tracker.on(), name, command);
         }
         self.shared.hot_keys.look_at(&exec.commands);
         Ok((exec, later))

@@ -55,7 +55,7 @@ impl Tracker {
                 .prefixes
                 .iter()
                 .any(|prefix| split(key).1.starts_with(prefix));
-        if !wanted || self.changes.all {
+        if !wanted || self.changes.all || split(key) == crate::feed::REPLICATION {
             return;
         }
         if let Some(other) = self.changes.keys.get_mut(key) {
@@ -204,6 +204,14 @@ mod tests {
         assert!(tracked.is_wanted_by(1), "b has not been written");
         tracked.forget(1, [key("b")].iter());
         assert!(!tracked.is_wanted_by(1));
+    }
+
+    #[test]
+    fn the_backlog_of_replicas_is_not_reported() {
+        let mut tracked = Tracked::default();
+        tracked.prefixes(1, vec![Bytes::new()]);
+        tracked.note(&crate::feed::replication_key());
+        assert!(!tracked.has_changes());
     }
 
     #[test]
