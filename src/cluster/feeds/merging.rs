@@ -33,8 +33,9 @@ const AGAIN: Duration = Duration::from_secs(1);
 /// Pause after an append of at least [`BUSY`] records. Pages, surveys and appends cost about the same for few records as for many.
 const GATHER: Duration = Duration::from_millis(10);
 const BUSY: usize = 8;
-/// The same pause where no reader waits: the records have had no changes, or are for replicas.
-const GATHER_LONG: Duration = Duration::from_millis(30);
+/// The same pause if the records have had no changes, and that for busy replicas. No reader waits for these.
+const GATHER_UNCHANGED: Duration = Duration::from_millis(50);
+const GATHER_REPLICAS: Duration = Duration::from_millis(100);
 /// How often the shards drop merged records.
 const TRIM: Duration = Duration::from_millis(250);
 /// Pause between two appends without changes. A Redis gives up on its master after 60 s of silence.
@@ -319,9 +320,9 @@ impl Merging {
         };
         let pause = match self.stored.feed.format {
             _ if is_behind => None,
-            _ if append.entries.is_empty() => Some(GATHER_LONG),
+            _ if append.entries.is_empty() => Some(GATHER_UNCHANGED),
             Format::Json => is_busy.then_some(GATHER),
-            Format::Replication => is_busy.then_some(GATHER_LONG),
+            Format::Replication => is_busy.then_some(GATHER_REPLICAS),
         };
         let (context, key) = (Arc::clone(&self.context), self.stored.feed.filter.key.clone());
         let max_bytes = match context.settings.maxmemory() {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{ELEMENTS_MAX, Output, Replaced, copy, shared, text};
+use crate::Rules;
 use crate::values::members::MemberValue;
 use crate::values::zset::Score;
 use crate::values::{Item, Members, ValueRef, hash, set, zset};
@@ -156,11 +157,20 @@ pub(super) fn hash(before: ValueRef<'_>, after: ValueRef<'_>, out: &mut Output<'
             **old == **new && !retimed.contains(name)
         }),
     };
+    // Long fields that need only their new expiry.
+    let mut prolonged = Vec::new();
     if let (_, Some(new)) = trees {
         for (name, _) in &delta.written {
             retimed.remove(&**name);
         }
-        let only_retimed = retimed
+        let keeps_value = |name: &&[u8]| {
+            out.rules >= Rules::LEAN_FEEDS
+                && hash::expiry(after, name).is_some()
+                && new.get(name).is_some_and(|value| value.len() > 64)
+        };
+        let others: Vec<&[u8]>;
+        (prolonged, others) = retimed.into_iter().partition(keeps_value);
+        let only_retimed = others
             .into_iter()
             .filter_map(|name| Some((Item::Slice(name), Item::Blob(new.get(name)?))));
         delta.written.extend(only_retimed);
@@ -177,7 +187,11 @@ pub(super) fn hash(before: ValueRef<'_>, after: ValueRef<'_>, out: &mut Output<'
             .iter()
             .map(|(name, value)| [shared(*name), shared(*value)]),
     );
-    expire_fields(after, delta.written.iter().map(|(name, _)| &**name), out);
+    expire_fields(
+        after,
+        delta.written.iter().map(|(name, _)| &**name).chain(prolonged),
+        out,
+    );
     Ok(())
 }
 

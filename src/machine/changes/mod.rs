@@ -18,6 +18,7 @@ mod tests;
 use bytes::Bytes;
 
 pub(crate) use self::lists::removal_near_end;
+use crate::Rules;
 use crate::values::{Item, Kind, Value, ValueRef};
 use quorate_base::Millis;
 
@@ -30,8 +31,13 @@ pub type State<'a> = Option<(ValueRef<'a>, Option<Millis>)>;
 /// Calls `emit(command, arguments)` for each Redis command that turns the key from `before` into `after`. `command` is upper case
 /// (`HSET`), and `arguments` are those behind the key. For `XGROUP`, `command` includes the subcommand (`XGROUP CREATE`), which the key
 /// follows.
-pub fn between(before: State<'_>, after: State<'_>, emit: &mut dyn FnMut(&'static str, Vec<Bytes>)) {
-    let out = &mut Output(emit);
+pub fn between(
+    before: State<'_>,
+    after: State<'_>,
+    rules: Rules,
+    emit: &mut dyn FnMut(&'static str, Vec<Bytes>),
+) {
+    let out = &mut Output { emit, rules };
     if let Some((old, old_expiry)) = before {
         if let Some((new, expiry)) = after
             && old.kind() == new.kind()
@@ -85,11 +91,14 @@ fn edit(before: Option<ValueRef<'_>>, after: ValueRef<'_>, out: &mut Output<'_>)
 }
 
 /// Receives the commands.
-struct Output<'a>(&'a mut dyn FnMut(&'static str, Vec<Bytes>));
+struct Output<'a> {
+    emit: &'a mut dyn FnMut(&'static str, Vec<Bytes>),
+    rules: Rules,
+}
 
 impl Output<'_> {
     fn command(&mut self, name: &'static str, arguments: impl IntoIterator<Item = Bytes>) {
-        (self.0)(name, arguments.into_iter().collect());
+        (self.emit)(name, arguments.into_iter().collect());
     }
 
     /// Emits as many commands as these elements need, each of which has `N` arguments.

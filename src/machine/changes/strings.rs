@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::{Output, text};
+use crate::Rules;
 use crate::values::Text;
 use quorate_base::Millis;
 
@@ -20,16 +21,30 @@ pub(super) fn change(
     out: &mut Output<'_>,
 ) {
     if matches!(new, Text::Chunks(_)) && old.len() <= new.len() {
-        for range in changed(old, new) {
-            out.command(
-                "SETRANGE",
-                [text(&range.start), new.part(range).into_owned().into()],
-            );
-        }
+        set_ranges(new, changed(old, new), out);
+    } else if let Some(ranges) = changed_registers(old, new).filter(|_| out.rules >= Rules::LEAN_FEEDS) {
+        set_ranges(new, ranges, out);
     } else if old != new {
         return set(new, expiry, out);
     }
     out.expiry(old_expiry, expiry);
+}
+
+fn set_ranges(value: Text<'_>, ranges: Vec<Range<usize>>, out: &mut Output<'_>) {
+    for range in ranges {
+        out.command(
+            "SETRANGE",
+            [text(&range.start), value.part(range).into_owned().into()],
+        );
+    }
+}
+
+/// The ranges to write if both are dense HyperLogLogs that differ. They include the header, where a Redis caches its own last count.
+fn changed_registers(old: Text<'_>, new: Text<'_>) -> Option<Vec<Range<usize>>> {
+    const HEADER: Range<usize> = 0..16;
+    let is_dense = |text: Text<'_>| text.len() > HEADER.end && text.part(HEADER).starts_with(b"HYLL\0");
+    let are_alike = old.len() == new.len() && is_dense(old) && is_dense(new);
+    (are_alike && old != new).then(|| std::iter::once(HEADER).chain(changed(old, new)).collect())
 }
 
 /// The ranges to write. Appended zeros are left out, since `SETRANGE` pads with them.

@@ -22,6 +22,8 @@ pub(crate) struct Open {
     before: BTreeMap<Bytes, Held>,
     /// The changes up to the last one of whole databases.
     changes: Vec<Change>,
+    /// Whether its changes were captured while its commands ran (`segments.rs`).
+    pub(crate) is_captured: bool,
 }
 
 impl Keyspace {
@@ -34,7 +36,7 @@ impl Keyspace {
     /// To be called before a key is written.
     #[inline]
     pub(crate) fn capture(&mut self, key: &[u8]) {
-        if !self.queues.is_empty() {
+        if !self.queues.is_empty() && !self.open.is_captured {
             self.keep_before(key);
         }
     }
@@ -52,9 +54,7 @@ impl Keyspace {
     #[inline]
     pub(crate) fn end_transaction(&mut self, attempt: Option<AttemptId>, cause: Option<Cause>) {
         if !self.queues.is_empty() {
-            if attempt.is_some_and(|attempt| self.queues.has_staged(attempt)) {
-                self.open.before.clear();
-            }
+            self.open.is_captured = false;
             self.compare(cause);
             let changes = std::mem::take(&mut self.open.changes);
             self.queues.commit(self.open.time, attempt, changes, self.rules);
@@ -63,7 +63,7 @@ impl Keyspace {
 
     /// Ends a commit whose changes were captured segment by segment.
     pub(crate) fn end_segments(&mut self, changes: RankedChanges) {
-        self.open.before.clear();
+        self.open.is_captured = false;
         for changes in changes.into_transactions() {
             self.queues.commit(self.open.time, None, changes, self.rules);
         }

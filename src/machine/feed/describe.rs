@@ -73,7 +73,9 @@ impl<'a> Compared<'a> {
         {
             return add("LREM", args, cause);
         }
-        between(before, self.after, &mut |command, args| add(command, args, cause));
+        between(before, self.after, rules, &mut |command, args| {
+            add(command, args, cause);
+        });
     }
 }
 

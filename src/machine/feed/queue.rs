@@ -259,15 +259,14 @@ impl Queues {
 
     /// Keeps the changes of a prepared attempt until it ends. A feed that starts meanwhile doesn't need them: it begins with a cut, which
     /// waits for the attempt.
-    pub(crate) fn stage(&mut self, attempt: AttemptId, all: &RankedChanges) {
+    pub(crate) fn stage(&mut self, attempt: AttemptId, all: RankedChanges) {
+        let all = Arc::new(all);
         for queue in self.0.values_mut() {
-            queue
-                .staged
-                .insert(attempt, Arc::new(all.concerning(&queue.head.filter)));
+            queue.staged.insert(attempt, all.concerning(&queue.head.filter));
         }
     }
 
-    pub(super) fn has_staged(&self, attempt: AttemptId) -> bool {
+    pub(crate) fn has_staged(&self, attempt: AttemptId) -> bool {
         self.0.values().any(|queue| queue.staged.contains_key(&attempt))
     }
 

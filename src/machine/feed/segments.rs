@@ -1,7 +1,7 @@
 //! Captures the changes of each segment of a commit (`machine/segments.rs`). That has to happen while its commands run, since the buffer
 //! keeps only the last value of a key. The keys of a prepare stay locked, so its changes are still right when it is committed.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ pub struct RankedChanges {
 }
 
 /// The keys that a segment may write and a feed wants, with their states before it.
-pub(crate) struct Before(BTreeMap<Bytes, Held>);
+pub(crate) struct Before(SmallVec<[(Bytes, Held); 2]>);
 
 /// A key as feeds see it, even if it has expired.
 fn state<'a>(view: &'a Overlay<'_>, key: &[u8]) -> State<'a> {
@@ -35,19 +35,21 @@ fn state<'a>(view: &'a Overlay<'_>, key: &[u8]) -> State<'a> {
 
 impl Before {
     pub(crate) fn of(commands: &[Command], view: &Overlay<'_>) -> Before {
-        let mut before = BTreeMap::new();
+        let mut keys = SmallVec::<[&Bytes; 2]>::new();
         for command in commands.iter().filter(|command| command.is_write()) {
-            let Touches::Keys(keys) = command.touches() else {
-                continue;
-            };
-            for key in keys.into_iter().filter(|key| view.base().queues.want(key)) {
-                // Copied, because a slice would keep the whole log entry in memory.
-                before
-                    .entry(Bytes::copy_from_slice(key))
-                    .or_insert_with(|| state(view, key).map(|(value, expires)| (value.to_value(), expires)));
+            if let Touches::Keys(more) = command.touches() {
+                keys.extend(more.into_iter().filter(|key| view.base().queues.want(key)));
             }
         }
-        Before(before)
+        keys.sort_unstable();
+        keys.dedup();
+        let held = |key| state(view, key).map(|(value, expires)| (value.to_value(), expires));
+        // Copied, because a slice would keep the whole log entry in memory.
+        Before(
+            keys.into_iter()
+                .map(|key| (Bytes::copy_from_slice(key), held(key)))
+                .collect(),
+        )
     }
 }
 
@@ -75,14 +77,17 @@ impl RankedChanges {
         self.ranks.resize(self.changes.len(), rank);
     }
 
-    pub(super) fn concerning(&self, filter: &Filter) -> RankedChanges {
+    pub(super) fn concerning(self: &Arc<Self>, filter: &Filter) -> Arc<RankedChanges> {
+        if self.changes.iter().all(|change| change.concerns(filter)) {
+            return Arc::clone(self);
+        }
         let wanted = self
             .changes
             .iter()
             .zip(&self.ranks)
             .filter(|(change, _)| change.concerns(filter));
         let (changes, ranks) = wanted.map(|(change, &rank)| (change.clone(), rank)).unzip();
-        RankedChanges { changes, ranks }
+        Arc::new(RankedChanges { changes, ranks })
     }
 
     /// The changes of each transaction that has any.

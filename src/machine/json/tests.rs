@@ -32,6 +32,7 @@ fn change(before: &Value, after: &Value) -> Vec<Command> {
     changes::between(
         Some((before.view(), None)),
         Some((after.view(), None)),
+        crate::Rules::NEWEST,
         &mut |name, rest| {
             let args = [vec![Bytes::from("k")], rest].concat();
             all.push(parse_plain(find(name.as_bytes()).unwrap(), &args).unwrap());

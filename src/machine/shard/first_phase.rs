@@ -158,7 +158,7 @@ impl Shard {
         self.note_script_time(&prepare.conditions, applying.time);
         self.store(prepare.attempt, intent);
         if let Some(changes) = changes {
-            self.keyspace.queues.stage(prepare.attempt, &changes);
+            self.keyspace.queues.stage(prepare.attempt, changes);
         }
         let rules = self.keyspace.rules;
         self.keyspace

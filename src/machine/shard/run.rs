@@ -98,6 +98,7 @@ impl Shard {
             .interest
             .notices
             .tell(ran.published.into_iter().flat_map(|(_, some)| some).collect());
+        self.keyspace.open.is_captured = ran.changes.is_some();
         self.write_as(writes, version, version);
         match ran.changes {
             Some(changes) => self.keyspace.end_segments(changes),

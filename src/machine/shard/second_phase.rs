@@ -111,6 +111,7 @@ impl Shard {
 
     fn write_for(&mut self, attempt: AttemptId, writes: Writes, version: u64, applying: &Applying) {
         self.keyspace.interest.tracked.by(Some(attempt.txn));
+        self.keyspace.open.is_captured = self.keyspace.queues.has_staged(attempt);
         self.write_as(writes, version, applying.version);
         self.keyspace.end_transaction(Some(attempt), None);
     }

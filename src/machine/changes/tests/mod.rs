@@ -38,7 +38,7 @@ fn run(keyspace: &mut Keyspace, line: &str, now: Millis) -> Reply {
 /// The commands for the key `k`, with words separated by spaces.
 fn lines(before: State<'_>, after: State<'_>) -> Vec<String> {
     let mut lines = Vec::new();
-    between(before, after, &mut |command, arguments| {
+    between(before, after, crate::Rules::NEWEST, &mut |command, arguments| {
         assert!(arguments.len() <= 2 * ELEMENTS_MAX);
         let words = arguments
             .iter()
@@ -154,5 +154,36 @@ impl Pair {
             "{commands}: {change:?}"
         );
         change
+    }
+}
+
+#[test]
+fn a_register_or_a_fields_expiry_is_sent_without_the_rest_of_the_value() {
+    let many = (0..5000).fold(String::new(), |all, n| all + " " + &n.to_string());
+    for (first, change) in [
+        (format!("PFADD k{many}"), "PFADD k a b c"),
+        (
+            format!("HSET k f {}", "v".repeat(20_000)),
+            "HPEXPIREAT k 2000000 FIELDS 1 f",
+        ),
+    ] {
+        let mut keyspace = Keyspace::default();
+        run(&mut keyspace, &first, NOW);
+        let before = state(&keyspace);
+        run(&mut keyspace, change, NOW);
+        let [old, new] = [Rules::WHOLE_REPLIES, Rules::NEWEST].map(|rules| {
+            let mut bytes = 0;
+            between(
+                borrowed(&before),
+                borrowed(&state(&keyspace)),
+                rules,
+                &mut |_, args| bytes += args.concat().len(),
+            );
+            bytes
+        });
+        assert!(
+            old > 12_000 && (1..200).contains(&new),
+            "{change}: {old} and {new} bytes"
+        );
     }
 }
