@@ -168,6 +168,20 @@ impl Scripts {
         self.inner.bodies.lock().by_name.get(name).cloned()
     }
 
+    /// Whether a script of `EVAL` is valid, and may be unknown to other nodes. False if there are many scripts: then clients put values into
+    /// the text, and won't use it again.
+    #[must_use]
+    pub fn is_worth_loading(&self, body: &Bytes) -> bool {
+        const FEW: usize = 1024;
+        let name = sha1_hex(body);
+        let bodies = self.inner.bodies.lock();
+        let is_wanted = bodies.by_name.len() < FEW
+            && bodies.bytes < SCRIPTS_BYTES_MAX / 2
+            && (!bodies.by_name.contains_key(&name) || bodies.passing.contains(&name));
+        drop(bodies);
+        is_wanted && quorate_script::check(body).is_ok()
+    }
+
     pub(crate) fn forget_all(&self) {
         *self.inner.bodies.lock() = Bodies::default();
     }

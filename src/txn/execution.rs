@@ -124,9 +124,10 @@ impl Execution {
         })
     }
 
-    /// Whether this is the command of a blocked client. Those in `MULTI` and those with a number never wait.
-    pub(crate) fn is_blocking(&self) -> bool {
-        !self.exec && self.id.is_none() && matches!(&self.commands[..], [only] if only.waits().is_some())
+    /// Whether this is the command of a blocked client. Those in `MULTI` never wait.
+    #[must_use]
+    pub fn is_blocking(&self) -> bool {
+        !self.exec && matches!(&self.commands[..], [only] if only.waits().is_some())
     }
 
     /// Whether the request still lets blocked clients go first after so many tries.

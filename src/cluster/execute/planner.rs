@@ -84,7 +84,10 @@ impl Planner {
         let more = time_for_commands(&request.commands);
         WriteOptions {
             id: request.id,
-            mode: if request.is_all_or_nothing() {
+            // By this mode, the leader knows the client that it has woken.
+            mode: if request.id.is_some() && request.is_blocking() && !request.spans_slots() {
+                Mode::Each
+            } else if request.is_all_or_nothing() {
                 Mode::Strict
             } else {
                 Mode::Together

@@ -274,6 +274,25 @@ fn reached_at(listens: &str, peer: &str) -> Option<(String, u16)> {
     Some((host.unwrap_or_default().into(), port))
 }
 
+/// Where clients reach the nodes, as `host:port`.
+#[must_use]
+pub fn client_addresses(map: &ClusterMap) -> Vec<String> {
+    let places = map
+        .nodes
+        .values()
+        .filter_map(|member| reached_at(&member.client, &member.peer));
+    places
+        .filter(|(host, _)| !host.is_empty())
+        .map(|(host, port)| {
+            if host.contains(':') {
+                format!("[{host}]:{port}")
+            } else {
+                format!("{host}:{port}")
+            }
+        })
+        .collect()
+}
+
 /// The host, without brackets, and the port.
 fn split(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::exec::execute;
 use super::run::{Running, STEPS_MAX, can_join};
-use super::{Item, only};
-use quorate_base::Error;
+use super::{Item, Number, only};
+use quorate_base::{Error, Reply};
 use quorate_cluster::{Execution, Outcome, Transaction};
 use quorate_machine::{Command, Touches};
 
@@ -70,7 +70,7 @@ impl Running<'_> {
         let count = request.commands.len();
         let is_mixed = !request.transactions.is_empty();
         let of_first = self.items[places[0]].commands().len();
-        let mut replies = match execute(self.node, request, self.wrote).await {
+        let replies = match execute(self.node, request, self.wrote).await {
             Ok(Outcome::Replies(replies)) if (of_first..=count).contains(&replies.len()) => replies,
             Err(error) if places.len() == 1 || !error.is_definite() => {
                 let reply = self.order.reply_to(&error, None);
@@ -92,8 +92,45 @@ impl Running<'_> {
                 self.may_join = false;
                 return;
             }
+        };
+        self.hand_out(places, replies);
+    }
+
+    /// Runs all items as one request with a client's number, up to the first refused one: the writes behind that will be refused, too.
+    pub(super) async fn run_once(&mut self, number: Number) {
+        let places: Vec<usize> = (self.at..self.items.len())
+            .take_while(|&at| !matches!(self.items[at], Item::Refused(_)))
+            .filter(|&at| !matches!(self.items[at], Item::Ready(_)))
+            .collect();
+        // A pipeline may end early, and a retry couldn't tell where.
+        let request = Execution {
+            id: Some(number),
+            commands: self.request_for(&places).commands,
+            ..Execution::default()
+        };
+        let count = request.commands.len();
+        let outcome = match self.order.error.clone() {
+            // A command was refused only for now, so another copy would have more commands.
+            Some(error) => Err(error),
+            None => execute(self.node, request, self.wrote).await,
+        };
+        let error = match outcome {
+            Ok(Outcome::Replies(replies)) if replies.len() == count => {
+                return self.hand_out(&places, replies);
+            }
+            Ok(_) if count == 1 => return self.hand_out(&places, vec![only(outcome)]),
+            Ok(_) => Error::Invalid("the commands can't run together".into()),
+            Err(error) => error,
+        };
+        let reply = self.order.reply_to(&error, None);
+        for at in places {
+            self.answer(at, reply.clone(), None);
         }
-        .into_iter();
+    }
+
+    /// Answers the items at these places, as far as there are replies to their commands.
+    fn hand_out(&mut self, places: &[usize], replies: Vec<Reply>) {
+        let mut replies = replies.into_iter();
         for &at in places {
             let reply = match &mut self.items[at] {
                 Item::Exec(exec) => (replies.len() >= exec.commands.len()).then(|| exec.reply(&mut replies)),

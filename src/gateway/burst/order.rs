@@ -18,6 +18,10 @@ pub(crate) struct Order {
     pub is_by_shard: bool,
     /// The shards of the commands that have failed. `None` stands for all.
     failed: BTreeSet<Option<u16>>,
+    /// Makes the next burst one request with this number (`session/steps/`).
+    pub number: Option<super::Number>,
+    /// The first error of the cluster since this was last cleared. Replies don't tell it, since a script can return any text.
+    pub error: Option<Error>,
 }
 
 /// The reply to a write that is refused because of an earlier failure.
@@ -59,11 +63,24 @@ impl Order {
 
     /// Notes that a request has failed, and returns its reply.
     pub(crate) fn reply_to(&mut self, error: &Error, shard: Option<u16>) -> Reply {
+        self.error.get_or_insert_with(|| error.clone());
         // Redis goes on with a pipeline when its memory is full, and the commands that free some must run.
         if *error != Error::OutOfMemory {
             self.fail(shard);
         }
         Reply::err(error.to_string())
+    }
+
+    /// Keeps the reply as [`Order::error`] if another node may give a better one. It must not come from a script.
+    pub(crate) fn note_temporary(&mut self, reply: &Reply) {
+        if let (Reply::Error(why), Some(ErrorKind::Temporary)) = (reply, reply.error_kind()) {
+            self.error.get_or_insert_with(|| Error::Unavailable(why.clone()));
+        }
+    }
+
+    /// Accepts writes again.
+    pub(crate) fn forget_failures(&mut self) {
+        self.failed.clear();
     }
 
     /// Notes the reply to a command that has not run in a burst, and is no script.
@@ -99,7 +116,7 @@ impl Order {
         // If the stream has ended or failed, the next read finds the end.
         let has_more = matches!(stream.read_buf(buffer).now_or_never(), Some(Ok(1..)));
         if !has_more {
-            self.failed.clear();
+            self.forget_failures();
         }
         has_more
     }

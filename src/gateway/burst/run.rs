@@ -115,6 +115,9 @@ impl Running<'_> {
 
     /// Runs the next item, and those that can run with it. The rarer futures are boxed, because each connection has memory for this one.
     async fn step(&mut self) {
+        if let Some(number) = self.order.number.take() {
+            return Box::pin(self.run_once(number)).await;
+        }
         if let Some(places) = self.next_mixed() {
             return Box::pin(self.run_as_transaction(&places)).await;
         }

@@ -44,8 +44,18 @@ pub(crate) fn resolve(node: &Node, eval: &mut Eval) -> Result<(), Reply> {
     Ok(())
 }
 
+/// Replaces an unknown script by one that replies `NOSCRIPT`. That runs under the request's number, so it gets the recorded reply if an
+/// earlier copy has run at a node that had the script.
+pub(crate) fn replace_unknown(node: &Node, eval: &mut Eval) {
+    if eval.function.is_none() && eval.body.is_none() && node.scripts().find(&eval.sha).is_none() {
+        eval.body = Some(format!("return {{err = '{NO_SCRIPT}'}}").into());
+    }
+}
+
+const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
 fn no_script() -> Reply {
-    Reply::err("NOSCRIPT No matching script. Please use EVAL.")
+    Reply::err(NO_SCRIPT)
 }
 
 /// What the commands in a `MULTI` will do to the scripts. `SCRIPT` runs after the transaction's `EVALSHA`s, which have to see its effect.

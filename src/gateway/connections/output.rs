@@ -178,6 +178,18 @@ impl Output {
         self.wait(Content::Value(value.clone()), value.len());
     }
 
+    /// Puts bytes before all unsent replies.
+    pub(crate) fn prepend(&mut self, bytes: &[u8]) {
+        if self.waiting.is_empty() {
+            self.fresh.extend_from_slice(bytes);
+            self.fresh.rotate_right(bytes.len());
+        } else {
+            self.aside += bytes.len();
+            self.wait(Content::Encoded(bytes.into()), bytes.len());
+            self.waiting.rotate_right(1);
+        }
+    }
+
     /// Discards all unsent replies.
     pub(crate) fn forget(&mut self) {
         self.aside = 0;

@@ -47,6 +47,27 @@ pub(crate) struct ToRemember {
 }
 
 impl On {
+    /// The requests that give another connection these options, without the redirection.
+    pub(crate) fn as_requests(&self) -> Vec<Vec<Bytes>> {
+        let words = |text: &'static str| text.split(' ').map(Bytes::from).collect::<Vec<_>>();
+        let mut on = words(match self.mode {
+            Mode::Read => "CLIENT TRACKING ON",
+            Mode::OptIn => "CLIENT TRACKING ON OPTIN",
+            Mode::OptOut => "CLIENT TRACKING ON OPTOUT",
+            Mode::Broadcast => "CLIENT TRACKING ON BCAST",
+        });
+        on.extend(self.no_loop.then(|| "NOLOOP".into()));
+        on.extend(
+            self.prefixes
+                .iter()
+                .flat_map(|prefix| ["PREFIX".into(), prefix.clone()]),
+        );
+        let opts_in = self.caching && self.mode == Mode::OptIn;
+        std::iter::once(on)
+            .chain(opts_in.then(|| words("CLIENT CACHING YES")))
+            .collect()
+    }
+
     /// Whether the next command's keys are tracked.
     fn remembers(&self) -> bool {
         match self.mode {

@@ -76,20 +76,18 @@ impl Session {
                 continue;
             }
             let kind = self.kind_of(&request, &burst, requests.is_empty());
-            let is_paused_or_monitored = self.shared.is_paused_or_monitored();
-            if (is_paused_or_monitored || matches!(kind, Kind::Access(_) | Kind::Other))
-                && !burst.items.is_empty()
-            {
+            let is_observed = self.shared.is_paused_or_monitored();
+            // A numbered burst can't be divided.
+            let may_pause = is_observed && (self.order.number.is_none() || count == 0);
+            if (may_pause || matches!(kind, Kind::Access(_) | Kind::Other)) && !burst.items.is_empty() {
                 self.flush(Instant::now(), &mut burst).await;
             }
-            stop = is_paused_or_monitored
-                .then(|| self.is_held_up(&request))
-                .flatten();
+            stop = may_pause.then(|| self.is_held_up(&request)).flatten();
             if stop.is_some() || self.unfinished.is_some() {
                 requests.push_front(request);
                 break;
             }
-            if is_paused_or_monitored {
+            if is_observed {
                 self.books.show_to_monitors(self.at().database, &request);
             }
             count += 1;
@@ -133,13 +131,22 @@ impl Session {
         stop
     }
 
-    fn kind_of(&self, request: &[Bytes], burst: &Burst, is_last: bool) -> Kind {
-        let gathers = self.transaction.number().is_none()
+    /// Whether data commands can join a burst.
+    pub(super) fn gathers(&self) -> bool {
+        self.transaction.number().is_none()
             && !self.only_listens()
             && !self.subscriptions.monitors()
             && !self.state.no_database
-            && !self.refused_state.holds_up_data();
-        if !gathers {
+            && !self.refused_state.holds_up_data()
+    }
+
+    fn kind_of(&self, request: &[Bytes], burst: &Burst, is_last: bool) -> Kind {
+        if self.order.number.is_some()
+            && let Some(joining) = self.joining_numbered(request)
+        {
+            return Kind::Joins(joining);
+        }
+        if !self.gathers() {
             return Kind::Other;
         }
         let other = || {
@@ -169,7 +176,7 @@ impl Session {
         if !self.shared.pause.is_on() || request.first().is_none_or(lets_go) {
             return None;
         }
-        let may_write = self.transaction.may_write(request);
+        let may_write = self.transaction.may_write(request) || self.order.number.is_some();
         self.shared
             .pause
             .holds(may_write)
@@ -291,7 +298,8 @@ impl Session {
 
     /// Runs the commands of the burst, and leaves it empty. `begun` is the current time.
     async fn flush(&mut self, begun: Instant, burst: &mut Burst) {
-        if burst.items.is_empty() {
+        // A part of a numbered burst must not take the number of the whole.
+        if burst.items.is_empty() || self.order.number.is_some() && self.replies.is_closing() {
             return;
         }
         self.books.note_keys(&burst.items);

@@ -48,13 +48,29 @@ impl Session {
         joining.filter(|_| self.node.knows_segments())
     }
 
+    /// As [`Session::joining`], in a burst that is one numbered request. `steps/cut.rs` has made sure that all its requests can join. `None`
+    /// for a data command outside `MULTI`.
+    pub(super) fn joining_numbered(&self, request: &[Bytes]) -> Option<Joining> {
+        let own = table::find(&request[0]);
+        match (self.transaction.multi(), own) {
+            (Some(multi), Some(own)) if own.name == "exec" && !multi.is_spoilt() => Some(Joining::Exec),
+            (None, None) if self.gathers() => None,
+            (None, Some(own)) if self.gathers() && table::effect(request).is_write() => {
+                Some(Joining::Publish(own))
+            }
+            _ => Some(Joining::Queues),
+        }
+    }
+
     pub(super) async fn join(&mut self, joining: Joining, request: Vec<Bytes>, burst: &mut Burst) {
         match joining {
             Joining::Queues => {
                 // A failure of this request must not refuse the writes before it, which have yet to run.
                 let order = std::mem::take(&mut self.order);
                 let reply = self.reply_to(&request).await;
-                let has_failed = std::mem::replace(&mut self.order, order).has_failed();
+                let own = std::mem::replace(&mut self.order, order);
+                let has_failed = own.has_failed();
+                self.order.error = self.order.error.take().or(own.error);
                 burst.push(Item::known(reply, has_failed), None, request);
             }
             Joining::Exec => self.take_exec(request, burst).await,

@@ -15,7 +15,7 @@ use crate::burst::Item;
 use crate::catalogue::facts;
 use crate::connections::clients::Client;
 use crate::shared::Shared;
-use quorate_base::Reply;
+use quorate_base::{Error, Reply};
 use quorate_cluster::{Kind, Node};
 use quorate_machine::commands::Guard;
 use quorate_machine::gateway_commands::Tag;
@@ -164,6 +164,11 @@ impl Session {
         let admitted = self.admit(request, context);
         let counted = admitted.and_then(|()| self.shared.doors.count(&mut self.state.login, request));
         counted.inspect_err(|refused| {
+            if refused.is_temporary()
+                && let Reply::Error(why) = refused.reply()
+            {
+                self.order.error.get_or_insert(Error::Unavailable(why));
+            }
             // The commands that were sent with it would run all the same, without their number or one by one.
             let is_followed = numbered::is_once(request)
                 || (*refused == Refused::Unsure || self.transaction.number().is_some())
@@ -233,7 +238,9 @@ impl Session {
         // It was counted when it came.
         let permitted = self.admit(&request, Context::TopLevel);
         self.blocked = Some(request);
-        permitted.map_err(|refused| refused.reply())
+        permitted
+            .map_err(|refused| refused.reply())
+            .inspect_err(|reply| self.order.note_temporary(reply))
     }
 
     /// Lets a script call only what its client may. `None`: that is everything.

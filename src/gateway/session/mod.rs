@@ -8,6 +8,8 @@
 //!                                 └▶ the gateway's own commands: here, or in `commands/`
 //! ```
 //!
+//! A resumable connection has the loop of `steps` in place of that of `socket`.
+//!
 //! [`Session`] dispatches. Its parts own their state: `transaction`, `subscriptions`, `tracking`, `replies`, `refused_state` and `leases`.
 
 mod backlog;
@@ -31,8 +33,10 @@ mod replica;
 mod replies;
 mod requests;
 mod socket;
+mod steps;
 mod subscriptions;
 mod tracking;
 mod transaction;
+mod waiting;
 
 pub(crate) use requests::Session;

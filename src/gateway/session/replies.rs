@@ -40,6 +40,10 @@ impl Replies {
         self.muted = replies;
     }
 
+    pub(super) fn muted(&self) -> u8 {
+        self.muted
+    }
+
     /// `CLIENT REPLY ON | OFF | SKIP`.
     pub(super) fn switch(&mut self, how: &Bytes) -> Reply {
         match how.to_ascii_lowercase().as_slice() {

@@ -14,6 +14,7 @@ use super::multi::{Multi, Queued};
 use super::quorate::quorate;
 use super::refused_state::RefusedState;
 use super::replies::Replies;
+use super::steps::Setters;
 use super::subscriptions::Subscriptions;
 use super::tracking::Tracker;
 use super::transaction::Transaction;
@@ -55,6 +56,9 @@ pub(crate) struct Session {
     /// The request that blocks, for another check of its client's rights.
     pub(super) blocked: Option<Vec<Bytes>>,
     leases: Leases,
+    /// Set by `HELLO RESUMABLE`. After its reply, the output is framed.
+    pub(super) setters: Option<Box<Setters>>,
+    pub(super) is_framed: bool,
 }
 
 pub(super) const SELECT: &str = "select";
@@ -85,6 +89,8 @@ impl Session {
             unfinished: None,
             refused: false,
             blocked: None,
+            setters: None,
+            is_framed: false,
         }
     }
 
@@ -145,6 +151,9 @@ impl Session {
     pub(super) fn select(&mut self, index: &Bytes) -> Reply {
         let reply = self.state.select(index, self.node.databases());
         self.show_state();
+        if let Some(setters) = &mut self.setters {
+            setters.note(SELECT, &[]);
+        }
         reply
     }
 
@@ -162,6 +171,9 @@ impl Session {
         let own = table::find(&request[0]).filter(|_| data.is_none());
         if let Some(own) = own.filter(|own| !queues || own.in_multi != InMulti::Queued || reply.is_error()) {
             self.note_outcome(own.name, request, &reply);
+        }
+        if (data.is_none() || queues) && !self.order.has_failed() {
+            self.order.note_temporary(&reply);
         }
         // After a refused `WATCH`, `EXEC` replies nil, as it may in Redis.
         if own.is_some_and(|own| own.name != "watch") || reply.is_over_limit() {
@@ -183,6 +195,9 @@ impl Session {
     }
 
     pub(super) fn note_outcome(&mut self, name: &str, request: &[Bytes], reply: &Reply) {
+        if let Some(setters) = self.setters.as_mut().filter(|_| !reply.is_error()) {
+            setters.note(name, &request[1..]);
+        }
         self.refused_state
             .note_outcome(&mut self.state, &mut self.transaction, name, request, reply);
     }
@@ -216,6 +231,9 @@ impl Session {
         if let Some(eval) = command.eval_mut() {
             if let Some(multi) = self.transaction.multi_mut() {
                 multi.scripts.resolve(eval)?;
+            }
+            if self.is_framed {
+                scripts::replace_unknown(&self.node, eval);
             }
             scripts::resolve(&self.node, eval)?;
             // `SORT` may run as a script, too. It was checked as a whole.
@@ -444,6 +462,9 @@ impl Session {
             "echo" => Reply::Bulk(args[0].clone()),
             "hello" if matches!(args, [word] if word.eq_ignore_ascii_case(b"cluster-id")) => {
                 nodes::cluster_id(&self.node)
+            }
+            "hello" if matches!(args, [word] if word.eq_ignore_ascii_case(b"resumable")) => {
+                self.offer_steps()
             }
             "hello" | "auth" => Box::pin(self.log_in(name, args)).await,
             "acl" => Box::pin(acl::acl(&self.node, &self.shared, &self.state.login, args)).await,

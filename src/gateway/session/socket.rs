@@ -1,24 +1,21 @@
-//! The main loop of a client connection: reads requests, runs them and writes replies. Also serves the socket while a command blocks.
+//! The main loop of a client connection: reads requests, runs them and writes replies.
 
 use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use futures::FutureExt;
+use bytes::Bytes;
 use futures::future::BoxFuture;
-use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 
-use super::blocking::{Blocking, put_back};
+use super::blocking::Blocking;
 use super::input::Input;
 use super::multi::Multi;
 use super::replica::Link;
 use super::requests::Session;
 use super::subscriptions::WRITE_BYTES;
-use crate::burst::{self, Rest};
+use crate::burst::Rest;
 use crate::connections::hang_up::HangUp;
 use crate::connections::large::{STALLED, Ticket};
 use crate::connections::output::Exchanged;
@@ -28,7 +25,6 @@ use quorate_base::limits::{LARGE_BYTES, LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES}
 use quorate_cluster::caller::Caller;
 use quorate_cluster::{Message, sent};
 use quorate_host::{Stream, elsewhere};
-use quorate_machine::Command;
 
 pub(super) type Requests = VecDeque<Vec<Bytes>>;
 
@@ -38,15 +34,6 @@ pub(crate) enum Stop {
     Waits(Box<Blocking>),
     /// The next request must wait until `CLIENT PAUSE` is over.
     Paused { may_write: bool },
-}
-
-/// The result of a wait.
-enum Waited {
-    Answered(Reply),
-    /// `CLIENT PAUSE` is over.
-    Passed,
-    /// The client has disconnected or was killed.
-    Gone,
 }
 
 impl Session {
@@ -98,6 +85,9 @@ impl Session {
                     return self.replies.out.end(&mut stream).await;
                 }
             }
+            if self.setters.is_some() {
+                return Box::pin(self.serve_steps(stream, input, hang_up)).await;
+            }
             let read_ahead = hang_up.take_read();
             self.end_round(read_ahead, failed);
             if self.holds_back(&mut stream, &mut input, has_none).await {
@@ -119,7 +109,7 @@ impl Session {
     }
 
     /// Adds what follows the replies. `failed` is the error of a malformed request, and `read_ahead` bytes have come meanwhile.
-    fn end_round(&mut self, read_ahead: usize, failed: Option<String>) {
+    pub(super) fn end_round(&mut self, read_ahead: usize, failed: Option<String>) {
         if read_ahead > 0 {
             self.shared.stats.bytes_in.add(read_ahead);
         }
@@ -158,27 +148,7 @@ impl Session {
         self.replies.out.end(stream).await
     }
 
-    /// Waits for what has stopped the requests. Returns false if the client is gone.
-    async fn wait_out(
-        &mut self,
-        stop: Stop,
-        stream: &mut Stream,
-        buffer: &mut BytesMut,
-        hang_up: &mut HangUp,
-    ) -> io::Result<bool> {
-        let waited = match stop {
-            Stop::Waits(blocking) => self.wait(*blocking, stream, buffer, hang_up).await?,
-            Stop::Paused { may_write } => self.pass(may_write, stream, buffer, hang_up).await?,
-        };
-        if let Waited::Answered(reply) = &waited {
-            self.order.note(reply);
-            self.reply(reply);
-            self.tell_stale();
-        }
-        Ok(!matches!(waited, Waited::Gone))
-    }
-
-    /// Whether the error of a failed command has to wait for further requests; see [`burst::Order`].
+    /// Whether the error of a failed command has to wait for further requests; see [`Order`](crate::burst::Order).
     async fn holds_back(&mut self, stream: &mut Stream, input: &mut Input, is_parsed: bool) -> bool {
         if !self.order.has_failed() || self.replies.is_closing() {
             return false;
@@ -200,38 +170,58 @@ impl Session {
     }
 
     /// Whether parsing, planning and answering these requests would block the thread for long.
-    fn takes_long(&self, requests: &VecDeque<Vec<Bytes>>) -> bool {
+    pub(super) fn takes_long(&self, requests: &VecDeque<Vec<Bytes>>) -> bool {
         let queued = self.transaction.multi().map_or(0, Multi::len);
         queued > LONG_WORK_ITEMS || requests.iter().any(|request| request.len() > LONG_WORK_ITEMS)
     }
 
     /// Whether the output buffer has space for pub/sub messages.
-    fn hears(&self) -> bool {
+    pub(super) fn hears(&self) -> bool {
         self.replies.out.held() < WRITE_BYTES
     }
 
     /// Writes the replies. Returns when so little is left in the output buffers that more requests may run.
-    async fn write(&mut self, stream: &mut Stream) -> io::Result<()> {
+    pub(super) async fn write(&mut self, stream: &mut Stream) -> io::Result<()> {
+        if self.is_framed
+            && let bytes @ 1.. = self.replies.out.unwritten()
+        {
+            self.replies
+                .out
+                .prepend(super::steps::header("PUSH", bytes).as_bytes());
+        }
+        self.send_frames(stream).await
+    }
+
+    /// Writes the output as it is. All of a frame is sent, so that the next one can get its header.
+    pub(super) async fn send_frames(&mut self, stream: &mut Stream) -> io::Result<()> {
         let replies = self.replies.out.unwritten();
         if replies > 0 {
             self.shared.stats.bytes_out.add(replies);
             self.shared.stats.writes.add(1);
         }
         self.replies.out.write(stream).await?;
-        if self.replies.out.fits() {
+        let (out, is_framed) = (&mut self.replies.out, self.is_framed);
+        if out.fits() && !(is_framed && out.held() > 0) {
             return Ok(());
         }
+        let sending = async {
+            if is_framed {
+                out.send_all(stream).await
+            } else {
+                out.make_room(stream).await
+            }
+        };
         let gone = |why| io::Error::new(io::ErrorKind::ConnectionAborted, why);
         tokio::select! {
             biased;
-            made = self.replies.out.make_room(stream) => made,
+            sent = sending => sent,
             () = self.subscriptions.overflowed() => Err(gone("it reads its messages too slowly")),
             () = self.client.killed() => Err(gone("killed by another client")),
         }
     }
 
     /// Waits for requests, messages and signals. Returns false if the connection has to end.
-    async fn read(&mut self, stream: &mut Stream, input: &mut Input) -> io::Result<bool> {
+    pub(super) async fn read(&mut self, stream: &mut Stream, input: &mut Input) -> io::Result<bool> {
         if input.reader.unfinished() > LARGE_BYTES {
             if input.ticket.is_none() {
                 input.ticket = self.shared.large.ticket(input.reader.expected()).await;
@@ -277,170 +267,11 @@ impl Session {
     }
 
     /// As [`Subscriptions::hear`](super::subscriptions::Subscriptions::hear), after the invalidations that are due.
-    fn hear(&mut self, message: Option<Message>) -> bool {
+    pub(super) fn hear(&mut self, message: Option<Message>) -> bool {
         self.tell_stale();
         self.subscriptions
             .hear(message, &mut self.replies, self.state.protocol)
     }
-
-    /// Runs a blocking command each time it is called, until it finds something or times out.
-    async fn wait(
-        &mut self,
-        blocking: Blocking,
-        stream: &mut Stream,
-        buffer: &mut BytesMut,
-        hang_up: &mut HangUp,
-    ) -> io::Result<Waited> {
-        self.client.begin_wait();
-        let place = blocking.place;
-        let waited = self.wait_in_queues(blocking, stream, buffer, hang_up).await;
-        // It counts with a duration of 0, because waiting is no work.
-        if let Ok(Waited::Answered(reply)) = &waited {
-            self.shared
-                .stats
-                .ran(&[Some(place)], std::slice::from_ref(reply), Duration::ZERO, false);
-        }
-        self.client.end_wait();
-        self.tracker.forget_caching();
-        sent::forget();
-        waited
-    }
-
-    /// Waits while clients are paused (`CLIENT PAUSE`).
-    async fn pass(
-        &mut self,
-        may_write: bool,
-        stream: &mut Stream,
-        buffer: &mut BytesMut,
-        hang_up: &mut HangUp,
-    ) -> io::Result<Waited> {
-        let shared = Arc::clone(&self.shared);
-        loop {
-            let (ahead, hears) = (
-                hang_up.make_room(buffer, true).then_some(&mut *buffer),
-                self.hears(),
-            );
-            tokio::select! {
-                biased;
-                exchanged = self.replies.out.exchange(stream, ahead) => if exchanged? == Exchanged::Read(0) {
-                    return Ok(Waited::Gone);
-                },
-                signal = self.client.signal(hears) => match signal {
-                    Signal::Kill | Signal::Leave => return Ok(Waited::Gone),
-                    Signal::TimeOut | Signal::Unblock => {}
-                    Signal::Inbox => {
-                        self.tell_stale();
-                        self.write(stream).await?;
-                    }
-                },
-                () = shared.pause.pass(may_write) => return Ok(Waited::Passed),
-                message = self.subscriptions.next_message(hears) => {
-                    if !self.hear(message) {
-                        return Ok(Waited::Gone);
-                    }
-                    self.write(stream).await?;
-                }
-            }
-        }
-    }
-
-    async fn wait_in_queues(
-        &mut self,
-        blocking: Blocking,
-        stream: &mut Stream,
-        buffer: &mut BytesMut,
-        hang_up: &mut HangUp,
-    ) -> io::Result<Waited> {
-        if self.order.has_failed() && blocking.command.is_write() {
-            return Ok(Waited::Answered(burst::after_failure()));
-        }
-        let arrived = blocking.arrived;
-        let Blocking {
-            command, waits, name, ..
-        } = match blocking.resolve(&self.node).await {
-            Ok(resolved) => resolved,
-            Err(reply) => return Ok(Waited::Answered(reply)),
-        };
-        let until = waits.timeout_ms.and_then(after_ms);
-        let mut queued = self.node.join_wait_queues(&waits, arrived);
-        loop {
-            let ahead = hang_up.make_room(buffer, false).then_some(&mut *buffer);
-            let hears = self.hears();
-            let group = tokio::select! {
-                biased;
-                exchanged = self.replies.out.exchange(stream, ahead) => match exchanged? {
-                    Exchanged::Read(0) => return Ok(self.run_after_end(name, &command).await),
-                    _ => continue,
-                },
-                signal = self.client.signal(hears) => match signal {
-                    Signal::Kill | Signal::Leave => return Ok(Waited::Gone),
-                    Signal::TimeOut | Signal::Unblock => {
-                        self.client.confirm_unblock();
-                        let error = Reply::err("UNBLOCKED client unblocked via CLIENT UNBLOCK");
-                        return Ok(Waited::Answered(if signal == Signal::Unblock { error } else { Reply::NilArray }));
-                    }
-                    Signal::Inbox => {
-                        self.tell_stale();
-                        self.write(stream).await?;
-                        continue;
-                    }
-                },
-                group = queued.turn() => Some(group),
-                message = self.subscriptions.next_message(hears) => {
-                    if !self.hear(message) {
-                        return Ok(Waited::Gone);
-                    }
-                    self.write(stream).await?;
-                    continue;
-                }
-                () = sleep_until(until) => None,
-            };
-            // No call is no proof that there is nothing: the leader may be gone. So the shards are asked at the timeout.
-            let work = match group {
-                None => self.run_at_timeout(name, &command, &waits).boxed(),
-                Some(_) => self.run_waiting(name, &command).boxed(),
-            };
-            let reply = hang_up.watch(stream, buffer, work).await;
-            if Command::found_nothing(&reply) {
-                let Some(group) = group else {
-                    return Ok(Waited::Answered(Reply::NilArray));
-                };
-                queued.back_to(group);
-                continue;
-            }
-            let ended = stream.read_buf(buffer).now_or_never();
-            return Ok(self.hand_over(&command, reply, ended).await);
-        }
-    }
-
-    /// Ends a blocking command whose client sends no more. It may still read its replies, so a read that needn't wait is answered. Nothing
-    /// is popped, since it may also be gone.
-    async fn run_after_end(&mut self, name: &str, command: &Command) -> Waited {
-        if command.is_write() {
-            return Waited::Gone;
-        }
-        match self.run_waiting(name, command).await {
-            reply if Command::found_nothing(&reply) => Waited::Gone,
-            reply => Waited::Answered(reply),
-        }
-    }
-
-    /// Answers a blocking command, or undoes it if its client may be gone. `read` is what the socket has given since the command ran.
-    async fn hand_over(&self, command: &Command, reply: Reply, read: Option<io::Result<usize>>) -> Waited {
-        let is_gone = matches!(read, Some(Err(_))) || self.client.is_killed();
-        let may_be_gone = is_gone || matches!(read, Some(Ok(0)));
-        // After a command that can't be undone, those behind it have to run, too.
-        let is_undone = may_be_gone && put_back(&self.node, command, &reply).await;
-        if is_gone || is_undone {
-            return Waited::Gone;
-        }
-        Waited::Answered(reply)
-    }
-}
-
-/// `None` if the time can't be represented.
-fn after_ms(ms: u64) -> Option<Instant> {
-    Instant::now().checked_add(Duration::from_millis(ms))
 }
 
 /// Never returns for `None`.

@@ -146,6 +146,15 @@ impl Transaction {
         }
     }
 
+    /// Replaces the versions of watched keys, which are lost, by a condition that never holds. Unlike after a refused `WATCH`, the next
+    /// `EXEC` still goes to its coordinator, which knows whether an earlier copy has committed.
+    pub(super) fn lose_watch(&mut self) {
+        self.watched.add(vec![Condition::Pending {
+            key: Bytes::new(),
+            delivery: None,
+        }]);
+    }
+
     /// Whether the next `EXEC` depends on a `WATCH`, even a refused one.
     pub(super) fn has_watched(&self) -> bool {
         !self.watched.conditions.is_empty() || self.refused_watch.is_some()

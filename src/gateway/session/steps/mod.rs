@@ -1,0 +1,257 @@
+//! Resumable connections, whose clients go on at another node after a failure. `docs/resumable.md` specifies the protocol.
+//!
+//! ```text
+//!  STEP bytes ─▶ `unconsumed` ─▶ `cut` ─▶ `run` ─┬─ replies ───────────────────────────────▶ DONE, with the new `state`
+//!                                                ├─ no effect, now or later ───────────────▶ DONE without replies: again, next number
+//!                                                └─ unknown outcome, or no quorum from here ▶ an error: again elsewhere, same number
+//! ```
+//!
+//! Each write runs once, because:
+//!
+//! - All writes of a step are one request under the step's number, so only one copy of the step commits.
+//! - The cut depends only on what the client keeps, so all copies have the same commands, and the recorded replies fit each of them.
+//! - Only the first step of a TCP connection can have earlier copies. It never ends without a record or a logged refusal of its number.
+//! - A step begins when the client has all earlier replies. So what isn't recorded, such as a read, is never repeated after a later write.
+
+mod cut;
+mod run;
+mod state;
+mod unconsumed;
+
+use std::collections::VecDeque;
+use std::io;
+
+use bytes::Bytes;
+
+pub(super) use self::state::Setters;
+use self::state::State;
+use self::unconsumed::Unconsumed;
+use super::input::Input;
+use super::numbered::clients_number;
+use super::requests::Session;
+use super::waiting::Waiter;
+use crate::connections::hang_up::HangUp;
+use quorate_base::{Reply, RequestId};
+use quorate_cluster::{map, status};
+use quorate_host::Stream;
+
+const MALFORMED: &str = "ERR Protocol error: after HELLO RESUMABLE, send RESUME session number state, and then only PART bytes or STEP bytes";
+
+/// How a step ends.
+enum Ending {
+    /// So many requests are answered. With none, the next step tries again.
+    Done(usize),
+    /// The library sees the end of its connection.
+    End,
+    /// The client has to repeat the step at another node.
+    Elsewhere(String),
+    /// The step's replies can't be found at any node.
+    Fail(String),
+}
+
+struct Steps {
+    stream: Stream,
+    input: Input,
+    hang_up: HangUp,
+    /// That of the open or next step.
+    id: RequestId,
+    /// Whether an earlier connection may have sent this step, too.
+    may_be_copy: bool,
+    unconsumed: Unconsumed,
+    state: State,
+    /// What the client knows: the state, and the epoch of the map with its addresses.
+    told: State,
+    told_epoch: Option<u64>,
+    /// The first request, while it blocks.
+    waiter: Option<Waiter>,
+}
+
+/// The line before `data` bytes, in a frame that has nothing else.
+pub(super) fn header(kind: &str, data: usize) -> String {
+    format!("+{kind} 0 0 0 {data}\r\n")
+}
+
+impl Session {
+    /// `HELLO RESUMABLE`. As a form of `HELLO` it needs no login, so the client can check the cluster before it sends its password.
+    pub(super) fn offer_steps(&mut self) -> Reply {
+        if self.state.in_cluster_mode || self.setters.is_some() {
+            return Reply::err(
+                "ERR HELLO RESUMABLE must be the first command of a connection, at the ordinary client port",
+            );
+        }
+        if !self.node.knows_segments() {
+            return Reply::err(format!("ERR {}", quorate_machine::NOT_FINAL));
+        }
+        let readiness = status::readiness(&self.node);
+        if !readiness.can_serve {
+            return Reply::err(format!("CLUSTERDOWN {}", readiness.in_words()));
+        }
+        self.setters = Some(Box::default());
+        Reply::Simple(format!("{:032x}", self.node.cluster_id()).into())
+    }
+
+    /// Serves the rest of a connection after `HELLO RESUMABLE`.
+    pub(super) async fn serve_steps(
+        mut self,
+        mut stream: Stream,
+        input: Input,
+        hang_up: HangUp,
+    ) -> io::Result<()> {
+        self.replies.out.write(&mut stream).await?;
+        self.replies.out.send_all(&mut stream).await?;
+        self.is_framed = true;
+        let mut steps = Steps {
+            stream,
+            input,
+            hang_up,
+            id: RequestId { session: 0, seq: 0 },
+            may_be_copy: true,
+            unconsumed: Unconsumed::default(),
+            state: State::default(),
+            told: State::default(),
+            told_epoch: None,
+            waiter: None,
+        };
+        let (mut messages, mut has_resumed) = (VecDeque::new(), false);
+        while let Some(message) = self.next_message(&mut steps, &mut messages).await? {
+            let taken = match (&message[..], std::mem::replace(&mut has_resumed, true)) {
+                ([name, session, number, state], false) if name == "RESUME" => {
+                    self.take_over(&mut steps, [session, number, number], state).await
+                }
+                ([name, bytes], true) if name == "STEP" || name == "PART" => {
+                    self.take_bytes(&mut steps, bytes)
+                }
+                _ => Err(Ending::Fail(MALFORMED.into())),
+            };
+            let ending;
+            (self, ending) = match taken {
+                Ok(()) if message[0] == "STEP" => self.step(&mut steps).await?,
+                Ok(()) => continue,
+                Err(ending) => (self, ending),
+            };
+            if !self.end_step(&mut steps, ending) {
+                return self.replies.out.end(&mut steps.stream).await;
+            }
+            self.send_frames(&mut steps.stream).await?;
+        }
+        self.replies.out.forget();
+        self.replies.out.end(&mut steps.stream).await
+    }
+
+    /// Sends messages and invalidations until the client's next message is there. It is empty if it is malformed.
+    async fn next_message(
+        &mut self,
+        steps: &mut Steps,
+        messages: &mut VecDeque<Vec<Bytes>>,
+    ) -> io::Result<Option<Vec<Bytes>>> {
+        while !self.client.has_to_end() {
+            if messages.is_empty() && steps.input.take(messages).is_some() {
+                return Ok(Some(Vec::new()));
+            }
+            if let Some(message) = messages.pop_front() {
+                return Ok(Some(message));
+            }
+            if !self.read(&mut steps.stream, &mut steps.input).await? {
+                break;
+            }
+            self.write(&mut steps.stream).await?;
+        }
+        Ok(None)
+    }
+
+    /// `RESUME`. The state gives no rights: its commands are checked like any others.
+    async fn take_over(
+        &mut self,
+        steps: &mut Steps,
+        number: [&Bytes; 3],
+        state: &Bytes,
+    ) -> Result<(), Ending> {
+        let number = clients_number(&self.node, "RESUME", &number.map(Bytes::clone));
+        let (Ok((id, _)), Some(state)) = (number, State::decode(state)) else {
+            return Err(Ending::Fail(
+                "RESUME needs a random session in hex, a number, and the state of the last DONE".into(),
+            ));
+        };
+        for request in &state.setters {
+            if let Reply::Error(why) = self.reply_to(request).await {
+                return Err(match self.order.error {
+                    Some(_) => Ending::Elsewhere(why),
+                    None => Ending::Fail(format!("the connection can't be restored: {why}")),
+                });
+            }
+        }
+        (steps.id, steps.told, steps.state) = (id, state.clone(), state);
+        self.roll_back(&steps.state);
+        Ok(())
+    }
+
+    fn take_bytes(&mut self, steps: &mut Steps, bytes: &[u8]) -> Result<(), Ending> {
+        let added = steps.unconsumed.add(bytes, &self.shared.large);
+        // A stranger's login may be followed by one piece of other requests.
+        if self.overreaches(steps.unconsumed.bytes() - bytes.len()) {
+            return Err(Ending::Fail(
+                "NOAUTH log in before you send large requests".into(),
+            ));
+        }
+        added.map_err(Ending::Elsewhere)
+    }
+
+    /// Turns the output of a step into frames. Returns whether the connection goes on.
+    fn end_step(&mut self, steps: &mut Steps, ending: Ending) -> bool {
+        let last = match ending {
+            Ending::Done(answered) if !self.replies.is_closing() => {
+                self.frame_replies(steps, answered);
+                return true;
+            }
+            Ending::Done(_) | Ending::End => header("END", self.replies.out.unwritten()),
+            Ending::Elsewhere(why) => {
+                self.replies.out.forget();
+                format!("-{}\r\n", why.replace(['\r', '\n'], " "))
+            }
+            Ending::Fail(why) => {
+                self.replies.out.forget();
+                header("FAIL", why.len()) + &why
+            }
+        };
+        self.replies.out.prepend(last.as_bytes());
+        false
+    }
+
+    fn frame_replies(&mut self, steps: &mut Steps, answered: usize) {
+        let mut consumed = 0;
+        if answered > 0 {
+            self.note_answered(&mut steps.state, answered);
+            // The client keeps an open transaction, so that the next node can queue it again.
+            if !self.transaction.is_open() {
+                consumed = steps.unconsumed.consume(std::mem::take(&mut steps.state.queued));
+            }
+        }
+        let has_more = steps.unconsumed.has_more_than(steps.state.queued);
+        if !has_more && steps.unconsumed.bytes() == 0 {
+            self.order.forget_failures();
+        }
+        self.end_round(steps.hang_up.take_read(), None);
+        let mut state = Vec::new();
+        if steps.state != steps.told {
+            (state, steps.told) = (steps.state.encode(), steps.state.clone());
+        }
+        let (more, data) = (u8::from(has_more), self.replies.out.unwritten());
+        let lines = format!(
+            "{}+DONE {consumed} {more} {} {data}\r\n",
+            self.new_addresses(steps),
+            state.len()
+        );
+        self.replies.out.prepend(&[lines.as_bytes(), &state].concat());
+        (steps.id.seq, steps.may_be_copy) = (steps.id.seq.wrapping_add(1), false);
+    }
+
+    /// A `NODES` frame, if the client has logged in and doesn't know this map.
+    fn new_addresses(&self, steps: &mut Steps) -> String {
+        let known = self.node.known_map();
+        if self.state.login.is_stranger || steps.told_epoch.replace(known.epoch) == Some(known.epoch) {
+            return String::new();
+        }
+        let list = map::client_addresses(&known).join(" ");
+        header("NODES", list.len()) + &list
+    }
+}

@@ -1,0 +1,283 @@
+//! Runs one step, and decides how it ends.
+
+use std::collections::VecDeque;
+use std::io;
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::cut::{Kind, cut};
+use super::{Ending, Steps, header};
+use crate::session::requests::Session;
+use crate::session::socket::{Requests, Stop};
+use crate::session::waiting::{Waited, Waiter, Woken};
+use quorate_base::limits::LONG_WORK_ITEMS;
+use quorate_base::{Error, Reply};
+use quorate_cluster::{Known, Node, sent, status};
+use quorate_host::elsewhere;
+
+/// How often a client with an open step hears from this node.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// After so many aborted steps in a row, the library gets the error. The pause after each grows by this much.
+const ABORTS_MAX: usize = 10;
+const ABORT_PAUSE: Duration = Duration::from_millis(20);
+
+fn gone() -> Ending {
+    Ending::Elsewhere("TRYAGAIN the node is closing this connection".into())
+}
+
+impl Steps {
+    /// Awaits work, and meanwhile shows the client that this node is worth waiting for.
+    async fn attend<T>(&mut self, node: &Node, work: impl Future<Output = T>) -> io::Result<T> {
+        let mut work = Box::pin(work);
+        loop {
+            let watched = self
+                .hang_up
+                .watch(&mut self.stream, &mut self.input.buffer, &mut work);
+            if let Ok(done) = timeout(HEARTBEAT, watched).await {
+                return Ok(done);
+            }
+            if status::readiness(node).can_serve {
+                let beat = async {
+                    self.stream.write_all(header("PUSH", 0).as_bytes()).await?;
+                    self.stream.flush().await
+                };
+                if let Err(error) = timeout(HEARTBEAT, beat)
+                    .await
+                    .unwrap_or_else(|late| Err(late.into()))
+                {
+                    // Other clients' requests may share a batch with this one.
+                    self.hang_up.caller.scope(work).await;
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    /// Makes sure that no earlier copy of this step ever commits. Returns false if one has.
+    async fn fence(&mut self, node: &Node) -> Result<bool, Ending> {
+        if !self.may_be_copy {
+            return Ok(true);
+        }
+        match self.attend(node, node.lookup().status_of(self.id)).await {
+            Ok(Ok(Known::Aborted)) => Ok(true),
+            Ok(Ok(Known::Committed)) => Ok(false),
+            Ok(Ok(Known::UnknownYet)) => Err(Ending::Elsewhere(
+                "TRYAGAIN an earlier copy of the step is undecided".into(),
+            )),
+            Ok(Err(error)) => Err(Ending::Elsewhere(error.to_string())),
+            Err(_) => Err(gone()),
+        }
+    }
+}
+
+impl Session {
+    pub(super) async fn step(mut self, steps: &mut Steps) -> io::Result<(Session, Ending)> {
+        let Some((queued, rest)) = steps.unconsumed.requests().split_at_checked(steps.state.queued) else {
+            return Ok((
+                self,
+                Ending::Fail("the step lacks bytes that were not consumed".into()),
+            ));
+        };
+        let (kind, count) = cut(rest, &steps.state);
+        let to_queue = if self.transaction.is_open() {
+            Vec::new()
+        } else {
+            queued.to_vec()
+        };
+        let requests = VecDeque::from(rest[..count].to_vec());
+        if steps.may_be_copy
+            && let Err(ending) = Box::pin(self.check_copy(steps, kind, count)).await
+        {
+            return Ok((self, ending));
+        }
+        if count == 0
+            && let Some(error) = steps.unconsumed.malformed.take()
+        {
+            self.reply(&Reply::err(error));
+            return Ok((self, Ending::End));
+        }
+        let (node, number) = (self.node.clone(), (steps.id, steps.id.seq));
+        // A connection that doesn't gather refuses its writes, or has a number from the library.
+        let is_numbered = kind != Kind::Repeatable && self.gathers();
+        (self.order.error, self.order.is_by_shard) = (None, false);
+        self.order.number = (is_numbered && kind == Kind::Burst).then_some(number);
+        let mut answered = 0;
+        if steps.waiter.is_none() {
+            let is_long = self.takes_long(&requests) || to_queue.len() + count > LONG_WORK_ITEMS;
+            let work = async move {
+                for request in &to_queue {
+                    Box::pin(self.reply_to(request)).await;
+                }
+                if is_numbered && kind == Kind::Once {
+                    self.transaction.set_number(Some(number));
+                }
+                let ran = self.run_step(requests).await;
+                (self, ran)
+            };
+            let work = if is_long {
+                elsewhere(sent::remembering(steps.hang_up.caller.scope(work))).boxed()
+            } else {
+                work.boxed()
+            };
+            let waiter;
+            (self, (answered, waiter)) = steps.attend(&node, work).await?;
+            steps.waiter = waiter;
+        }
+        if is_numbered {
+            self.transaction.set_number(None);
+        }
+        if let Some(waiter) = steps.waiter.take() {
+            let Some(is_answered) = Box::pin(self.wait_a_while(steps, waiter)).await? else {
+                return Ok((self, gone()));
+            };
+            answered = usize::from(is_answered);
+        }
+        let is_cut_short = self.order.number.take().is_some() && self.replies.is_closing();
+        let ending = match self.order.error.take() {
+            _ if is_cut_short || self.client.is_killed() && answered < count => gone(),
+            None => Ending::Done(answered),
+            Some(error) => Box::pin(self.after_error(steps, kind, answered, error)).await,
+        };
+        Ok((self, ending))
+    }
+
+    /// Ends a step that can't run here as its earlier copies did.
+    async fn check_copy(&mut self, steps: &mut Steps, kind: Kind, count: usize) -> Result<(), Ending> {
+        let instead = if steps.state.is_bound {
+            Ending::End
+        } else {
+            Ending::Done(0)
+        };
+        if kind == Kind::Repeatable {
+            return if steps.state.is_bound {
+                Err(instead)
+            } else {
+                Ok(())
+            };
+        }
+        let (doors, users, login) = (&self.shared.doors, self.node.users(), &mut self.state.login);
+        let requests = &steps.unconsumed.requests()[..steps.state.queued + count];
+        let refused = requests
+            .iter()
+            .find_map(|request| doors.check(users, login, request).err());
+        match refused {
+            None if !steps.state.is_bound => Ok(()),
+            Some(refused) if refused.is_temporary() => Err(Ending::Elsewhere("CLUSTERDOWN this node can't check the user's rights now".into())),
+            _ if login.is_stranger => Err(Ending::Fail("NOAUTH Authentication required.".into())),
+            _ if steps.fence(&self.node).await? => Err(instead),
+            _ => Err(Ending::Fail("the step was committed, but its replies can't be given to a subscriber, or to a user that may not run all of it".into())),
+        }
+    }
+
+    /// Returns how many requests are answered, and the one that blocks.
+    async fn run_step(&mut self, mut requests: Requests) -> (usize, Option<Waiter>) {
+        let count = requests.len();
+        // Libraries send `EVALSHA` once they have sent a script on a connection, so the next node must have it.
+        for request in requests
+            .iter()
+            .filter(|request| request.len() > 2 && request[0].eq_ignore_ascii_case(b"eval"))
+        {
+            if self.node.scripts().is_worth_loading(&request[1])
+                && self
+                    .shared
+                    .doors
+                    .check(self.node.users(), &mut self.state.login, request)
+                    .is_ok()
+            {
+                self.node.load_script(&request[1]).await;
+            }
+        }
+        loop {
+            let stop = self.run(&mut requests).await;
+            // These are reads behind large replies, and are left to the next step.
+            let left = self.unfinished.take().map_or(0, |burst| burst.items.len());
+            match stop {
+                Some(Stop::Paused { may_write }) if left == 0 => tokio::select! {
+                    biased;
+                    () = self.client.killed() => return (0, None),
+                    () = self.shared.pause.pass(may_write) => {}
+                },
+                Some(Stop::Waits(blocking)) => match self.begin_waiting(*blocking).await {
+                    Ok(waiter) => return (0, Some(waiter)),
+                    Err(reply) => self.answer_waiting(&reply),
+                },
+                _ => return (count - requests.len() - left, None),
+            }
+        }
+    }
+
+    /// Lets a blocking command wait until the next heartbeat. It runs at most once, since even a try that finds nothing uses up the number.
+    /// Returns whether it is answered; `None` if the client is gone.
+    async fn wait_a_while(&mut self, steps: &mut Steps, mut waiter: Waiter) -> io::Result<Option<bool>> {
+        let node = self.node.clone();
+        let woken = if steps.may_be_copy {
+            // An earlier copy may have taken an element, or may still wait for one.
+            Woken::Early
+        } else {
+            let (stream, buffer) = (&mut steps.stream, &mut steps.input.buffer);
+            self.until_woken(
+                &mut waiter,
+                Some(Instant::now() + HEARTBEAT),
+                stream,
+                buffer,
+                &mut steps.hang_up,
+            )
+            .await?
+        };
+        let waited = match woken {
+            Woken::Ended(waited) => Some(waited),
+            Woken::HungUp => Some(Waited::Gone),
+            Woken::Early if !steps.may_be_copy => {
+                (!status::readiness(&node).can_serve).then_some(Waited::Gone)
+            }
+            woken => steps
+                .attend(&node, self.try_waiting(&mut waiter, &woken))
+                .await?
+                .map(Waited::Answered),
+        };
+        let Some(waited) = waited else {
+            steps.waiter = Some(waiter);
+            return Ok(Some(false));
+        };
+        self.end_waiting(waiter.place, &waited);
+        let Waited::Answered(reply) = waited else {
+            return Ok(None);
+        };
+        self.answer_waiting(&reply);
+        Ok(Some(true))
+    }
+
+    /// Hides an error from the library if another try may succeed.
+    async fn after_error(&mut self, steps: &mut Steps, kind: Kind, answered: usize, error: Error) -> Ending {
+        let is_temporary = matches!(error, Error::Retry(_) | Error::Moved | Error::Aborted(_));
+        if !error.is_definite()
+            || matches!(error, Error::Unavailable(_))
+            || is_temporary && kind == Kind::Repeatable
+        {
+            return Ending::Elsewhere(error.to_string());
+        }
+        if kind == Kind::Repeatable {
+            return Ending::Done(answered);
+        }
+        match steps.fence(&self.node).await {
+            Ok(true) => {}
+            // The next copy finds the record.
+            Ok(false) => return Ending::Elsewhere(error.to_string()),
+            Err(ending) => return ending,
+        }
+        if is_temporary && steps.state.aborts < ABORTS_MAX {
+            sleep(ABORT_PAUSE * steps.state.aborts as u32).await;
+            steps.state.aborts += 1;
+        } else if kind == Kind::Burst && answered > 1 {
+            // The error should concern only the command that causes it.
+            steps.state.apart = answered;
+        } else {
+            return Ending::Done(answered);
+        }
+        self.roll_back(&steps.state);
+        Ending::Done(0)
+    }
+}

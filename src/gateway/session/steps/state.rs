@@ -1,0 +1,172 @@
+//! What a client keeps so that another node can continue its connection. It is encoded as requests: one with the numbers, to which a
+//! later release may append, and then the commands that restore the session.
+
+use bytes::{Bytes, BytesMut};
+
+use crate::session::requests::Session;
+use quorate_base::resp::{Protocol, RequestReader, header};
+
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct State {
+    /// So many unconsumed requests are answered already. They are an open transaction.
+    pub queued: usize,
+    /// So many of the next requests share no transaction, since they were refused together.
+    pub apart: usize,
+    /// Steps that were aborted since the last reply.
+    pub aborts: usize,
+    /// See [`Replies::skip`](crate::session::replies::Replies::skip).
+    pub muted: u8,
+    pub watches: bool,
+    /// Whether the library has to notice a failover, as a subscriber must, which may have missed messages.
+    pub is_bound: bool,
+    pub setters: Vec<Vec<Bytes>>,
+}
+
+impl State {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let numbers = [
+            self.queued,
+            self.apart,
+            self.aborts,
+            self.muted.into(),
+            self.watches.into(),
+            self.is_bound.into(),
+        ];
+        let numbers = numbers.map(|number| Bytes::from(number.to_string())).to_vec();
+        let mut out = BytesMut::new();
+        for request in std::iter::once(&numbers).chain(&self.setters) {
+            header(&mut out, '*', request.len());
+            for word in request {
+                header(&mut out, '$', word.len());
+                out.extend_from_slice(word);
+                out.extend_from_slice(b"\r\n");
+            }
+        }
+        out.into()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<State> {
+        let (mut reader, mut rest) = (RequestReader::default(), BytesMut::from(bytes));
+        let mut requests = Vec::new();
+        while !rest.is_empty() {
+            requests.push(reader.next(&mut rest).ok()??);
+        }
+        let Some((numbers, setters)) = requests.split_first() else {
+            return Some(State::default());
+        };
+        let number = |at: usize| std::str::from_utf8(numbers.get(at)?).ok()?.parse::<usize>().ok();
+        let sets =
+            |request: &Vec<Bytes>| matches!(&request[0][..], b"AUTH" | b"HELLO" | b"SELECT" | b"CLIENT");
+        Some(State {
+            queued: number(0)?,
+            apart: number(1)?,
+            aborts: number(2)?,
+            muted: number(3)?.try_into().ok()?,
+            watches: number(4)? == 1,
+            is_bound: number(5)? == 1,
+            setters: setters.iter().all(sets).then(|| setters.to_vec())?,
+        })
+    }
+}
+
+/// What only a resumable connection has to remember of its commands.
+#[derive(Default)]
+pub(crate) struct Setters {
+    /// The arguments of the last successful `AUTH`.
+    login: Vec<Bytes>,
+    /// Whether one of the gateway's own commands has run since the state was last described.
+    may_have_changed: bool,
+}
+
+impl Setters {
+    /// Notes one of the gateway's own commands that has succeeded.
+    pub(crate) fn note(&mut self, name: &str, args: &[Bytes]) {
+        self.may_have_changed |= matches!(name, "auth" | "hello" | "reset" | "select" | "client");
+        let login = match name {
+            "auth" | "reset" => Some(args),
+            "hello" => args
+                .windows(3)
+                .find(|words| words[0].eq_ignore_ascii_case(b"auth"))
+                .map(|words| &words[1..]),
+            _ => None,
+        };
+        if let Some(login) = login {
+            self.login = login.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        }
+    }
+}
+
+impl Session {
+    pub(super) fn note_answered(&mut self, state: &mut State, count: usize) {
+        state.queued += count;
+        state.apart = state.apart.saturating_sub(count);
+        state.aborts = 0;
+        state.muted = self.replies.muted();
+        state.watches = self.transaction.has_watched();
+        state.is_bound = !self.gathers()
+            || self.subscriptions.has_any()
+            || self.tracker.on().is_some_and(|on| on.redirect != 0);
+        let is_tracking = self.tracker.on().is_some();
+        if let Some(setters) = &mut self.setters
+            && (std::mem::take(&mut setters.may_have_changed) || is_tracking)
+        {
+            let login = setters.login.clone();
+            state.setters = self.setters_with(&login);
+        }
+    }
+
+    fn setters_with(&self, login: &[Bytes]) -> Vec<Vec<Bytes>> {
+        let (state, mut all) = (&self.state, Vec::new());
+        let mut add = |is_needed: bool, words: &'static str, args: &[Bytes]| {
+            if is_needed {
+                all.push(
+                    words
+                        .split(' ')
+                        .map(Bytes::from)
+                        .chain(args.iter().cloned())
+                        .collect(),
+                );
+            }
+        };
+        add(!login.is_empty(), "AUTH", login);
+        // Unlike `CLIENT SETNAME`, this needs no permission.
+        let hello = if state.protocol == Protocol::Resp3 {
+            "HELLO 3 SETNAME"
+        } else {
+            "HELLO 2 SETNAME"
+        };
+        add(!state.login.is_stranger, hello, std::slice::from_ref(&state.name));
+        add(
+            state.database != 0,
+            "SELECT",
+            &[state.database.to_string().into()],
+        );
+        for (words, value) in [
+            ("CLIENT SETINFO LIB-NAME", &state.library.0),
+            ("CLIENT SETINFO LIB-VER", &state.library.1),
+        ] {
+            add(!value.is_empty(), words, std::slice::from_ref(value));
+        }
+        all.extend(
+            self.tracker
+                .on()
+                .into_iter()
+                .flat_map(crate::connections::tracking_options::On::as_requests),
+        );
+        all
+    }
+
+    /// Returns to the state before a step whose replies the client doesn't get.
+    pub(super) fn roll_back(&mut self, state: &State) {
+        self.replies.out.forget();
+        self.replies.skip(state.muted);
+        self.order.forget_failures();
+        self.state.no_database = false;
+        if state.watches && !self.transaction.has_watched() {
+            self.transaction.lose_watch();
+        }
+        if self.tracker.on().is_some() {
+            self.node.tracking().distrust(self.state.id);
+        }
+    }
+}
