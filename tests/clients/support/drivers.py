@@ -1,0 +1,79 @@
+"""Builds the packages of src/clients, and talks to their drivers: small applications whose sources are in tests/clients/drivers.
+
+`driver CONFIG` takes JSON with `nodes`, and optionally `user`, `password`, `db`, `ca` (use TLS), `resp3`, `deadline_ms`, and for benchmarks
+`plain` (the library alone, at the first node) or `sentinel` (the library alone, and the nodes are Sentinels).
+
+It answers each line {"op": OP, FIELD…} with a line {"ok": VALUE} or {"error": TEXT}; an unknown outcome adds "id".
+
+    open config              closes the client, and makes a new one
+    call args                any command
+    pipeline|multi commands  a list of replies, in which an error is {"error": TEXT}
+    watch key                adds 1 by WATCH, GET, MULTI, SET and EXEC, again after a conflict; the new number
+    script source keys args  by the library's helper for scripts
+    subscribe channel        subscribes in the background; `message` waits for the next text
+    start key workers        each worker sends INCR KEY:INDEX in a loop; `stop` gives acknowledged, errors, wrong and first_error
+"""
+
+import json
+import pathlib
+import select
+import subprocess
+
+ROOT = pathlib.Path(__file__).resolve().parents[3]
+# For each language, its libraries and their drivers.
+DRIVERS = {
+    "python": {"redis-py": "driver", "redis-py asyncio": "driver-asyncio"},
+    "node": {"ioredis": "driver"},
+    "go": {"go-redis": "driver"},
+    "java": {"Jedis": "driver"},
+}
+REPLY_SECONDS = 60
+
+
+def build(language, folder):
+    """Lints, builds and installs a package in a new folder."""
+    folder.mkdir(parents=True)
+    check = ROOT / "src/clients" / language / "check"
+    done = subprocess.run(["bash", check, folder], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    assert done.returncode == 0, f"{check} exited with {done.returncode}:\n{done.stdout}"
+
+
+def normal(value):
+    """Libraries differ in how they show OK, and in what they put around the text of an error."""
+    if isinstance(value, list):
+        return [normal(item) for item in value]
+    if isinstance(value, dict) and "WRONGTYPE" in value.get("error", ""):
+        return {"error": "WRONGTYPE"}
+    return "OK" if value is True else value
+
+
+class Driver:
+    def __init__(self, program, config):
+        self.process = subprocess.Popen([program, json.dumps(config)], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+    def send(self, op, **fields):
+        self.process.stdin.write(json.dumps({"op": op, **fields}).encode() + b"\n")
+        self.process.stdin.flush()
+
+    def receive(self):
+        """The value, or a dict with `error`."""
+        assert select.select([self.process.stdout], [], [], REPLY_SECONDS)[0], f"the driver has not answered in {REPLY_SECONDS} s"
+        line = self.process.stdout.readline()
+        assert line, f"the driver exited with {self.process.wait()}"
+        answer = json.loads(line)
+        return normal(answer.get("ok", answer))
+
+    def ask(self, op, **fields):
+        self.send(op, **fields)
+        return self.receive()
+
+    def call(self, *args):
+        return self.ask("call", args=args)
+
+    def finish(self):
+        self.process.stdin.close()
+        assert self.process.wait(REPLY_SECONDS) == 0, f"the driver exited with {self.process.returncode}"
+
+    def close(self):
+        self.process.kill()
+        self.process.wait()
