@@ -1,0 +1,75 @@
+package quorate
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// The limits of docs/resumable.md.
+const (
+	piece   = 512 << 10
+	silence = 3 * time.Second
+	pause   = 100 * time.Millisecond
+)
+
+type frame struct {
+	kind        string
+	consumed    int
+	more        bool
+	state, data []byte
+}
+
+func appendMessage(to []byte, name string, args ...[]byte) []byte {
+	to = append(strconv.AppendInt(append(to, '*'), int64(1+len(args)), 10), "\r\n"...)
+	to = appendBulk(to, []byte(name))
+	for _, arg := range args {
+		to = appendBulk(to, arg)
+	}
+	return to
+}
+
+func appendBulk(to, arg []byte) []byte {
+	to = append(strconv.AppendInt(append(to, '$'), int64(len(arg)), 10), "\r\n"...)
+	return append(append(to, arg...), "\r\n"...)
+}
+
+// readLine returns the text of a status line.
+func readLine(r *bufio.Reader) (string, error) {
+	line, err := r.ReadSlice('\n')
+	if err != nil {
+		return "", err
+	}
+	line = bytes.TrimSpace(line)
+	if len(line) < 2 || line[0] != '+' {
+		return "", fmt.Errorf("the node replied %q", line)
+	}
+	return string(line[1:]), nil
+}
+
+func readFrame(r *bufio.Reader) (frame, error) {
+	line, err := readLine(r)
+	if err != nil {
+		return frame{}, err
+	}
+	kind, rest, _ := strings.Cut(line, " ")
+	var numbers [4]int
+	for i := range numbers {
+		var word string
+		word, rest, _ = strings.Cut(rest, " ")
+		number, err := strconv.ParseUint(word, 10, 31)
+		if err != nil {
+			return frame{}, fmt.Errorf("the node sent the invalid frame %q", line)
+		}
+		numbers[i] = int(number)
+	}
+	f := frame{kind, numbers[0], numbers[1] == 1, make([]byte, numbers[2]), make([]byte, numbers[3])}
+	if _, err = io.ReadFull(r, f.state); err == nil {
+		_, err = io.ReadFull(r, f.data)
+	}
+	return f, err
+}

@@ -1,0 +1,20 @@
+package quorate.jedis;
+
+import redis.clients.jedis.exceptions.JedisException;
+
+/** Commands were sent, and may or may not have run. This is no JedisConnectionException, since libraries retry those. */
+public final class UnknownOutcomeException extends JedisException {
+    private static final long serialVersionUID = 1L;
+
+    private final String id;
+
+    UnknownOutcomeException(String id, String failure) {
+        super("the outcome is unknown (" + failure + "); ask TXN STATUS " + id + " before you repeat a write");
+        this.id = id;
+    }
+
+    /** The argument for {@code TXN STATUS}, which tells whether the writes were committed. */
+    public String getId() {
+        return id;
+    }
+}
