@@ -1,0 +1,7 @@
+"""redis-py for Quorate: fails over between nodes, and runs each write once."""
+
+from . import asyncio
+from ._blocking import Redis
+from ._session import UnknownOutcomeError
+
+__all__ = ["Redis", "UnknownOutcomeError", "asyncio"]

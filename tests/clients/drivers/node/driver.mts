@@ -1,0 +1,172 @@
+// Drives quorate-ioredis for tests/clients/packages.py: one JSON request and one reply per line.
+import { on } from "node:events";
+import { readFileSync } from "node:fs";
+import { createInterface } from "node:readline";
+import { type ChainableCommander, Redis, ReplyError } from "ioredis";
+import { Quorate, UnknownOutcomeError } from "quorate-ioredis";
+
+interface Config {
+  nodes: string[];
+  user?: string;
+  password?: string;
+  db?: number;
+  ca?: string;
+  resp3?: boolean;
+  deadline_ms?: number;
+  plain?: boolean;
+  sentinel?: boolean;
+}
+
+/** Each operation has only some of these. */
+interface Request {
+  op: "open" | "call" | "pipeline" | "multi" | "watch" | "script" | "subscribe" | "message" | "start" | "stop";
+  config: Config;
+  args: string[];
+  commands: string[][];
+  key: string;
+  keys: string[];
+  source: string;
+  channel: string;
+  workers: number;
+}
+
+function logErrors(client: Redis): Redis {
+  return client.on("error", (error) => console.error(`error event: ${error.message}`));
+}
+
+function connect(config: Config): Redis {
+  const tls = config.ca ? { ca: readFileSync(config.ca) } : undefined;
+  const options = {
+    username: config.user,
+    password: config.password,
+    db: config.db,
+    tls,
+    protocol: config.resp3 ? 3 : 2,
+    lazyConnect: true,
+  } as const;
+  if (config.sentinel) {
+    const sentinels = config.nodes.map((node) => ({ host: node.split(":")[0], port: Number(node.split(":")[1]) }));
+    return logErrors(new Redis({ ...options, name: "mymaster", sentinels }));
+  }
+  return logErrors(
+    config.plain
+      ? new Redis(`redis://${config.nodes[0]}`, options)
+      : new Quorate(config.nodes, { ...options, deadline: config.deadline_ms }),
+  );
+}
+
+async function run(batch: ChainableCommander, commands: string[][]) {
+  for (const [name, ...args] of commands) batch.call(name, ...args);
+  return (await batch.exec())?.map(([error, reply]) => {
+    if (error && !(error instanceof ReplyError)) throw error;
+    return error ?? reply;
+  });
+}
+
+class Driver {
+  #client: Redis;
+  #subscriber?: Redis;
+  #messages?: AsyncIterator<string[]>;
+  #scripts: string[] = [];
+  #workers: Promise<void>[] = [];
+  #isRunning = false;
+  #counts = { acknowledged: 0, errors: 0, wrong: 0, first_error: null as string | null };
+
+  constructor(config: Config) {
+    this.#client = connect(config);
+  }
+
+  close() {
+    this.#isRunning = false;
+    this.#client.disconnect();
+    this.#subscriber?.disconnect();
+  }
+
+  open({ config }: Request) {
+    this.close();
+    [this.#client, this.#subscriber, this.#scripts] = [connect(config), undefined, []];
+    return "OK";
+  }
+
+  call({ args: [name, ...args] }: Request) {
+    return this.#client.call(name, ...args);
+  }
+
+  pipeline({ commands }: Request) {
+    return run(this.#client.pipeline(), commands);
+  }
+
+  multi({ commands }: Request) {
+    return run(this.#client.multi(), commands);
+  }
+
+  async watch({ key }: Request) {
+    for (;;) {
+      await this.#client.watch(key);
+      const next = Number(await this.#client.get(key)) + 1;
+      if (await this.#client.multi().set(key, next).exec()) return next;
+    }
+  }
+
+  script({ source, keys, args }: Request) {
+    if (!this.#scripts.includes(source)) this.#client.defineCommand(`script${this.#scripts.push(source) - 1}`, { lua: source });
+    return Reflect.get(this.#client, `script${this.#scripts.indexOf(source)}`).call(this.#client, keys.length, ...keys, ...args);
+  }
+
+  async subscribe({ channel }: Request) {
+    if (!this.#subscriber) {
+      this.#subscriber = logErrors(this.#client.duplicate());
+      this.#messages = on(this.#subscriber, "message");
+    }
+    await this.#subscriber.subscribe(channel);
+    return "OK";
+  }
+
+  async message() {
+    return (await this.#messages?.next())?.value[1];
+  }
+
+  start({ key, workers }: Request) {
+    this.#isRunning = true;
+    this.#counts = { acknowledged: 0, errors: 0, wrong: 0, first_error: null };
+    this.#workers = Array.from({ length: workers }, (_, index) => this.#count(`${key}:${index}`));
+    return "OK";
+  }
+
+  async stop() {
+    this.#isRunning = false;
+    await Promise.all(this.#workers);
+    return this.#counts;
+  }
+
+  async #count(key: string) {
+    let previous = 0;
+    while (this.#isRunning) {
+      try {
+        const reply = await this.#client.incr(key);
+        this.#counts.acknowledged++;
+        if (reply !== previous + 1) this.#counts.wrong++;
+        previous = reply;
+      } catch (error) {
+        this.#counts.errors++;
+        this.#counts.first_error ??= String(error);
+        await new Promise(setImmediate);
+      }
+    }
+  }
+}
+
+function withErrors(_key: string, value: unknown) {
+  return value instanceof Error ? { error: value.message, id: value instanceof UnknownOutcomeError ? value.id : undefined } : value;
+}
+
+const driver = new Driver(JSON.parse(process.argv[2]));
+for await (const line of createInterface({ input: process.stdin })) {
+  const request: Request = JSON.parse(line);
+  try {
+    console.log(JSON.stringify({ ok: (await driver[request.op](request)) ?? null }, withErrors));
+  } catch (error) {
+    console.log(JSON.stringify(error, withErrors));
+  }
+}
+driver.close();

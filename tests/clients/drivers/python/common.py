@@ -1,0 +1,63 @@
+"""What the two Python drivers of tests/clients/packages.py share."""
+
+import json
+from dataclasses import dataclass
+from typing import Any
+
+import quorate
+import redis.asyncio
+
+
+def connect(config: dict[str, Any], resumable: Any, plain: Any) -> Any:
+    options = {"username": config.get("user"), "password": config.get("password"), "db": config.get("db", 0)}
+    options.update(protocol=3 if config.get("resp3") else 2, decode_responses=True)
+    if config.get("ca"):
+        options.update(ssl=True, ssl_ca_certs=config["ca"])
+    if config.get("sentinel"):
+        sentinel: Any = redis.Sentinel if plain is redis.Redis else redis.asyncio.Sentinel
+        client = sentinel([(host, int(port)) for host, port in (node.split(":") for node in config["nodes"])]).master_for("mymaster", **options)
+    elif config.get("plain"):
+        host, port = config["nodes"][0].rsplit(":", 1)
+        client = plain(host=host, port=int(port), **options)
+    else:
+        client = resumable(config["nodes"], deadline=config.get("deadline_ms", 30_000) / 1000, **options)
+    for command in list(client.response_callbacks):
+        client.set_response_callback(command, lambda reply, **_: reply)  # the suite compares the server's own replies
+    return client
+
+
+def describe(error: Exception) -> dict[str, str]:
+    if isinstance(error, quorate.UnknownOutcomeError):
+        return {"error": str(error), "id": error.id}
+    code = getattr(error, "status_code", None) or ""  # redis-py cuts some codes off
+    return {"error": str(error) if str(error).startswith(code) else f"{code} {error}"}
+
+
+def answer(reply: object) -> None:
+    print(json.dumps(reply, default=describe), flush=True)
+
+
+@dataclass
+class Tally:
+    """The replies of one worker."""
+
+    key: str
+    previous: int = 0
+    acknowledged: int = 0
+    wrong: int = 0
+    errors: int = 0
+    first_error: str | None = None
+
+    def add(self, reply: int) -> None:
+        self.acknowledged += 1
+        self.wrong += reply != self.previous + 1
+        self.previous = reply
+
+    def add_error(self, error: Exception) -> None:
+        self.errors += 1
+        self.first_error = self.first_error or str(error)
+
+
+def total(tallies: list[Tally]) -> dict[str, object]:
+    sums = {name: sum(getattr(tally, name) for tally in tallies) for name in ("acknowledged", "errors", "wrong")}
+    return {**sums, "first_error": next((tally.first_error for tally in tallies if tally.errors), None)}

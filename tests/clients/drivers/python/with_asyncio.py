@@ -1,0 +1,111 @@
+"""Drives `quorate.asyncio.Redis` for tests/clients/packages.py: one JSON request and one reply per line."""
+
+import asyncio
+import json
+import sys
+from typing import Any
+
+import quorate.asyncio
+import redis.asyncio
+from common import Tally, answer, connect, total
+
+
+class Driver:
+    def __init__(self, config: dict[str, Any]) -> None:
+        self.client = connect(config, quorate.asyncio.Redis, redis.asyncio.Redis)
+        self.scripts: dict[str, Any] = {}
+        self.messages: asyncio.Queue[object] = asyncio.Queue()
+        self.listeners: list[asyncio.Task[None]] = []
+        self.workers: list[asyncio.Task[None]] = []
+        self.tallies: list[Tally] = []
+        self.is_open, self.is_counting = True, False
+
+    async def close(self) -> None:
+        self.is_open = self.is_counting = False
+        for task in self.listeners + self.workers:
+            task.cancel()
+        await self.client.aclose()
+
+    async def call(self, args: list[str]) -> object:
+        return await self.client.execute_command(*args)
+
+    async def pipeline(self, commands: list[list[str]], transaction: bool = False) -> object:
+        async with self.client.pipeline(transaction=transaction) as pipeline:
+            for command in commands:
+                pipeline.execute_command(*command)
+            return await pipeline.execute(raise_on_error=False)
+
+    async def multi(self, commands: list[list[str]]) -> object:
+        return await self.pipeline(commands, transaction=True)
+
+    async def watch(self, key: str) -> object:
+        async def increment(pipeline: Any) -> int:
+            number = int(await pipeline.get(key) or 0) + 1
+            pipeline.multi()
+            pipeline.set(key, number)
+            return number
+
+        return await self.client.transaction(increment, key, value_from_callable=True)
+
+    async def script(self, source: str, keys: list[str], args: list[str]) -> object:
+        if source not in self.scripts:
+            self.scripts[source] = self.client.register_script(source)
+        return await self.scripts[source](keys, args)
+
+    async def subscribe(self, channel: str) -> str:
+        pubsub = self.client.pubsub()
+        await pubsub.subscribe(channel)
+        await pubsub.get_message(timeout=None)
+        self.listeners.append(asyncio.create_task(self.listen(pubsub)))
+        return "OK"
+
+    async def listen(self, pubsub: Any) -> None:
+        async with pubsub:
+            while self.is_open:
+                try:
+                    if message := await pubsub.get_message(ignore_subscribe_messages=True, timeout=0.1):
+                        self.messages.put_nowait(message["data"])
+                except redis.RedisError as error:
+                    self.messages.put_nowait(error)
+
+    async def message(self) -> object:
+        return await self.messages.get()
+
+    async def start(self, key: str, workers: int) -> str:
+        self.is_counting = True
+        self.tallies = [Tally(f"{key}:{index}") for index in range(workers)]
+        self.workers = [asyncio.create_task(self.count(tally)) for tally in self.tallies]
+        return "OK"
+
+    async def count(self, tally: Tally) -> None:
+        while self.is_counting:
+            try:
+                tally.add(await self.client.execute_command("INCR", tally.key))
+            except redis.RedisError as error:
+                tally.add_error(error)
+
+    async def stop(self) -> object:
+        self.is_counting = False
+        await asyncio.gather(*self.workers)
+        return total(self.tallies)
+
+
+async def main() -> None:
+    driver = Driver(json.loads(sys.argv[1]))
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        request = json.loads(line)
+        operation = request.pop("op")
+        try:
+            if operation == "open":
+                await driver.close()
+                driver = Driver(request["config"])
+                answer({"ok": "OK"})
+            else:
+                answer({"ok": await getattr(driver, operation)(**request)})
+        except (redis.RedisError, ValueError) as error:
+            answer(error)
+    await driver.close()
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

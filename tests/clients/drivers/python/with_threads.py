@@ -1,0 +1,117 @@
+"""Drives `quorate.Redis` for tests/clients/packages.py: one JSON request and one reply per line."""
+
+import json
+import queue
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any
+
+import quorate
+import redis
+from common import Tally, answer, connect, total
+
+
+def spawn(work: Callable[[Any], None], argument: object) -> threading.Thread:
+    thread = threading.Thread(target=work, args=[argument], daemon=True)
+    thread.start()
+    return thread
+
+
+class Driver:
+    def __init__(self, config: dict[str, Any]) -> None:
+        self.client = connect(config, quorate.Redis, redis.Redis)
+        self.scripts: dict[str, Any] = {}
+        self.messages: queue.Queue[object] = queue.Queue()
+        self.workers: list[threading.Thread] = []
+        self.tallies: list[Tally] = []
+        self.is_open, self.is_counting = True, False
+
+    def close(self) -> None:
+        self.is_open = self.is_counting = False
+        self.client.close()
+
+    def call(self, args: list[str]) -> object:
+        return self.client.execute_command(*args)
+
+    def pipeline(self, commands: list[list[str]], transaction: bool = False) -> object:
+        with self.client.pipeline(transaction=transaction) as pipeline:
+            for command in commands:
+                pipeline.execute_command(*command)
+            return pipeline.execute(raise_on_error=False)
+
+    def multi(self, commands: list[list[str]]) -> object:
+        return self.pipeline(commands, transaction=True)
+
+    def watch(self, key: str) -> object:
+        def increment(pipeline: Any) -> int:
+            number = int(pipeline.get(key) or 0) + 1
+            pipeline.multi()
+            pipeline.set(key, number)
+            return number
+
+        return self.client.transaction(increment, key, value_from_callable=True)
+
+    def script(self, source: str, keys: list[str], args: list[str]) -> object:
+        if source not in self.scripts:
+            self.scripts[source] = self.client.register_script(source)
+        return self.scripts[source](keys, args)
+
+    def subscribe(self, channel: str) -> str:
+        pubsub = self.client.pubsub()
+        pubsub.subscribe(channel)
+        pubsub.get_message(timeout=None)
+        spawn(self.listen, pubsub)
+        return "OK"
+
+    def listen(self, pubsub: Any) -> None:
+        with pubsub:
+            while self.is_open:
+                try:
+                    if message := pubsub.get_message(ignore_subscribe_messages=True, timeout=0.1):
+                        self.messages.put_nowait(message["data"])
+                except redis.RedisError as error:
+                    self.messages.put_nowait(error)
+
+    def message(self) -> object:
+        return self.messages.get()
+
+    def start(self, key: str, workers: int) -> str:
+        self.is_counting = True
+        self.tallies = [Tally(f"{key}:{index}") for index in range(workers)]
+        self.workers = [spawn(self.count, tally) for tally in self.tallies]
+        return "OK"
+
+    def count(self, tally: Tally) -> None:
+        while self.is_counting:
+            try:
+                tally.add(self.client.execute_command("INCR", tally.key))
+            except redis.RedisError as error:
+                tally.add_error(error)
+
+    def stop(self) -> object:
+        self.is_counting = False
+        for worker in self.workers:
+            worker.join()
+        return total(self.tallies)
+
+
+def main() -> None:
+    driver = Driver(json.loads(sys.argv[1]))
+    for line in sys.stdin:
+        request = json.loads(line)
+        operation = request.pop("op")
+        try:
+            if operation == "open":
+                driver.close()
+                driver = Driver(request["config"])
+                answer({"ok": "OK"})
+            else:
+                answer({"ok": getattr(driver, operation)(**request)})
+        except (redis.RedisError, ValueError) as error:
+            answer(error)
+    driver.close()
+
+
+if __name__ == "__main__":
+    main()
