@@ -100,8 +100,7 @@ impl Session {
             return Ok((self, Ending::End));
         }
         let (node, number) = (self.node.clone(), (steps.id, steps.id.seq));
-        // A connection that doesn't gather refuses its writes, or has a number from the library.
-        let is_numbered = kind != Kind::Repeatable && self.gathers();
+        let is_numbered = self.takes_number(kind);
         (self.order.error, self.order.is_by_shard) = (None, false);
         self.order.number = (is_numbered && kind == Kind::Burst).then_some(number);
         let mut answered = 0;
@@ -142,6 +141,15 @@ impl Session {
             Some(error) => Box::pin(self.after_error(steps, kind, answered, error)).await,
         };
         Ok((self, ending))
+    }
+
+    fn takes_number(&self, kind: Kind) -> bool {
+        match kind {
+            Kind::Repeatable => false,
+            // A connection that doesn't gather refuses these writes, or has a number from the library.
+            Kind::Burst => self.gathers(),
+            Kind::Once => self.transaction.number().is_none(),
+        }
     }
 
     /// Ends a step that can't run here as its earlier copies did.
