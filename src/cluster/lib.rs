@@ -21,6 +21,7 @@
 //! | `blocking` | wait queues of blocked clients |
 //! | `tracking` | invalidations for clients with caches |
 //! | `scripts` | cached and running scripts |
+//! | `sentinel` | the master of each host with clients of Sentinel |
 //! | `profiles` | how scripts have behaved in their last runs |
 //! | `jobs` | this node's scheduler, and the tasks that wait for it |
 //! | `recent` | values that its last transactions have written |
@@ -60,6 +61,7 @@ mod pubsub;
 mod recent;
 mod rpc;
 mod scripts;
+mod sentinel;
 mod services;
 mod settings;
 mod start;
@@ -88,6 +90,7 @@ pub use rpc::absences::{Absence, Halt};
 pub use rpc::known_users::KnownUsers;
 pub use rpc::payloads::{About, ClientPause, Kind, Release, ShardLoad, Size, TrafficPoint};
 pub use rpc::{caller, sent, traces};
+pub use sentinel::HostMasters;
 pub use services::copying::{ClusterCopy, CopiedShard, Copier};
 pub use services::leaving::Leaving;
 pub use services::outcome::{Known, OutcomeLookup};

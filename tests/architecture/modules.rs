@@ -10,8 +10,8 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
         "cluster",
         &[
             "settings", "health", "rpc", "copies", "joining", "memory", "pubsub", "blocking", "tracking",
-            "scripts", "profiles", "jobs", "recent", "time", "commit", "upkeep", "execute", "services",
-            "feeds", "node", "map", "status", "start", "fuzzing",
+            "scripts", "sentinel", "profiles", "jobs", "recent", "time", "commit", "upkeep", "execute",
+            "services", "feeds", "node", "map", "status", "start", "fuzzing",
         ],
     ),
     (

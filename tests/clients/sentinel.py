@@ -67,7 +67,6 @@ def test_redis_py(nodes, folder):
     assert reader.info("server")["run_id"] != client.info("server")["run_id"], "it reads at another node"
     for kill in range(KILLS):
         wait_until("the client writes", lambda kill=kill: writes(f"before {kill}"))
-        # After a restart this may be another node than the one that Sentinel names.
         node = node_at(nodes, client.connection_pool.master_address)
         nodes.kill(node)
         begun = time.monotonic()

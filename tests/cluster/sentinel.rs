@@ -79,15 +79,10 @@ fn clients_are_sent_to_a_live_node_and_told_when_it_is_gone() {
     };
     assert_eq!(flags_of(first).as_deref(), Some("s_down,sentinel,disconnected"));
     assert_eq!(sentinels.len(), 2);
-
-    nodes.start_node(first);
-    eventually("all nodes name the first one again", READY, || {
-        agreed(&nodes, &NODES).filter(|named| *named == first)
-    });
 }
 
 #[test]
-fn clients_that_stayed_at_their_second_node_are_told_when_that_is_gone() {
+fn clients_stay_at_their_second_node_until_that_is_gone() {
     let mut nodes = Nodes::start(|text| text);
     let all_are_up = |nodes: &Nodes| {
         let sees_all = |node: u64| {
@@ -110,6 +105,10 @@ fn clients_that_stayed_at_their_second_node_are_told_when_that_is_gone() {
     let second = eventually("the others name another one", READY, || agreed(&nodes, &others));
     nodes.start_node(first);
     eventually("all nodes are up again", READY, || all_are_up(&nodes));
+    assert_eq!(agreed(&nodes, &others), Some(second));
+    eventually("the node that is back agrees", READY, || {
+        named_by(&nodes, first).filter(|named| *named == second)
+    });
 
     nodes.kill(second);
     let left = &mut listeners[usize::from(others[0] == second)];

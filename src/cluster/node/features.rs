@@ -1,6 +1,6 @@
 //! A node's features as the gateway uses them: settings, subscriptions, scripts, tracked keys and wait queues.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,10 +15,11 @@ use crate::pubsub::PubSub;
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::payloads::{ClientPause, Kind, Source};
 use crate::scripts::Scripts;
+use crate::sentinel::HostMasters;
 use crate::services::chores::IsPaused;
 use crate::settings::Settings;
 use crate::tracking::{Inbox, Placed, Tracking, TrackingOptions};
-use quorate_base::{GroupId, Reply};
+use quorate_base::{GroupId, NodeId, Reply};
 use quorate_host::tls::Credentials;
 use quorate_machine::commands::Spec;
 use quorate_machine::{ChannelMessage, Rules, Shard};
@@ -46,6 +47,16 @@ impl Node {
         if missed > 0 {
             tracing::warn!("{missed} node(s) have not confirmed a CLIENT PAUSE or UNPAUSE");
         }
+    }
+
+    #[must_use]
+    pub fn host_masters(&self) -> &HostMasters {
+        &self.node_state().host_masters
+    }
+
+    /// As `HostMasters::agree`.
+    pub async fn master_for(&self, host: &str, usable: &BTreeSet<NodeId>) -> Option<NodeId> {
+        self.host_masters().agree(host, usable, self.router()).await
     }
 
     /// Lets this node and the others tell when its certificate expires.

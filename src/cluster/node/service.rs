@@ -102,6 +102,9 @@ impl NodeState {
             PeerRequest::Pulse => PeerReply::Pulse(self.leader_watch.pulse()),
             PeerRequest::PulseWithLoad => self.leader_watch.pulse_for(None),
             PeerRequest::PulseWithVitals(asker) => self.leader_watch.pulse_for(Some(*asker)),
+            PeerRequest::HostMaster(host, offer) => {
+                PeerReply::HostMaster(self.host_masters.vote(host, *offer))
+            }
             PeerRequest::About => PeerReply::About(Box::new(self.about(router))),
             PeerRequest::Traffic(steps) => {
                 PeerReply::Traffic(self.traffic.get().map_or_else(Vec::new, |newest| newest(*steps)))

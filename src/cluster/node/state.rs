@@ -24,6 +24,7 @@ use crate::rpc::known_users::KnownUsers;
 use crate::rpc::payloads::{ClientPause, TrafficPoint};
 use crate::rpc::router::Router;
 use crate::scripts::Scripts;
+use crate::sentinel::HostMasters;
 use crate::services::settings::LocalSettings;
 use crate::settings::Settings;
 use crate::tracking::{Sources, Tracking};
@@ -59,6 +60,8 @@ pub(crate) struct NodeState {
     pub forwarder: Arc<OnceLock<Weak<Forwarder>>>,
     /// Loaded scripts, and those that are running.
     pub scripts: Scripts,
+    /// The masters that clients of Sentinel were given.
+    pub host_masters: HostMasters,
     /// Pauses this node's clients. Set when it begins to serve them.
     pub pauser: Arc<OnceLock<Pauser>>,
     /// Set at the same time.
@@ -131,6 +134,7 @@ impl NodeState {
             },
             traffic: Arc::default(),
             scripts: Scripts::default(),
+            host_masters: HostMasters::default(),
             pauser: Arc::default(),
             pubsub: PubSub::default(),
             sources: Sources::default(),

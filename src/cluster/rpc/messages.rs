@@ -177,6 +177,8 @@ pub enum PeerRequest {
     Entry(EntryRequest),
     /// Any node: as `PulseWithLoad`, and its vitals for this node.
     PulseWithVitals(NodeId),
+    /// Any node: the master of the Sentinel clients on this host. If it knows none, it takes the one that is offered.
+    HostMaster(String, Option<NodeId>),
 }
 
 /// Whether a setting or its value came with wire version 18.
@@ -288,7 +290,10 @@ impl PeerRequest {
             | PeerRequest::SlowSteps { .. }
             | PeerRequest::SlotLoads => 16,
             PeerRequest::Time | PeerRequest::Home => 17,
-            PeerRequest::Absences(..) | PeerRequest::Entry(_) | PeerRequest::PulseWithVitals(_) => 19,
+            PeerRequest::Absences(..)
+            | PeerRequest::Entry(_)
+            | PeerRequest::PulseWithVitals(_)
+            | PeerRequest::HostMaster(..) => 19,
         }
     }
 
@@ -381,6 +386,7 @@ pub enum PeerReply {
     PulseWithVitals(Pulse, Option<u8>, bool, Box<Vitals>),
     /// As `Vote`, on a prepare with segments.
     RankedVote(Vote, RankedMessages),
+    HostMaster(Option<NodeId>),
 }
 
 impl PeerReply {
@@ -490,7 +496,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 27] = [
+        let cases: [(PeerRequest, &[u8]); 28] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -518,6 +524,10 @@ mod tests {
             (PeerRequest::Absences(2, Vec::new()), &[1, 3, 47, 2, 0]),
             (PeerRequest::Entry(EntryRequest::Find(9)), &[1, 3, 48, 0, 9]),
             (PeerRequest::PulseWithVitals(2), &[1, 3, 49, 2]),
+            (
+                PeerRequest::HostMaster("h".into(), Some(2)),
+                &[1, 3, 50, 1, b'h', 1, 2],
+            ),
         ];
         for (ask, bytes) in cases {
             assert_eq!(of(ask), bytes);

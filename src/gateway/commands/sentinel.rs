@@ -6,7 +6,7 @@
 
 pub(crate) mod masters;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,13 +26,13 @@ type Fields = Vec<(&'static str, String)>;
 
 /// `SENTINEL MASTERS | MASTER name | GET-MASTER-ADDR-BY-NAME name | REPLICAS name | SENTINELS name | CKQUORUM name | MYID | HELP`, and
 /// Valkey's and older names of these. `client` is the address of the client that asks.
-pub(crate) fn sentinel(node: &Node, shared: &Shared, client: &str, args: &[Bytes]) -> Reply {
+pub(crate) async fn sentinel(node: &Node, shared: &Shared, client: &str, args: &[Bytes]) -> Reply {
     match args[0].to_ascii_lowercase().as_slice() {
         b"help" => help::reply("sentinel"),
         b"myid" => Reply::bulk(run_id(node, node.id())),
         sub => {
             let names = &node.config().cluster.sentinel_names;
-            let view = View::new(node, shared, client);
+            let view = View::new(node, shared, client).await;
             view.map_or_else(unknown_master, |view| view.answer(sub, args.get(1), names))
         }
     }
@@ -68,12 +68,14 @@ struct Shown {
 
 impl View {
     /// `None` if the cluster map has no node that is up. It has this one, unless it was just removed.
-    fn new(node: &Node, shared: &Shared, client: &str) -> Option<View> {
-        let (map, now) = (node.known_map(), Instant::now());
+    async fn new(node: &Node, shared: &Shared, client: &str) -> Option<View> {
+        let map = node.known_map();
         let mut up = shared.alive.among(&node.connected());
         up.insert(node.id());
         let masters = Masters::of(&map, &up).without(|id| status::is_drained(node, id));
-        let (master, _) = masters.for_host(&host_of(client))?;
+        let usable: BTreeSet<NodeId> = masters.ids().collect();
+        let master = node.master_for(&host_of(client), &usable).await?;
+        let now = Instant::now();
         let shown = |(&id, member): (&NodeId, &Member)| {
             let down = (!up.contains(&id)).then(|| shared.alive.unchanged_for(id, now));
             let (place, run_id) = (Endpoint::of(member), run_id(node, id));

@@ -105,7 +105,15 @@ impl Session {
             "replconf" | "sync" | "psync" => {
                 Box::pin(self.state.replica.replicate(node, name, args, &mut self.replies)).await
             }
-            "sentinel" => sentinel::sentinel(node, &self.shared, self.client.address(), args),
+            "sentinel" => {
+                Box::pin(sentinel::sentinel(
+                    node,
+                    &self.shared,
+                    self.client.address(),
+                    args,
+                ))
+                .await
+            }
             _ => {
                 if self.state.in_cluster_mode
                     && let Some(reply) = Box::pin(cluster::run(node, &self.shared, name, args)).await
