@@ -1,4 +1,4 @@
-//! The port for Redis clients in cluster mode shows the leaders as masters, also after a node has died. Every node serves all keys there.
+//! The port for Redis clients in cluster mode shows live nodes as masters, also after a node has died. Every node serves all keys there.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use quorate::base::slot::{SLOTS, slot_of};
 
 use test_support::nodes::{NODES, Nodes, free_port};
 use test_support::wait::eventually;
-use test_support::wire::{Client, Reply};
+use test_support::wire::{Client, Reply, encode};
 
 /// How long after a death the others may need to elect leaders and to show them.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -88,31 +88,56 @@ fn masters(nodes: &Nodes, node: u64) -> Vec<u16> {
     masters
 }
 
-/// The port of each slot's confirmed leader, as a node sees it. `None`: a shard has none.
-fn leaders(nodes: &Nodes, node: u64) -> Option<Vec<u16>> {
-    let ring = nodes.config.ring();
-    let leader = |shard| nodes.leader(node, &format!("shard-{shard}"));
-    let ports = (0..ring.shards()).map(|shard| Some(port_of(nodes, leader(shard)?).port()));
-    let ports: Vec<u16> = ports.collect::<Option<_>>()?;
-    let of_slot = |slot| ports[usize::from(ring.shard_of_slot(slot))];
-    Some((0..SLOTS).map(of_slot).collect())
-}
-
-/// Waits until these nodes show the leaders as masters, and returns the masters' ports.
+/// Waits until these nodes agree that they are the masters, and returns their ports.
 fn settled(nodes: &Nodes, among: &[u64]) -> BTreeSet<u16> {
     let ports: BTreeSet<u16> = among.iter().map(|&node| port_of(nodes, node).port()).collect();
-    eventually("all leaders are shown as masters", TIMEOUT, || {
-        let leaders = leaders(nodes, among[0])?;
-        let agree = among.iter().all(|&node| masters(nodes, node) == leaders);
-        let shown: BTreeSet<u16> = leaders.into_iter().collect();
-        (agree && shown.is_subset(&ports)).then_some(shown)
+    eventually("the nodes show the same masters", TIMEOUT, || {
+        let first = masters(nodes, among[0]);
+        let agree = among.iter().all(|&node| masters(nodes, node) == first);
+        let shown: BTreeSet<u16> = first.into_iter().collect();
+        (agree && shown == ports).then_some(shown)
     })
 }
 
 #[test]
-fn slots_show_the_leaders_before_and_after_a_nodes_death() {
+fn a_scan_of_all_masters_is_complete_although_a_leader_moves() {
+    let nodes = start_with(|text| text.replace("leaders = \"spread\"", "leaders = \"near\""));
+    settled(&nodes, &NODES);
+    let (before, mut keys) = (masters(&nodes, 1), nodes.key_per_shard("k"));
+    for key in &keys {
+        assert!(call(&nodes, 1, &["SET", key, "0"]).is_ok());
+    }
+    let slot_of_key = |key: &str| slot_of(key.as_bytes());
+    let is_elsewhere = |key: &&String| before[usize::from(slot_of_key(key))] != port_of(&nodes, 1).port();
+    let hot = keys
+        .iter()
+        .find(is_elsewhere)
+        .expect("there are other masters")
+        .clone();
+    let shard = format!("shard-{}", nodes.config.ring().shard_of_slot(slot_of_key(&hot)));
+    let (mut listed, mut writer) = (scanned(&nodes, 1), nodes.client(1));
+    eventually("the writes attract the leader", 3 * TIMEOUT, || {
+        writer
+            .send(&encode(&["INCR", hot.as_str()]).repeat(500))
+            .expect("sent");
+        for _ in 0..500 {
+            writer.receive().expect("answered");
+        }
+        NODES
+            .into_iter()
+            .all(|node| nodes.leader(node, &shard) == Some(1))
+            .then_some(())
+    });
+    listed.extend([2, 3].into_iter().flat_map(|node| scanned(&nodes, node)));
+    listed.sort_unstable();
+    keys.sort_unstable();
+    assert_eq!(listed, keys);
+}
+
+#[test]
+fn slots_show_live_nodes_before_and_after_a_nodes_death() {
     let mut nodes = start();
-    assert!(settled(&nodes, &NODES).len() > 1, "leaders are spread");
+    settled(&nodes, &NODES);
     let set = |nodes: &Nodes, node, key: &str| call(nodes, node, &["SET", key, key]);
     for dies in NODES {
         let left: Vec<u64> = NODES.into_iter().filter(|&node| node != dies).collect();
@@ -174,7 +199,7 @@ fn what_clients_send_to_every_master_has_its_effect_once() {
     libraries_are_changed_at_every_master(&nodes);
     assert!(call(&nodes, 1, &["CONFIG", "SET", "notify-keyspace-events", "KE$"]).is_ok());
     let keys = nodes.key_per_shard("k");
-    // Again if a leader has changed meanwhile.
+    // Again if a master has changed meanwhile.
     eventually("each event comes from one master", TIMEOUT, || {
         let ports = settled(&nodes, &NODES);
         let masters = NODES

@@ -71,6 +71,8 @@ struct Peer {
     at: Option<Instant>,
     has_slow_disk: bool,
     misses: u32,
+    /// It has answered no pulse since it was last without a link.
+    is_away: bool,
     /// As [`Vitals::your_lives`], with the time at which each was last heard.
     lives: VecDeque<(u32, Millis, Instant)>,
 }
@@ -175,6 +177,7 @@ impl Health {
             peer.lives.push_front((vitals.boot, vitals.uptime_ms, now));
         }
         (peer.has_slow_disk, peer.misses, peer.at) = (has_slow_disk, 0, vitals.is_some().then_some(now));
+        peer.is_away = false;
         let looped = peer.vitals.sickness.filter(|it| it.cause == Cause::CrashLoop);
         peer.vitals = *vitals.unwrap_or_default();
         if peer.at.is_some() && peer.vitals.uptime_ms < UNAWARE_MS {
@@ -211,6 +214,7 @@ impl Health {
         {
             // It may come back as a process that still loads its data.
             peer.misses = 1;
+            peer.is_away = true;
         }
         let answers = state
             .fresh(&around.linked)
@@ -281,6 +285,15 @@ impl Health {
                 .peers
                 .get(&node)
                 .is_none_or(|peer| peer.misses < MISSES_MAX)
+    }
+
+    /// Whether a peer was lost, and has not finished starting since.
+    pub(crate) fn is_away(&self, node: NodeId) -> bool {
+        self.state
+            .lock()
+            .peers
+            .get(&node)
+            .is_some_and(|peer| peer.is_away)
     }
 
     /// See [`Sickness::is_drained`].

@@ -1,8 +1,8 @@
-//! The cluster as Redis clients in cluster mode see it: a node is the master of the slots whose shard it leads. Each slot belongs to one
-//! shard, so that is exact.
+//! The cluster as Redis clients in cluster mode see it: the master of a shard's slots is its preferred leader in the cluster map. Actual
+//! leaders also move in a healthy cluster, and a client that scans one master after another would miss a shard that moved with them.
 //!
-//! Every node serves all keys, so masters only tell clients the shortest way, and no slot is ever without one: if its leader isn't known,
-//! or has no port for these clients, another node takes its place. A node that leads nothing is the replica of one master, because clients
+//! Every node serves all keys, so masters only tell clients the shortest way, and no slot is ever without one: if the preferred node is
+//! away, or has no port for these clients, another takes its place. A node without slots is the replica of one master, because clients
 //! expect a node to have one role. Such nodes are spread over the masters, for clients that read from replicas.
 
 use std::cmp::Reverse;
@@ -74,7 +74,7 @@ impl Topology {
         own.map(|&(first, last, _)| (first, last))
     }
 
-    /// The shards whose keys a node counts and lists: those that it leads, or, as a replica, those of its master.
+    /// The shards whose keys a node counts and lists: its own, or, as a replica, those of its master.
     #[must_use]
     pub fn shards_of(&self, node: NodeId) -> Vec<u16> {
         let master = self.master_of(node);
@@ -166,14 +166,13 @@ fn shown_masters(node: &Node, map: &ClusterMap, ring: &Ring) -> Vec<NodeId> {
         node.is_some_and(|node| node.redis_cluster.is_some())
     };
     let mut open: Vec<NodeId> = node.connected().into_iter().filter(is_open).collect();
+    open.retain(|&id| !node.node_state().health.is_away(id));
     open.push(node.id());
     if open.iter().any(|&id| !node.node_state().health.is_drained(id)) {
         open.retain(|&id| !node.node_state().health.is_drained(id));
     }
     open.sort_unstable();
-    let shards = (0..ring.shards()).map(GroupId::Shard);
-    let leaders: Vec<Option<NodeId>> = shards.map(|shard| newest_leader(node, shard)).collect();
-    only_with_slots(masters(map, &leaders, &open), ring)
+    only_with_slots(masters(map, ring.shards(), &open), ring)
 }
 
 /// The leader that the replica here knows, since that hears of a new one at once. Without a replica, the one that was confirmed last.
@@ -198,20 +197,19 @@ fn route(map: &ClusterMap, shard: GroupId, leader: Option<NodeId>, readers: &[No
     [leader].into_iter().chain(others).collect()
 }
 
-/// The master of each shard: its leader, if that is one of the `open` nodes, or else one of these, with a replica if possible.
-fn masters(map: &ClusterMap, leaders: &[Option<NodeId>], open: &[NodeId]) -> Vec<NodeId> {
-    let master = |(shard, leader): (u16, Option<NodeId>)| {
-        if let Some(leader) = leader.filter(|leader| open.contains(leader)) {
-            return Some(leader);
-        }
+/// The master of each shard: its preferred leader, if that is one of the `open` nodes, or else one of these, with a replica if possible.
+fn masters(map: &ClusterMap, shards: u16, open: &[NodeId]) -> Vec<NodeId> {
+    let master = |shard: u16| {
         let mut others = map.replicas(GroupId::Shard(shard));
+        if let Some(preferred) = others.first().copied().filter(|first| open.contains(first)) {
+            return Some(preferred);
+        }
         others.retain(|node| open.contains(node));
         let others: &[NodeId] = if others.is_empty() { open } else { &others };
         // Spreads the shards over the nodes.
         others.iter().cycle().nth(shard.into()).copied()
     };
-    let leaders = leaders.iter().copied();
-    (0..).zip(leaders).filter_map(master).collect()
+    (0..shards).filter_map(master).collect()
 }
 
 /// Gives the shards without slots to the master of slot 0. `CLUSTER SLOTS` can show neither a master without slots nor its replicas, so
@@ -317,17 +315,11 @@ mod tests {
     }
 
     #[test]
-    fn leaders_are_masters_and_every_shard_has_one() {
-        let (map, all) = (map(), [1, 2, 3, 4, 5]);
-        let of = |leaders: [Option<NodeId>; 3], open: &[NodeId]| masters(&map, &leaders, open);
-        assert_eq!(of([Some(1), Some(2), Some(5)], &all), [1, 2, 5]);
-        assert_eq!(of([Some(1), None, Some(5)], &all), [1, 3, 5], "another replica");
-        assert_eq!(of([Some(1), Some(2), Some(5)], &[2, 3]), [2, 2, 3]);
-        assert_eq!(
-            of([Some(1), Some(2), Some(5)], &[4]),
-            [4, 4, 4],
-            "any node will do"
-        );
+    fn preferred_leaders_are_masters_and_every_shard_has_one() {
+        let of = |open: &[NodeId]| masters(&map(), 3, open);
+        assert_eq!(of(&[1, 2, 3, 4, 5]), [1, 2, 3]);
+        assert_eq!(of(&[1, 3, 4, 5]), [1, 1, 3], "another replica");
+        assert_eq!(of(&[4]), [4, 4, 4], "any node will do");
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub(crate) fn confined(node: &Node, shared: &Shared, mut command: Command) -> It
     }
 }
 
-/// The slots that a page of `SCAN` reads: the node's `own` ones when the scan began. If later pages followed a change of leaders, the scan
+/// The slots that a page of `SCAN` reads: the node's `own` ones when the scan began. If later pages followed a change of masters, the scan
 /// would miss the keys of a shard that goes to a node whose scan is past it. A client's pages may come over several connections, so `last`
 /// has the slots of the node's last scan, whoever began it.
 fn slots_to_scan(
