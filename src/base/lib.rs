@@ -67,8 +67,8 @@ pub type Millis = u64;
 /// Microseconds since the Unix epoch.
 pub type Micros = u64;
 
-/// The Redis version whose behaviour this server follows, as reported to clients and scripts.
-pub const REDIS_VERSION: &str = "7.0.15";
+/// The Redis version that is reported to clients and scripts. Libraries choose their commands by it.
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// The channel on which a node tells its subscribers that they may have missed messages or keyspace events. Patterns don't match it.
 pub const MISSED_CHANNEL: &[u8] = b"__quorate__:missed";

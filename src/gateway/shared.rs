@@ -22,7 +22,7 @@ use crate::observe::latency::Latency;
 use crate::observe::monitors::Monitors;
 use crate::observe::slowlog::Slowlog;
 use crate::observe::stats::Stats;
-use quorate_base::Millis;
+use quorate_base::{Millis, NodeId};
 use quorate_cluster::ClientPause;
 use quorate_host::tls::Credentials;
 use quorate_machine::SlotSet;
@@ -61,6 +61,12 @@ pub(crate) struct Shared {
     pub shutdown: Notify,
     /// Cancelled when the node begins to stop. From then on, it takes no new connections, and is not ready.
     pub stopping: CancellationToken,
+}
+
+/// Each node has its own range of ids. Behind a load balancer, `CLIENT KILL`, `UNBLOCK` or `REDIRECT` may reach another node than the one
+/// that gave the id, and must not find a stranger there. Ids stay below 2^53, since JavaScript holds them in doubles.
+fn first_client_id(node: NodeId) -> u64 {
+    node.saturating_sub(1) % 9000 * 1_000_000_000_000 + 1
 }
 
 /// The server's counters at one moment.
@@ -118,7 +124,7 @@ impl Shared {
     }
 
     #[must_use]
-    pub(crate) fn new(started_at: Millis) -> Shared {
+    pub(crate) fn new(node: NodeId, started_at: Millis) -> Shared {
         Shared {
             connections: AtomicUsize::new(0),
             started: Instant::now(),
@@ -138,7 +144,7 @@ impl Shared {
             clients: Clients::default(),
             doors: Doors::default(),
             certificate: OnceLock::new(),
-            next_client: AtomicU64::new(1),
+            next_client: AtomicU64::new(first_client_id(node)),
             scanned: Mutex::default(),
             event_slots: Mutex::default(),
             shutdown: Notify::new(),

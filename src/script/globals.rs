@@ -85,7 +85,7 @@ fn for_all(lua: &Lua, redis: &Table) -> mlua::Result<()> {
         redis.set(name, level)?;
     }
     redis.set("REDIS_VERSION", REDIS_VERSION)?;
-    redis.set("REDIS_VERSION_NUM", 0x0007_000f)
+    redis.set("REDIS_VERSION_NUM", 0x0007_0400)
 }
 
 /// Adds the functions that scripts and functions have, but libraries don't have while they are being loaded.

@@ -36,7 +36,7 @@ pub use budget::Budget;
 pub use engine::check;
 pub use library::load;
 pub use random::Random;
-pub use shebang::library_name;
+pub use shebang::{declares_no_writes, library_name};
 
 use quorate_base::limits::LONG_WORK_ITEMS;
 use quorate_base::{Micros, Reply};

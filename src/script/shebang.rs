@@ -53,6 +53,12 @@ pub(crate) fn flags(body: &[u8]) -> Result<Option<BTreeSet<FunctionFlag>>, Reply
     Ok(Some(flags))
 }
 
+/// Whether a script's shebang line has the flag `no-writes`.
+#[must_use]
+pub fn declares_no_writes(body: &[u8]) -> bool {
+    matches!(flags(body), Ok(Some(found)) if found.contains(&FunctionFlag::NoWrites))
+}
+
 /// The name in a library's shebang line.
 ///
 /// # Errors

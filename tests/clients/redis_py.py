@@ -244,8 +244,6 @@ def test_typical_uses_of_all_types(cluster, r, node, protocol):
 def test_the_client_cache_follows_writes_on_other_nodes(cluster, r, node, protocol):
     if protocol == 2:
         return
-    # redis-py's cache needs a server that calls itself 7.4.
-    redis.connection.CacheProxyConnection.MIN_ALLOWED_VERSION = "7.0.0"
     other = cluster.client((node + 1) % NODES)
     reader = cluster.client(node, protocol=3, cache_config=CacheConfig())
     try:

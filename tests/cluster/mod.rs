@@ -68,6 +68,7 @@ mod scanning;
 mod scripts;
 mod sentinel;
 mod server;
+mod server_facts;
 mod settled;
 mod shards;
 #[cfg(target_os = "linux")]

@@ -27,6 +27,11 @@ fn client_pause_delays_writes_until_it_ends() {
     ok(&mut me, &["SET", "k", "1"]);
     ok(&mut me, &["CLIENT", "PAUSE", "600000", "WRITE"]);
     writer.send(&encode(&["SET", "k", "2"])).expect("sent");
+    eventually("the writer counts as blocked", TIMEOUT, || {
+        text(&mut me, &["INFO", "clients"])
+            .contains("blocked_clients:1")
+            .then_some(())
+    });
     // These reads reach the node after the write. They are answered, and don't see it.
     for _ in 0..20 {
         assert_eq!(call(&mut reader, &["GET", "k"]).text().as_deref(), Some("1"));
@@ -152,6 +157,18 @@ fn client_pause_write_delays_whatever_may_write_and_no_reads() {
     let read = call(&mut other, &["EXEC"]);
     assert!(matches!(read, Reply::Array(values) if values[0].text().as_deref() == Some("1")));
     assert!(matches!(call(&mut other, &["FUNCTION", "LIST"]), Reply::Array(_)));
+    let script = "#!lua flags=no-writes\nreturn redis.call('get', KEYS[1])";
+    let sha = text(&mut other, &["SCRIPT", "LOAD", script]);
+    for request in [["EVAL", script, "1", "k"], ["EVALSHA", sha.as_str(), "1", "k"]] {
+        assert_eq!(text(&mut other, &request), "1");
+        ok(&mut other, &["MULTI"]);
+        call(&mut other, &request);
+        assert_eq!(
+            call(&mut other, &["EXEC"]),
+            Reply::Array(vec![Reply::Bulk("1".into())])
+        );
+    }
+    assert!(matches!(call(&mut other, &["SET", "k"]), Reply::Error(_)));
     for request in [
         &["FUNCTION", "LOAD", library][..],
         &["PUBLISH", "c", "m"],

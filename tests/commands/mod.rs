@@ -107,7 +107,7 @@ fn page() -> String {
     page.push_str(
         "| `SCRIPT DEBUG` | `YES`, `SYNC`, an engine's name | there is no debugger for scripts |\n\
          | `ACL SETUSER` | Valkey's rules for databases | users are as in Redis 7 |\n\n\
-         Some replies lack newer fields: the id and the timestamps of an entry in `ACL LOG`, `watch` and `io-thread` in `CLIENT LIST`, \
+         Some replies lack newer fields: `watch` and `io-thread` in `CLIENT LIST`, \
          and Valkey's ids of shards and availability zones in `CLUSTER SHARDS`, `CLUSTER SLOTS` and `HELLO`.\n\
          \n[Differences from Redis](differences.md) lists how supported commands differ.\n",
     );

@@ -77,13 +77,16 @@ pub async fn run_for_client<F: Future>(asker: Option<TrackingClient>, what: F) -
     }
 }
 
-/// Records the number of a request, so that a `NOLOOP` client's writes are recognized when a source reports them.
+/// Records the number of a request, so that a client's own writes are recognized when a source reports them.
 pub(crate) fn numbered(request: RequestId) {
     authors::numbered(request);
     // An error means that the current client doesn't track.
     let _ = ASKER.try_with(|asker| {
+        let mut state = asker.tracking.inner.state.lock();
         if asker.not_own {
-            asker.tracking.inner.state.lock().table.writes(asker.id, request);
+            state.table.writes(asker.id, request);
+        } else {
+            state.table.begins_write(asker.id, request);
         }
     });
 }

@@ -15,9 +15,9 @@ use smallvec::SmallVec;
 pub(crate) use own::Written;
 
 use super::inbox::{Inbox, Invalidation};
-use quorate_base::GroupId;
 use quorate_base::database::split;
 use quorate_base::limits::TRACKED_BYTES_MAX;
+use quorate_base::{GroupId, RequestId};
 use quorate_machine::Changes;
 
 /// The options of `CLIENT TRACKING`.
@@ -40,8 +40,10 @@ struct Client {
     /// The reply to `CLIENT TRACKING ON` is sent, so the client may cache keys.
     answered: bool,
     redirect_gone: bool,
-    /// When its own write (such as `FLUSHALL`) last made it invalidate everything.
+    /// When it began to track, or its own write (such as `FLUSHALL`) last made it invalidate everything.
     flushed_at: u64,
+    /// Its last write, and the keys of that which it was told by their prefixes before the write had ended.
+    writing: Option<(RequestId, BTreeSet<Bytes>)>,
 }
 
 #[derive(Debug)]
@@ -101,7 +103,11 @@ impl Table {
             version: 0,
             answered: false,
             redirect_gone: false,
-            flushed_at: 0,
+            flushed_at: self
+                .clients
+                .get(&id)
+                .map_or(self.moment, |known| known.flushed_at),
+            writing: None,
         };
         self.clients.insert(id, client);
         self.version += u64::from(before != self.prefixes());
@@ -306,16 +312,20 @@ impl Table {
                     self.tell(id, Invalidation::Key(key.clone()));
                 }
             }
-            for (&id, client) in self
-                .broadcast
-                .iter()
-                .filter_map(|id| self.clients.get_key_value(id))
-            {
+            for &id in &self.broadcast {
+                let Some(client) = self.clients.get_mut(&id) else {
+                    continue;
+                };
                 // The client was told before the reply, or doesn't want to be told.
                 let own = writer.is_some_and(|(writer, _)| writer == id);
                 let mut prefixes = client.request.prefixes.iter().flatten();
                 if !own && prefixes.any(|prefix| split(&key).1.starts_with(prefix)) {
                     by_prefix.entry(id).or_default().push(key.clone());
+                    if let Some((request, told)) = &mut client.writing
+                        && by == Some(*request)
+                    {
+                        told.insert(key.clone());
+                    }
                 }
             }
         }
@@ -393,7 +403,6 @@ mod tests {
     use tokio::sync::Notify;
 
     use super::*;
-    use quorate_base::RequestId;
 
     const GROUP: GroupId = GroupId::Shard(0);
 

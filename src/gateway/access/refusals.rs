@@ -1,14 +1,14 @@
 //! `ACL LOG`: the refusals of this node's clients, the newest first. Equal ones within a minute share an entry.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use quorate_base::Reply;
+use quorate_base::{Millis, Reply};
 
 /// The values of [`Refusal::reason`].
 const REASONS: [&str; 4] = ["auth", "command", "key", "channel"];
@@ -48,7 +48,9 @@ pub(crate) struct Refusal {
 #[derive(Debug)]
 struct Entry {
     refusal: Refusal,
+    id: i64,
     count: i64,
+    created: Instant,
     at: Instant,
     /// The client's line in `CLIENT LIST`.
     client: String,
@@ -57,6 +59,7 @@ struct Entry {
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     entries: Mutex<VecDeque<Entry>>,
+    next_id: AtomicI64,
     /// How many there were since the node has started, for each of [`REASONS`].
     counts: [AtomicU64; REASONS.len()],
 }
@@ -71,9 +74,15 @@ impl Refusals {
         let is_same = |entry: &Entry| entry.refusal == refusal && now - entry.at <= SAME_FOR;
         let known = entries.iter().take(COMPARED).position(is_same);
         let before = known.and_then(|at| entries.remove(at));
+        let (id, created, count) = match before {
+            Some(before) => (before.id, before.created, before.count + 1),
+            None => (self.next_id.fetch_add(1, Ordering::Relaxed), now, 1),
+        };
         entries.push_front(Entry {
             refusal,
-            count: before.map_or(1, |before| before.count + 1),
+            id,
+            count,
+            created,
             at: now,
             client,
         });
@@ -98,7 +107,13 @@ impl Refusals {
 
     /// The newest entries, up to `most`.
     #[must_use]
-    pub(crate) fn shown(&self, most: usize) -> Reply {
+    pub(crate) fn shown(&self, most: usize, now: Millis) -> Reply {
+        let time = |at: Instant| {
+            Reply::Int(
+                now.saturating_sub(at.elapsed().as_millis() as Millis)
+                    .cast_signed(),
+            )
+        };
         let shown = |entry: &Entry| {
             let context = match entry.refusal.context {
                 Context::TopLevel => "toplevel",
@@ -113,6 +128,9 @@ impl Refusals {
                 ("username", Reply::Bulk(entry.refusal.user.clone())),
                 ("age-seconds", Reply::Double(entry.at.elapsed().as_secs_f64())),
                 ("client-info", Reply::bulk(entry.client.clone())),
+                ("entry-id", Reply::Int(entry.id)),
+                ("timestamp-created", time(entry.created)),
+                ("timestamp-last-updated", time(entry.at)),
             ];
             Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
         };

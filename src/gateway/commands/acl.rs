@@ -58,13 +58,16 @@ pub(crate) async fn acl(node: &Node, shared: &Shared, login: &Login, args: &[Byt
         (b"cat", []) => names(CATEGORIES),
         (b"cat", [category]) => category_of(category),
         (b"dryrun", [name, request @ ..]) => dry_run(&accounts(), name, request),
-        (b"log", []) => shared.doors.refusals.shown(LOGGED),
+        (b"log", []) => shared.doors.refusals.shown(LOGGED, node.now()),
         (b"log", [word]) if word.eq_ignore_ascii_case(b"reset") => {
             shared.doors.refusals.clear();
             Reply::ok()
         }
         (b"log", [count]) => parse_i64(count).map_or_else(Reply::not_an_integer, |count| {
-            shared.doors.refusals.shown(usize::try_from(count).unwrap_or(0))
+            shared
+                .doors
+                .refusals
+                .shown(usize::try_from(count).unwrap_or(0), node.now())
         }),
         (b"genpass", []) => password(PASSWORD_BITS),
         (b"genpass", [bits]) => parse_i64(bits).map_or_else(Reply::not_an_integer, password),

@@ -42,7 +42,7 @@ fn unknown_master() -> Reply {
     Reply::err("ERR No such master with that name")
 }
 
-/// As in `INFO`.
+/// Like a Sentinel's id, and unlike the one in `INFO`, it stays the same after a restart.
 fn run_id(node: &Node, id: NodeId) -> String {
     format!("{:032x}{id:08x}", node.cluster_id())
 }

@@ -26,6 +26,8 @@ pub(crate) struct Pause {
     over: Notify,
     /// Notified when a connection finishes its requests during a pause, and when the pause is over.
     ended: Notify,
+    /// Each connection that waits for the end of the pause has a clone.
+    held: Arc<()>,
 }
 
 /// Counts how often a connection has begun and finished to run requests, so it is odd while requests run.
@@ -120,8 +122,15 @@ impl Pause {
         }
     }
 
+    /// How many connections wait for the end of the pause.
+    #[must_use]
+    pub(crate) fn held(&self) -> usize {
+        Arc::strong_count(&self.held) - 1
+    }
+
     /// Waits until a command may run. `may_write` has the same meaning as in [`Pause::holds`].
     pub(crate) async fn pass(&self, may_write: bool) {
+        let _held = Arc::clone(&self.held);
         loop {
             let over = self.over.notified();
             tokio::pin!(over);

@@ -317,7 +317,7 @@ async fn run(
         .map_err(|e| ServerError::Fatal(e.to_string()))?
         .clone();
     let users = Configured::read(&config.access).map_err(ServerError::Access)?;
-    let shared = Arc::new(Shared::new((env.clock)()));
+    let shared = Arc::new(Shared::new(id, (env.clock)()));
     let (env, ports, peers) = listen(env, &config, &section, &shared).await?;
     let _share = files::Share::take();
     let limit = config.limits.connections;

@@ -176,7 +176,8 @@ impl Session {
         if !self.shared.pause.is_on() || request.first().is_none_or(lets_go) {
             return None;
         }
-        let may_write = self.transaction.may_write(request) || self.order.number.is_some();
+        let may_write = self.transaction.may_write(request) && !self.writes_nothing(request)
+            || self.order.number.is_some();
         self.shared
             .pause
             .holds(may_write)

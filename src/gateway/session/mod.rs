@@ -27,6 +27,7 @@ mod leases;
 mod login;
 mod multi;
 mod numbered;
+mod paused;
 mod quorate;
 mod refused_state;
 mod replica;

@@ -3,6 +3,8 @@
 //! A client that writes a key must not find the old value in its cache after the reply. The source may report
 //! the write only later, so these invalidations are derived from the request itself.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::{CLIENT_BYTES, Invalidation, Table};
@@ -21,9 +23,25 @@ pub(crate) enum Written {
 pub(super) type Write = (RequestId, Option<Bytes>);
 
 impl Table {
+    /// The client's request is about to be sent. A source that leads the shard may report it before it is answered.
+    pub(crate) fn begins_write(&mut self, id: u64, request: RequestId) {
+        if let Some(client) = self.clients.get_mut(&id) {
+            client.writing = Some((request, BTreeSet::new()));
+        }
+    }
+
     /// The client's request was executed: invalidates the keys that the client may have cached. Their entries
     /// stay for other clients, until the source reports the write.
-    pub(crate) fn wrote(&mut self, id: u64, request: RequestId, group: GroupId, written: Written) {
+    pub(crate) fn wrote(&mut self, id: u64, request: RequestId, group: GroupId, mut written: Written) {
+        if let Some((last, told)) = self
+            .clients
+            .get_mut(&id)
+            .and_then(|client| client.writing.as_mut())
+            && *last == request
+            && let Written::Keys(keys) = &mut written
+        {
+            keys.retain(|key| !told.remove(key));
+        }
         if self.invalidate_own(id, group, written) {
             self.writes(id, request);
         }
@@ -193,5 +211,27 @@ mod tests {
             [key("pa")],
             "another client has written it"
         );
+    }
+
+    #[test]
+    fn a_client_with_prefixes_is_told_once_if_the_report_comes_first_and_it_has_tracked_the_key_before() {
+        let mut table = Table::default();
+        for id in [7, 8] {
+            client(&mut table, id, TrackingOptions::default());
+        }
+        table.enter(7, GROUP, &key("pa"), 9);
+        assert!(table.off(7).is_none());
+        let by_prefix = TrackingOptions {
+            prefixes: Some([key("p")].into()),
+            ..TrackingOptions::default()
+        };
+        let mine = client(&mut table, 7, by_prefix);
+        table.begins_write(7, REQUEST);
+        report(&mut table, "pa");
+        table.wrote(7, REQUEST, GROUP, Written::Keys(vec![key("pa"), key("pb")]));
+        report(&mut table, "pb");
+        let told = mine.take().own;
+        assert_eq!(told.by_prefix, [key("pa"), key("pb")]);
+        assert!(told.keys.is_empty());
     }
 }

@@ -1,5 +1,7 @@
 //! The sections of `INFO` about the node, its clients and the cluster.
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use super::{Line, Source, line};
 use crate::connections::limits::clients_max;
 use crate::observe::process;
@@ -13,6 +15,7 @@ pub(crate) fn server(source: &Source<'_>) -> Vec<Line> {
         Some(topology) => ("cluster", topology.node(node.id()).map(|me| me.port)),
         None => ("standalone", section.ok().map(|section| section.client.port())),
     };
+    let run = xxh3_64_with_seed(&source.shared.started_at().to_le_bytes(), node.id()) >> 32;
     let program = std::env::current_exe().unwrap_or_default();
     vec![
         line("redis_version", REDIS_VERSION),
@@ -23,8 +26,8 @@ pub(crate) fn server(source: &Source<'_>) -> Vec<Line> {
         line("arch_bits", usize::BITS),
         line("quorate_version", env!("CARGO_PKG_VERSION")),
         line("process_id", std::process::id()),
-        // Unlike Redis's, it stays the same after a restart. Tools expect 40 hexadecimal digits.
-        line("run_id", format!("{:032x}{:08x}", node.cluster_id(), node.id())),
+        // When it changes, StackExchange.Redis loads its scripts again. Tools expect 40 hexadecimal digits.
+        line("run_id", format!("{:032x}{run:08x}", node.cluster_id())),
         line("tcp_port", port.unwrap_or(0)),
         line("server_time_usec", node.now() * 1000),
         line("uptime_in_seconds", counts.uptime_s),
@@ -42,7 +45,7 @@ pub(crate) fn clients(source: &Source<'_>) -> Vec<Line> {
     vec![
         line("connected_clients", counts.connections),
         line("maxclients", clients_max(source.node)),
-        line("blocked_clients", counts.waiting),
+        line("blocked_clients", counts.waiting + source.shared.pause.held()),
         line("tracking_clients", source.node.tracking().counts().0),
         line("clients_in_timeout_table", 0),
     ]
