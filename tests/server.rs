@@ -8,3 +8,4 @@ mod golden;
 mod memcached;
 mod mission;
 mod redis_crate;
+mod resumable;

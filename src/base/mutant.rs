@@ -405,6 +405,14 @@ mutants! {
     /// Slots whose mover has died stay closed for ever.
     BarrierStays "barrier-stays" "P7" Moves;
 
+    // ── Resumable connections
+    /// The writes of a step run without its number.
+    StepsUnnumbered "steps-unnumbered" "P4" Steps;
+    /// After a failover, `EXEC` runs as if no key had been watched.
+    LostWatchForgotten "lost-watch-forgotten" "P14" Steps;
+    /// The copy of a blocking step waits for an element, although an earlier copy may have taken one.
+    BlockingCopyWaits "blocking-copy-waits" "P4" Steps;
+
     // ── Restores
     /// A replay takes a group whose archive has ended for an idle one.
     EndedArchiveTrusted "ended-archive-trusted" "P16" Restores;

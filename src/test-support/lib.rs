@@ -23,6 +23,7 @@ pub mod script;
 pub mod admin_port;
 pub mod deadline;
 pub mod nodes;
+pub mod resumable;
 pub mod shell;
 pub mod skip;
 pub mod wait;

@@ -13,11 +13,14 @@ const YIELDS_MAX: u32 = 10;
 
 /// Commands to run as one transaction, if the conditions hold.
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Execution {
     pub commands: Vec<Command>,
     pub conditions: Vec<Condition>,
     /// The client's own number for the request, and the watermark below which all of its numbers are finished.
     pub id: Option<(RequestId, u64)>,
+    /// A burst of a resumable connection. Unlike other numbered requests, it may have blocked, and its commands run apart if it is refused.
+    pub is_step: bool,
     /// True for `EXEC`. A retry of it may have other commands and watch other keys.
     pub exec: bool,
     /// If a command fails, none has an effect.
@@ -124,10 +127,16 @@ impl Execution {
         })
     }
 
-    /// Whether this is the command of a blocked client. Those in `MULTI` never wait.
+    /// Commands in `MULTI`, or with a number from `QUORATE ONCE` or `CALL`, don't block.
+    #[must_use]
+    pub fn never_waits(&self) -> bool {
+        self.exec || self.id.is_some() && !self.is_step
+    }
+
+    /// Whether this is the command of a blocked client.
     #[must_use]
     pub fn is_blocking(&self) -> bool {
-        !self.exec && matches!(&self.commands[..], [only] if only.waits().is_some())
+        !self.never_waits() && matches!(&self.commands[..], [only] if only.waits().is_some())
     }
 
     /// Whether the request still lets blocked clients go first after so many tries.

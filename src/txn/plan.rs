@@ -135,6 +135,17 @@ impl Plan {
         Some(plan)
     }
 
+    /// Whether the commands can be split wherever their slots are.
+    #[must_use]
+    pub fn survives_moves(commands: &[Command]) -> bool {
+        commands.iter().all(|command| {
+            matches!(command.touches(), Touches::Keys(keys) if keys.len() < 2)
+                || Plan::default()
+                    .add(command, commands.len() == 1, 1, &quorate_base::slot::slot_of)
+                    .is_some()
+        })
+    }
+
     fn add(
         &mut self,
         command: &Command,

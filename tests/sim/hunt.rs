@@ -75,6 +75,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         }
         Hunt::Busy => &crate::OF_BUSY_KEYS,
         Hunt::Sick => &crate::OF_SICKNESS,
+        Hunt::Steps => &crate::OF_STEPS,
         Hunt::Swarm => &crate::SWARM,
         Hunt::Skewed => &crate::OF_SKEW,
         Hunt::Abandoned => &crate::OF_ABANDONED,
@@ -173,6 +174,24 @@ fn the_simulation_finds_the_faults_of_pipelines() {
         assert!(
             found.as_ref().is_some_and(is_by_checker),
             "{}: {found:?}",
+            mutant.name()
+        );
+    }
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn the_simulation_finds_the_faults_of_resumable_connections() {
+    for (mutant, failure) in [
+        (Mutant::StepsUnnumbered, "not exactly once"),
+        (Mutant::LostWatchForgotten, "EXEC has run"),
+        (Mutant::BlockingCopyWaits, "not exactly once: a pop"),
+    ] {
+        let found = hunt(mutant, 2);
+        println!("{}: {found:?}", mutant.name());
+        assert!(
+            found.is_some_and(|(_, seen)| seen.starts_with(failure)),
+            "{}",
             mutant.name()
         );
     }

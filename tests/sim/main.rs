@@ -54,6 +54,7 @@ mod pauses;
 mod pipelines;
 mod process;
 mod profile;
+mod resuming;
 mod rounds;
 mod shape;
 mod sick;
@@ -234,6 +235,11 @@ const OF_DETOURS: Runs = Runs {
     test: "clusters_stay_consistent_while_links_take_detours",
     seeds: 3,
     draw: Profile::draw_detours,
+};
+const OF_STEPS: Runs = Runs {
+    test: "resumable_connections_run_each_write_once",
+    seeds: 2,
+    draw: Profile::draw_resuming,
 };
 /// One run for each feature.
 const OF_ROUNDS: Runs = Runs {
@@ -613,6 +619,20 @@ fn no_gateway_shortens_a_ttl() {
 fn abandoned_writes_overtake_no_later_ones() {
     if let Some((all, seeds)) = run_all(&OF_ABANDONED) {
         check_rare(&OF_ABANDONED, (&all, seeds), &["writes given up"]);
+    }
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn resumable_connections_run_each_write_once() {
+    if let Some((all, seeds)) = run_all(&OF_STEPS) {
+        let rare = [
+            "steps cut",
+            "steps failed",
+            "watched steps committed",
+            "elements popped in steps",
+        ];
+        check_rare(&OF_STEPS, (&all, seeds), &rare);
     }
 }
 

@@ -79,6 +79,8 @@ pub enum Scenario {
     Expiring,
     /// Nodes hear nothing while their own messages arrive (`unanswered.rs`).
     Unanswered,
+    /// Clients have resumable connections, which are cut beside random faults (`resuming.rs`).
+    Resuming,
     /// Nodes stand still for a while (`pauses.rs`).
     Pausing,
     /// A single fault may cost only so much time, or no election (`availability.rs`).

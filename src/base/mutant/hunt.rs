@@ -33,6 +33,8 @@ pub enum Hunt {
     Busy,
     /// `tests/sim/abandoned.rs`.
     Abandoned,
+    /// `tests/sim/resuming.rs`.
+    Steps,
     /// `tests/sim/sick.rs`.
     Sick,
     /// `tests/sim/skewed.rs`.

@@ -42,6 +42,10 @@ impl Situation for LiveSituation {
     }
 
     fn plan(&self, request: &Execution) -> Option<Plan> {
+        // The record of a plan has another form than that of a computed job, and slots may move between two copies.
+        if request.is_step && !Plan::survives_moves(&request.commands) {
+            return None;
+        }
         let mut plan = self.planner.plan_for(&request.commands, &request.conditions)?;
         if let Some(shards) = &request.shards {
             plan.keep_to(shards);

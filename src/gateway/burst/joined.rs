@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::exec::execute;
 use super::run::{Running, STEPS_MAX, can_join};
 use super::{Item, Number, only};
-use quorate_base::{Error, Reply};
+use quorate_base::{Error, Mutant, Reply, mutant};
 use quorate_cluster::{Execution, Outcome, Transaction};
 use quorate_machine::{Command, Touches};
 
@@ -104,13 +104,14 @@ impl Running<'_> {
             .collect();
         // A pipeline may end early, and a retry couldn't tell where.
         let request = Execution {
-            id: Some(number),
+            id: Some(number).filter(|_| !mutant::is(Mutant::StepsUnnumbered)),
+            is_step: true,
             commands: self.request_for(&places).commands,
             ..Execution::default()
         };
         let count = request.commands.len();
         let outcome = match self.order.error.clone() {
-            // A command was refused only for now, so another copy would have more commands.
+            // A command was refused that another copy may be allowed to run.
             Some(error) => Err(error),
             None => execute(self.node, request, self.wrote).await,
         };

@@ -67,6 +67,7 @@ impl Session {
             Joining::Queues => {
                 // A failure of this request must not refuse the writes before it, which have yet to run.
                 let order = std::mem::take(&mut self.order);
+                self.order.number = order.number;
                 let reply = self.reply_to(&request).await;
                 let own = std::mem::replace(&mut self.order, order);
                 let has_failed = own.has_failed();

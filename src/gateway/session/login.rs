@@ -164,10 +164,16 @@ impl Session {
         let admitted = self.admit(request, context);
         let counted = admitted.and_then(|()| self.shared.doors.count(&mut self.state.login, request));
         counted.inspect_err(|refused| {
-            if refused.is_temporary()
+            let is_numbered = self.order.number.is_some();
+            if (is_numbered || refused.is_temporary())
                 && let Reply::Error(why) = refused.reply()
             {
-                self.order.error.get_or_insert(Error::Unavailable(why));
+                // A step that exceeds the user's rate would do so at every node.
+                self.order.error.get_or_insert(match refused {
+                    Refused::Unsure => Error::Unavailable(why),
+                    Refused::Limited(_) if is_numbered => Error::Retry(why),
+                    _ => Error::Invalid(why),
+                });
             }
             // The commands that were sent with it would run all the same, without their number or one by one.
             let is_followed = numbered::is_once(request)

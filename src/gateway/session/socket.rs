@@ -232,7 +232,9 @@ impl Session {
             // The old buffer is as large as the large command.
             input.shrink();
         }
-        if self.overreaches(input.reader.unfinished()) {
+        // A stranger's login may be inside the piece that is arriving.
+        let piece = usize::from(self.is_framed) * super::steps::PIECE_BYTES;
+        if self.overreaches(input.reader.unfinished().saturating_sub(piece)) {
             return Ok(false);
         }
         input.make_room();

@@ -35,7 +35,8 @@ pub(super) enum Waited {
 pub(super) struct Waiter {
     pub place: StatsSlot,
     blocking: Blocking,
-    queued: QueuedClient,
+    /// If it is `None`, the next wait joins the queues, at the place of the command's arrival.
+    pub queued: Option<QueuedClient>,
     until: Option<Instant>,
 }
 
@@ -114,7 +115,7 @@ impl Session {
         Ok(waited)
     }
 
-    /// Joins the wait queues. The error is the command's reply.
+    /// Prepares the wait. The error is the command's reply.
     pub(super) async fn begin_waiting(&mut self, blocking: Blocking) -> Result<Waiter, Reply> {
         self.client.begin_wait();
         let place = blocking.place;
@@ -131,7 +132,7 @@ impl Session {
         Ok(Waiter {
             place,
             until: blocking.waits.timeout_ms.and_then(after_ms),
-            queued: self.node.join_wait_queues(&blocking.waits, blocking.arrived),
+            queued: None,
             blocking,
         })
     }
@@ -195,6 +196,9 @@ impl Session {
         buffer: &mut BytesMut,
         hang_up: &mut HangUp,
     ) -> io::Result<Woken> {
+        let Blocking { waits, arrived, .. } = &waiter.blocking;
+        let join = || self.node.join_wait_queues(waits, *arrived);
+        let queued = waiter.queued.get_or_insert_with(join);
         loop {
             let ahead = hang_up.make_room(buffer, false).then_some(&mut *buffer);
             let hears = self.hears();
@@ -216,7 +220,7 @@ impl Session {
                         self.write(stream).await?;
                     }
                 },
-                group = waiter.queued.turn() => return Ok(Woken::Called(group)),
+                group = queued.turn() => return Ok(Woken::Called(group)),
                 message = self.subscriptions.next_message(hears) => {
                     if !self.hear(message) {
                         return Ok(Woken::Ended(Waited::Gone));
@@ -239,10 +243,10 @@ impl Session {
             Woken::TimedOut => self.run_at_timeout(name, command, waits).await,
             _ => self.run_waiting(name, command).await,
         };
-        match woken {
+        match (woken, &mut waiter.queued) {
             _ if !Command::found_nothing(&reply) => return Some(reply),
-            Woken::TimedOut => return Some(Reply::NilArray),
-            Woken::Called(group) => waiter.queued.back_to(*group),
+            (Woken::TimedOut, _) => return Some(Reply::NilArray),
+            (Woken::Called(group), Some(queued)) => queued.back_to(*group),
             _ => {}
         }
         None

@@ -72,7 +72,7 @@ fn visit_of(one: &Scheduled, number: Number, text_bytes_max: usize) -> PeerReque
         commands: request.commands.iter().map(sent).collect(),
         conditions: request.conditions.clone(),
         strict: request.strict,
-        never_waits: request.exec || request.id.is_some(),
+        never_waits: request.never_waits(),
         is_pipeline: request.is_pipeline,
         keys: one.job.keys.clone(),
         seed: one.seed,

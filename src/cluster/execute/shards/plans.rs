@@ -74,7 +74,8 @@ impl Plans {
         }
         if !request.only_reads() {
             Work::check_size(commit.work.values())?;
-            if request.is_pipeline && is_transaction {
+            let can_run_apart = request.is_pipeline || request.is_step && request.commands.len() > 1;
+            if can_run_apart && is_transaction {
                 self.planner.limit_replies(&mut commit.work, PIPELINE_VOTE_BYTES);
             }
         }

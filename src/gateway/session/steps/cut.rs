@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::state::State;
 use crate::catalogue::table;
-use quorate_machine::commands::{self, Spec};
+use quorate_machine::commands::{self, Across, Spec};
 use quorate_machine::gateway_commands::Effect;
 
 /// A step takes no further requests once it has so many, or so many bytes or scripts.
@@ -22,7 +22,7 @@ pub(super) enum Kind {
     Once,
 }
 
-fn is(request: &[Bytes], name: &str) -> bool {
+pub(super) fn is(request: &[Bytes], name: &str) -> bool {
     request[0].eq_ignore_ascii_case(name.as_bytes())
 }
 
@@ -30,11 +30,15 @@ fn writes(request: &[Bytes]) -> bool {
     commands::find(&request[0]).map_or_else(|| table::effect(request) == Effect::Publishes, Spec::may_write)
 }
 
-/// Whether a command does the same in a transaction as by itself.
+/// Whether a command does the same in a transaction as by itself, and locks only its keys there.
 fn joins(request: &[Bytes]) -> bool {
     match commands::find(&request[0]) {
         Some(spec) => {
-            spec.waiting().is_none() && !spec.is_check() && spec.group != "lock" && spec.name != "object"
+            spec.waiting().is_none()
+                && !spec.is_check()
+                && spec.group != "lock"
+                && spec.name != "object"
+                && !matches!(spec.across, Across::AllKeys)
         }
         None => writes(request),
     }
@@ -46,6 +50,10 @@ fn alone(request: &[Bytes]) -> Option<Kind> {
         Some(spec) => (spec.may_write() || spec.waiting().is_some()).then_some(Kind::Burst),
         None if writes(request) => Some(Kind::Burst),
         None if table::effect(request) == Effect::ChangesFeeds => Some(Kind::Once),
+        // A client that kills itself leaves the requests behind unanswered, and would repeat the step at each node.
+        None if is(request, "client") && request.len() > 1 && is(&request[1..], "kill") => {
+            Some(Kind::Repeatable)
+        }
         // The first two change the session before earlier reads have run, which may be left to the next step.
         None => ["select", "multi", "quorate"]
             .iter()
@@ -132,6 +140,8 @@ mod tests {
             ("GET a; PING; WATCH a; SET a 1", (Repeatable, 3)),
             ("SET a 1; GET a; PUBLISH c m; GET a", (Burst, 3)),
             ("INCR a; MULTI; INCR b; EXEC; MULTI; INCR c", (Burst, 4)),
+            ("INCR a; KEYS *; INCR b", (Burst, 1)),
+            ("CLIENT KILL TYPE normal SKIPME no; PING", (Repeatable, 1)),
             ("INCR a; BLPOP q 0", (Burst, 1)),
             ("BLPOP q 0; INCR a", (Burst, 1)),
             ("GET a; SELECT 1; GET a", (Repeatable, 1)),

@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use bytes::Bytes;
+use tokio::time::timeout;
 
 pub(super) use self::state::Setters;
 use self::state::State;
@@ -34,6 +35,9 @@ use crate::connections::hang_up::HangUp;
 use quorate_base::{Reply, RequestId};
 use quorate_cluster::{map, status};
 use quorate_host::Stream;
+
+/// The most that a client sends in one `STEP` or `PART`.
+pub(super) const PIECE_BYTES: usize = 512 << 10;
 
 const MALFORMED: &str = "ERR Protocol error: after HELLO RESUMABLE, send RESUME session number state, and then only PART bytes or STEP bytes";
 
@@ -151,7 +155,16 @@ impl Session {
             if let Some(message) = messages.pop_front() {
                 return Ok(Some(message));
             }
-            if !self.read(&mut steps.stream, &mut steps.input).await? {
+            let read = self.read(&mut steps.stream, &mut steps.input);
+            let is_open = match steps.waiter.as_mut().filter(|waiter| waiter.queued.is_some()) {
+                // A client that opens no step can't take its turn, and would hold up those behind it.
+                Some(waiter) => timeout(run::HEARTBEAT, read).await.unwrap_or_else(|_| {
+                    waiter.queued = None;
+                    Ok(true)
+                }),
+                None => read.await,
+            };
+            if !is_open? {
                 break;
             }
             self.write(&mut steps.stream).await?;
@@ -230,6 +243,7 @@ impl Session {
         if !has_more && steps.unconsumed.bytes() == 0 {
             self.order.forget_failures();
         }
+        steps.state.has_failed = self.order.has_failed();
         self.end_round(steps.hang_up.take_read(), None);
         let mut state = Vec::new();
         if steps.state != steps.told {

@@ -8,18 +8,18 @@ use futures::FutureExt;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cut::{Kind, cut};
+use super::cut::{Kind, cut, is};
 use super::{Ending, Steps, header};
 use crate::session::requests::Session;
 use crate::session::socket::{Requests, Stop};
 use crate::session::waiting::{Waited, Waiter, Woken};
 use quorate_base::limits::LONG_WORK_ITEMS;
-use quorate_base::{Error, Reply};
+use quorate_base::{Error, Mutant, Reply, mutant};
 use quorate_cluster::{Known, Node, sent, status};
 use quorate_host::elsewhere;
 
 /// How often a client with an open step hears from this node.
-const HEARTBEAT: Duration = Duration::from_secs(1);
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
 /// After so many aborted steps in a row, the library gets the error. The pause after each grows by this much.
 const ABORTS_MAX: usize = 10;
 const ABORT_PAUSE: Duration = Duration::from_millis(20);
@@ -154,6 +154,12 @@ impl Session {
 
     /// Ends a step that can't run here as its earlier copies did.
     async fn check_copy(&mut self, steps: &mut Steps, kind: Kind, count: usize) -> Result<(), Ending> {
+        let requests = &steps.unconsumed.requests()[..steps.state.queued + count];
+        if requests.iter().any(|request| is(request, "shutdown")) {
+            return Err(Ending::Fail(
+                "SHUTDOWN is not repeated, since it could stop another node".into(),
+            ));
+        }
         let instead = if steps.state.is_bound {
             Ending::End
         } else {
@@ -167,7 +173,6 @@ impl Session {
             };
         }
         let (doors, users, login) = (&self.shared.doors, self.node.users(), &mut self.state.login);
-        let requests = &steps.unconsumed.requests()[..steps.state.queued + count];
         let refused = requests
             .iter()
             .find_map(|request| doors.check(users, login, request).err());
@@ -221,7 +226,8 @@ impl Session {
     /// Returns whether it is answered; `None` if the client is gone.
     async fn wait_a_while(&mut self, steps: &mut Steps, mut waiter: Waiter) -> io::Result<Option<bool>> {
         let node = self.node.clone();
-        let woken = if steps.may_be_copy {
+        let may_be_copy = steps.may_be_copy && !mutant::is(Mutant::BlockingCopyWaits);
+        let woken = if may_be_copy {
             // An earlier copy may have taken an element, or may still wait for one.
             Woken::Early
         } else {
@@ -238,9 +244,7 @@ impl Session {
         let waited = match woken {
             Woken::Ended(waited) => Some(waited),
             Woken::HungUp => Some(Waited::Gone),
-            Woken::Early if !steps.may_be_copy => {
-                (!status::readiness(&node).can_serve).then_some(Waited::Gone)
-            }
+            Woken::Early if !may_be_copy => (!status::readiness(&node).can_serve).then_some(Waited::Gone),
             woken => steps
                 .attend(&node, self.try_waiting(&mut waiter, &woken))
                 .await?

@@ -5,6 +5,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::session::requests::Session;
 use quorate_base::resp::{Protocol, RequestReader, header};
+use quorate_base::{Mutant, mutant};
 
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct State {
@@ -19,6 +20,8 @@ pub(super) struct State {
     pub watches: bool,
     /// Whether the library has to notice a failover, as a subscriber must, which may have missed messages.
     pub is_bound: bool,
+    /// Whether the writes in the rest of a pipeline are refused; see [`Order`](crate::burst::Order).
+    pub has_failed: bool,
     pub setters: Vec<Vec<Bytes>>,
 }
 
@@ -31,6 +34,7 @@ impl State {
             self.muted.into(),
             self.watches.into(),
             self.is_bound.into(),
+            self.has_failed.into(),
         ];
         let numbers = numbers.map(|number| Bytes::from(number.to_string())).to_vec();
         let mut out = BytesMut::new();
@@ -64,6 +68,7 @@ impl State {
             muted: number(3)?.try_into().ok()?,
             watches: number(4)? == 1,
             is_bound: number(5)? == 1,
+            has_failed: number(6)? == 1,
             setters: setters.iter().all(sets).then(|| setters.to_vec())?,
         })
     }
@@ -161,8 +166,11 @@ impl Session {
         self.replies.out.forget();
         self.replies.skip(state.muted);
         self.order.forget_failures();
+        if state.has_failed {
+            self.order.fail(None);
+        }
         self.state.no_database = false;
-        if state.watches && !self.transaction.has_watched() {
+        if state.watches && !self.transaction.has_watched() && !mutant::is(Mutant::LostWatchForgotten) {
             self.transaction.lose_watch();
         }
         if self.tracker.on().is_some() {

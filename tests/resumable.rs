@@ -1,0 +1,429 @@
+//! Resumable connections (`docs/resumable.md`) on healthy nodes. `tests/sim/resuming.rs` adds faults. A cluster takes long to start, so
+//! each test has several cases.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate::base::slot::slot_of;
+use test_support::nodes::Nodes;
+use test_support::resumable::{Frame, HELLO, Resumable, pipeline};
+use test_support::wait::eventually;
+use test_support::wire::{Reply, TIMEOUT};
+
+struct Socket(TcpStream, Vec<u8>);
+
+impl Socket {
+    fn open(nodes: &Nodes, node: u64) -> Socket {
+        eventually("the node offers steps", TIMEOUT, || {
+            let stream = TcpStream::connect(nodes.address(node)).expect("the node runs");
+            stream.set_read_timeout(Some(TIMEOUT)).expect("a valid timeout");
+            let mut socket = Socket(stream, Vec::new());
+            socket.send(HELLO);
+            socket.receive().kind.starts_with('+').then_some(socket)
+        })
+    }
+
+    fn send(&mut self, bytes: &[u8]) {
+        self.0.write_all(bytes).expect("the node reads");
+    }
+
+    fn receive(&mut self) -> Frame {
+        loop {
+            if let Some(frame) = Frame::take(&mut self.1) {
+                return frame;
+            }
+            let mut bytes = [0; 8192];
+            let count = self.0.read(&mut bytes).expect("the node answers");
+            assert!(count > 0, "the node has closed the connection");
+            self.1.extend(&bytes[..count]);
+        }
+    }
+}
+
+struct Connection<'a> {
+    nodes: &'a Nodes,
+    node: u64,
+    socket: Socket,
+    kept: Resumable,
+}
+
+impl Connection<'_> {
+    fn open(nodes: &Nodes) -> Connection<'_> {
+        static SESSIONS: AtomicU64 = AtomicU64::new(1);
+        let (mut socket, kept) = (
+            Socket::open(nodes, 1),
+            Resumable::new(SESSIONS.fetch_add(1, Ordering::Relaxed)),
+        );
+        socket.send(&kept.resume());
+        let mut connection = Connection {
+            nodes,
+            node: 1,
+            socket,
+            kept,
+        };
+        assert_eq!(connection.finish(false), "");
+        connection
+    }
+
+    fn reconnect(&mut self) {
+        self.node = self.node % 3 + 1;
+        self.socket = Socket::open(self.nodes, self.node);
+        self.socket.send(&self.kept.resume());
+    }
+
+    fn send(&mut self, lines: &str) {
+        self.socket.send(&self.kept.step(&pipeline(lines)));
+    }
+
+    /// The frame that ends the open step. It is lost unless the caller accepts it.
+    fn ending(&mut self) -> Frame {
+        eventually("the step ends", TIMEOUT, || {
+            let frame = self.socket.receive();
+            if frame.kind.starts_with('-') {
+                self.reconnect();
+            } else if frame.ends_step() {
+                return Some(frame);
+            } else {
+                self.kept.accept(&frame);
+            }
+            None
+        })
+    }
+
+    /// Runs steps until all is answered. `cuts`: each reply is lost once, and its step is repeated at the next node.
+    fn finish(&mut self, cuts: bool) -> String {
+        let mut is_copy = false;
+        eventually("all is answered", TIMEOUT, || {
+            let mut frame = self.ending();
+            if cuts && !is_copy && !frame.data.is_empty() {
+                self.reconnect();
+                (frame, is_copy) = (self.ending(), true);
+            }
+            is_copy &= frame.data.is_empty();
+            self.kept.accept(&frame);
+            if !frame.is_done() {
+                return Some(format!("{} {}", frame.kind, frame.data.escape_ascii()));
+            }
+            if frame.more {
+                self.send("");
+            }
+            (!frame.more).then(|| self.kept.replies())
+        })
+    }
+
+    fn run(&mut self, lines: &str) -> String {
+        self.send(lines);
+        self.finish(false)
+    }
+
+    fn run_twice(&mut self, lines: &str) -> String {
+        self.send(lines);
+        self.finish(true)
+    }
+
+    /// Runs steps until one has replies, and loses these.
+    fn lose(&mut self, lines: &str) {
+        self.send(lines);
+        let frame = self.ending();
+        if frame.data.is_empty() {
+            self.kept.accept(&frame);
+            self.lose("");
+        }
+    }
+
+    fn fail_over(&mut self) -> String {
+        self.reconnect();
+        self.finish(false)
+    }
+
+    fn pushed(&mut self) -> String {
+        self.kept.accept(&self.socket.receive());
+        self.kept.replies()
+    }
+}
+
+fn run(nodes: &Nodes, lines: &str) -> String {
+    Connection::open(nodes).run(lines)
+}
+
+/// `…` in the pattern stands for any text.
+#[track_caller]
+fn check(replies: &str, pattern: &str) {
+    let mut parts = pattern.split('…');
+    let rest = parts.next().and_then(|first| replies.strip_prefix(first));
+    let rest = parts.fold(rest, |rest, part| match part {
+        "" => rest.map(|_| ""),
+        _ => Some(rest?.split_once(part)?.1),
+    });
+    assert!(rest == Some(""), "{replies:?} instead of {pattern:?}");
+}
+
+#[test]
+fn a_step_that_is_repeated_at_another_node_runs_once() {
+    let nodes = Nodes::start(|text| text);
+    each_kind_of_step(&nodes);
+    open_transactions_and_watches(&nodes);
+    scripts_that_the_next_node_lacks(&nodes);
+    large_requests_and_replies(&nodes);
+    a_silent_client_leaves_the_wait_queue(&nodes);
+    slots_move_between_copies(&nodes);
+    no_write_follows_a_failure(&nodes);
+    full_memory_refuses_only_what_needs_more(&nodes);
+}
+
+#[test]
+fn a_connection_keeps_its_state_and_gains_no_rights() {
+    let nodes = Nodes::start(|text| text);
+    restored_state(&nodes);
+    tracking_and_subscribers(&nodes);
+    malformed_messages(&nodes);
+    rights_and_rates(&nodes);
+    shutdown_is_not_repeated(&nodes);
+    strangers(&nodes);
+}
+
+fn each_kind_of_step(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    for (lines, expected) in [
+        ("GET a; PING; INCR a", "(nil); PONG; 1"),
+        (
+            "INCR a; GET a; INCR b; PUBLISH c m; INCR c; GET c",
+            "2; 2; 1; 0; 1; 1",
+        ),
+        (
+            "INCR a; LPOP a; INCR; INCR b",
+            "3; (error) WRONGTYPE…; (error) ERR wrong…; 2",
+        ),
+        ("INCR a; MULTI; INCR b; EXEC", "4; OK; QUEUED; [3]"),
+        ("MULTI; INCR a; PING; EXEC", "OK; QUEUED; QUEUED; [5, PONG]"),
+        ("MULTI STRICT; INCR a; LPOP b; EXEC; GET a", "…EXECABORT…; 5"),
+        ("EVAL return(redis.call('incr','a')) 0; RENAME a d", "6; OK"),
+        ("RPUSH q x y z; BLPOP q 0; BLPOP a b:q q 0", "3; [q, x]; [q, y]"),
+        (
+            "BLMOVE q r LEFT LEFT 0; BLPOP q 0.01; LLEN r",
+            "z; (nil-array); 1",
+        ),
+        ("XADD s 1-1 f v; XGROUP CREATE s g 0", "1-1; OK"),
+        (
+            "XREADGROUP GROUP g me BLOCK 0 STREAMS s >",
+            "[[s, [[1-1, [f, v]]]]]",
+        ),
+        ("INCR d; FLUSHDB; INCR d; DBSIZE", "7; OK; 1; 1"),
+    ] {
+        check(&client.run_twice(lines), expected);
+    }
+    check(&client.run("QUIT"), "+END +OK…");
+}
+
+fn open_transactions_and_watches(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    check(&client.run("MULTI; INCR t"), "OK; QUEUED");
+    check(&client.fail_over(), "");
+    check(&client.run_twice("INCR t; EXEC"), "QUEUED; [1, 2]");
+    check(&client.run("WATCH w"), "OK");
+    check(&client.run_twice("MULTI; INCR t; EXEC"), "OK; QUEUED; [3]");
+    check(&client.run("WATCH w"), "OK");
+    check(&client.fail_over(), "");
+    check(
+        &client.run_twice("MULTI; INCR t; EXEC"),
+        "OK; QUEUED; (nil-array)",
+    );
+    check(&client.run("MULTI; INCR t; EXEC"), "OK; QUEUED; [4]");
+}
+
+fn scripts_that_the_next_node_lacks(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    let sha = client.run("SCRIPT LOAD return(redis.call('incr','e'))");
+    let lines = format!("EVALSHA {sha} 0; INCR e");
+    client.lose(&lines);
+    check(&run(nodes, "SCRIPT FLUSH"), "OK");
+    check(&client.fail_over(), "1; 2");
+    check(&client.run_twice(&lines), "(error) NOSCRIPT…; 3");
+}
+
+fn large_requests_and_replies(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    let request = pipeline(&format!("APPEND large {}", "x".repeat(600_000)));
+    for (piece, expected) in request.chunks(400_000).zip(["", "600000"]) {
+        client.socket.send(&client.kept.step(piece));
+        check(&client.finish(true), expected);
+    }
+    // A shared commit would write the replies to the logs.
+    client.send("INCR l; GET large; GET large; GET large; GET large; INCR l");
+    assert!(
+        client.ending().data.is_empty(),
+        "the commands have shared a commit"
+    );
+    check(&client.fail_over(), "1; x…; x…; 2");
+}
+
+fn a_silent_client_leaves_the_wait_queue(nodes: &Nodes) {
+    let mut silent = Connection::open(nodes);
+    silent.send("BLPOP jobs 0");
+    let heartbeat = silent.ending();
+    silent.kept.accept(&heartbeat);
+    // The leader itself gives up on a called client only after ten heartbeats.
+    let mut next = Connection::open(nodes);
+    check(&next.run("RPUSH jobs x"), "1");
+    let is_served = ["BLPOP jobs 0", "", "", "", "", "", "", ""]
+        .into_iter()
+        .any(|lines| {
+            next.send(lines);
+            let frame = next.ending();
+            next.kept.accept(&frame);
+            !frame.more
+        });
+    assert!(is_served, "a silent client holds up the next one");
+    check(&next.run("RPUSH jobs y"), "[jobs, x]; 1");
+    check(&silent.run(""), "[jobs, y]");
+}
+
+fn slots_move_between_copies(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    let [stays, moves] = ["stays", "moves"].map(|name| nodes.key_per_shard(name).remove(0));
+    check(&client.run(&format!("RPUSH {stays} x y")), "2");
+    client.lose(&format!("BLPOP {moves} {stays} 0"));
+    let slot = slot_of(moves.as_bytes());
+    check(
+        &run(nodes, &format!("QUORATE SHARDS MOVE 0 1 {slot}-{slot}")),
+        "1",
+    );
+    let mut other = Connection::open(nodes);
+    other.fail_over();
+    eventually("the next node knows of the move", TIMEOUT, || {
+        other
+            .run(&format!("QUORATE SHARDS OF {moves}"))
+            .ends_with("shard-1")
+            .then_some(())
+    });
+    check(&client.fail_over(), &format!("[{stays}, x]"));
+}
+
+fn no_write_follows_a_failure(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    check(&client.run("CONFIG SET lua-time-limit 100"), "OK");
+    check(
+        &client.run_twice("INCR f; EVAL while(true)do\tend 0; INCR f"),
+        "1; (error) ERR…; (error) TRYAGAIN…",
+    );
+    check(&client.run("INCR f"), "2");
+}
+
+fn full_memory_refuses_only_what_needs_more(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    check(&client.run("SET old 1; CONFIG SET maxmemory 1"), "OK; OK");
+    eventually("memory is full", TIMEOUT, || {
+        matches!(nodes.client(1).call(&["SET", "new", "1"]), Ok(Reply::Error(why)) if why.starts_with("OOM"))
+            .then_some(())
+    });
+    check(
+        &client.run_twice("SET new 1; DEL old; SET new 2"),
+        "(error) OOM…; 1; (error) OOM…",
+    );
+}
+
+fn restored_state(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    check(&client.run("ACL SETUSER ann on >secret ~* +@all"), "OK");
+    check(
+        &client.run("HELLO 3 AUTH ann secret SETNAME shop; SELECT 2; SET k 2"),
+        "…; OK; OK",
+    );
+    check(
+        &client.run_twice("ACL WHOAMI; CLIENT GETNAME; GET k; GET none"),
+        "ann; shop; 2; (null)",
+    );
+    check(&client.run("CLIENT REPLY SKIP"), "");
+    check(&client.fail_over(), "");
+    check(&client.run_twice("INCR k; INCR k"), "4");
+    check(&client.run("RESET"), "RESET");
+    check(&client.run_twice("ACL WHOAMI; GET k"), "default; (nil)");
+    check(&client.run("AUTH ann secret"), "OK");
+    check(&run(nodes, "ACL SETUSER ann resetpass >other"), "OK");
+    check(&client.fail_over(), "+FAIL …WRONGPASS…");
+}
+
+fn tracking_and_subscribers(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    client.run("HELLO 3; CLIENT TRACKING ON; GET cached");
+    check(&client.fail_over(), ">[invalidate, (null)]…");
+    client.run("GET cached");
+    check(&run(nodes, "SET cached 1"), "OK");
+    check(&client.pushed(), ">[invalidate, …");
+    let mut subscriber = Connection::open(nodes);
+    check(&subscriber.run("SUBSCRIBE news"), "[subscribe, news, 1]");
+    for message in ["first", "second"] {
+        check(
+            &Connection::open(nodes).run_twice(&format!("PUBLISH news {message}")),
+            "1",
+        );
+        check(&subscriber.pushed(), &format!("[message, news, {message}]"));
+    }
+    check(&subscriber.fail_over(), "+END ");
+}
+
+fn malformed_messages(nodes: &Nodes) {
+    for messages in [
+        "STEP x",
+        "RESUME xyz 1 ",
+        "RESUME abc 1 nonsense",
+        "RESUME abc 1 ; GET k",
+        "RESUME abc 1 ; RESUME abc 1 ",
+        // A state with a command that sets nothing, and one with an open transaction whose bytes are missing.
+        "RESUME abc 1 0\t0\t0\t0\t0\t0\t0\nFLUSHALL\n",
+        "RESUME abc 1 9\t0\t0\t0\t0\t0\t0\n; STEP ",
+    ] {
+        let mut socket = Socket::open(nodes, 1);
+        socket.send(&pipeline(messages));
+        assert_eq!(socket.receive().kind, "+FAIL", "{messages}");
+    }
+    let mut client = Connection::open(nodes);
+    client
+        .socket
+        .send(&client.kept.step(b"\r\n*0\r\nINCR m\r\n*x\r\nINCR m\r\n"));
+    check(&client.finish(true), "+END -ERR Protocol error…");
+    check(&run(nodes, "GET m"), "1");
+}
+
+fn rights_and_rates(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    check(
+        &client.run("ACL SETUSER bob on >secret ~a* +@all; AUTH bob secret"),
+        "OK; OK",
+    );
+    check(
+        &client.run_twice("INCR a; INCR b; INCR a"),
+        "1; (error) NOPERM…; 2",
+    );
+    check(
+        &client.run_twice("INCR a; MULTI; INCR b; EXEC"),
+        "3; OK; (error) NOPERM…EXECABORT…",
+    );
+    // The copy may run more commands than the first try.
+    client.lose("INCRBY b{x} 5; INCRBY a{x} 7");
+    check(&run(nodes, "ACL SETUSER bob ~*"), "OK");
+    check(&client.fail_over(), "5; 7");
+    // No node allows all of this step at once.
+    check(&run(nodes, "ACL SETUSER bob limit:requests=5"), "OK");
+    check(&client.run(&"GET a; ".repeat(500)), "3; …TRYAGAIN…");
+}
+
+fn shutdown_is_not_repeated(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    client.lose("SHUTDOWN ABORT");
+    check(&client.fail_over(), "+FAIL SHUTDOWN…");
+}
+
+fn strangers(nodes: &Nodes) {
+    let mut known = Connection::open(nodes);
+    check(&known.run("ACL SETUSER default >secret"), "OK");
+    let mut socket = Socket::open(nodes, 1);
+    socket.send(&pipeline("RESUME abc 1 ; STEP "));
+    assert!(socket.receive().is_done(), "a stranger gets no addresses");
+    socket.send(&pipeline(&format!("PART {}; PART x", "x".repeat(20_000))));
+    assert_eq!(socket.receive().kind, "+FAIL");
+    check(&run(nodes, "INCR k; GET k"), "(error) NOAUTH…; (error) NOAUTH…");
+    let lines = format!("AUTH secret; APPEND long {}", "x".repeat(400_000));
+    check(&Connection::open(nodes).run_twice(&lines), "OK; 400000");
+}

@@ -1,0 +1,274 @@
+//! The scenario in which clients have resumable connections, which are cut at any step while nodes crash and links fail. Such a client sees
+//! no error and no unknown outcome, so it can tell each reply on its own keys in advance.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::join;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use test_support::resumable::{Frame, HELLO, Resumable, pipeline};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{sleep, timeout};
+use turmoil::net::TcpStream;
+
+use crate::history::Shared;
+use crate::profile::{Profile, Scenario};
+use crate::world::{World, gateways};
+
+const CLIENTS: u64 = 6;
+const SILENCE: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(100);
+
+struct Connection {
+    kept: Resumable,
+    stream: Option<TcpStream>,
+    input: Vec<u8>,
+    /// The old node may not notice a cut, and go on with its copy.
+    half_open: Option<TcpStream>,
+    rng: SmallRng,
+    history: Shared,
+}
+
+impl Connection {
+    fn new(seed: u64, history: &Shared) -> Connection {
+        Connection {
+            kept: Resumable::new(seed),
+            stream: None,
+            input: Vec::new(),
+            half_open: None,
+            rng: SmallRng::seed_from_u64(seed),
+            history: Rc::clone(history),
+        }
+    }
+
+    async fn send(&mut self, bytes: &[u8]) -> Option<()> {
+        self.stream.as_mut()?.write_all(bytes).await.ok()
+    }
+
+    async fn receive(&mut self) -> Option<Frame> {
+        loop {
+            if let Some(frame) = Frame::take(&mut self.input) {
+                return Some(frame).filter(|frame| !frame.kind.starts_with('-'));
+            }
+            let read = timeout(SILENCE, self.stream.as_mut()?.read_buf(&mut self.input)).await;
+            read.ok()?.ok().filter(|&count| count > 0)?;
+        }
+    }
+
+    async fn resume(&mut self) -> Option<()> {
+        let nodes = gateways();
+        let node = nodes[self.rng.random_range(0..nodes.len())];
+        self.input.clear();
+        self.stream = timeout(SILENCE, TcpStream::connect(node)).await.ok()?.ok();
+        self.send(HELLO).await?;
+        self.receive().await?;
+        self.send(&self.kept.resume()).await
+    }
+
+    /// Sometimes cuts the connection, and returns whether there is none.
+    fn is_cut(&mut self) -> bool {
+        if self.rng.random_bool(0.15) {
+            self.history.count("steps cut");
+            self.half_open = self.stream.take().filter(|_| self.rng.random_bool(0.5));
+        }
+        self.stream.is_none()
+    }
+
+    /// Runs a step, with cuts before it is sent, while it runs and after it has run. `None`: the node has failed.
+    async fn try_step(&mut self, message: &[u8]) -> Option<Frame> {
+        if !self.is_cut() {
+            self.send(message).await?;
+        }
+        loop {
+            while self.is_cut() {
+                self.resume().await?;
+            }
+            let mut frame = self.receive().await?;
+            while !frame.ends_step() {
+                frame = self.receive().await?;
+            }
+            assert!(
+                frame.is_done(),
+                "a connection ends: {}",
+                frame.data.escape_ascii()
+            );
+            if !self.is_cut() {
+                return Some(frame);
+            }
+        }
+    }
+
+    async fn run(&mut self, lines: &str) -> String {
+        let bytes = pipeline(lines);
+        let first = self.rng.random_range(bytes.len() / 2..2 * bytes.len());
+        for piece in bytes.chunks(first) {
+            let mut message = self.kept.step(piece);
+            loop {
+                let Some(frame) = self.try_step(&message).await else {
+                    self.history.count("steps failed");
+                    self.stream = None;
+                    sleep(PAUSE).await;
+                    continue;
+                };
+                self.kept.accept(&frame);
+                if !frame.more {
+                    break;
+                }
+                message = self.kept.step(b"");
+            }
+        }
+        let replies = self.kept.replies();
+        self.history.tell(|| format!("{lines}: {replies}"));
+        replies
+    }
+}
+
+struct Application {
+    id: u64,
+    main: Connection,
+    producer: Connection,
+    counters: [u64; 4],
+    /// The values that all clients have given to the key `watched`, each by adding 1.
+    written: Rc<RefCell<BTreeSet<u64>>>,
+}
+
+impl Application {
+    async fn count(&mut self) {
+        let (mut lines, mut expected) = (Vec::new(), Vec::new());
+        for _ in 0..self.main.rng.random_range(1..6) {
+            let at = self.main.rng.random_range(0..self.counters.len());
+            let (key, kind) = (
+                format!("counter:{}:{at}", self.id),
+                self.main.rng.random_range(0..6),
+            );
+            let n = self.counters[at] + 1;
+            self.counters[at] = n;
+            let (line, replies) = match kind {
+                0 => (format!("MULTI; INCR {key}; EXEC"), format!("OK; QUEUED; [{n}]")),
+                1 => (
+                    format!("EVAL return(redis.call('incr',KEYS[1])) 1 {key}"),
+                    n.to_string(),
+                ),
+                2 => (format!("INCR {key}; GET {key}"), format!("{n}; {n}")),
+                _ => (format!("INCR {key}"), n.to_string()),
+            };
+            lines.push(line);
+            expected.push(replies);
+        }
+        let (lines, expected) = (lines.join("; "), expected.join("; "));
+        let replies = self.main.run(&lines).await;
+        assert!(
+            replies == expected,
+            "not exactly once: {lines} gives {replies} instead of {expected}"
+        );
+    }
+
+    /// The client's counter shows whether a transaction that replies nil has really had no effect.
+    async fn watch(&mut self) {
+        let read = self.main.run("WATCH watched; GET watched").await;
+        let old = read.trim_start_matches("OK; ").replace("(nil)", "0");
+        let new = old.parse::<u64>().expect("a number") + 1;
+        let is_disturbed = self.main.rng.random_bool(0.3);
+        if is_disturbed {
+            self.main.run("INCRBY watched 1000").await;
+        }
+        let lines = format!("MULTI; SET watched {new}; INCR counter:{}:0; EXEC", self.id);
+        let replies = self.main.run(&lines).await;
+        if replies.ends_with("(nil-array)") {
+            return;
+        }
+        self.counters[0] += 1;
+        let expected = format!("OK; QUEUED; QUEUED; [OK, {}]", self.counters[0]);
+        assert!(
+            replies == expected,
+            "not exactly once: {lines} gives {replies} instead of {expected}"
+        );
+        let is_first = self.written.borrow_mut().insert(new);
+        assert!(
+            is_first && !is_disturbed,
+            "EXEC has run although its watched key has changed"
+        );
+        self.main.history.count("watched steps committed");
+    }
+
+    async fn pop(&mut self) {
+        let (queue, rng) = (format!("queue:{}", self.id), &mut self.main.rng);
+        let (element, delay) = (
+            rng.random::<u32>(),
+            [0, 0, 0, 20, 100, 1100][rng.random_range(0..6)],
+        );
+        let pop = format!(
+            "BLPOP {}{queue} 1.5",
+            if rng.random_bool(0.5) { "empty " } else { "" }
+        );
+        let push = async {
+            sleep(Duration::from_millis(delay)).await;
+            self.producer.run(&format!("RPUSH {queue} {element}")).await
+        };
+        let (mut popped, length) = join(self.main.run(&pop), push).await;
+        if popped == "(nil-array)" {
+            popped = self.main.run(&pop).await;
+        }
+        assert!(
+            length == "1",
+            "not exactly once: a push to {queue} gives {length}"
+        );
+        assert!(
+            popped == format!("[{queue}, {element}]"),
+            "not exactly once: a pop of {element} gives {popped}"
+        );
+        self.main.history.count("elements popped in steps");
+    }
+}
+
+impl Profile {
+    pub fn draw_resuming(seed: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            shards: rng.random_range(2..=4),
+            clients: 0,
+            latency_ms: rng.random_range(1..6),
+            crashes: true,
+            partitions: true,
+            // With these, an application may get errors.
+            clocks: false,
+            disks: false,
+            scenario: Scenario::Resuming,
+            ..Profile::draw_scripts(seed, rng)
+        }
+    }
+}
+
+impl World<'_> {
+    pub fn have_clients_resume(&mut self) {
+        let written = Rc::default();
+        for id in 0..CLIENTS {
+            let stop = Rc::clone(&self.stop);
+            let mut application = Application {
+                id,
+                main: Connection::new(self.rng.random(), &self.history),
+                producer: Connection::new(self.rng.random(), &self.history),
+                counters: [0; 4],
+                written: Rc::clone(&written),
+            };
+            self.sim.client(format!("resuming-{id}"), async move {
+                while !stop.get() {
+                    application.watch().await;
+                    application.count().await;
+                    application.pop().await;
+                }
+                Ok(())
+            });
+        }
+        self.run_for(Duration::from_secs(3));
+        let node = self.rng.random_range(0..3);
+        self.cut_both(node, (node + 1) % 3);
+        self.cut_both(node, (node + 2) % 3);
+        self.run_for(Duration::from_secs(4));
+        self.mend();
+        self.reboot((node + 1) % 3);
+        self.strike_for(Duration::from_millis(self.profile.fault_ms));
+    }
+}
