@@ -18,6 +18,9 @@ const PREFIX_BYTES: usize = MARK.len() + 2;
 
 /// The highest possible number of databases: a number has two bytes of 7 bits.
 pub const DATABASES_MAX: u16 = 1 << 14;
+/// Added to the number of a database, gives a hidden one with what its keys have lent (`machine/commands/loans.rs`). Its keys lack the
+/// highest bit in the first byte of the number, so no client can name them.
+pub const LEDGERS: u16 = DATABASES_MAX;
 
 /// The key with this name in a database.
 #[must_use]
@@ -26,7 +29,7 @@ pub fn key_in(database: u16, name: &Bytes) -> Bytes {
         return name.clone();
     }
     // The highest bit keeps the digits apart from all special characters.
-    let digits = [database >> 7 & 0x7f | 0x80, database & 0x7f | 0x80].map(|digit| digit as u8);
+    let digits = [(database >> 7) ^ 0x80, database & 0x7f | 0x80].map(|digit| digit as u8);
     [&MARK, &digits[..], name].concat().into()
 }
 
@@ -36,8 +39,7 @@ pub fn split(key: &[u8]) -> (u16, &[u8]) {
     // Most keys differ from the mark in the first byte.
     match key.first() {
         Some(&first) if first == MARK[0] && key.len() >= PREFIX_BYTES && key.starts_with(&MARK) => {
-            let digit = |at: usize| u16::from(key[at] & 0x7f);
-            let number = digit(MARK.len()) << 7 | digit(MARK.len() + 1);
+            let number = u16::from(key[MARK.len()] ^ 0x80) << 7 | u16::from(key[MARK.len() + 1] & 0x7f);
             (number, &key[PREFIX_BYTES..])
         }
         _ => (0, key),

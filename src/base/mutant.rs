@@ -337,6 +337,12 @@ mutants! {
     /// A push doesn't wait although it only replaces the element of a woken client.
     PushesReplaceElements "pushes-replace-elements" "P19" Blocked;
 
+    // ── Loans
+    /// Elements whose gateway has died never return.
+    LoansNeverReclaimed "loans-never-reclaimed" "P23" Loans;
+    /// Elements return although their reply was sent.
+    LoansNeverConfirmed "loans-never-confirmed" "P23" Loans;
+
     // ── Large replies
     /// A write runs although its reply is too large to be sent.
     LargeReplyUnchecked "large-reply-unchecked" "P13" Replies;

@@ -414,7 +414,7 @@ mod tests {
             (2 << 30, 50)
         );
         assert_eq!(config.limits.maxmemory_policy.to_string(), "allkeys-lru");
-        assert_eq!(config.setting_values()[&Setting::ScriptTimeLimit], 900);
+        assert_eq!(config.setting_values()[&Setting::ScriptTimeLimit].number, 900);
         assert_eq!((config.cluster.databases, conf.port(false)), (4, Ok(6400)));
         for line in [
             "Converted: port, maxmemory, maxmemory-policy, maxclients, requirepass, lua",

@@ -96,7 +96,7 @@ pub use services::leaving::Leaving;
 pub use services::outcome::{Known, OutcomeLookup};
 pub use services::settings::ClusterSettings;
 pub use services::users::ClusterUsers;
-pub use settings::{Setting, SettingStatus, Settings};
+pub use settings::{Setting, SettingStatus, SettingValue, Settings};
 pub use start::env::{Env, OpenDisk};
 pub use start::salvage::{SalvageError, Salvaged, salvage};
 pub use start::{NodeOptions, StartError, caught_up, newest_rules, start};

@@ -16,7 +16,7 @@ use serde::Serialize;
 use quorate_base::events::Events;
 use quorate_base::memory::Policy;
 use quorate_config::Reads;
-pub use quorate_config::Setting;
+pub use quorate_config::{Setting, SettingValue};
 use quorate_machine::settings::StoredSettings;
 use quorate_raft::LeaseScope;
 
@@ -35,9 +35,9 @@ pub struct Settings {
 struct Sources {
     stored: Arc<StoredSettings>,
     /// The stored values that this program understands.
-    understood: BTreeMap<Setting, u64>,
-    unstored: BTreeMap<Setting, u64>,
-    file: BTreeMap<Setting, u64>,
+    understood: BTreeMap<Setting, SettingValue>,
+    unstored: BTreeMap<Setting, SettingValue>,
+    file: BTreeMap<Setting, SettingValue>,
 }
 
 /// A setting that doesn't simply have its default, for operators.
@@ -53,21 +53,21 @@ pub struct SettingStatus {
 
 impl Sources {
     /// The value of a setting and where it is from, unless that is the default.
-    fn find(&self, setting: Setting) -> Option<(u64, &'static str)> {
+    fn find(&self, setting: Setting) -> Option<(&SettingValue, &'static str)> {
         let all = [
             (&self.understood, "cluster"),
             (&self.unstored, "memory"),
             (&self.file, "file"),
         ];
         all.into_iter()
-            .find_map(|(values, source)| Some((*values.get(&setting)?, source)))
+            .find_map(|(values, source)| Some((values.get(&setting)?, source)))
     }
 }
 
 impl Settings {
     /// `file`: the values in the config file.
     #[must_use]
-    pub fn new(file: BTreeMap<Setting, u64>) -> Settings {
+    pub fn new(file: BTreeMap<Setting, SettingValue>) -> Settings {
         let settings = Settings {
             values: Arc::new([const { AtomicU64::new(0) }; Setting::ALL.len()]),
             sources: Arc::default(),
@@ -84,7 +84,7 @@ impl Settings {
         for &setting in Setting::ALL {
             let value = sources
                 .find(setting)
-                .map_or(setting.default_value(), |(value, _)| value);
+                .map_or(setting.default_value(), |(value, _)| value.number);
             self.values[setting as usize].store(value, Ordering::Relaxed);
         }
         result
@@ -92,12 +92,16 @@ impl Settings {
 
     /// Changes settings in this node's memory only.
     pub fn set(&self, changes: &[(Setting, u64)]) {
-        self.change(|sources| sources.unstored.extend(changes.iter().copied()));
+        self.change(|sources| {
+            sources
+                .unstored
+                .extend(changes.iter().map(|&(setting, value)| (setting, value.into())));
+        });
     }
 
     /// The settings of `CONFIG` that were changed only in memory.
     #[must_use]
-    pub(crate) fn unstored(&self) -> Vec<(Setting, u64)> {
+    pub(crate) fn unstored(&self) -> Vec<(Setting, SettingValue)> {
         let unstored = self.sources.lock().unstored.clone().into_iter();
         unstored
             .filter(|(setting, _)| !setting.names().is_empty())
@@ -121,7 +125,7 @@ impl Settings {
                 sources.unstored.remove(setting);
                 let in_file = sources.file.get(setting).filter(|in_file| *in_file != value);
                 if let Some(in_file) = in_file.filter(|_| sources.understood.get(setting) != Some(value)) {
-                    let (name, value, in_file) = (setting.name(), setting.show(*value), setting.show(*in_file));
+                    let (name, value, in_file) = (setting.name(), setting.show(value), setting.show(in_file));
                     tracing::warn!(
                         "{name} is {value:?} from CONFIG SET, which overrides {in_file:?} in the config file. `QUORATE SETTINGS RESET \
                          {name}` reverts to the file's value"
@@ -144,7 +148,7 @@ impl Settings {
                 name: setting.name(),
                 value: setting.show(value),
                 source,
-                file: sources.file.get(&setting).map(|value| setting.show(*value)),
+                file: sources.file.get(&setting).map(|value| setting.show(value)),
             })
         };
         named.filter_map(status).collect()
@@ -154,6 +158,15 @@ impl Settings {
     #[must_use]
     pub fn get(&self, setting: Setting) -> u64 {
         self.values[setting as usize].load(Ordering::Relaxed)
+    }
+
+    /// As [`Settings::get`], with the text of patterns. This takes a lock.
+    #[must_use]
+    pub fn value(&self, setting: Setting) -> SettingValue {
+        let sources = self.sources.lock();
+        sources
+            .find(setting)
+            .map_or(setting.default_value().into(), |(value, _)| value.clone())
     }
 
     /// Bytes that the node's keys may take. 0: no limit.
@@ -264,7 +277,7 @@ impl Settings {
 }
 
 /// Parses the stored values. A node of a later release may have stored some that this one doesn't know.
-fn understand(stored: &StoredSettings) -> BTreeMap<Setting, u64> {
+fn understand(stored: &StoredSettings) -> BTreeMap<Setting, SettingValue> {
     let parse = |(name, value): (&String, &String)| {
         let setting = Setting::named(name.as_bytes());
         let parsed = setting.and_then(|setting| Some((setting, setting.read(value).ok()?)));
@@ -283,7 +296,7 @@ mod tests {
 
     #[test]
     fn stored_values_count_before_those_in_memory_in_the_file_and_the_defaults() {
-        let settings = Settings::new([(Setting::MaxMemory, 7)].into());
+        let settings = Settings::new([(Setting::MaxMemory, 7.into())].into());
         assert_eq!(
             (settings.maxmemory(), settings.maxmemory_policy()),
             (7, Policy::NoEviction)
@@ -315,7 +328,7 @@ mod tests {
             (settings.maxmemory(), settings.slowlog_log_slower_than()),
             (9, None)
         );
-        assert_eq!(settings.unstored(), [(Setting::Timeout, 3)]);
+        assert_eq!(settings.unstored(), [(Setting::Timeout, 3.into())]);
         let status = &settings.status()[0];
         assert_eq!((status.source, status.file.as_deref()), ("cluster", Some("7")));
 

@@ -43,7 +43,7 @@ pub use node_file::{ConfigFile, NodeFile, Way};
 #[doc(hidden)]
 pub use overrides::{Base, NO_FILE, Override};
 pub use security::{ClientCertificates, PeersSection, Port, TlsSection};
-pub use settings::{Setting, SettingsSection};
+pub use settings::{Setting, SettingValue, SettingsSection};
 pub use shared::SharedSettings;
 pub use timeouts::Timeouts;
 

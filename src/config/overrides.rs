@@ -246,7 +246,10 @@ mod tests {
         assert_eq!(clients, ["127.0.0.1:7001", "db2:6379", "127.0.0.1:7003"]);
         let values = config.setting_values();
         assert_eq!(
-            (values[&Setting::LatencyTracking], values[&Setting::Timeout]),
+            (
+                values[&Setting::LatencyTracking].number,
+                values[&Setting::Timeout].number
+            ),
             (0, 30)
         );
     }

@@ -13,6 +13,7 @@ use crate::access::doors::Doors;
 use crate::connections::clients::Clients;
 use crate::connections::hang_up::NODE_PARTS_MAX;
 use crate::connections::large::Large;
+use crate::connections::loans::Loans;
 use crate::connections::output::Outputs;
 use crate::connections::pause::Pause;
 use crate::observe::alive::Alive;
@@ -46,6 +47,7 @@ pub(crate) struct Shared {
     /// Limits what connections read ahead while their requests wait.
     pub read_ahead: Arc<tokio::sync::Semaphore>,
     pub outputs: Arc<Outputs>,
+    pub loans: Arc<Loans>,
     pub clients: Clients,
     /// Who may do what.
     pub doors: Doors,
@@ -141,6 +143,7 @@ impl Shared {
             large: Large::default(),
             read_ahead: Arc::new(tokio::sync::Semaphore::new(NODE_PARTS_MAX)),
             outputs: Arc::default(),
+            loans: Arc::default(),
             clients: Clients::default(),
             doors: Doors::default(),
             certificate: OnceLock::new(),

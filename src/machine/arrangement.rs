@@ -8,6 +8,8 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use quorate_base::database::LEDGERS;
+
 /// Where the keys of each database come from; see the module.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Arrangement(Option<Box<Changed>>);
@@ -73,6 +75,10 @@ impl Arrangement {
         let Some(changed) = &self.0 else {
             return Some(database);
         };
+        // Loans end with a swap, too: their gateways would confirm them in the wrong database.
+        if let Some(lender) = database.checked_sub(LEDGERS) {
+            return (self.source(lender) == Some(lender)).then_some(database);
+        }
         match changed.from.get(&database) {
             Some(from) => *from,
             None => (!changed.others_are_empty).then_some(database),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::arrangement::Arrangement;
-use super::commands::{Redo, Touches};
+use super::commands::{Lend, Redo, Touches};
 use super::key_table::KeyTable;
 use super::keyspace::Keyspace;
 use super::overlay::Overlay;
@@ -29,6 +29,8 @@ pub struct Effects {
     replaced: BTreeSet<Bytes>,
     /// Commands that repeat all other changes, in order. Each uses only keys of one slot.
     steps: Vec<Command>,
+    /// Commands that record the loans of pops.
+    loans: Vec<Command>,
 }
 
 /// Keys that are committed in the same form: a single key, or those of one slot that commands have used together.
@@ -76,6 +78,10 @@ fn steps_for(command: &Command, reply: &Reply, rules: Rules) -> Option<Vec<Comma
 impl Effects {
     /// Adds the command that has just run on `view`, with its reply.
     pub fn note(&mut self, command: &Command, reply: &Reply, view: &mut Overlay<'_>) {
+        if let Command::Lend(lend) = command {
+            self.loans.extend(lend.record(reply));
+            return self.note(&lend.pop, Lend::open(reply).0, view);
+        }
         let written = view.take_written();
         if written.is_empty() {
             return;
@@ -88,6 +94,7 @@ impl Effects {
 
     /// Adds the effects of the next transaction, which has written `writes`.
     pub fn extend(&mut self, next: Effects, writes: &Writes) {
+        self.loans.extend(next.loans);
         if writes.databases.is_unchanged() {
             self.written.extend(writes.keys.keys().cloned());
             self.replaced.extend(next.replaced);
@@ -169,6 +176,7 @@ impl Effects {
                 repeated.extend(group.keys);
             }
         }
+        all.append(&mut self.loans);
         (all, repeated)
     }
 }

@@ -43,7 +43,7 @@ use super::request::Response;
 use super::rules::Rules;
 pub use super::values::{Blob, Key, Value, ValueRef};
 use quorate_base::Millis;
-use quorate_base::database::{key_in, split};
+use quorate_base::database::{LEDGERS, key_in, split};
 
 /// The effect of a change on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub enum Edited {
 pub struct Keyspace {
     /// Database 0.
     first: Database,
-    /// The other databases that have had keys.
+    /// The other databases that have had keys, and those of ledgers.
     others: BTreeMap<u16, Database>,
     /// Keys that arrive from another shard, by database.
     arriving: BTreeMap<u16, Database>,
@@ -154,7 +154,7 @@ impl Keyspace {
     /// The databases that have or had keys, with their numbers.
     pub fn databases(&self) -> impl Iterator<Item = (u16, &Database)> {
         let others = self.others.iter().map(|(&number, database)| (number, database));
-        std::iter::once((0, &self.first)).chain(others)
+        std::iter::once((0, &self.first)).chain(others.take_while(|(number, _)| *number < LEDGERS))
     }
 
     #[must_use]

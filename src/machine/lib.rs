@@ -76,7 +76,7 @@ pub use request::{
 };
 pub use rules::{NOT_FINAL, Rules};
 pub use segments::{Rank, Segment};
-pub use shard::chores::Chore;
+pub use shard::chores::{Chore, ChoreKind};
 pub use shard::departing::SlotsCopy;
 pub use shard::listing::{Listing, Row, State, Wait};
 pub use shard::recovery::{Holdings, SlotRepair};

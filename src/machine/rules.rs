@@ -119,6 +119,8 @@ impl Rules {
     /// A `BITFIELD` that changes nothing writes nothing, and `MSETEX` and `HSETEX` with a
     /// time in the past write an absent key. Of the same release as [`Rules::RELEASE_0_3`].
     pub const EXACT_WATCHES: Rules = Rules::RELEASE_0_3;
+    /// [`Command::Lend`] and [`Command::Loan`]. Of the same release as [`Rules::RELEASE_0_3`].
+    pub const LOANS: Rules = Rules::RELEASE_0_3;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_3;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -202,6 +204,7 @@ impl Request {
 fn since(command: &Command) -> Rules {
     match command {
         Command::Feed { .. } => Rules::FEEDS,
+        Command::Lend(_) | Command::Loan { .. } => Rules::LOANS,
         Command::Stamp { .. } => Rules::STAMPS,
         Command::Publish { .. } => Rules::ORDERED_MESSAGES,
         Command::Redo(redo) => redo.commands.iter().map(since).fold(Rules::REDO, Rules::max),

@@ -54,6 +54,7 @@ impl Used {
         for command in commands {
             let fate = match command {
                 Command::Put { .. } => Fate::Replaced,
+                Command::Loan { .. } => continue,
                 _ => Fate::Edited,
             };
             if let Touches::Keys(keys) = command.touches() {

@@ -59,6 +59,7 @@ mod pubsub;
 mod queues;
 mod quorum_reads;
 mod reads;
+mod redelivery;
 mod refill;
 mod rereads;
 mod resharding;

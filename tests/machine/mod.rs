@@ -18,6 +18,7 @@ mod expiry;
 mod feeds;
 mod functions;
 mod large_replies;
+mod loans;
 mod locks;
 mod memcached;
 pub mod moving;

@@ -87,6 +87,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Homes => &OF_SCRIPTS,
         Hunt::Pipelines => &crate::OF_PIPELINES,
         Hunt::Blocked => &crate::OF_BLOCKED,
+        Hunt::Loans => &crate::OF_REDELIVERY,
         Hunt::Timed => &crate::OF_EXPIRING,
         Hunt::Feeds => &crate::OF_FEEDS,
         Hunt::Leases => &crate::OF_LEASES,
@@ -243,6 +244,23 @@ fn the_simulation_finds_messages_that_are_lost_with_their_leader() {
         println!("{}: {found:?}", mutant.name());
         let is_lost = |(_, seen): (u64, String)| seen.starts_with("a message is lost with its leader");
         assert!(found.is_some_and(is_lost), "{}", mutant.name());
+    }
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn the_simulation_finds_lost_and_doubled_jobs() {
+    for (mutant, failure) in [
+        (Mutant::LoansNeverReclaimed, "a popped job is lost"),
+        (Mutant::LoansNeverConfirmed, "a popped element comes twice"),
+    ] {
+        let found = hunt(mutant, 8);
+        println!("{}: {found:?}", mutant.name());
+        assert!(
+            found.is_some_and(|(_, seen)| seen.starts_with(failure)),
+            "{}",
+            mutant.name()
+        );
     }
 }
 

@@ -55,6 +55,7 @@ mod pipelines;
 mod process;
 mod profile;
 mod resuming;
+mod redelivery;
 mod rounds;
 mod shape;
 mod sick;
@@ -164,6 +165,11 @@ const OF_BLOCKED: Runs = Runs {
     test: "no_write_takes_the_element_of_a_blocked_client",
     seeds: 2,
     draw: Profile::draw_blocked,
+};
+const OF_REDELIVERY: Runs = Runs {
+    test: "no_job_dies_with_its_gateway",
+    seeds: 2,
+    draw: Profile::draw_redelivery,
 };
 /// Runs in which scripts read keys that keep expiring.
 const OF_EXPIRING: Runs = Runs {
@@ -654,6 +660,14 @@ fn messages_follow_commits() {
 fn scripts_are_committed_while_their_keys_keep_expiring() {
     if let Some((all, seeds)) = run_all(&OF_EXPIRING) {
         check_rare(&OF_EXPIRING, (&all, seeds), &["all expiring keys counted"]);
+    }
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn no_job_dies_with_its_gateway() {
+    if let Some((all, seeds)) = run_all(&OF_REDELIVERY) {
+        check_rare(&OF_REDELIVERY, (&all, seeds), &["all jobs delivered"]);
     }
 }
 

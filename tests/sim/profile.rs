@@ -75,6 +75,8 @@ pub enum Scenario {
     Unpublished(Publisher),
     /// Writes try to take the elements of blocked clients (`blocked.rs`).
     Blocked,
+    /// A node crashes while its clients pop jobs (`redelivery.rs`).
+    Redelivery,
     /// Scripts read keys that keep expiring (`expiring.rs`).
     Expiring,
     /// Nodes hear nothing while their own messages arrive (`unanswered.rs`).
@@ -276,6 +278,14 @@ impl Profile {
             scenario: Scenario::Blocked,
             latency_ms: rng.random_range(1..4),
             ..Profile::draw_unpublished(seed, rng)
+        }
+    }
+
+    /// Draws a run with workers whose node crashes.
+    pub fn draw_redelivery(seed: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            scenario: Scenario::Redelivery,
+            ..Profile::draw_blocked(seed, rng)
         }
     }
 

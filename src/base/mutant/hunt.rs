@@ -51,6 +51,8 @@ pub enum Hunt {
     Feeds,
     /// `tests/sim/blocked.rs`.
     Blocked,
+    /// `tests/sim/redelivery.rs`.
+    Loans,
     /// `tests/sim/expiring.rs`.
     Timed,
     /// `tests/machine/expiry.rs`.

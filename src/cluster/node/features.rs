@@ -115,6 +115,12 @@ impl Node {
         self.agreed_rules() >= Rules::SEGMENTS
     }
 
+    /// Whether pops can be lent. They can once an upgrade is final.
+    #[must_use]
+    pub fn knows_loans(&self) -> bool {
+        self.agreed_rules() >= Rules::LOANS
+    }
+
     /// As [`PubSub::subscribers`].
     pub async fn subscribers(&self, message: &ChannelMessage) -> u64 {
         self.pubsub().subscribers(message, self.router()).await

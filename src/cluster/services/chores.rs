@@ -1,4 +1,4 @@
-//! Does the chores of the shards that are led here: adds delayed entries when they are due, and moves dead letters. `machine/shard/chores.rs`
+//! Does the chores of the shards that are led here: delayed entries, dead letters and unconfirmed loans. `machine/shard/chores.rs`
 //! says what there is to do. Nothing here has to survive a failover, since the next leader finds the same chores.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use crate::execute::Executor;
 use crate::rpc::router::Router;
 use quorate_base::database::shown;
 use quorate_base::{ErrorKind, GroupId, Reply};
-use quorate_machine::{Chore, Command, Machine};
+use quorate_machine::{Chore, ChoreKind, Command, Machine};
 use quorate_raft::Group;
 use quorate_txn::{Execution, Outcome};
 
@@ -48,12 +48,12 @@ impl Busy {
             Err(why) => {
                 if self.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
                     self.warned = Some(Instant::now());
-                    let what = if chore.group.is_some() {
-                        "dead letters"
-                    } else {
-                        "delayed entries"
+                    let what = match chore.kind {
+                        ChoreKind::DelayedEntries => "delayed entries",
+                        ChoreKind::DeadLetters(_) => "dead letters",
+                        ChoreKind::Loans => "popped elements that were not delivered",
                     };
-                    tracing::warn!(stream = %shown(&chore.key), "{what} have to wait: {why}");
+                    tracing::warn!(key = %shown(&chore.key), "{what} have to wait: {why}");
                 }
                 FAILED_REST
             }

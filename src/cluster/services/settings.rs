@@ -20,7 +20,7 @@ use crate::memory::Memory;
 use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest, is_new_policy};
 use crate::rpc::router::Router;
-use crate::settings::{Setting, Settings};
+use crate::settings::{Setting, SettingValue, Settings};
 use crate::upkeep::rules::HOME;
 use quorate_base::{Error, Millis, Result};
 use quorate_machine::settings::{SettingsChange, StoredSettings};
@@ -118,13 +118,22 @@ impl ClusterSettings {
     ///
     /// # Errors
     /// All but [`Error::Unknown`] mean that nothing was changed.
-    pub async fn change_settings(&self, changes: Vec<(Setting, u64)>) -> Result<()> {
+    pub async fn change_settings(&self, changes: Vec<(Setting, SettingValue)>) -> Result<()> {
         if changes.is_empty() {
             return Ok(());
         }
-        if self.stores_settings() {
+        // Messages about unstored settings have no place for patterns.
+        if self.stores_settings()
+            || changes
+                .iter()
+                .any(|(setting, _)| *setting == Setting::RedeliverPops)
+        {
             return self.store_values(&changes).await;
         }
+        let changes: Vec<_> = changes
+            .iter()
+            .map(|(setting, value)| (*setting, value.number))
+            .collect();
         if changes
             .iter()
             .any(|&(setting, value)| is_new_policy(setting, value))
@@ -175,8 +184,9 @@ impl ClusterSettings {
             .await
     }
 
-    async fn store_values(&self, changes: &[(Setting, u64)]) -> Result<()> {
-        let shown = |&(setting, value): &(Setting, u64)| (setting.name().into(), Some(setting.show(value)));
+    async fn store_values(&self, changes: &[(Setting, SettingValue)]) -> Result<()> {
+        let shown =
+            |(setting, value): &(Setting, SettingValue)| (setting.name().into(), Some(setting.show(value)));
         self.store(SettingsChange::Values(changes.iter().map(shown).collect()))
             .await
     }

@@ -3,6 +3,9 @@
 use quorate_base::memory::parse_bytes;
 use quorate_base::{Events, Policy};
 
+/// Each pop is compared with all patterns.
+const PATTERNS_BYTES_MAX: usize = 4096;
+
 /// How a setting's value is parsed and shown.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Form {
@@ -16,6 +19,8 @@ pub(super) enum Form {
     Policy,
     Events,
     Switch,
+    /// Patterns with spaces between them. Its number says how many there are.
+    Patterns,
 }
 
 impl Form {
@@ -36,6 +41,7 @@ impl Form {
                 let word = usize::try_from(kept).ok().and_then(|at| words.get(at));
                 word.copied().unwrap_or_default().into()
             }
+            Form::Patterns => String::new(),
             Form::Bytes => kept.to_string(),
             Form::Policy => Policy::from_code(kept).to_string(),
             Form::Events => Events::from_code(kept).to_string(),
@@ -70,6 +76,10 @@ impl Form {
                     format!("argument(s) must be one of the following: {words}")
                 })
             }
+            Form::Patterns if text.len() > PATTERNS_BYTES_MAX => Err(format!(
+                "argument must have at most {PATTERNS_BYTES_MAX} bytes: use fewer patterns, with wildcards"
+            )),
+            Form::Patterns => Ok(text.split_ascii_whitespace().count() as u64),
             Form::Bytes => parse_bytes(text).ok_or_else(|| "argument must be a memory value".into()),
             Form::Policy => text.parse::<Policy>().map(|policy| policy as u64),
             Form::Events => text.parse::<Events>().map(Events::code),

@@ -4,15 +4,31 @@ mod form;
 mod table;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use table::Setting;
 
+use self::form::Form;
 use self::table::TABLE;
 use super::Config;
 use super::check::{Wrong, bad};
+
+/// The value of a setting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SettingValue {
+    pub number: u64,
+    /// Only if the number doesn't tell it.
+    pub text: Option<Arc<str>>,
+}
+
+impl From<u64> for SettingValue {
+    fn from(number: u64) -> SettingValue {
+        SettingValue { number, text: None }
+    }
+}
 
 impl Setting {
     /// The setting with this name, in any case.
@@ -48,22 +64,30 @@ impl Setting {
 
     /// A value as it is stored, and as users write it.
     #[must_use]
-    pub fn show(self, value: u64) -> String {
-        TABLE[self as usize].1.show(value)
+    pub fn show(self, value: &SettingValue) -> String {
+        let text = value.text.as_deref();
+        text.map_or_else(|| TABLE[self as usize].1.show(value.number), String::from)
     }
 
     /// The reply of `CONFIG GET`. Unlike [`Setting::show`], it may leave out a part of the value.
     #[must_use]
-    pub fn show_as_redis(self, value: u64) -> String {
-        TABLE[self as usize].1.show_as_redis(value)
+    pub fn show_as_redis(self, value: &SettingValue) -> String {
+        let text = value.text.as_deref();
+        text.map_or_else(
+            || TABLE[self as usize].1.show_as_redis(value.number),
+            String::from,
+        )
     }
 
     /// Parses a value as `CONFIG SET` takes it.
     ///
     /// # Errors
     /// Redis's text for a value that doesn't fit.
-    pub fn read(self, text: &str) -> Result<u64, String> {
-        TABLE[self as usize].1.read(text)
+    pub fn read(self, text: &str) -> Result<SettingValue, String> {
+        let form = TABLE[self as usize].1;
+        let number = form.read(text)?;
+        let text = (matches!(form, Form::Patterns) && number > 0).then(|| text.into());
+        Ok(SettingValue { number, text })
     }
 }
 
@@ -83,7 +107,7 @@ impl SettingsSection {
 pub(super) fn keys() -> impl Iterator<Item = String> {
     let key = |setting: &Setting| {
         let key = setting.name().replace('-', "_");
-        let is_here = parse(&key, &setting.show(setting.default_value()).into()).is_ok();
+        let is_here = parse(&key, &setting.show(&setting.default_value().into()).into()).is_ok();
         is_here.then_some(key)
     };
     Setting::ALL.iter().filter_map(key)
@@ -95,7 +119,7 @@ pub(super) fn check_key(key: &str, value: &Value) -> Result<(), Wrong> {
         .or_else(|why| bad(format!("settings.{key}"), why))
 }
 
-fn parse(key: &str, value: &Value) -> Result<(Setting, u64), String> {
+fn parse(key: &str, value: &Value) -> Result<(Setting, SettingValue), String> {
     let setting = Setting::named(key.replace('_', "-").as_bytes());
     let setting = setting.ok_or("not a setting that CONFIG SET can change: see docs/settings.md")?;
     let right = setting.name().replace('-', "_");
@@ -111,6 +135,9 @@ fn parse(key: &str, value: &Value) -> Result<(Setting, u64), String> {
     let text = match value {
         Value::String(text) => text.clone(),
         Value::Bool(is_on) => if *is_on { "yes" } else { "no" }.into(),
+        Value::Array(_) if setting == Setting::RedeliverPops => {
+            return Err("write the patterns in one string, with spaces between them".into());
+        }
         other => other.to_string(),
     };
     let read = setting.read(&text).map_err(|why| format!("{value}: {why}"))?;
@@ -120,7 +147,7 @@ fn parse(key: &str, value: &Value) -> Result<(Setting, u64), String> {
 impl Config {
     /// The settings to which the file gives a value.
     #[must_use]
-    pub fn setting_values(&self) -> BTreeMap<Setting, u64> {
+    pub fn setting_values(&self) -> BTreeMap<Setting, SettingValue> {
         let elsewhere = [
             (Setting::MaxMemory, self.limits.maxmemory),
             (Setting::MaxMemoryPolicy, self.limits.maxmemory_policy as u64),
@@ -128,7 +155,8 @@ impl Config {
         ];
         let elsewhere = elsewhere
             .into_iter()
-            .filter(|(setting, value)| *value != setting.default_value());
+            .filter(|(setting, value)| *value != setting.default_value())
+            .map(|(setting, value)| (setting, value.into()));
         // Files are checked when they are read. But a node of a later release may have told this one of settings that it doesn't know.
         let known = self
             .settings
@@ -150,13 +178,13 @@ mod tests {
                 assert_eq!(Setting::named(name.as_bytes()), Some(setting));
             }
             let (key, default) = (setting.name().replace('-', "_"), setting.default_value());
-            let parsed = parse(&key, &setting.show(default).into());
+            let parsed = parse(&key, &setting.show(&default.into()).into());
             match setting {
                 Setting::MaxMemory | Setting::MaxMemoryPolicy => {
                     assert_eq!(parsed, Err(format!("set `{key}` under [limits]")));
                 }
                 Setting::Reads => assert_eq!(parsed, Err("set `reads` under [cluster]".into())),
-                _ => assert_eq!(parsed, Ok((setting, default))),
+                _ => assert_eq!(parsed, Ok((setting, default.into()))),
             }
         }
     }

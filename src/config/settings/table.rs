@@ -94,4 +94,6 @@ settings! {
     ScriptTimeLimit ["busy-reply-threshold" "lua-time-limit"] POSITIVE, SCRIPT_MS_MAX.cast_signed();
     /// Quorate's own: see [`Reads`](crate::Reads).
     Reads ["reads"] Form::Choice(&["index", "lease", "local"]), 0;
+    /// Quorate's own: the keys whose popped elements return unless their reply was sent.
+    RedeliverPops ["redeliver-pops"] Form::Patterns, 0;
 }

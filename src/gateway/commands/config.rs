@@ -17,7 +17,7 @@ use quorate_base::Reply;
 use quorate_base::limits::{
     BULK_BYTES_MAX, COMMAND_BYTES_MAX, OUTPUT_BYTES_MAX, PUSHES_BYTES_MAX, TXN_BYTES_MAX,
 };
-use quorate_cluster::{Node, Setting, status};
+use quorate_cluster::{Node, Setting, SettingValue, status};
 use quorate_host::backlog;
 use quorate_machine::glob::matches;
 
@@ -166,7 +166,7 @@ impl Value {
         match self {
             Value::Fixed(value) => (*value).into(),
             Value::Computed(compute) => compute(node),
-            Value::Set(setting) => setting.show_as_redis(node.settings().get(*setting)),
+            Value::Set(setting) => setting.show_as_redis(&node.settings().value(*setting)),
             Value::Password => String::from(if needs_password(node) { HIDDEN } else { "" }),
         }
     }
@@ -258,7 +258,7 @@ fn done(changed: quorate_base::Result<()>) -> Reply {
     changed.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
 }
 
-fn changes(node: &Node, pairs: &[Bytes]) -> Result<Vec<(Setting, u64)>, Reply> {
+fn changes(node: &Node, pairs: &[Bytes]) -> Result<Vec<(Setting, SettingValue)>, Reply> {
     let mut named: Vec<(&str, Value, &Bytes, &Bytes)> = Vec::new();
     for pair in pairs.chunks(2) {
         let [name, given] = pair else {

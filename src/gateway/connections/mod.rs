@@ -8,6 +8,7 @@ pub(crate) mod following;
 pub(crate) mod hang_up;
 pub(crate) mod large;
 pub(crate) mod limits;
+pub(crate) mod loans;
 pub(crate) mod output;
 pub(crate) mod pause;
 pub(crate) mod signal;

@@ -23,6 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 
 use super::clients::Client;
+use super::loans::Lent;
 use quorate_base::limits::{OUTPUT_BYTES_MAX, OUTPUTS_BYTES_MAX};
 use quorate_host::Stream;
 
@@ -81,6 +82,8 @@ struct Piece {
     content: Content,
     /// The memory that the piece takes until all of it is sent.
     size: usize,
+    /// Those of the replies that end with this piece or before it.
+    loans: Vec<Lent>,
 }
 
 #[derive(Debug)]
@@ -111,6 +114,8 @@ impl Content {
 pub(crate) struct Output {
     /// Replies encoded since the last write.
     pub fresh: BytesMut,
+    /// Those of the replies since the last write. They are confirmed when the socket has taken these.
+    pub loans: Vec<Lent>,
     waiting: VecDeque<Piece>,
     /// Bytes that went to `waiting` since the last write, before the socket was asked.
     aside: usize,
@@ -127,6 +132,7 @@ impl Output {
     pub(crate) fn new(all: Arc<Outputs>, client: Arc<Client>) -> Output {
         Output {
             fresh: BytesMut::new(),
+            loans: Vec::new(),
             waiting: VecDeque::new(),
             aside: 0,
             held: 0,
@@ -204,13 +210,16 @@ impl Output {
     /// Those of the socket.
     pub(crate) async fn write(&mut self, stream: &mut Stream) -> io::Result<()> {
         let fresh = self.unwritten();
-        if fresh == 0 && self.waiting.is_empty() {
+        if fresh == 0 && self.waiting.is_empty() && self.loans.is_empty() {
             return Ok(());
         }
         self.aside = 0;
         match poll_fn(|cx| Poll::Ready(self.poll_send(stream, cx))).await {
             Poll::Ready(sent) => sent?,
             Poll::Pending => self.keep(),
+        }
+        if let Some(last) = self.waiting.back_mut() {
+            last.loans.append(&mut self.loans);
         }
         if self.fresh.capacity() > KEPT_BYTES {
             self.fresh = BytesMut::new();
@@ -334,6 +343,7 @@ impl Output {
             piece.content.advance(sent);
             if piece.content.bytes().is_empty() {
                 let size = piece.size;
+                piece.loans.drain(..).for_each(Lent::confirm);
                 self.waiting.pop_front();
                 self.release(size);
             }
@@ -346,6 +356,7 @@ impl Output {
                 self.fresh.advance(sent);
             }
         }
+        self.loans.drain(..).for_each(Lent::confirm);
         Poll::Ready(Ok(()))
     }
 
@@ -380,7 +391,11 @@ impl Output {
         if self.waiting.is_empty() {
             self.taken = Instant::now();
         }
-        self.waiting.push_back(Piece { content, size });
+        self.waiting.push_back(Piece {
+            content,
+            size,
+            loans: Vec::new(),
+        });
         self.held += size;
         self.all.bytes.fetch_add(size, Ordering::Relaxed);
     }

@@ -19,6 +19,8 @@ use quorate_cluster::Node;
 const HAND_OVER: Duration = Duration::from_secs(3);
 /// Time for running commands, and for clients to take their replies.
 const ANSWERS: Duration = Duration::from_secs(8);
+/// Time to confirm the pops that were answered last.
+const LOANS: Duration = Duration::from_secs(2);
 /// Time for the replicas to stop.
 const REPLICAS: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(10);
@@ -62,5 +64,10 @@ async fn hand_over(node: &Node) {
 /// still be answered.
 pub(crate) async fn stop(shared: &Shared, node: &Node) {
     shared.stopping.cancel();
+    if timeout(LOANS, shared.loans.confirmed()).await.is_err() {
+        tracing::warn!(
+            "the elements that were popped last may be delivered twice, since their delivery is not confirmed"
+        );
+    }
     let _ = timeout(REPLICAS, node.stop()).await;
 }

@@ -81,17 +81,3 @@ impl Session {
         self.run_waiting(name, command).await
     }
 }
-
-/// Undoes a command whose client has disconnected before it got the reply. Returns false if it is no command that can be undone.
-pub(super) async fn put_back(node: &Node, command: &Command, reply: &Reply) -> bool {
-    let Some(undo) = command.undone(reply) else {
-        return false;
-    };
-    let replies = burst::run_all(node, vec![Item::Run(undo)]).await;
-    if let Some(Reply::Error(why)) = replies.first() {
-        tracing::warn!(
-            "a client disconnected before it got the elements that it had popped, and they cannot be put back: {why}"
-        );
-    }
-    true
-}

@@ -330,11 +330,15 @@ impl Session {
     /// Runs a burst for this client, and tracks what it reads.
     pub(super) async fn run_items(&mut self, items: &mut Vec<Item>, remember: &ToRemember) -> Vec<Reply> {
         let asker = self.tracker.asker(remember).await;
+        let lends = self.lend(items);
         let (node, order, wrote) = (&self.node, &mut self.order, &mut self.wrote);
-        if asker.is_none() {
-            return burst::run(node, items, order, wrote).await;
-        }
-        // Boxed, because otherwise the future would be larger for clients that don't track, too.
-        Box::pin(run_for_client(asker, burst::run(node, items, order, wrote))).await
+        let mut replies = if asker.is_none() {
+            burst::run(node, items, order, wrote).await
+        } else {
+            // Boxed, because otherwise the future would be larger for clients that don't track, too.
+            Box::pin(run_for_client(asker, burst::run(node, items, order, wrote))).await
+        };
+        self.note_loans(lends, &mut replies, items);
+        replies
     }
 }

@@ -24,6 +24,7 @@ mod gathering;
 mod input;
 mod joining;
 mod leases;
+mod lending;
 mod login;
 mod multi;
 mod numbered;

@@ -3,15 +3,20 @@
 
 use bytes::Bytes;
 
+use crate::connections::loans::Lent;
 use crate::connections::output::{Output, VALUE_BYTES_MIN};
-use quorate_base::Reply;
 use quorate_base::resp::{Protocol, encode, header};
+use quorate_base::{Millis, Reply};
 
 /// All replies are suppressed (`CLIENT REPLY OFF`).
 const ALWAYS: u8 = u8::MAX;
 
 pub(super) struct Replies {
     pub out: Output,
+    /// The loans of pops that have run ahead of their turn in an unfinished burst.
+    pub later_loans: Vec<Lent>,
+    /// The expiry that the key of the last lent pop had.
+    pub popped_expiry: Option<Millis>,
     /// Number of replies to suppress (`CLIENT REPLY`), or [`ALWAYS`].
     muted: u8,
     /// No further requests are run, and the connection ends when the replies are sent.
@@ -22,6 +27,8 @@ impl Replies {
     pub(super) fn new(out: Output) -> Replies {
         Replies {
             out,
+            later_loans: Vec::new(),
+            popped_expiry: None,
             muted: 0,
             closing: false,
         }

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 
-use super::blocking::{Blocking, put_back};
+use super::blocking::Blocking;
 use super::requests::Session;
 use super::socket::{Stop, sleep_until};
 use crate::burst;
@@ -265,11 +265,16 @@ impl Session {
     }
 
     /// Answers a blocking command, or undoes it if its client may be gone. `read` is what the socket has given since the command ran.
-    async fn hand_over(&self, command: &Command, reply: Reply, read: Option<io::Result<usize>>) -> Waited {
+    async fn hand_over(
+        &mut self,
+        command: &Command,
+        reply: Reply,
+        read: Option<io::Result<usize>>,
+    ) -> Waited {
         let is_gone = matches!(read, Some(Err(_))) || self.client.is_killed();
         let may_be_gone = is_gone || matches!(read, Some(Ok(0)));
         // After a command that can't be undone, those behind it have to run, too.
-        let is_undone = may_be_gone && put_back(&self.node, command, &reply).await;
+        let is_undone = may_be_gone && Box::pin(self.return_loan(command, &reply)).await;
         if is_gone || is_undone {
             return Waited::Gone;
         }

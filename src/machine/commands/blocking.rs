@@ -8,7 +8,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::args::{Args, parse_f64, parse_i64};
-use super::transfer::{Side, Transfer};
 use super::{Command, Done, lists, zsets};
 use crate::overlay::Overlay;
 use crate::values::Kind;
@@ -186,47 +185,6 @@ impl Command {
     pub fn found_nothing(reply: &Reply) -> bool {
         matches!(reply, Reply::Nil | Reply::NilArray)
     }
-
-    /// The command that puts back the elements which this one has popped according to `reply`, for a client that
-    /// disconnected before it received them. `None` if no elements would be lost.
-    #[must_use]
-    pub fn undone(&self, reply: &Reply) -> Option<Command> {
-        let Command::Call(call) = self else { return None };
-        let Transfer::Pop { side, .. } = call.transfer().filter(|_| call.may_wait())? else {
-            return None;
-        };
-        let Reply::Array(parts) = reply else { return None };
-        let (key, rest) = parts.split_first()?;
-        let mut elements = Vec::new();
-        for part in rest {
-            flatten(part, &mut elements)?;
-        }
-        if matches!(side, Side::Lowest | Side::Highest) {
-            elements.chunks_exact_mut(2).for_each(<[Bytes]>::reverse);
-            // A member that was added again meanwhile keeps its newer score.
-            elements.insert(0, Bytes::from_static(b"NX"));
-        } else {
-            elements.reverse();
-        }
-        let Reply::Bulk(key) = key else { return None };
-        elements.insert(0, call.key_named(key)?.clone());
-        super::parse(super::find(side.push().as_bytes())?, &elements).ok()
-    }
-}
-
-/// Appends the strings and numbers of a reply, as arguments.
-fn flatten(reply: &Reply, out: &mut Vec<Bytes>) -> Option<()> {
-    match reply {
-        Reply::Bulk(bytes) => out.push(bytes.clone()),
-        Reply::Double(number) => out.push(quorate_base::float::general(*number).into()),
-        Reply::Array(items) => {
-            for item in items {
-                flatten(item, out)?;
-            }
-        }
-        _ => return None,
-    }
-    Some(())
 }
 
 /// Parses a timeout in seconds, and converts it to milliseconds. `None` for zero, which means no timeout.
@@ -358,74 +316,4 @@ fn bzmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (until, wanted) = (a.next()?, zsets::popping(a)?);
     timeout(until)?;
     zsets::pop_first(view, wanted)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::commands::{find, parse};
-    use crate::keyspace::Keyspace;
-
-    fn command(words: &[&str]) -> Command {
-        let words: Vec<Bytes> = words
-            .iter()
-            .map(|word| Bytes::copy_from_slice(word.as_bytes()))
-            .collect();
-        let spec = find(&words[0]).expect("a command");
-        parse(spec, &words[1..]).expect("arguments that fit")
-    }
-
-    #[test]
-    fn a_member_that_is_put_back_keeps_a_newer_score() {
-        let nothing = Keyspace::default();
-        let mut view = Overlay::new(&nothing, 1, 1);
-        command(&["zadd", "z", "100", "m"]).run(&mut view);
-        let pop = command(&["bzpopmin", "z", "0"]);
-        let undo = pop.undone(&pop.run(&mut view)).expect("something was taken");
-        command(&["zadd", "z", "200", "m"]).run(&mut view);
-        undo.run(&mut view);
-        assert_eq!(
-            command(&["zscore", "z", "m"]).run(&mut view),
-            Reply::Double(200.0)
-        );
-    }
-
-    #[test]
-    fn popped_elements_are_put_back_where_they_were() {
-        let setup: [&[&str]; 2] = [
-            &["rpush", "left", "a", "b", "c", "d"],
-            &["zadd", "z", "1.5", "m", "2", "n", "3", "o"],
-        ];
-        let looks: [&[&str]; 2] = [
-            &["lrange", "left", "0", "-1"],
-            &["zrange", "z", "0", "-1", "withscores"],
-        ];
-        let pops: [&[&str]; 8] = [
-            &["blpop", "none", "left", "0"],
-            &["brpop", "left", "0"],
-            &["blmpop", "0", "2", "none", "left", "RIGHT", "COUNT", "3"],
-            &["blmpop", "0", "1", "left", "left", "COUNT", "3"],
-            &["bzpopmin", "z", "0"],
-            &["bzpopmax", "z", "0"],
-            &["bzmpop", "0", "1", "z", "MAX", "COUNT", "2"],
-            &["bzmpop", "0", "1", "z", "MIN"],
-        ];
-        let nothing = Keyspace::default();
-        for pop in pops {
-            let mut view = Overlay::new(&nothing, 1, 1);
-            for words in setup {
-                command(words).run(&mut view);
-            }
-            let state = |view: &mut Overlay<'_>| looks.map(|words| command(words).run(view));
-            let before = state(&mut view);
-            let pop = command(pop);
-            let reply = pop.run(&mut view);
-            assert!(!Command::found_nothing(&reply) && state(&mut view) != before);
-            let undo = pop.undone(&reply).expect("something was taken");
-            assert!(!undo.run(&mut view).is_error());
-            assert_eq!(state(&mut view), before, "{pop:?}");
-        }
-        let moved = command(&["blmove", "left", "other", "LEFT", "LEFT", "0"]);
-        assert_eq!(moved.undone(&Reply::bulk("a")), None, "it is in the other list");
-    }
 }

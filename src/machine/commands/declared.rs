@@ -25,6 +25,7 @@ impl Command {
         Some(match self {
             C::Call(call) | C::Page(call) => call.spec(),
             C::Within { command, .. } => return command.spec(),
+            C::Lend(lend) => return lend.pop.spec(),
             C::Set(set) if set.reply == SetReply::Old => const { declared("getset") },
             C::Eval(eval) if eval.read_only => const { declared("eval_ro") },
             C::Get { .. } => const { declared("get") },
@@ -63,6 +64,7 @@ impl Command {
             | C::Stamp { .. }
             | C::Publish { .. }
             | C::Redo(_)
+            | C::Loan { .. }
             | C::Feed { .. } => return None,
         })
     }
@@ -71,6 +73,7 @@ impl Command {
     pub(crate) fn args(&self) -> &[Bytes] {
         match self {
             Command::Call(call) | Command::Page(call) => call.parts().1,
+            Command::Lend(lend) => lend.pop.args(),
             _ => &[],
         }
     }

@@ -32,6 +32,7 @@ mod hashes;
 pub(crate) mod json;
 mod keys;
 mod lists;
+pub(crate) mod loans;
 pub mod memcached;
 mod object;
 mod random;
@@ -62,6 +63,7 @@ pub use copies::Copies;
 pub use declared::ReplySize;
 pub use expiry::{ExpireWhen, Expiry};
 pub use keys::{CopyCommand, ExpireCommand, TtlKind, choose_random_key, database, no_such_database};
+pub use loans::{LOAN_MS, Lend, Loan, LoanStep};
 pub use memcached::Memcached;
 pub use object::asks_for_access;
 pub use redo::Redo;
@@ -228,6 +230,13 @@ pub enum Command {
         key: Bytes,
         command: Box<FeedCommand>,
     },
+    /// Internal: a pop whose elements can be put back.
+    Lend(Arc<Lend>),
+    /// Internal: records or ends loans of a key's elements.
+    Loan {
+        key: Bytes,
+        step: Box<LoanStep>,
+    },
 }
 
 /// Which keys, and so which shards, a command needs.
@@ -262,6 +271,7 @@ impl Command {
             | C::RecordedReplies { key, .. }
             | C::Stamp { key }
             | C::Feed { key, .. }
+            | C::Loan { key, .. }
             | C::Publish { key, .. }
             | C::Set(SetCommand { key, .. })
             | C::Expire(ExpireCommand { key, .. }) => Touches::Keys(smallvec![key]),
@@ -277,6 +287,7 @@ impl Command {
             C::Within { command, .. } => command.touches(),
             C::Call(call) | C::Page(call) => Touches::Keys(call.keys()),
             C::Memcached(memcached) => Touches::Keys(memcached.keys()),
+            C::Lend(lend) => lend.pop.touches(),
             C::Eval(eval) => Touches::Keys(eval.keys.iter().collect()),
             C::Redo(redo) => Touches::Keys(redo.keys.iter().collect()),
             C::Scan(scan) => Touches::Shard(scan.shard),
@@ -296,7 +307,7 @@ impl Command {
         }
     }
 
-    /// As [`Command::plain`].
+    /// The command without its database.
     pub fn plain_mut(&mut self) -> &mut Command {
         match self {
             Command::Within { command, .. } => command,
@@ -304,10 +315,11 @@ impl Command {
         }
     }
 
-    /// The command without its database, for callers that only want to know which one it is.
+    /// The command without its database or loan, for callers that only want to know which one it is.
     #[must_use]
     pub fn plain(&self) -> &Command {
         match self {
+            Command::Lend(lend) => &lend.pop,
             Command::Within { command, .. } => command,
             command => command,
         }
@@ -317,7 +329,8 @@ impl Command {
     /// Errors are replies, too.
     pub fn run(&self, view: &mut Overlay<'_>) -> Reply {
         view.refresh(self);
-        if view.records() {
+        // The events of a loan are those of the commands that it runs.
+        if view.records() && !matches!(self, Command::Lend(_) | Command::Loan { .. }) {
             return events::run_recorded(self, view);
         }
         self.perform(view)
@@ -339,7 +352,7 @@ impl Command {
             C::IncrByFloat { key, by } => flat(strings::counters::incr_by_float(view, key, by)),
             C::GetRange { key, start, end } => flat(strings::get_range(view, key, *start, *end)),
             C::SetRange { key, offset, value } => flat(strings::set_range(view, key, *offset, value)),
-            C::Del { keys } => Reply::count(keys.iter().filter(|key| view.remove(key)).count()),
+            C::Del { keys } => Reply::count(keys.iter().filter(|key| delete(view, key)).count()),
             C::Exists { keys } | C::Touch { keys } => {
                 Reply::count(keys.iter().filter(|key| view.contains(key)).count())
             }
@@ -368,6 +381,8 @@ impl Command {
             C::Publish { messages, .. } => publish(view, messages),
             C::Redo(redo) => redo.run(view),
             C::Feed { key, command } => flat(command.run(view, key)),
+            C::Lend(lend) => lend.run(view),
+            C::Loan { key, step } => flat(step.run(view, key)),
             C::Fetch { .. } => Reply::err("ERR a command of an earlier version"),
             C::RecordedReplies { replies, .. } => Reply::Array(replies.clone()),
             C::Stamp { .. } => Reply::Nil,
@@ -377,6 +392,11 @@ impl Command {
             C::Eval(_) => Reply::err("ERR a script came to where only commands run"),
         }
     }
+}
+
+fn delete(view: &mut Overlay<'_>, key: &Bytes) -> bool {
+    loans::cancel(view, key);
+    view.remove(key)
 }
 
 fn put(view: &mut Overlay<'_>, key: &Bytes, value: Option<&(Value, Option<Millis>)>) -> Reply {

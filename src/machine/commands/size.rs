@@ -21,6 +21,8 @@ impl Command {
                 ..
             } => value.weight(),
             C::Call(call) | C::Page(call) => call.weight(),
+            C::Lend(lend) => lend.pop.weight(),
+            C::Loan { step, .. } => step.weight(),
             C::Eval(eval) => eval.weight(),
             C::Feed { command, .. } => command.weight(),
             C::Publish { messages, .. } => messages.iter().map(ChannelMessage::weight).sum(),

@@ -2,10 +2,12 @@
 //! into reads that find the elements, and commands on single keys that then move them. So the cost depends on the
 //! number of elements moved, not on the size of the collections. Other commands over several shards read the whole collections.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::transfer::{Side, Transfer};
-use super::{Command, table};
+use super::{Command, Lend, table};
 use quorate_base::Reply;
 use quorate_base::database::name_of;
 
@@ -16,6 +18,8 @@ pub struct SplitCommand {
     pub looks: Vec<Command>,
     kind: Kind,
     keys: Vec<Bytes>,
+    /// If the pop is lent, the looks end with the expiry of each key.
+    lend: Option<Arc<Lend>>,
 }
 
 /// See [`Transfer`].
@@ -48,6 +52,14 @@ impl Command {
     /// Splits the command. `None` if it has to run on the whole collections.
     #[must_use]
     pub fn split(&self) -> Option<SplitCommand> {
+        if let Command::Lend(lend) = self {
+            let mut split = lend.pop.split()?;
+            for key in &split.keys {
+                split.looks.push(command("pexpiretime", &[key])?);
+            }
+            split.lend = Some(Arc::clone(lend));
+            return Some(split);
+        }
         let Command::Call(call) = self else { return None };
         // The command itself replies the error for an invalid timeout.
         if call.may_wait() && call.waits().is_none() {
@@ -76,7 +88,12 @@ impl SplitCommand {
             }
         };
         let keys = keys.map(Bytes::clone).into();
-        Some(SplitCommand { looks, kind, keys })
+        Some(SplitCommand {
+            looks,
+            kind,
+            keys,
+            lend: None,
+        })
     }
 
     fn of_pop(keys: &[Bytes], from: Side, count: Option<usize>) -> Option<SplitCommand> {
@@ -93,12 +110,14 @@ impl SplitCommand {
             looks: keys.iter().map(look).collect::<Option<_>>()?,
             kind: Kind::Pop { from, reply },
             keys: keys.to_vec(),
+            lend: None,
         })
     }
 
     /// Pops from the first key that has elements. A key of another type before it is an error.
     fn pops(&self, seen: &[Reply], from: Side, shape: Shape) -> Option<Moves> {
-        for (key, seen) in self.keys.iter().zip(seen) {
+        let expiries = seen.get(self.keys.len()..)?;
+        for (at, (key, seen)) in self.keys.iter().zip(seen).enumerate() {
             let mut popped = match seen {
                 Reply::Array(items) if items.is_empty() => continue,
                 Reply::Pairs(pairs) if pairs.is_empty() => continue,
@@ -123,7 +142,13 @@ impl SplitCommand {
                 },
             }
             let pop = command(from.pop(), &[key, count.as_bytes()])?;
-            return Some((Reply::Array(reply), vec![pop]));
+            let expires = match expiries.get(at) {
+                Some(Reply::Int(time)) => u64::try_from(*time).ok(),
+                _ => None,
+            };
+            let reply = Lend::wrap(Reply::Array(reply), expires);
+            let record = self.lend.as_ref().and_then(|lend| lend.record(&reply));
+            return Some((reply, std::iter::once(pop).chain(record).collect()));
         }
         Some((Reply::NilArray, Vec::new()))
     }

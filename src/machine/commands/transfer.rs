@@ -2,6 +2,7 @@
 //! their execution over shards and the way to undo them all follow from this description.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::args::Args;
 use super::lists::{counted, counted_keys};
@@ -30,7 +31,7 @@ pub enum Transfer<'a> {
 }
 
 /// An end of a list or of a sorted set.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Side {
     Left,
     Right,
@@ -43,6 +44,9 @@ pub(super) const OF_LISTS: Words = [("left", Side::Left), ("right", Side::Right)
 pub(super) const OF_SORTED_SETS: Words = [("min", Side::Lowest), ("max", Side::Highest)];
 
 impl Side {
+    /// In the order of the variants, which logs and ledgers store.
+    pub(super) const ALL: [Side; 4] = [Side::Left, Side::Right, Side::Lowest, Side::Highest];
+
     fn named(word: &[u8], known: Words) -> Option<Side> {
         let found = known
             .iter()

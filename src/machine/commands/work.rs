@@ -139,6 +139,7 @@ impl Command {
             }
             Command::Redo(redo) => redo.commands.iter().map(Command::items).sum(),
             Command::Call(call) | Command::Page(call) => call.items(),
+            Command::Loan { step, .. } => step.items() + step.weight() / ITEM_BYTES,
             Command::Eval(eval) => eval.keys.len(),
             Command::Set(set) => 1 + set.value.len() / ITEM_BYTES,
             Command::Append { value, .. } | Command::SetRange { value, .. } => 1 + value.len() / ITEM_BYTES,
@@ -269,6 +270,10 @@ impl<'a> Estimate<'a> {
     fn declared(&mut self, command: &Command) -> usize {
         let work = match command {
             Command::Redo(redo) => return self.of(&redo.commands),
+            Command::Loan { key, step } if step.reads_ledger() => {
+                let ledger = self.keyspace.get(&super::loans::ledger_of(key));
+                return ledger.map_or(0, |it| items_for(it.value().len(), it.value()));
+            }
             Command::Arrange(_) => {
                 self.unseen = usize::MAX;
                 return 0;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::{parse_i64, shown};
-use quorate_base::database::split;
+use quorate_base::database::{LEDGERS, split};
 use quorate_base::limits::{FEED_PREFIX_BYTES_MAX, FEED_PREFIXES_MAX};
 use quorate_base::{Millis, Reply};
 
@@ -29,7 +29,7 @@ impl Filter {
 
     #[must_use]
     pub fn has_database(&self, database: u16) -> bool {
-        self.database.is_none_or(|only| only == database)
+        database < LEDGERS && self.database.is_none_or(|only| only == database)
     }
 
     #[must_use]

@@ -17,12 +17,12 @@ pub(crate) fn digest_in(number: u16, keys: u64) -> u64 {
 }
 
 impl Keyspace {
-    /// As [`Keyspace::databases`], and then those of arriving keys.
+    /// As [`Keyspace::databases`], and then those of ledgers and of arriving keys.
     pub(super) fn stored(&self) -> impl Iterator<Item = (u16, &Database)> {
         let arriving = self
             .arriving()
             .map(|(number, database)| (ARRIVING + number, database));
-        self.databases().chain(arriving)
+        self.databases().chain(self.ledgers()).chain(arriving)
     }
 
     /// The arriving keys, by the number of their database.

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_base::RequestId;
-use quorate_base::database::split;
+use quorate_base::database::{LEDGERS, split};
 use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX, TRACKED_KEYS_MAX};
 
 /// Identifies the tracker of a gateway. A process never uses an id twice.
@@ -55,7 +55,7 @@ impl Tracker {
                 .prefixes
                 .iter()
                 .any(|prefix| split(key).1.starts_with(prefix));
-        if !wanted || self.changes.all || split(key) == crate::feed::REPLICATION {
+        if !wanted || self.changes.all || split(key) == crate::feed::REPLICATION || split(key).0 >= LEDGERS {
             return;
         }
         if let Some(other) = self.changes.keys.get_mut(key) {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Overlay;
+use super::{Base, Lookups, Overlay};
 use crate::notices::{Before, ChannelMessage, Notice, Publication, Touched};
 
 impl Overlay<'_> {
@@ -23,6 +23,22 @@ impl Overlay<'_> {
             self.write(key, None);
             self.touched = touched;
         }
+    }
+
+    /// Runs something that causes no events, and whose lookups count neither as hits nor as uses.
+    pub(crate) fn unobserved<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
+        let before = (
+            self.touched.take(),
+            std::mem::replace(&mut self.lookups, Lookups::Ignored),
+        );
+        let result = self.uncounted(run);
+        (self.touched, self.lookups) = before;
+        result
+    }
+
+    /// Whether the view is from [`Overlay::scratch`].
+    pub(crate) fn is_scratch(&self) -> bool {
+        matches!(self.base, Base::Scratch(_))
     }
 
     /// Takes the writes that were recorded since the last call.

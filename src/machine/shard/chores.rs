@@ -1,4 +1,5 @@
-//! What a shard's leader does for queues: it adds delayed entries that are due, and moves dead letters (`cluster/services/chores.rs`).
+//! What a shard's leader does for queues: it adds delayed entries that are due, moves dead letters, and reclaims loans
+//! (`cluster/services/chores.rs`).
 //!
 //! Each chore is a strict transaction of ordinary commands that name their keys. So locks, `WATCH`, leases, blocked readers and moves of
 //! slots treat it like a client's, and one that runs twice or on an old state does no harm.
@@ -9,18 +10,25 @@
 use bytes::Bytes;
 
 use super::Shard;
-use crate::commands::{Command, find, parse_plain};
+use crate::commands::{Command, LoanStep, find, parse_plain};
 use crate::values::stream::{self, DEAD_LETTERS, Stream};
 use quorate_base::Millis;
 use quorate_base::database::{key_in, name_of, split};
 use quorate_base::limits::{CHORE_BYTES, CHORE_ENTRIES_MAX};
 
-/// Something to do for a stream.
+/// Something to do for a key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Chore {
     pub key: Bytes,
-    /// The group whose dead letters are to be moved. `None`: delayed entries are to be added.
-    pub group: Option<Bytes>,
+    pub kind: ChoreKind,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ChoreKind {
+    DelayedEntries,
+    /// Those of this group.
+    DeadLetters(Bytes),
+    Loans,
 }
 
 fn command(name: &str, args: &[Bytes]) -> Option<Command> {
@@ -36,27 +44,44 @@ impl Shard {
     pub fn chores(&self, until: Millis) -> impl Iterator<Item = (Millis, Chore)> {
         let streams = self.keyspace.with_chores(until);
         let streams = streams.filter_map(|(_, key)| Some((self.stream_at(&key, self.time())?, key)));
-        streams.flat_map(move |(stream, key)| {
-            let due = stream.next_due().filter(|at| *at <= until).map(|at| (at, None));
+        let of_streams = streams.flat_map(move |(stream, key)| {
+            let due = stream
+                .next_due()
+                .filter(|at| *at <= until)
+                .map(|at| (at, ChoreKind::DelayedEntries));
             let groups = stream.groups().filter(|(_, group)| group.has_dead());
-            let dead = groups.map(|(name, _)| (0, Some(Bytes::copy_from_slice(name))));
-            due.into_iter().chain(dead).map(move |(at, group)| {
+            let dead = groups.map(|(name, _)| (0, ChoreKind::DeadLetters(Bytes::copy_from_slice(name))));
+            due.into_iter().chain(dead).map(move |(at, kind)| {
                 (
                     at,
                     Chore {
                         key: key.clone(),
-                        group,
+                        kind,
                     },
                 )
             })
-        })
+        });
+        let loans = self.keyspace.with_due_loans(until);
+        loans
+            .map(|(at, key)| {
+                (
+                    at,
+                    Chore {
+                        key,
+                        kind: ChoreKind::Loans,
+                    },
+                )
+            })
+            .chain(of_streams)
     }
 
     /// The commands of a strict transaction that does a chore, or a part of it. `None` if nothing is left to do.
     #[must_use]
-    pub fn commands_for(&self, Chore { key, group }: &Chore) -> Option<Vec<Command>> {
-        let Some(name) = group else {
-            return Some(vec![command("xpromote", std::slice::from_ref(key))?]);
+    pub fn commands_for(&self, Chore { key, kind }: &Chore) -> Option<Vec<Command>> {
+        let name = match kind {
+            ChoreKind::DelayedEntries => return Some(vec![command("xpromote", std::slice::from_ref(key))?]),
+            ChoreKind::Loans => return Some(vec![LoanStep::Reclaim.at(key)]),
+            ChoreKind::DeadLetters(group) => group,
         };
         let stream = self.stream_at(key, self.time())?;
         let group = stream.group(name)?;

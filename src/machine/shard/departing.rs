@@ -12,7 +12,7 @@ use crate::keyspace::arriving::digest_in;
 use crate::keyspace::{Database, Object, Slot, Stored};
 use crate::rules::Rules;
 use crate::slots::{Arrival, SlotSet};
-use quorate_base::database::key_in;
+use quorate_base::database::{LEDGERS, key_in};
 use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
 use quorate_base::{RequestId, gateway_of};
 
@@ -40,7 +40,7 @@ impl Shard {
     /// Copies the keys of these slots.
     #[must_use]
     pub fn copy_slots(&self, slots: &SlotSet) -> SlotsCopy {
-        SlotsCopy::of(self.keyspace.databases(), slots)
+        SlotsCopy::of(self.keyspace.databases().chain(self.keyspace.ledgers()), slots)
     }
 
     /// Copies the keys that an unfinished move has brought here.
@@ -201,13 +201,14 @@ impl<'a> Content<'a> {
     }
 }
 
-/// The differences between two copies of one slot. Each write changes a key's version, so only versions are compared.
+/// The differences between two copies of one slot. Each write changes a key's version, so only versions are compared. A ledger may
+/// keep its version (`stamps.rs`).
 fn changes<'a>(number: u16, now: Content<'a>, then: Content<'a>) -> impl Iterator<Item = Arrival> + 'a {
     let differ = (!now.is_same(then)).then_some((now, then)).into_iter();
     differ.flat_map(move |(now, then)| {
         let written = now
             .keys()
-            .filter(move |(name, _, version)| then.version(name) != Some(*version))
+            .filter(move |(name, _, version)| number >= LEDGERS || then.version(name) != Some(*version))
             .flat_map(move |(name, object, version)| arrivals(key_of(number, name), object, version));
         let removed = then
             .keys()

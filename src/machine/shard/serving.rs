@@ -122,6 +122,7 @@ fn pushes_to(command: &Command, key: &Bytes) -> bool {
 fn called(commands: &[Command], mode: Mode) -> Option<&Call> {
     match (mode, commands) {
         (Mode::Each, [Command::Call(call)]) => call.blocks().then_some(call),
+        (_, [Command::Lend(lend)]) => called(std::slice::from_ref(&lend.pop), mode),
         _ => None,
     }
 }

@@ -15,6 +15,7 @@ use super::{Applying, Intent, Shard};
 use crate::digest::share_of;
 use crate::keyspace::Value;
 use crate::{Command, Held, Rules, Writes};
+use quorate_base::database::{LEDGERS, split};
 use quorate_base::{Millis, Mutant, Reply, mutant};
 
 /// What a shard has replied to [`Command::Stamp`].
@@ -81,7 +82,7 @@ impl Shard {
         applying.version
     }
 
-    /// Whether all keys that are written have lower versions.
+    /// Whether all keys that are written have lower versions. No condition names a ledger, so those don't count.
     fn is_unused(&self, version: u64, writes: &Writes) -> bool {
         if mutant::is(Mutant::VersionUsedTwice) {
             return true;
@@ -91,7 +92,11 @@ impl Shard {
                 .get_versioned(key)
                 .is_none_or(|(_, has)| has < version)
         };
-        writes.databases.is_unchanged() && writes.keys.keys().all(is_lower)
+        writes.databases.is_unchanged()
+            && writes
+                .keys
+                .keys()
+                .all(|key| is_lower(key) || split(key).0 >= LEDGERS)
     }
 
     /// Whether this replica shows that a key has changed after a transaction with the stamp `since`, which left it with `version`.
