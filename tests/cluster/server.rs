@@ -358,6 +358,20 @@ fn wait_returns_how_many_other_replicas_have_the_write() {
     assert_eq!(call(&mut me, &["WAIT", "2", "20000"]), Reply::Int(2));
 }
 
+/// Redisson does this at each lock.
+#[test]
+fn wait_for_all_replicas_of_info_ends_although_the_shard_has_fewer() {
+    let cluster = quorate::testing::Cluster::start(4, 1).expect("four nodes start");
+    let mut me = Client::open(cluster.addrs()[0]).expect("the node is up");
+    eventually("all peers are listed", TIMEOUT, || {
+        (number(&mut me, "replication", "connected_slaves") == 3).then_some(())
+    });
+    ok(&mut me, &["SET", "k", "v"]);
+    eventually("both other replicas have the write", TIMEOUT, || {
+        (call(&mut me, &["WAIT", "3", "0"]) == Reply::Int(2)).then_some(())
+    });
+}
+
 #[test]
 fn save_writes_snapshots_and_shutdown_ends_the_node() {
     let mut nodes = Nodes::start(|text| text);

@@ -66,12 +66,35 @@ pub fn tallies(node: &Node) -> Vec<Arc<Tally>> {
     groups.iter().filter_map(tally).collect()
 }
 
-/// Waits until `least` other members of each shard have all writes that are committed now, or `timeout`
+/// How many other members of a shard a client waits for that has asked for `wanted`.
+///
+/// `INFO` lists all peers and the `redis_replicas` as replicas, and Redisson waits for that many at each lock. If the shard doesn't have
+/// so many members, its healthy ones are enough.
+fn awaited(node: &Node, shard: u16, wanted: usize, redis_replicas: usize) -> usize {
+    let map = node.known_map();
+    match map.groups.get(&GroupId::Shard(shard)) {
+        Some(voters) if (voters.len()..map.nodes.len() + redis_replicas).contains(&wanted) => {
+            let healthy = super::healthy_nodes(node);
+            let healthy = voters.iter().filter(|&id| healthy.contains(id)).count();
+            healthy.saturating_sub(1).max(voters.len() / 2)
+        }
+        _ => wanted,
+    }
+}
+
+/// Waits until `wanted` other members of each shard have all writes that are committed now (but see `awaited`), or `timeout`
 /// has passed. Returns the number of such members at the shard that has fewest.
-pub async fn replicated(node: &Node, shards: &BTreeSet<u16>, least: usize, timeout: Duration) -> usize {
+pub async fn replicated(
+    node: &Node,
+    shards: &BTreeSet<u16>,
+    wanted: usize,
+    redis_replicas: usize,
+    timeout: Duration,
+) -> usize {
     let until = Instant::now() + timeout;
     let asked = shards.iter().map(|&shard| async move {
         loop {
+            let least = awaited(node, shard, wanted, redis_replicas);
             let left = until.saturating_duration_since(Instant::now());
             // Asked in steps, because the leader may change.
             let step = left.min(Duration::from_millis(WAIT_STEP_MS));

@@ -153,6 +153,12 @@ impl Session {
         };
         let time_limit = Duration::from_millis(if at_once { 0 } else { timeout });
         let least = usize::try_from(wanted).unwrap_or(0);
+        // Counting them visits every client, and matters only for more than the peers.
+        let redis_replicas = if least < self.node.known_map().nodes.len() {
+            0
+        } else {
+            self.shared.clients.replicas().len()
+        };
         let ring = self.node.ring();
         // A shard in `wrote` may have given keys away before it could write them.
         let shards = if self.wrote.is_empty() || self.node.have_slots_moved(&ring) {
@@ -164,7 +170,7 @@ impl Session {
             tokio::select! {
                 biased;
                 () = self.client.killed() => Reply::Int(0),
-                have = status::replicated(&self.node, &shards, least, time_limit) => Reply::count(have),
+                have = status::replicated(&self.node, &shards, least, redis_replicas, time_limit) => Reply::count(have),
             }
         };
         self.aside(counting).await
