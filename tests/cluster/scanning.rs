@@ -217,3 +217,19 @@ fn scripts_and_plain_commands_go_on_with_each_others_cursors() {
         assert_eq!(scan.seen.len(), STAY, "{:?}", kinds.map(|kind| kind.words[0]));
     }
 }
+
+#[test]
+fn the_first_page_has_keys_of_all_shards_up_to_its_count() {
+    let nodes = Nodes::start(|text| text);
+    let mut client = nodes.client(1);
+    for (keys, has_more) in [(0, false), (COUNT - 1, false), (COUNT + 1, true)] {
+        for n in 0..keys {
+            let reply = client.call(&["SET", &stays(n), "1"]);
+            assert!(reply.expect("the cluster is up").is_ok());
+        }
+        let mut scan = Scan::new(KINDS[0]);
+        assert_eq!(scan.step(&nodes, &NODES), has_more, "with {keys} keys");
+        while has_more && scan.step(&nodes, &NODES) {}
+        assert_eq!(scan.seen.len(), keys);
+    }
+}

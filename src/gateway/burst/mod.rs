@@ -12,6 +12,7 @@
 //! has what happens after a failure.
 
 mod exec;
+mod first_page;
 mod joined;
 mod order;
 mod run;

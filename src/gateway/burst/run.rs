@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 
+use super::first_page::is_first_page;
 use super::order::{Order, after_failure};
 use super::{Item, discarded, note_writes, only, reached};
 use quorate_base::Reply;
@@ -139,6 +140,10 @@ impl Running<'_> {
                 let places: Vec<usize> = (self.at..).take(scripts.take_while(is_script).count()).collect();
                 Box::pin(self.run_as_transaction(&places)).await;
             }
+            Item::Run(command) if is_first_page(command) => {
+                let command = command.clone();
+                Box::pin(self.run_first_page(command)).await;
+            }
             _ => {
                 let mut next = self.next_on_shards(&self.node.ring());
                 let first = self.first_step(&next);
@@ -162,7 +167,7 @@ impl Running<'_> {
         for (at, item) in self.items.iter().enumerate().skip(self.at) {
             let command = match item {
                 Item::Ready(_) => continue,
-                Item::Run(command) => command,
+                Item::Run(command) if !is_first_page(command) => command,
                 _ => break,
             };
             let Some(shard) = self.node.shard_of(command, ring) else {

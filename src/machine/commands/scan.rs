@@ -144,6 +144,23 @@ impl ScanCommand {
         self.cursor == 0
     }
 
+    /// Whether this is the first page of a scan that isn't confined.
+    #[must_use]
+    pub fn begins_with_all_slots(&self) -> bool {
+        self.cursor == 0 && self.only.is_none()
+    }
+
+    /// Takes the cursor and the number of keys of this command's reply. If the page has ended only because its shard did, this becomes the
+    /// command for the rest of the page, and returns true. [`ScanCommand::find_shard`] must follow then.
+    pub fn go_on(&mut self, next: &Reply, found: usize) -> bool {
+        let goes_on = self.behind != 0 && found < self.count && *next == Reply::bulk(self.behind.to_string());
+        if goes_on {
+            self.cursor = self.behind;
+            self.count -= found;
+        }
+        goes_on
+    }
+
     /// Confines the scan to these slots. Called after [`ScanCommand::find_shard`], with the same ring. Shards without such slots take no
     /// page. Unless [`ScanCommand::find_shards`] follows, the slots must be all those of some shards.
     pub fn keep_to(&mut self, slots: Arc<SlotSet>, shard_of_slot: impl Fn(u16) -> u16) {
