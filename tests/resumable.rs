@@ -167,6 +167,7 @@ fn a_step_that_is_repeated_at_another_node_runs_once() {
     scripts_that_the_next_node_lacks(&nodes);
     large_requests_and_replies(&nodes);
     a_silent_client_leaves_the_wait_queue(&nodes);
+    a_blocked_reader_misses_no_entry(&nodes);
     slots_move_between_copies(&nodes);
     no_write_follows_a_failure(&nodes);
     full_memory_refuses_only_what_needs_more(&nodes);
@@ -279,6 +280,15 @@ fn a_silent_client_leaves_the_wait_queue(nodes: &Nodes) {
     check(&silent.run(""), "[jobs, y]");
 }
 
+fn a_blocked_reader_misses_no_entry(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    client.send("XREAD BLOCK 0 STREAMS events $");
+    let first = client.ending();
+    client.kept.accept(&first);
+    check(&run(nodes, "XADD events 1-1 f v"), "1-1");
+    check(&client.fail_over(), "[[events, [[1-1, [f, v]]]]]");
+}
+
 fn slots_move_between_copies(nodes: &Nodes) {
     let mut client = Connection::open(nodes);
     let [stays, moves] = ["stays", "moves"].map(|name| nodes.key_per_shard(name).remove(0));
@@ -371,8 +381,8 @@ fn malformed_messages(nodes: &Nodes) {
         "RESUME abc 1 ; GET k",
         "RESUME abc 1 ; RESUME abc 1 ",
         // A state with a command that sets nothing, and one with an open transaction whose bytes are missing.
-        "RESUME abc 1 0\t0\t0\t0\t0\t0\t0\nFLUSHALL\n",
-        "RESUME abc 1 9\t0\t0\t0\t0\t0\t0\n; STEP ",
+        "RESUME abc 1 0\t0\t0\t0\t0\t0\t0\t0\nFLUSHALL\n",
+        "RESUME abc 1 9\t0\t0\t0\t0\t0\t0\t0\n; STEP ",
     ] {
         let mut socket = Socket::open(nodes, 1);
         socket.send(&pipeline(messages));

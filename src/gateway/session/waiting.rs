@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
@@ -21,6 +21,7 @@ use quorate_base::{GroupId, Reply};
 use quorate_cluster::{QueuedClient, sent};
 use quorate_host::Stream;
 use quorate_machine::Command;
+use quorate_machine::commands::Need;
 
 /// The result of a wait.
 pub(super) enum Waited {
@@ -38,6 +39,8 @@ pub(super) struct Waiter {
     /// If it is `None`, the next wait joins the queues, at the place of the command's arrival.
     pub queued: Option<QueuedClient>,
     until: Option<Instant>,
+    /// If it is an `XREAD` with `$`: all its ids, with spaces between them.
+    pub resolved_ids: Option<Bytes>,
 }
 
 pub(super) enum Woken {
@@ -118,7 +121,10 @@ impl Session {
     /// Prepares the wait. The error is the command's reply.
     pub(super) async fn begin_waiting(&mut self, blocking: Blocking) -> Result<Waiter, Reply> {
         self.client.begin_wait();
-        let place = blocking.place;
+        let (place, resolves) = (
+            blocking.place,
+            !blocking.command.looks_before_waiting().is_empty(),
+        );
         let resolved = if self.order.has_failed() && blocking.command.is_write() {
             Err(burst::after_failure())
         } else {
@@ -129,7 +135,12 @@ impl Session {
         };
         let blocking =
             resolved.inspect_err(|reply| self.end_waiting(place, &Waited::Answered(reply.clone())))?;
+        let ids = blocking.waits.keys.iter().filter_map(|(_, need)| match need {
+            Need::After(id) => Some(id.to_string()),
+            _ => None,
+        });
         Ok(Waiter {
+            resolved_ids: resolves.then(|| ids.collect::<Vec<_>>().join(" ").into()),
             place,
             until: blocking.waits.timeout_ms.and_then(after_ms),
             queued: None,

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
@@ -87,7 +88,10 @@ impl Session {
         } else {
             queued.to_vec()
         };
-        let requests = VecDeque::from(rest[..count].to_vec());
+        let mut requests = VecDeque::from(rest[..count].to_vec());
+        if let Some(first) = requests.front_mut() {
+            steps.state.restore_ids(first);
+        }
         if steps.may_be_copy
             && let Err(ending) = Box::pin(self.check_copy(steps, kind, count)).await
         {
@@ -99,6 +103,18 @@ impl Session {
             self.reply(&Reply::err(error));
             return Ok((self, Ending::End));
         }
+        self.run_cut(steps, kind, to_queue, requests).await
+    }
+
+    /// Runs the requests of a step. `to_queue` is an open transaction that the session lacks.
+    async fn run_cut(
+        mut self,
+        steps: &mut Steps,
+        kind: Kind,
+        to_queue: Vec<Vec<Bytes>>,
+        requests: Requests,
+    ) -> io::Result<(Session, Ending)> {
+        let count = requests.len();
         let (node, number) = (self.node.clone(), (steps.id, steps.id.seq));
         let is_numbered = self.takes_number(kind);
         (self.order.error, self.order.is_by_shard) = (None, false);
@@ -225,6 +241,10 @@ impl Session {
     /// Lets a blocking command wait until the next heartbeat. It runs at most once, since even a try that finds nothing uses up the number.
     /// Returns whether it is answered; `None` if the client is gone.
     async fn wait_a_while(&mut self, steps: &mut Steps, mut waiter: Waiter) -> io::Result<Option<bool>> {
+        if let Some(ids) = waiter.resolved_ids.take() {
+            (steps.state.read_ids, steps.waiter) = (ids, Some(waiter));
+            return Ok(Some(false));
+        }
         let node = self.node.clone();
         let may_be_copy = steps.may_be_copy && !mutant::is(Mutant::BlockingCopyWaits);
         let woken = if may_be_copy {

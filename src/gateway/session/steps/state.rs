@@ -22,10 +22,28 @@ pub(super) struct State {
     pub is_bound: bool,
     /// Whether the writes in the rest of a pipeline are refused; see [`Order`](crate::burst::Order).
     pub has_failed: bool,
+    /// The ids that replace those of a blocked `XREAD`, with spaces between them. At the next node, `$` would mean a later entry.
+    pub read_ids: Bytes,
     pub setters: Vec<Vec<Bytes>>,
 }
 
 impl State {
+    /// Gives the first unanswered request its [`State::read_ids`].
+    pub(super) fn restore_ids(&self, request: &mut [Bytes]) {
+        let ids = self
+            .read_ids
+            .rsplit(|&byte| byte == b' ')
+            .filter(|id| !id.is_empty());
+        for (word, id) in request
+            .iter_mut()
+            .rev()
+            .zip(ids)
+            .filter(|(word, _)| **word == "$")
+        {
+            *word = self.read_ids.slice_ref(id);
+        }
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let numbers = [
             self.queued,
@@ -36,7 +54,8 @@ impl State {
             self.is_bound.into(),
             self.has_failed.into(),
         ];
-        let numbers = numbers.map(|number| Bytes::from(number.to_string())).to_vec();
+        let mut numbers = numbers.map(|number| Bytes::from(number.to_string())).to_vec();
+        numbers.push(self.read_ids.clone());
         let mut out = BytesMut::new();
         for request in std::iter::once(&numbers).chain(&self.setters) {
             header(&mut out, '*', request.len());
@@ -69,6 +88,7 @@ impl State {
             watches: number(4)? == 1,
             is_bound: number(5)? == 1,
             has_failed: number(6)? == 1,
+            read_ids: numbers.get(7)?.clone(),
             setters: setters.iter().all(sets).then(|| setters.to_vec())?,
         })
     }
@@ -106,6 +126,7 @@ impl Session {
         state.queued += count;
         state.apart = state.apart.saturating_sub(count);
         state.aborts = 0;
+        state.read_ids = Bytes::new();
         state.muted = self.replies.muted();
         state.watches = self.transaction.has_watched();
         state.is_bound = !self.gathers()
