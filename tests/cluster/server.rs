@@ -343,6 +343,21 @@ fn client_reply_off_and_skip_suppress_replies() {
     );
 }
 
+/// This is Redisson's atomic batch with `skipResult`.
+#[test]
+fn a_queued_client_reply_off_suppresses_only_the_rest_of_the_reply_to_exec() {
+    let nodes = Nodes::start(|text| text);
+    let mut me = nodes.client(1);
+    ok(&mut me, &["MULTI"]);
+    call(&mut me, &["INCR", "k"]);
+    call(&mut me, &["CLIENT", "REPLY", "OFF"]);
+    me.send(&encode(&["EXEC"])).expect("sent");
+    let reply = call(&mut me, &["CLIENT", "REPLY", "ON"]);
+    let wanted = vec![Reply::Int(1), Reply::Simple("OK".into())];
+    assert_eq!(reply, Reply::Array(wanted));
+    assert_eq!(call(&mut me, &["INCR", "k"]), Reply::Int(2));
+}
+
 #[test]
 fn wait_returns_how_many_other_replicas_have_the_write() {
     let mut nodes = Nodes::start(|text| text);

@@ -96,8 +96,16 @@ impl Session {
         let run = exec.run(&self.node, conditions, id, &mut self.order, &mut self.wrote);
         let mut answer = run_for_client(asker, run).await;
         if let Reply::Array(all) = &mut answer {
+            let (was_on, mut off_at) = (self.replies.muted() == 0, None);
             for (at, name, request) in later {
                 all[at] = self.own_queued(name, &request).await;
+                off_at = (was_on && self.replies.is_off()).then_some(off_at.unwrap_or(at));
+            }
+            // A queued `CLIENT REPLY OFF` cuts the array short, as in Redis. Redisson relies on that in atomic batches without results: it
+            // takes the `OK` of its `CLIENT REPLY ON` for the last item.
+            if let Some(at) = off_at {
+                let protocol = self.state.protocol;
+                self.replies.send_array(all.len(), &all[..at], protocol);
             }
             multi.scripts.restore(&self.node);
             let took = begun.elapsed();

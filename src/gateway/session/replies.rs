@@ -64,6 +64,10 @@ impl Replies {
         Reply::ok()
     }
 
+    pub(super) fn is_off(&self) -> bool {
+        self.muted == ALWAYS
+    }
+
     /// Replies to a request, unless `CLIENT REPLY` suppresses that.
     pub(super) fn reply(&mut self, reply: &Reply, protocol: Protocol) {
         match self.muted {
@@ -78,6 +82,15 @@ impl Replies {
         }
     }
 
+    /// Adds the first `items` of an array of this length to the output buffer.
+    pub(super) fn send_array(&mut self, len: usize, items: &[Reply], protocol: Protocol) {
+        header(&mut self.out.fresh, '*', len);
+        for item in items {
+            self.send(item, protocol);
+            self.out.set_aside();
+        }
+    }
+
     /// Adds a reply or a push message to the output buffer.
     pub(super) fn send(&mut self, reply: &Reply, protocol: Protocol) {
         match reply {
@@ -87,13 +100,7 @@ impl Replies {
                 self.out.fresh.extend_from_slice(b"\r\n");
             }
             // This includes large values inside the replies to `MGET` and `EXEC`.
-            Reply::Array(items) => {
-                header(&mut self.out.fresh, '*', items.len());
-                for item in items {
-                    self.send(item, protocol);
-                    self.out.set_aside();
-                }
-            }
+            Reply::Array(items) => self.send_array(items.len(), items, protocol),
             _ => {
                 if let Err(e) = encode(reply, protocol, &mut self.out.fresh) {
                     tracing::error!("a reply cannot be encoded: {e}");
