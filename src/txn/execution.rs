@@ -136,7 +136,7 @@ impl Execution {
     /// Whether this is the command of a blocked client.
     #[must_use]
     pub fn is_blocking(&self) -> bool {
-        !self.never_waits() && matches!(&self.commands[..], [only] if only.waits().is_some())
+        !self.never_waits() && matches!(&self.commands[..], [only] if only.plain().waits().is_some())
     }
 
     /// Whether the request still lets blocked clients go first after so many tries.
