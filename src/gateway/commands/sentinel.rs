@@ -33,7 +33,12 @@ pub(crate) async fn sentinel(node: &Node, shared: &Shared, client: &str, args: &
         sub => {
             let names = &node.config().cluster.sentinel_names;
             let view = View::new(node, shared, client).await;
-            view.map_or_else(unknown_master, |view| view.answer(sub, args.get(1), names))
+            match view {
+                Some(view) => view.answer(sub, args.get(1), names),
+                // After nil, redis-rb asks the next node. It would raise an error.
+                None if sub.starts_with(b"get-") => Reply::NilArray,
+                None => unknown_master(),
+            }
         }
     }
 }
@@ -67,12 +72,12 @@ struct Shown {
 }
 
 impl View {
-    /// `None` if the cluster map has no node that is up. It has this one, unless it was just removed.
+    /// `None` if this node is cut off, or was just removed.
     async fn new(node: &Node, shared: &Shared, client: &str) -> Option<View> {
         let map = node.known_map();
         let mut up = shared.alive.among(&node.connected());
         up.insert(node.id());
-        let masters = Masters::of(&map, &up).without(|id| status::is_drained(node, id));
+        let masters = Masters::of(&map, &up, &node.connected()).without(|id| status::is_drained(node, id));
         let usable: BTreeSet<NodeId> = masters.ids().collect();
         let master = node.master_for(&host_of(client), &usable).await?;
         let now = Instant::now();

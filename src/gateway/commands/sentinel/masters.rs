@@ -62,11 +62,15 @@ pub(crate) struct Masters(BTreeMap<NodeId, Endpoint>);
 
 impl Masters {
     /// `alive` has this node, too. If more than half of the nodes are away, this one is probably cut off. Then there are no masters, so that
-    /// clients ask the next node.
+    /// clients ask the next node. A node that is `linked` isn't away, although it may have returned too recently to get clients.
     #[must_use]
-    pub(crate) fn of(map: &ClusterMap, alive: &BTreeSet<NodeId>) -> Masters {
+    pub(crate) fn of(map: &ClusterMap, alive: &BTreeSet<NodeId>, linked: &[NodeId]) -> Masters {
         let here = || map.nodes.iter().filter(|(id, _)| alive.contains(*id));
-        if here().count() * 2 < map.nodes.len() {
+        let reached = map
+            .nodes
+            .keys()
+            .filter(|id| alive.contains(*id) || linked.contains(id));
+        if reached.count() * 2 < map.nodes.len() {
             return Masters::default();
         }
         // Nodes that leave the cluster get clients only if there are no others.
@@ -100,7 +104,8 @@ impl Switches {
     pub(crate) fn look(&mut self, node: &Node, shared: &Shared) {
         let mut alive = shared.alive.look(&node.connected(), Instant::now());
         alive.insert(node.id());
-        let now = Masters::of(&node.known_map(), &alive).without(|id| status::is_drained(node, id));
+        let now = Masters::of(&node.known_map(), &alive, &node.connected())
+            .without(|id| status::is_drained(node, id));
         if now == self.last {
             return;
         }
@@ -192,7 +197,7 @@ mod tests {
         let (mut switches, table) = (Switches::default(), HostMasters::default());
         let mut told = |alive: &[NodeId]| {
             switches.change(
-                Masters::of(&map(), &alive.iter().copied().collect()),
+                Masters::of(&map(), &alive.iter().copied().collect(), &[]),
                 &table,
                 &clients,
             )
@@ -205,16 +210,25 @@ mod tests {
     }
 
     #[test]
+    fn a_node_whose_only_peer_has_just_returned_is_not_cut_off() {
+        let named = |linked: &[NodeId]| Vec::from_iter(Masters::of(&map(), &[1].into(), linked).ids());
+        assert_eq!((named(&[2]), named(&[])), (vec![1], vec![]));
+    }
+
+    #[test]
     fn nodes_that_leave_or_are_drained_get_clients_only_if_there_are_no_others() {
         let (mut map, alive) = (map(), BTreeSet::from([1, 2, 3]));
-        let (all, others) = (Masters::of(&map, &alive), Masters::of(&map, &[1, 3].into()));
+        let (all, others) = (
+            Masters::of(&map, &alive, &[]),
+            Masters::of(&map, &[1, 3].into(), &[]),
+        );
         assert_eq!(all.clone().without(|id| id == 2), others);
         assert_eq!(all.clone().without(|_| true), all);
         map.nodes.get_mut(&2).expect("it is there").leaves = true;
-        assert_eq!(Masters::of(&map, &alive), others);
+        assert_eq!(Masters::of(&map, &alive, &[]), others);
         for member in map.nodes.values_mut() {
             member.leaves = true;
         }
-        assert_eq!(Masters::of(&map, &alive), all);
+        assert_eq!(Masters::of(&map, &alive, &[]), all);
     }
 }
