@@ -17,6 +17,8 @@ use quorate_machine::commands::{LOAN_MS, LoanStep};
 
 /// The confirmations of a key are collected for this long. If the node dies, their elements are delivered twice.
 const COLLECT: Duration = Duration::from_millis(20);
+/// They are sent this much later. Celery notes a job in a hash when it has got it, and drops the job if that write fails.
+const GRACE: Duration = Duration::from_millis(100);
 /// Pause after a confirmation has failed.
 const AGAIN: Duration = Duration::from_millis(200);
 
@@ -78,6 +80,7 @@ impl Lent {
         let reclaimed = Instant::now() + Duration::from_millis(LOAN_MS);
         sleep(COLLECT).await;
         let ids = self.loans.collected.lock().remove(&self.key).unwrap_or_default();
+        sleep(GRACE).await;
         let confirm = LoanStep::Confirm(ids).at(&self.key);
         let request = || Execution {
             commands: vec![confirm.clone()],
