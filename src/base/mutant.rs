@@ -339,9 +339,9 @@ mutants! {
 
     // ── Loans
     /// Elements whose gateway has died never return.
-    LoansNeverReclaimed "loans-never-reclaimed" "P23" Loans;
+    LoansNeverReclaimed "loans-never-reclaimed" "P24" Loans;
     /// Elements return although their reply was sent.
-    LoansNeverConfirmed "loans-never-confirmed" "P23" Loans;
+    LoansNeverConfirmed "loans-never-confirmed" "P24" Loans;
 
     // ── Large replies
     /// A write runs although its reply is too large to be sent.

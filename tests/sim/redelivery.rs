@@ -1,4 +1,4 @@
-//! The scenario in which a node crashes while workers at all nodes pop jobs, which are redelivered, and tokens, which are not (P23).
+//! The scenario in which a node crashes while workers at all nodes pop jobs, which are redelivered, and tokens, which are not (P24).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
