@@ -75,11 +75,11 @@ impl Table {
 }
 
 impl HostMasters {
-    /// The host's master in this table. A host without one gets the `offer`.
+    /// The host's master in this table. An `offer` replaces it, since a client has been given that.
     pub(crate) fn vote(&self, host: &str, offer: Option<NodeId>) -> Option<NodeId> {
         let mut table = self.0.lock();
-        if !table.hosts.contains_key(host) {
-            table.set(host, offer?);
+        if let Some(master) = offer {
+            table.set(host, master);
         }
         let host = table.hosts.get_mut(host)?;
         host.asked = Instant::now();
@@ -98,7 +98,7 @@ impl HostMasters {
         let master = self.decide(host, usable, votes)?;
         let unaware: Vec<NodeId> = answers
             .iter()
-            .filter(|(_, vote)| vote.is_none())
+            .filter(|(_, vote)| **vote != Some(master))
             .map(|(&id, _)| id)
             .collect();
         ask(router, unaware, host, Some(master)).await;
@@ -106,13 +106,10 @@ impl HostMasters {
     }
 
     fn decide(&self, host: &str, usable: &BTreeSet<NodeId>, mut votes: Vec<NodeId>) -> Option<NodeId> {
-        let own = self.vote(host, None);
-        votes.extend(own);
+        votes.extend(self.vote(host, None));
         let master = choose(host, usable, &votes)?;
-        // If the master's link has only just broken, it may be back in a moment. Otherwise `change` replaces it.
-        if own.is_none_or(|own| usable.contains(&own)) {
-            self.0.lock().set(host, master);
-        }
+        // Also if the old master's link has only just broken: when that is back, the client must not be sent there again.
+        self.0.lock().set(host, master);
         Some(master)
     }
 
@@ -207,6 +204,7 @@ mod tests {
         let named = |usable: &[NodeId]| table.decide(&host, &set(usable), Vec::new());
         assert_eq!(named(ALL), Some(1));
         assert_eq!(named(&[2, 3]), Some(2), "the link has just broken");
+        assert_eq!(named(ALL), Some(2), "the node has restarted at once");
         assert_eq!(switch(&table, &[2, 3]), Some((1, 2)));
         for usable in [ALL, &[1, 2], &[1, 2, 3, 4, 5]] {
             assert_eq!((switch(&table, usable), named(usable)), (None, Some(2)));
@@ -219,7 +217,6 @@ mod tests {
     fn a_node_that_was_frozen_is_outvoted_and_still_tells_of_the_master_that_it_has_named() {
         let (table, host) = table();
         assert_eq!(table.vote(&host, Some(1)), Some(1));
-        assert_eq!(table.vote(&host, Some(3)), Some(1), "an offer replaces nothing");
         assert_eq!(table.decide(&host, &set(ALL), vec![3, 3]), Some(3));
         assert_eq!(switch(&table, &[2, 3]), Some((1, 3)));
     }

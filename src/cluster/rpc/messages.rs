@@ -177,7 +177,7 @@ pub enum PeerRequest {
     Entry(EntryRequest),
     /// Any node: as `PulseWithLoad`, and its vitals for this node.
     PulseWithVitals(NodeId),
-    /// Any node: the master of the Sentinel clients on this host. If it knows none, it takes the one that is offered.
+    /// Any node: the master of the Sentinel clients on this host. If one is offered, it takes that.
     HostMaster(String, Option<NodeId>),
 }
 

@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_node_whose_only_peer_has_just_returned_is_not_cut_off() {
-        let named = |linked: &[NodeId]| Vec::from_iter(Masters::of(&map(), &[1].into(), linked).ids());
+        let named = |linked: &[NodeId]| Masters::of(&map(), &[1].into(), linked).ids().collect::<Vec<_>>();
         assert_eq!((named(&[2]), named(&[])), (vec![1], vec![]));
     }
 
