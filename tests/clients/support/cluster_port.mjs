@@ -42,3 +42,5 @@ for (let n = 0; !over; n++) {
 clearInterval(shows);
 show();
 cluster.disconnect();
+// A refresh of the slots that is under way may still open a connection, which would keep the process alive.
+process.stdout.write('', () => process.exit(0));
