@@ -1,6 +1,6 @@
 //! `redeliver-pops`: workers pop jobs while their node is killed or stopped.
 
-use std::sync::mpsc::channel;
+use std::sync::mpsc::sync_channel;
 
 use crate::cluster::blocking::{LONG, answer, waiting};
 use test_support::nodes::Nodes;
@@ -38,7 +38,7 @@ fn work_until(nodes: &mut Nodes, signal: &str) -> (String, Vec<usize>) {
         format!("BRPOP {empty} {queue} 0"),
         format!("RPOP {queue} 2"),
     ];
-    let (sender, delivered) = channel();
+    let (sender, delivered) = sync_channel(2 * JOBS);
     for pop in pops.into_iter().cycle().take(12) {
         let (mut worker, sender) = (nodes.client(1), sender.clone());
         std::thread::spawn(move || {
@@ -83,5 +83,5 @@ fn a_graceful_stop_delivers_no_job_twice() {
     // This outlasts all loans.
     got.extend(jobs_in(&answer(&mut waiting(&nodes, 2, &["BRPOP", &queue, "5"]))));
     got.sort_unstable();
-    assert_eq!(got, Vec::from_iter(0..JOBS));
+    assert_eq!(got, (0..JOBS).collect::<Vec<_>>());
 }
