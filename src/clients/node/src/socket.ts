@@ -131,7 +131,12 @@ export class ResumableSocket extends Duplex {
     const fail = (cause: string) => this.#tcp === tcp && this.#fail(cause);
     tcp.on("error", (error: NodeJS.ErrnoException) => fail(error.message || String(error.code)));
     tcp.on("close", () => fail("the node has closed the connection"));
-    tcp.on("timeout", () => this.#phase !== "idle" && this.#phase !== "gathering" && fail(`silent for ${SILENCE_MS} ms`));
+    tcp.on("timeout", () => {
+      if (this.#phase === "idle" || this.#phase === "gathering") return;
+      // If the application has blocked the event loop, timers run before the waiting replies are read.
+      const moved = tcp.bytesRead + tcp.bytesWritten;
+      setImmediate(() => moved === tcp.bytesRead + tcp.bytesWritten && fail(`silent for ${SILENCE_MS} ms`));
+    });
     tcp.on("data", (chunk: Buffer) => {
       frames.add(chunk);
       for (let next = frames.next(); next !== undefined && this.#tcp === tcp; next = frames.next()) {
