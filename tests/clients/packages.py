@@ -293,6 +293,17 @@ def subscribers_subscribe_again(app):
         equal(app.driver.ask("message"), place.name)
 
 
+def idle_subscribers_leave_a_silent_node(app):
+    app.connect(all_options=True)
+    channel = new_key()
+    equal(app.driver.ask("subscribe", channel=channel), "OK")
+    app.net.steps.clear()
+    app.net.mute_all()
+    wait_until("it has subscribed again", lambda: app.net.answered(channel), REPLY_SECONDS)
+    app.direct("PUBLISH", channel, "later")
+    equal(app.driver.ask("message"), "later")
+
+
 def unknown_outcome(op, app):
     """Only the session that was cut reaches no node. So a library that retried on a new connection would succeed, and be found out."""
     source = "return redis.call('incr', KEYS[1])"
@@ -357,6 +368,7 @@ OTHERS = [
     addresses_are_learned,
     the_first_addresses_may_be_dead,
     subscribers_subscribe_again,
+    idle_subscribers_leave_a_silent_node,
     a_fail_frame_ends_the_attempts,
 ]
 CASES = {

@@ -42,9 +42,11 @@ class Package(unittest.TestCase):
 
     def test_a_cache_sees_changes_also_across_a_failover(self):
         client = self.client(protocol=3, cache_config=redis.cache.CacheConfig())
-        for value in range(4):
+        for value in range(5):
             if value == 2:
                 self.net.cut_all()
+            if value == 4:
+                self.net.mute_all()
             self.cluster.call("SET", self.key, value)
             wait_until("the cache is fresh", lambda value=value: int(client.get(self.key)) == value)
             self.assertEqual(client.get_cache().size, 1)

@@ -29,6 +29,7 @@ type conn struct {
 	pending  []byte // the protocol's `sent`, followed by its `queued`
 	sent     int
 	open     bool // also while connecting
+	openedAt time.Time
 	link     net.Conn
 	address  string
 	failedAt time.Time // the first failure after the last DONE

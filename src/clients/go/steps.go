@@ -3,8 +3,10 @@ package quorate
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"net"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -155,7 +157,7 @@ func (c *conn) sendQueued() {
 func (c *conn) openStep(before, data []byte) {
 	message := appendMessage(slices.Grow(before, len(data)+32), "STEP", data)
 	link := watchedLink{c, c.link}
-	c.open = true
+	c.open, c.openedAt = true, time.Now()
 	if len(message) > smallMessage {
 		go link.send(message)
 	} else if link.SetDeadline(time.Now().Add(silence)) == nil {
@@ -163,26 +165,35 @@ func (c *conn) openStep(before, data []byte) {
 	}
 }
 
-// watchedLink fails when a step is open and no byte moves.
+// watchedLink fails when a step is open and no byte moves. If none is open, it opens one, so that a subscriber misses a node that hangs.
 type watchedLink struct {
 	owner *conn
 	net.Conn
 }
 
 func (l watchedLink) extend() error {
-	l.owner.mu.Lock()
-	defer l.owner.mu.Unlock()
-	if l.owner.open {
-		return l.SetDeadline(time.Now().Add(silence))
-	}
-	return l.SetDeadline(time.Time{})
+	return l.SetDeadline(time.Now().Add(silence))
 }
 
 func (l watchedLink) Read(p []byte) (int, error) {
-	if err := l.extend(); err != nil {
-		return 0, err
+	for {
+		if err := l.extend(); err != nil {
+			return 0, err
+		}
+		if n, err := l.Conn.Read(p); n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) || !l.owner.wasIdle() {
+			return n, err
+		}
 	}
-	return l.Conn.Read(p)
+}
+
+// wasIdle tells whether the node owed no answer during a silence, and asks for one.
+func (c *conn) wasIdle() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.open {
+		c.openStep(nil, nil)
+	}
+	return time.Since(c.openedAt) < silence
 }
 
 func (l watchedLink) send(message []byte) {

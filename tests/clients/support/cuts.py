@@ -226,6 +226,15 @@ class Network:
                 link.to_node.write(link.late)
                 await link.task
 
+    def mute_all(self):
+        """The connections stay open, and nothing more comes from their nodes."""
+
+        async def mute():
+            for link in self.links:
+                link.to_node.transport.pause_reading()
+
+        self.run(mute())
+
     def cut_all(self):
         async def cut():
             return [link.task.cancel() for link in self.links]

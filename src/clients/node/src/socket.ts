@@ -132,7 +132,13 @@ export class ResumableSocket extends Duplex {
     tcp.on("error", (error: NodeJS.ErrnoException) => fail(error.message || String(error.code)));
     tcp.on("close", () => fail("the node has closed the connection"));
     tcp.on("timeout", () => {
-      if (this.#phase === "idle" || this.#phase === "gathering") return;
+      if (this.#phase === "idle" && tcp.writable) {
+        // Otherwise a subscriber would never miss a node that hangs.
+        this.#phase = "stepping";
+        tcp.write(message(["STEP"], EMPTY));
+        return;
+      }
+      if (this.#phase === "gathering") return;
       // If the application has blocked the event loop, timers run before the waiting replies are read.
       const moved = tcp.bytesRead + tcp.bytesWritten;
       setImmediate(() => moved === tcp.bytesRead + tcp.bytesWritten && fail(`silent for ${SILENCE_MS} ms`));

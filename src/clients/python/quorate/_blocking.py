@@ -92,16 +92,16 @@ class Socket:
             tcp.close()
 
     def _advance(self, timeout: float | None) -> bool:
-        """Takes the node's next bytes or its failure. Returns whether there was either."""
+        """Takes the node's next bytes or its failure. Returns false if nothing has happened."""
         try:
             data = self._read(self._tcp or self._dial(), timeout)
             with self._writing:
                 if data:
                     self._moved_at = time.monotonic()
                     self._send(self.session.receive(data))
-                elif self.session.is_open and time.monotonic() - self._moved_at >= SILENCE_SECONDS:
-                    raise TimeoutError(f"silent for {SILENCE_SECONDS:g} s")
-            return bool(data)
+                elif time.monotonic() - self._moved_at >= SILENCE_SECONDS:
+                    self._send(self.session.after_silence())
+            return bool(data) or self.session.is_resuming
         except OSError as error:
             with self._writing:
                 self._drop()

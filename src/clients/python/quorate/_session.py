@@ -62,7 +62,7 @@ class Session:
         self.address = cluster.worked_last or cluster.given[0]
         self.queued = bytearray()
         self.is_open = True  # a step, or the way to the first one
-        self.is_resuming = True  # no step has ended at this address yet
+        self.is_resuming = True  # no step has ended at this address yet, or since a silence
         self.failures = 0  # since the last DONE
         self.is_overdue = False
         self.error: redis.RedisError | None = None  # set when the session is over
@@ -108,6 +108,13 @@ class Session:
                 break
             del buffer[:end]
         return output
+
+    def after_silence(self) -> bytes:
+        """Raises `OSError` if the node owes an answer. Otherwise asks for one, since subscribers and caches would never miss the node."""
+        if self.is_open:
+            raise TimeoutError(f"silent for {SILENCE_SECONDS:g} s")
+        self.is_resuming = True
+        return self._open_step()
 
     def fail(self, cause: object) -> None:
         """Chooses the next address, or gives up."""

@@ -137,12 +137,15 @@ class _Stream(asyncio.ReadTransport):
 
     def _check_silence(self) -> None:
         self._timer = None
-        if not self.tcp or not self.session.is_open:
+        if not self.tcp:
             return
-        if (unsent := self.tcp.get_write_buffer_size()) < self._unsent:
+        if (unsent := self.tcp.get_write_buffer_size()) < self._unsent or self._is_paused:
             self._unsent, self._moved_at = unsent, self._loop.time()
         if self._loop.time() - self._moved_at >= SILENCE_SECONDS:
-            return self.fail(f"silent for {SILENCE_SECONDS:g} s")
+            try:
+                return self._proceed(self.session.after_silence())
+            except OSError as error:
+                return self.fail(error)
         self._timer = self._loop.call_at(self._moved_at + SILENCE_SECONDS, self._check_silence)
 
 

@@ -103,11 +103,15 @@ final class Link {
         return frame;
     }
 
+    boolean isSilent() {
+        return System.nanoTime() - movedAt > SILENCE_MILLIS * 1_000_000L;
+    }
+
     void requireProgress() throws IOException {
         if (writeFailure != null) {
             throw writeFailure;
         }
-        if (System.nanoTime() - movedAt > SILENCE_MILLIS * 1_000_000L) {
+        if (isSilent()) {
             throw new IOException("the node was silent for " + SILENCE_MILLIS + " ms");
         }
     }

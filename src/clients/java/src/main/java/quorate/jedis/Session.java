@@ -25,6 +25,7 @@ final class Session {
     private HostAndPort address;
     private int failures;
     private long failedAt;
+    private boolean probing;
 
     // Changed under the lock. `pending` is the protocol's `sent`, followed by its `queued`.
     private final Bytes pending = new Bytes();
@@ -60,7 +61,7 @@ final class Session {
         long idleSince = System.nanoTime();
         while (inbox.size() == 0) {
             requireAlive();
-            boolean busy = open;
+            boolean busy = isBusy();
             if (!busy && timeoutMillis > 0 && System.nanoTime() - idleSince > timeoutMillis * 1_000_000L) {
                 throw new SocketTimeoutException("Read timed out");
             }
@@ -74,11 +75,15 @@ final class Session {
         return count;
     }
 
+    private synchronized boolean isBusy() {
+        return open && (!probing || pending.size() > 0);
+    }
+
     /** The client-side cache looks for invalidations with this. */
     int available() throws IOException {
         for (boolean moved = true; moved && inbox.size() == 0;) {
             requireAlive();
-            moved = advance(failures > 0);
+            moved = advance(failures > 0 || probing);
         }
         return inbox.size();
     }
@@ -101,7 +106,7 @@ final class Session {
             var frame = link.poll(wait);
             if (frame == null) {
                 requireProgress();
-                return wait;
+                return wait || probing;
             }
             apply(frame);
         } catch (IOException e) {
@@ -116,6 +121,10 @@ final class Session {
     private synchronized void requireProgress() throws IOException {
         if (open) {
             link.requireProgress();
+        } else if (link.isSilent()) {
+            // Otherwise a subscriber or a cache would never miss its node.
+            probing = true;
+            openStep(sent);
         }
     }
 
@@ -183,6 +192,7 @@ final class Session {
             cluster.prefer(address);
         }
         failures = 0;
+        probing = false;
         open = false;
         if (frame.more()) {
             openStep(sent);
