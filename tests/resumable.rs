@@ -294,6 +294,13 @@ fn slots_move_between_copies(nodes: &Nodes) {
     let [stays, moves] = ["stays", "moves"].map(|name| nodes.key_per_shard(name).remove(0));
     check(&client.run(&format!("RPUSH {stays} x y")), "2");
     client.lose(&format!("BLPOP {moves} {stays} 0"));
+    let mut strict = Connection::open(nodes);
+    check(&strict.run(&format!("RPUSH {{{stays}}} z")), "1");
+    check(
+        &strict.run(&format!("MULTI STRICT; RPOPLPUSH {{{stays}}} {{{moves}}}")),
+        "OK; QUEUED",
+    );
+    strict.lose("EXEC");
     let slot = slot_of(moves.as_bytes());
     check(
         &run(nodes, &format!("QUORATE SHARDS MOVE 0 1 {slot}-{slot}")),
@@ -308,6 +315,7 @@ fn slots_move_between_copies(nodes: &Nodes) {
             .then_some(())
     });
     check(&client.fail_over(), &format!("[{stays}, x]"));
+    check(&strict.fail_over(), "[z]");
 }
 
 fn no_write_follows_a_failure(nodes: &Nodes) {

@@ -43,7 +43,8 @@ impl Situation for LiveSituation {
 
     fn plan(&self, request: &Execution) -> Option<Plan> {
         // The record of a plan has another form than that of a computed job, and slots may move between two copies.
-        if request.is_step && !Plan::survives_moves(&request.commands) {
+        let is_numbered_exec = || request.exec && request.id.is_some() && self.rules() >= Rules::SEGMENTS;
+        if (request.is_step || is_numbered_exec()) && !Plan::survives_moves(&request.commands) {
             return None;
         }
         let mut plan = self.planner.plan_for(&request.commands, &request.conditions)?;
