@@ -9,7 +9,7 @@ from benches.harness.beside import Client
 from benches.harness.cluster import SHARDS_COMMON, Cluster, free_ports
 from benches.harness.peers import wait_until
 
-DOWN_AFTER_MS = 1000
+DOWN_AFTER_MS = 3000  # at 1 s, their interval of pings, Sentinels also depose healthy primaries, which loses many writes
 
 
 class Quorate:
@@ -37,7 +37,7 @@ class Redis:
         self.ports, self.sentinels = ports[:3], ports[3:]
         self.processes = [self.server(port, ports[0]) for port in self.ports]
         wait_until("the replicas have the data", lambda: self.is_replicated(ports[0]))
-        settings = [f"monitor mymaster 127.0.0.1 {ports[0]} 2", f"down-after-milliseconds mymaster {DOWN_AFTER_MS}", "failover-timeout mymaster 3000"]
+        settings = [f"monitor mymaster 127.0.0.1 {ports[0]} 2", f"down-after-milliseconds mymaster {DOWN_AFTER_MS}", "failover-timeout mymaster 6000"]
         for port in self.sentinels:
             self.launched(port, [f"sentinel {setting}" for setting in settings], "--sentinel")
         wait_until("the Sentinels know all servers", lambda: all(b"slaves=2,sentinels=3" in self.info(port) for port in self.sentinels))
