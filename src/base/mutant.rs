@@ -283,6 +283,14 @@ mutants! {
     OpenNodesNeverDoubt "open-nodes-never-doubt" "P18" Growing;
     /// A node sets its damaged files aside although too few of its peers are there to refill it.
     RepairWithoutPeers "repair-without-peers" "P2" Growing;
+    /// The second node of a cluster takes the only replicas of half of the groups.
+    SecondNodeTakesHalf "second-node-takes-half" "P23" Orchestrated;
+    /// An empty node that takes the id of a member counts as having that member's data.
+    TakenPlaceNotRefilled "taken-place-not-refilled" "P23" Orchestrated;
+    /// A new node is caught up although the node that it replaces still has replicas.
+    NewNodeReadyAtOnce "new-node-ready-at-once" "P23" Orchestrated;
+    /// An emptied first node keeps its new cluster when the nodes with the data return.
+    ClaimIgnored "claim-ignored" "P23" Orchestrated;
     /// A node that has lost its disk follows a leader of any term.
     EmptiedNodeTakesAnyTerm "emptied-node-takes-any-term" "P2" Emptied;
     /// A node that has lost its disk takes the highest term of a majority, although a candidate may still count on its vote.

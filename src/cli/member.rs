@@ -1,15 +1,16 @@
 //! Finds out which node `quorate server` runs: one of a cluster's config file, or one with a file of its own. The latter joins its cluster
 //! first.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use quorate::cluster::{JoinError, Joined, join};
+use quorate::cluster::{JoinError, join, look_for_cluster};
 use quorate::config::{Config, NodeFile};
 use quorate::gateway::Security;
-use quorate::host::{Network, Tcp};
-use quorate::storage::open_store;
+use quorate::host::Tcp;
+use quorate::storage::{Store, open_store};
 
 use super::source::{Found, Role};
 use super::{out, run};
@@ -36,6 +37,21 @@ pub fn enroll(found: Found, zone: Option<String>) -> Result<Member, ExitCode> {
         && let Some(zone) = zone
     {
         section.announce_zone(zone);
+    }
+    if let Some(dir) = found.data_dir.as_deref().filter(|_| !found.seeds.is_empty()) {
+        let security = Security::load(&config.tls, &config.peers, node).map_err(wrong)?;
+        let (network, me) = (
+            security.between_nodes(Arc::new(Tcp), 0),
+            config.node(node).map_err(wrong)?,
+        );
+        run::make_parent(dir);
+        match with_store(dir, async |store| {
+            look_for_cluster(store, network.as_ref(), &config, me, &found.seeds).await
+        }) {
+            // The start repairs the directory, or says what is wrong with it.
+            Err(JoinError::Storage(e)) if e.kind() == ErrorKind::InvalidData => {}
+            result => result.map_err(failed)?,
+        }
     }
     Ok(Member {
         config,
@@ -66,7 +82,9 @@ fn by_itself(
     // The cluster has yet to choose its id.
     let security = Security::load(&file.tls, &file.peers, 0).map_err(wrong)?;
     let network = security.between_nodes(Arc::new(Tcp), 0);
-    match enter(&file, network.as_ref()) {
+    match with_store(&file.data_dir, async |store| {
+        join(store, network.as_ref(), &file, &file.join).await
+    }) {
         Ok(joined) => {
             let config = joined.config(&file);
             config.check_changes(Path::new(name)).map_err(wrong)?;
@@ -77,18 +95,20 @@ fn by_itself(
             })
         }
         Err(error @ JoinError::NoSeed) => Err(wrong(error)),
-        Err(error) => {
-            out::error(error);
-            Err(ExitCode::FAILURE)
-        }
+        Err(error) => Err(failed(error)),
     }
 }
 
-/// Joins the cluster, or comes back to it. The data directory is closed again when this returns.
-fn enter(file: &NodeFile, network: &dyn Network) -> Result<Joined, JoinError> {
-    let store = open_store(&file.data_dir)?;
+fn failed(error: JoinError) -> ExitCode {
+    out::error(error);
+    ExitCode::FAILURE
+}
+
+/// The data directory is closed again when this returns.
+fn with_store<T>(dir: &Path, work: impl AsyncFnOnce(&Store) -> Result<T, JoinError>) -> Result<T, JoinError> {
+    let store = open_store(dir)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(join(&store, network, file, &file.join))
+    runtime.block_on(work(&store))
 }

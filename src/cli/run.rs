@@ -74,7 +74,7 @@ pub fn make_parent(dir: &Path) {
 }
 
 pub fn server(options: &super::ServerOptions) -> ExitCode {
-    let found = match options.source.find() {
+    let found = match options.source.find_for_server(!options.check) {
         Ok(found) => found,
         Err(why) => return member::wrong(why),
     };

@@ -2,7 +2,8 @@
 //! `health` and `recover` share these options.
 
 use std::fmt::Write;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -43,7 +44,8 @@ pub struct Source {
     bootstrap: Vec<String>,
     /// Peer addresses of running nodes (seeds) to join through, separated by commas. One is enough.
     ///
-    /// Overrides `join` in a node's own config file. A node that has such a file needs neither once it has joined.
+    /// Overrides `join` in a node's own config file. A node that has such a file needs neither once it has joined. Beside
+    /// --bootstrap, an empty node asks these for its cluster before it creates a new one.
     #[arg(
         long,
         env = "QUORATE_JOIN",
@@ -53,7 +55,7 @@ pub struct Source {
     join: Vec<String>,
     /// Without a config file: the IP address to listen at.
     ///
-    /// Default: 127.0.0.1, or 0.0.0.0 if --bootstrap, --join or `announce_peer` has an address of the network.
+    /// Default: 127.0.0.1, or 0.0.0.0 if --bootstrap, --join or `announce_peer` has an address of the network; ::1 or :: if that is IPv6.
     #[arg(long, env = "QUORATE_BIND", value_name = "IP")]
     bind: Option<IpAddr>,
     /// Without a config file: the port for Redis clients. The peer port is this + 100, the admin port + 200.
@@ -72,6 +74,9 @@ pub struct Source {
     /// peers and archive begin with its name: `tls_key`. Give passwords by variable, because other users of the machine see flags.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
+    /// Whether host names are looked up, to choose between IPv4 and IPv6.
+    #[arg(skip)]
+    resolves: bool,
 }
 
 /// The settings of the node on this machine.
@@ -82,6 +87,8 @@ pub struct Found {
     pub file: String,
     /// Its data directory, if an option sets it or there is no file.
     pub data_dir: Option<PathBuf>,
+    /// Where a node of --bootstrap looks for its cluster.
+    pub seeds: Vec<String>,
     /// What was given, and has no effect.
     pub warnings: Vec<String>,
 }
@@ -104,6 +111,15 @@ impl Source {
             self.config.as_deref().or(default),
             &Variables::new(std::env::vars_os()),
         )
+    }
+
+    /// As [`Source::find`], for `quorate server`. `listens`: it doesn't just check.
+    pub fn find_for_server(&self, listens: bool) -> Result<Found, String> {
+        Source {
+            resolves: listens,
+            ..self.clone()
+        }
+        .find()
     }
 
     /// As [`Source::find`], for commands that start no node. They take `--node` for a node that has joined, too.
@@ -154,13 +170,22 @@ impl Source {
             data_dir.get_or_insert(DEFAULT_DIR.into());
             ConfigFile::load_with(Base::Text(&text), node, &overrides)
         };
-        let role = role(loaded.map_err(|e| e.to_string())?, &file, node, seeds)?;
+        let joins = if bootstrap.is_empty() {
+            seeds.clone()
+        } else {
+            Vec::new()
+        };
+        let mut role = role(loaded.map_err(|e| e.to_string())?, &file, node, joins)?;
+        if let (Role::Joins(own), [_, ..]) = (&mut role, &bootstrap[..]) {
+            own.changes.complete();
+        }
         warnings.extend(variables.empty_secrets());
         warnings.extend(role.in_vain(&overrides, variables));
         Ok(Found {
             role,
             file,
             data_dir,
+            seeds,
             warnings,
         })
     }
@@ -172,12 +197,9 @@ impl Source {
         seeds: &[String],
         overrides: &[Override],
     ) -> Result<(String, Option<u64>), String> {
-        let count = bootstrap.len().max(1);
+        let (count, only_joins) = (bootstrap.len().max(1), bootstrap.is_empty() && !seeds.is_empty());
         let position = match self.node {
-            _ if !bootstrap.is_empty() && !seeds.is_empty() => {
-                return Err("give either --bootstrap for a new cluster, or --join for a running one".into());
-            }
-            Some(_) if !seeds.is_empty() => {
+            Some(_) if only_joins => {
                 return Err("--node: leave it out. The cluster gives an id to a node that joins".into());
             }
             None if count == 1 => 1,
@@ -195,15 +217,20 @@ impl Source {
             }
         };
         let own = bootstrap.get(position as usize - 1);
-        let section = self.own_section(own, &[bootstrap, seeds].concat(), overrides)?;
-        if !seeds.is_empty() || position > count as u64 {
-            let seeds = if seeds.is_empty() { bootstrap } else { seeds };
+        let peers = [bootstrap, seeds].concat();
+        let section = self.own_section(own, &peers, overrides)?;
+        let cluster = if only_joins {
+            ""
+        } else {
+            "[cluster]\nreads = \"local\"\n"
+        };
+        if only_joins || position > count as u64 {
             return Ok((
-                format!("[node]\njoin = {seeds:?}\ndata_dir = {DEFAULT_DIR:?}\n{section}"),
+                format!("{cluster}[node]\njoin = {peers:?}\ndata_dir = {DEFAULT_DIR:?}\n{section}"),
                 None,
             ));
         }
-        let mut text = String::from("[cluster]\nname = \"quorate\"\nreads = \"local\"\n");
+        let mut text = format!("{cluster}name = \"quorate\"\n");
         if count < 3 {
             text += "replication = 1\n";
         }
@@ -243,10 +270,17 @@ impl Source {
         let local = own
             .and_then(|own| own.parse().ok())
             .map(|own: SocketAddr| own.ip());
-        let ip = self.bind.unwrap_or(if is_local {
-            local.unwrap_or(Ipv4Addr::LOCALHOST.into())
-        } else {
-            Ipv4Addr::UNSPECIFIED.into()
+        let ip = self.bind.unwrap_or_else(|| {
+            let mine = given("announce_peer").into_iter().chain(own.map(String::as_str));
+            let all = mine.chain(peers.iter().map(String::as_str));
+            let mut known = all.filter(|one| self.resolves && !is_local || one.parse::<SocketAddr>().is_ok());
+            let first = known.find_map(|one| one.to_socket_addrs().ok());
+            match (is_local, first.is_some_and(|mut ips| ips.all(|ip| ip.is_ipv6()))) {
+                (true, false) => local.unwrap_or(Ipv4Addr::LOCALHOST.into()),
+                (true, true) => Ipv6Addr::LOCALHOST.into(),
+                (false, false) => Ipv4Addr::UNSPECIFIED.into(),
+                (false, true) => Ipv6Addr::UNSPECIFIED.into(),
+            }
         });
         let host = if ip.is_ipv6() {
             format!("[{ip}]")
@@ -391,6 +425,13 @@ mod tests {
             ("", "", "127.0.0.1:7001 127.0.0.1:7101 1"),
             ("--base-port 6379 --bind ::1", "", "[::1]:6379 [::1]:6479 1"),
             ("", "PEER=127.0.0.1:9 CLIENT=0.0.0.0:8", "0.0.0.0:8 127.0.0.1:9 1"),
+            ("--bootstrap [fd00::1]:7101", "", "[::]:7001 [fd00::1]:7101 1"),
+            (
+                "--join [::1]:7102",
+                "",
+                "[::1]:7001 [::1]:7101 0 [\"[::1]:7102\"]",
+            ),
+            ("--bootstrap a:7101 --join b:7101", "", "0.0.0.0:7001 a:7101 1"),
             ("", "ANNOUNCE_PEER=a:1", "0.0.0.0:7001 a:1 1"),
             ("--bind 0.0.0.0", "", &format!("0.0.0.0:7001 {host}:7101 1")),
             (&format!("{three} --node 2"), "", "0.0.0.0:6379 b:6479 2"),
@@ -431,6 +472,25 @@ mod tests {
     }
 
     #[test]
+    fn a_node_beyond_the_list_has_the_settings_that_its_variables_would_give_to_the_first() {
+        let role = |node: u64, given| {
+            find(&format!("--bootstrap 127.0.0.1:8101 --node {node}"), given)
+                .expect("valid")
+                .role
+        };
+        let (old, new) = (
+            "SHARDS=2 MAXMEMORY=20mb DATABASES=3 READS=index TXN_MS=2222",
+            "SHARDS=2 LEADERS=spread",
+        );
+        let (Role::Bootstrap(old, _), Role::Bootstrap(first, _), Role::Joins(second)) =
+            (role(1, old), role(1, new), role(2, new))
+        else {
+            panic!("the roles are wrong");
+        };
+        assert_eq!(second.changes.apply(&old.shared()), first.shared());
+    }
+
+    #[test]
     fn the_directory_is_found_with_the_options_that_release_0_1_took() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let own = dir.path().join("node.toml");
@@ -462,7 +522,6 @@ mod tests {
             ),
             ("--bootstrap a", "--bootstrap: \"a\" is not an address"),
             ("--bootstrap a:1", "a:1: the peer port must be"),
-            ("--bootstrap a:7101 --join b:7101", "give either"),
             ("--join a:7101 --node 2", "--node: leave it out"),
             ("--node 2", "--node needs a list"),
             (

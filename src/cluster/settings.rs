@@ -2,7 +2,7 @@
 //!
 //! 1. what the cluster has stored, by `CONFIG SET` (`machine/settings.rs`; `services/settings.rs` keeps this node up to date)
 //! 2. what was set only in memory: by `DEBUG`, or by `CONFIG SET` before an upgrade from a release that stored nothing is final
-//! 3. the config file
+//! 3. the config file, or what the node inherits in its place
 //! 4. Redis's default
 
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ impl Settings {
             applying: Arc::default(),
             changing: Arc::default(),
         };
-        settings.change(|sources| sources.file = file);
+        settings.set_file(file);
         settings
     }
 
@@ -88,6 +88,10 @@ impl Settings {
             self.values[setting as usize].store(value, Ordering::Relaxed);
         }
         result
+    }
+
+    pub(crate) fn set_file(&self, file: BTreeMap<Setting, SettingValue>) {
+        self.change(|sources| sources.file = file);
     }
 
     /// Changes settings in this node's memory only.

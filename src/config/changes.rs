@@ -24,14 +24,31 @@ pub(super) type Keys = BTreeMap<String, Value>;
 /// Keys that a node would otherwise take from its cluster, each with its section and value. With them, settings can still be changed when
 /// no node has the cluster's config file any more.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Changes(Vec<(&'static str, String, Value)>);
+pub struct Changes {
+    keys: Vec<(&'static str, String, Value)>,
+    is_complete: bool,
+}
 
 impl Changes {
     pub(super) fn new(sections: [(&'static str, Keys); 5]) -> Changes {
         let keys = |(section, keys): (&'static str, Keys)| {
             keys.into_iter().map(move |(key, value)| (section, key, value))
         };
-        Changes(sections.into_iter().flat_map(keys).collect())
+        Changes {
+            keys: sections.into_iter().flat_map(keys).collect(),
+            is_complete: false,
+        }
+    }
+
+    /// Gives all other keys their defaults instead of the cluster's values. For a node that is configured like the cluster's first ones.
+    pub fn complete(&mut self) {
+        self.is_complete = true;
+    }
+
+    /// Whether the node takes other keys from its cluster.
+    #[must_use]
+    pub fn inherits(&self) -> bool {
+        !self.is_complete
     }
 
     /// Checks each key by itself. Only a node that knows the cluster's other settings can tell whether it fits them: see
@@ -40,7 +57,7 @@ impl Changes {
     /// # Errors
     /// The first key that is unknown, can't be changed, or has a value of another type.
     pub(super) fn check(&self) -> Result<(), Wrong> {
-        for (section, key, value) in &self.0 {
+        for (section, key, value) in &self.keys {
             let name = format!("{section}.{key}");
             if *section == "cluster" && !OF_CLUSTER.contains(&key.as_str()) {
                 let reason = format!("a node's own file can only have {} here", OF_CLUSTER.join(", "));
@@ -60,12 +77,15 @@ impl Changes {
     /// The cluster's settings with these changes.
     #[must_use]
     pub fn apply(&self, settings: &SharedSettings) -> SharedSettings {
-        self.0
-            .iter()
-            .fold(settings.clone(), |all, (section, key, value)| {
+        // Can't fail: the defaults are valid.
+        let base = self.is_complete.then(|| settings.only_permanent().ok()).flatten();
+        self.keys.iter().fold(
+            base.unwrap_or_else(|| settings.clone()),
+            |all, (section, key, value)| {
                 // Can't fail: the key was checked when the file was read.
                 all.with(section, key, value).unwrap_or(all)
-            })
+            },
+        )
     }
 }
 

@@ -96,7 +96,7 @@ pub struct ClusterSection {
     pub coordinators: u16,
     #[serde(default = "default_replication")]
     pub replication: usize,
-    /// Whether a cluster that began with fewer than three nodes goes to three replicas when its third node joins.
+    /// Whether a cluster that began with fewer than three nodes gives its second and third node a replica of all keys when they join.
     #[serde(default = "default_grow_replicas")]
     pub grow_replicas: bool,
     #[serde(default = "default_virtual_nodes")]

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::changes::OF_CLUSTER;
 use super::{
-    AccessSection, ArchiveSection, ClusterSection, Config, LimitsSection, NodeSection, PeersSection,
+    AccessSection, ArchiveSection, Changes, ClusterSection, Config, LimitsSection, NodeSection, PeersSection,
     SettingsSection, Timeouts, TlsSection,
 };
 use quorate_base::NodeId;
@@ -38,6 +39,7 @@ struct Sections {
 pub(super) struct Joined {
     pub founders: Vec<NodeId>,
     pub placement: Placement,
+    pub changes: Changes,
 }
 
 impl From<SharedSettings> for String {
@@ -81,6 +83,29 @@ impl SharedSettings {
         serde_json::from_str(text).map(SharedSettings)
     }
 
+    /// These settings with the defaults of all keys that a node's own config can have.
+    pub(super) fn only_permanent(&self) -> serde_json::Result<SharedSettings> {
+        let mut cluster = serde_json::to_value(&self.0.cluster)?;
+        if let Some(keys) = cluster.as_object_mut() {
+            keys.retain(|key, _| !OF_CLUSTER.contains(&key.as_str()));
+        }
+        Ok(SharedSettings(Sections {
+            cluster: serde_json::from_value(cluster)?,
+            founders: self.0.founders.clone(),
+            ..SharedSettings::defaults()?.0
+        }))
+    }
+
+    /// The node that has created the cluster, if it did so alone.
+    #[must_use]
+    pub fn only_founder(&self) -> Option<NodeId> {
+        self.0
+            .founders
+            .first()
+            .copied()
+            .filter(|_| self.0.founders.len() == 1)
+    }
+
     /// These settings with another value of a key.
     ///
     /// # Errors
@@ -113,12 +138,40 @@ impl SharedSettings {
             tls: TlsSection::default(),
             peers: PeersSection::default(),
             nodes,
-            joined: Some(Box::new(Joined { founders, placement })),
+            joined: Some(Box::new(Joined {
+                founders,
+                placement,
+                changes: Changes::default(),
+            })),
         }
     }
 }
 
+impl Changes {
+    /// As [`SharedSettings::config`], with these changes.
+    #[must_use]
+    pub fn config(
+        &self,
+        settings: &SharedSettings,
+        nodes: Vec<NodeSection>,
+        placement: Placement,
+        data_dir: PathBuf,
+    ) -> Config {
+        let mut config = self.apply(settings).config(nodes, placement, data_dir);
+        if let Some(joined) = &mut config.joined {
+            joined.changes.clone_from(self);
+        }
+        config
+    }
+}
+
 impl Config {
+    /// What this node sets itself, if it inherits the rest.
+    #[must_use]
+    pub fn own_changes(&self) -> Option<&Changes> {
+        Some(&self.joined.as_ref()?.changes).filter(|changes| changes.inherits())
+    }
+
     /// The settings that this node shares with all others of its cluster.
     #[must_use]
     pub fn shared(&self) -> SharedSettings {

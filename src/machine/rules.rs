@@ -106,6 +106,10 @@ impl Rules {
     pub(crate) const LARGE_REPLIES_STOP: Rules = Rules::RELEASE_0_3;
     /// A range of names in a sorted set with different scores depends only on the members. Of the same release as [`Rules::RELEASE_0_3`].
     pub(crate) const NAMES_BY_RANK: Rules = Rules::RELEASE_0_3;
+    /// Two nodes may have two replicas. Of the same release as [`Rules::RELEASE_0_3`].
+    pub const PAIRS: Rules = Rules::RELEASE_0_3;
+    /// [`MapChange::Emptied`]. Of the same release as [`Rules::RELEASE_0_3`].
+    pub const NEW_NONCES: Rules = Rules::RELEASE_0_3;
     /// [`Condition::Segments`]. Of the same release as [`Rules::RELEASE_0_3`].
     pub const SEGMENTS: Rules = Rules::RELEASE_0_3;
     /// [`Condition::Unrecorded`]. Of the same release as [`Rules::RELEASE_0_3`].
@@ -180,6 +184,7 @@ impl Request {
             Body::Feeds(_) => return Rules::FEEDS,
             Body::StageBatch(..) => return Rules::NUMBERED_BATCHES,
             Body::Map(change) if matches!(**change, MapChange::Replicas(_)) => return Rules::REPLICAS,
+            Body::Map(change) if matches!(**change, MapChange::Emptied(..)) => return Rules::NEW_NONCES,
             Body::Map(_) | Body::Users(_) if self.id.is_some() => return Rules::NUMBERED_CHANGES,
             _ => return Rules::FIRST,
         };

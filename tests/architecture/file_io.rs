@@ -16,6 +16,7 @@ const WAITS: &str = "fs:: File:: OpenOptions:: tempfile:: read_to_string( .is_fi
     journal.read( journal.space() disk.space() .keep_start_reserve( .keep_state( snapshots.create( snapshots.tidy( claim.read( claim.verify( \
     snapshot::write( thaw( Gates::open gates.take( .write_note( .renew() file::load file::save Configured::read Security::load \
     last_map(store last_map(& last_users( last_settings( keep_map( keep_users( keep_settings( known_nonce( Pending::load Pending::clear \
+    last_phase( keep_phase( last_seeds( keep_seeds( keep_inherited( .settle_in( open_or_begin_anew( \
     check_records( check_watermark( open_snapshots( read_directory( intact_store(";
 
 /// Files in `src/`, with their functions that may wait, or `*` for all.
@@ -26,7 +27,7 @@ const MAY_WAIT: &[(&str, &str)] = &[
     ("cluster/start/env.rs", "real"),
     (
         "cluster/start/opened.rs",
-        "open_snapshots check_records check_watermark read_directory",
+        "open_or_begin_anew open_snapshots check_records check_watermark read_directory",
     ),
     ("gateway/access/configured.rs", "read"),
     ("gateway/access/file.rs", "load save"),
@@ -39,7 +40,7 @@ const MAY_WAIT: &[(&str, &str)] = &[
     ("host/memory.rs", "*"),
     ("host/net.rs", "backlog"),
     // They run before the node serves anybody.
-    ("cluster/joining/newcomer.rs", "join_within"),
+    ("cluster/joining/newcomer.rs", "join_within look_for_cluster"),
     ("cluster/start/salvage.rs", "*"),
     ("gateway/server/node.rs", "listen run"),
     // It writes only when the node ends.

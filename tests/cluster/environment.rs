@@ -91,6 +91,27 @@ impl Node {
         assert!(child.wait().expect("it ends").success());
     }
 
+    fn empty(&mut self) {
+        self.kill();
+        fs::remove_dir_all(self.dir.path().join("quorate-node")).expect("it has data");
+    }
+
+    fn ends_with(&mut self, advice: &str) {
+        let child = self.child.as_mut().expect("it was started");
+        let status = eventually("the node ends", READY, || {
+            child.try_wait().expect("it is our child")
+        });
+        assert!(
+            !status.success() && self.said().contains(advice),
+            "{}",
+            self.said()
+        );
+    }
+
+    fn get(&self, key: &str) -> Option<String> {
+        call(&mut self.client(), &format!("GET {key}")).text()
+    }
+
     fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             // Both fail if the process has already ended.
@@ -265,8 +286,7 @@ fn one_node_grows_to_five_replicas_and_back_while_a_client_sees_no_error() {
         assert!(format!("{refused:?}").contains(why), "{refused:?}");
     }
     // The first node's variables name no other, but it must not begin a new cluster on an empty disk.
-    nodes[0].kill();
-    fs::remove_dir_all(nodes[0].dir.path().join("quorate-node")).expect("it has data");
+    nodes[0].empty();
     nodes[0].start();
     let mut client = nodes[0].client();
     let balances =
@@ -310,4 +330,87 @@ fn the_nodes_of_a_cluster_that_has_grown_survive_damage_to_their_stores() {
         assert_eq!(call(&mut node.client(), "EXISTS a b c d e"), Reply::Int(5));
         assert!(node.said().contains("rebuilt from its copy") && data.join("damaged/store").is_dir());
     }
+}
+
+/// A node with keys on all shards, and others that have joined it.
+fn grown<const N: usize>() -> [Node; N] {
+    let mut nodes = [(); N].map(|()| Node::new());
+    nodes[0].set("MAXMEMORY", "64mb");
+    nodes[0].start();
+    ok(&mut nodes[0].client(), "MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1");
+    let seed = nodes[0].peer();
+    for node in &mut nodes[1..] {
+        node.set("JOIN", &seed);
+        node.start();
+        node.client();
+    }
+    nodes
+}
+
+#[test]
+fn a_first_node_that_has_taken_writes_in_a_new_cluster_keeps_them_and_gives_way() {
+    let [mut first, mut second, mut third] = grown();
+    second.kill();
+    third.kill();
+    first.empty();
+    first.start();
+    ok(&mut first.client(), "SET stray 1");
+    second.start();
+    third.start();
+    assert_eq!(second.get("a").as_deref(), Some("1"));
+    first.ends_with("move the data directory away");
+    first.start();
+    first.ends_with("move the data directory away");
+
+    let mut elsewhere = Node::new();
+    fs::rename(
+        first.dir.path().join("quorate-node"),
+        elsewhere.dir.path().join("quorate-node"),
+    )
+    .expect("it has data");
+    elsewhere.start();
+    assert_eq!(elsewhere.get("stray").as_deref(), Some("1"));
+
+    // At a new address nobody calls it, so it depends on its seed.
+    let mut moved = Node::new();
+    moved.set("BOOTSTRAP", &moved.peer());
+    moved.set("JOIN", &third.peer());
+    moved.start();
+    assert_eq!(moved.get("a").as_deref(), Some("1"));
+}
+
+#[test]
+fn each_of_two_nodes_has_all_keys() {
+    let [mut first, mut second] = grown();
+    let has_all = |node: &Node| assert_eq!(call(&mut node.client(), "EXISTS a b c d e f g h"), Reply::Int(8));
+    second.empty();
+    first.kill();
+    assert!(
+        first
+            .quorate(&["recover", "--lost", "2"])
+            .status()
+            .expect("quorate can be run")
+            .success()
+    );
+    first.start();
+    has_all(&first);
+    second.start();
+    ok(&mut second.client(), "QUORATE REMOVE 1");
+    first.ends_with("was removed");
+    has_all(&second);
+}
+
+#[test]
+fn a_joined_node_drops_a_setting_that_is_removed_after_its_start() {
+    let [mut first, second] = grown();
+    let has = |limit: &str| {
+        call(&mut second.client(), "INFO memory")
+            .text()
+            .is_some_and(|info| info.contains(limit))
+    };
+    assert!(has("maxmemory:67108864"));
+    first.kill();
+    first.set("MAXMEMORY", "");
+    first.start();
+    eventually("the limit is gone", READY, || has("maxmemory:0").then_some(()));
 }

@@ -83,6 +83,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Members => &OF_MEMBERS,
         Hunt::Emptied => &OF_EMPTIED,
         Hunt::Growing => &crate::OF_GROWTH,
+        Hunt::Orchestrated => &crate::OF_ORCHESTRATORS,
         Hunt::Moves => &OF_SHARDS,
         Hunt::Homes => &OF_SCRIPTS,
         Hunt::Pipelines => &crate::OF_PIPELINES,
@@ -140,6 +141,7 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
                 | Hunt::Homes
                 | Hunt::Leases
                 | Hunt::Growing
+                | Hunt::Orchestrated
                 | Hunt::Swarm
                 | Hunt::Busy
                 | Hunt::Abandoned

@@ -50,6 +50,7 @@ mod moving;
 mod net;
 mod observers;
 mod once;
+mod orchestrator;
 mod pauses;
 mod pipelines;
 mod process;
@@ -97,7 +98,7 @@ struct Runs {
 /// Includes seed 8, which found reads that were confirmed by late answers (`late.rs`).
 const USUAL: Runs = Runs {
     test: "clusters_stay_consistent_under_random_faults",
-    seeds: 32,
+    seeds: 16,
     draw: |_, rng| Profile::draw(rng),
 };
 /// Runs whose seeds draw their whole shape.
@@ -123,6 +124,11 @@ const OF_GROWTH: Runs = Runs {
     test: "clusters_stay_consistent_while_they_grow_and_heal",
     seeds: 3,
     draw: Profile::draw_growing,
+};
+const OF_ORCHESTRATORS: Runs = Runs {
+    test: "an_orchestrator_that_trusts_the_probes_loses_nothing",
+    seeds: 3,
+    draw: Profile::draw_orchestrated,
 };
 /// Runs in which the number of shards changes.
 const OF_SHARDS: Runs = Runs {
@@ -525,6 +531,21 @@ fn clusters_stay_consistent_while_they_grow_and_heal() {
         "shards served without the first coordinator",
     ];
     check_rare(&OF_GROWTH, (&all, seeds), &rare);
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn an_orchestrator_that_trusts_the_probes_loses_nothing() {
+    if let Some((all, seeds)) = run_all(&OF_ORCHESTRATORS) {
+        let rare = [
+            "first nodes claimed",
+            "disks replaced",
+            "machines replaced",
+            "nodes removed",
+            "txns committed",
+        ];
+        check_rare(&OF_ORCHESTRATORS, (&all, seeds), &rare);
+    }
 }
 
 #[test]

@@ -34,6 +34,7 @@ const LOOK_AT_PLANS: Duration = Duration::from_millis(500);
 pub struct Kept {
     pub node: NodeId,
     pub map: ClusterMap,
+    pub refilling: bool,
 }
 
 /// Sends a command to one node after another, until one has executed it or refuses it for good.
@@ -70,9 +71,13 @@ impl World<'_> {
     pub fn kept(&self, host: usize) -> Option<Kept> {
         let disk = self.hosts[host].disk.copy_of("store");
         let store = Store::open(Arc::new(disk)).ok()?;
-        let node = Identity::find(&store).ok()??.node_id;
+        let Identity {
+            node_id: node,
+            refilling,
+            ..
+        } = Identity::find(&store).ok()??;
         let map = last_map(&store).ok()??;
-        Some(Kept { node, map })
+        Some(Kept { node, map, refilling })
     }
 
     /// The newest map that a node has kept, which is at most some 100 ms old.
@@ -131,6 +136,7 @@ impl World<'_> {
 
     /// Starts a node that joins the cluster, on a host that runs nothing.
     pub fn begin(&mut self, host: usize) {
+        self.history.retired.borrow_mut().extend(self.map().removed);
         self.hosts[host].runs.set(Runs::Newcomer);
         self.start_node(host);
         self.history.count("nodes joined");
@@ -138,8 +144,6 @@ impl World<'_> {
 
     /// Puts an empty machine without a program in the place of a host.
     pub fn clear(&mut self, host: usize) {
-        let node = self.kept(host).map(|kept| kept.node);
-        self.history.retired.borrow_mut().extend(node);
         let replaced = &mut self.hosts[host];
         replaced.runs.set(Runs::Nothing);
         replaced.removed.set(false);

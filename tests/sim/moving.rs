@@ -64,7 +64,8 @@ impl World<'_> {
     fn lose(&mut self, host: usize) {
         for _ in 0..LOOKS {
             let map = self.map();
-            let members = self.members(&map);
+            let mut members = self.members(&map);
+            members.retain(|(member, _)| self.kept(*member).is_some_and(|kept| !kept.refilling));
             let is_there = members.iter().any(|(member, _)| *member == host);
             if is_there && members.len() > REPLICAS && is_whole(&map, &members) {
                 self.history.count("nodes lost for good");

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate::cluster::{Env, JoinError, join};
+use quorate::cluster::{Env, JoinError, join, remembered};
 use quorate::config::{Config, NodeFile};
 use quorate::gateway::{ServerOptions, serve};
 use quorate::storage::Store;
@@ -80,13 +80,14 @@ impl Process {
     /// Joins the cluster, or comes back to it, and runs the node. Does the same as `src/cli/member.rs`.
     async fn join(&self, ready: &watch::Sender<bool>) -> String {
         let file = self.file();
-        let joined = loop {
+        let (joined, was_empty) = loop {
             let store = match (self.env.open_disk)().and_then(Store::open) {
                 Ok(store) => store,
                 Err(error) => return error.to_string(),
             };
+            let was_empty = remembered(&store).is_none();
             match join(&store, self.env.network.as_ref(), &file, &file.join).await {
-                Ok(joined) => break joined,
+                Ok(joined) => break (joined, was_empty),
                 // The others may still have links to the node that was here before.
                 Err(error @ (JoinError::Nobody(_) | JoinError::Address { .. })) => {
                     self.history
@@ -99,7 +100,7 @@ impl Process {
         };
         let (host, node) = (self.host, joined.node);
         self.history.tell(|| format!("host {host} runs node {node}"));
-        let is_retired = self.history.retired.borrow().contains(&node);
+        let is_retired = was_empty && self.history.retired.borrow().contains(&node);
         assert!(!is_retired, "the id {node} is used again, on host {host}");
         self.serve(Arc::new(joined.config(&file)), node, ready).await
     }

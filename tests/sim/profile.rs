@@ -117,6 +117,10 @@ pub enum Scenario {
     ReturnedEmptied,
     /// One node becomes five, the number of replicas changes, and bits flip (`growing.rs`).
     Growing,
+    /// An orchestrator changes nodes as fast as the probes allow.
+    Orchestrated,
+    /// The first node creates a new cluster while the others are down.
+    Claimed,
     /// Nodes with a quorum of a shard are cut off from the first coordinator (`growing.rs`).
     UsersCutOff,
     /// A node is paused or cut off while the first password is set (`first_password.rs`).
@@ -416,7 +420,7 @@ pub fn config(profile: &Profile) -> Config {
     if let Some(ms) = profile.replace_after_ms {
         config.timeouts.replace_after_ms = ms;
     }
-    if matches!(profile.scenario, Scenario::Sick(_)) {
+    if matches!(profile.scenario, Scenario::Sick(_) | Scenario::Orchestrated) {
         // These runs are long, and digests take time to simulate.
         config.timeouts.digest_ms = 3000;
     }

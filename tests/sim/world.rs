@@ -221,6 +221,8 @@ impl World<'_> {
             Scenario::Returned | Scenario::ReturnedEmptied => self.have_a_replica_return(),
             Scenario::Revived => self.have_a_leader_revived(),
             Scenario::Candidate => self.have_a_candidate_wait(),
+            Scenario::Orchestrated => self.have_an_orchestrator_work(),
+            Scenario::Claimed => self.have_the_first_node_claimed(),
             Scenario::Growing => self.have_the_cluster_grow(),
             Scenario::UsersCutOff => self.have_the_users_cut_off(),
             Scenario::FirstPassword { pauses } => self.have_a_first_password(pauses),

@@ -35,6 +35,8 @@ pub enum Hunt {
     Abandoned,
     /// `tests/sim/resuming.rs`.
     Steps,
+    /// `tests/sim/orchestrator.rs`.
+    Orchestrated,
     /// `tests/sim/sick.rs`.
     Sick,
     /// `tests/sim/skewed.rs`.

@@ -20,11 +20,33 @@ enum Step {
     /// The map has it, with its addresses.
     Done(NodeId),
     Log(NodeId, Member),
+    /// The node has a new data directory, with this nonce.
+    Renew(NodeId, u64),
     Refuse(NotAdmitted),
 }
 
 /// Puts a node into the map, unless it is there. Safe to repeat. `grows`: see [`entry_of`].
-pub(crate) async fn admit(router: &Router, group: &Group, applicant: &Applicant, grows: bool) -> PeerReply {
+pub(crate) async fn admit(
+    router: &Router,
+    group: Group,
+    applicant: Box<Applicant>,
+    grows: bool,
+) -> PeerReply {
+    take_steps(router, &group, &applicant, grows, step).await
+}
+
+/// Gives the id of a member to an empty node at its address. Safe to repeat.
+pub(crate) async fn readmit(router: &Router, group: Group, applicant: Box<Applicant>) -> PeerReply {
+    take_steps(router, &group, &applicant, false, step_for_emptied).await
+}
+
+async fn take_steps(
+    router: &Router,
+    group: &Group,
+    applicant: &Applicant,
+    grows: bool,
+    step: fn(&ClusterMap, &Applicant, &[NodeId]) -> Step,
+) -> PeerReply {
     let refused = |why| PeerReply::Admission(Admission::Refused(why));
     let mut running = router.linked();
     running.push(router.me());
@@ -34,27 +56,30 @@ pub(crate) async fn admit(router: &Router, group: &Group, applicant: &Applicant,
             Ok(_) => return refused(NotAdmitted::Later("the cluster has no map yet".into())),
             Err(e) => return PeerReply::Failed(e.into()),
         };
-        match step(&map, applicant, &running) {
+        let change = match step(&map, applicant, &running) {
             Step::Done(id) => return PeerReply::Admission(Admission::Admitted(id, map)),
             Step::Refuse(why) => return refused(why),
-            Step::Log(id, member) => {
-                let change = Body::Map(Box::new(entry_of(&map, id, member, grows)));
-                // If the change is refused, the next look at the map shows why.
-                if let Err(e) = group.propose(Request::anonymous(change)).await {
-                    return PeerReply::Failed(e.into());
-                }
-            }
+            Step::Log(id, member) => entry_of(&map, id, member, grows),
+            Step::Renew(id, nonce) => MapChange::Emptied(id, nonce),
+        };
+        // If the change is refused, the next look at the map shows why.
+        if let Err(e) = group
+            .propose(Request::anonymous(Body::Map(Box::new(change))))
+            .await
+        {
+            return PeerReply::Failed(e.into());
         }
     }
     PeerReply::Failed(Failure::Busy)
 }
 
-/// The change that puts a node into the map. If the cluster `grows`, its third node also raises the number of replicas from 1 to 3. That
+/// The change that puts a node into the map. If the cluster `grows`, its third node also raises the number of replicas to 3. That
 /// happens only then, so an operator's later choice stays.
 fn entry_of(map: &ClusterMap, id: NodeId, member: Member, grows: bool) -> MapChange {
     let is_third = !map.nodes.contains_key(&id) && map.staying() == 2;
     let node = MapChange::Node(id, member);
-    if grows && is_third && map.replication == 1 && Rules::from(map.version) >= Rules::REPLICAS {
+    let has_too_few = grows && map.replication == 1 || map.replication == 2;
+    if is_third && has_too_few && Rules::from(map.version) >= Rules::REPLICAS {
         return MapChange::Planned(map.epoch, vec![node, MapChange::Replicas(3)]);
     }
     node
@@ -71,10 +96,13 @@ fn step(map: &ClusterMap, applicant: &Applicant, running: &[NodeId]) -> Step {
     if let Some(id) = known.filter(|id| map.removed.contains(id)) {
         return Step::Refuse(NotAdmitted::Removed(id, map.removed_at.get(&id).copied()));
     }
-    // A node that is gone may have left its address to this one.
-    let taken = map.nodes.iter().find(|(id, node)| {
-        Some(**id) != known && running.contains(id) && node.peer.eq_ignore_ascii_case(&member.peer)
+    // A node that is gone may have left its address to one with other data. But an empty node there is the same one after the loss of its
+    // disk. It is told the id, and asks for it with `PeerRequest::Readmit`, so a node of 0.2.0, which wouldn't refill itself, never gets it.
+    let taken = map.nodes.iter().filter(|(id, node)| {
+        let counts = running.contains(id) || known.is_none() && !node.leaves;
+        Some(**id) != known && counts && node.peer.eq_ignore_ascii_case(&member.peer)
     });
+    let taken = taken.max_by_key(|(id, _)| running.contains(id));
     if let Some((id, node)) = taken {
         return Step::Refuse(NotAdmitted::Address(*id, node.peer.clone()));
     }
@@ -99,6 +127,25 @@ fn step(map: &ClusterMap, applicant: &Applicant, running: &[NodeId]) -> Step {
     } else {
         Step::Log(id, now)
     }
+}
+
+fn step_for_emptied(map: &ClusterMap, applicant: &Applicant, running: &[NodeId]) -> Step {
+    let (id, Member { peer, nonce, .. }) = (applicant.known.unwrap_or_default(), &applicant.member);
+    let Some(before) = map
+        .nodes
+        .get(&id)
+        .filter(|before| before.peer.eq_ignore_ascii_case(peer))
+    else {
+        return Step::Refuse(NotAdmitted::Later(format!("node {id} is no longer at {peer}")));
+    };
+    if running.contains(&id) {
+        return Step::Refuse(NotAdmitted::Address(id, peer.clone()));
+    }
+    // The old directory may turn up at another address. It lacks the votes and entries of the new one, so it must be refused then.
+    if ![0, *nonce].contains(&before.nonce) && Rules::from(map.version) >= Rules::NEW_NONCES {
+        return Step::Renew(id, *nonce);
+    }
+    Step::Done(id)
 }
 
 #[cfg(test)]
@@ -172,10 +219,33 @@ mod tests {
     }
 
     #[test]
+    fn an_empty_node_gets_the_id_at_its_address_and_the_old_directory_loses_it() {
+        let mut map = ClusterMap {
+            version: Rules::NEW_NONCES.into(),
+            ..map()
+        };
+        assert_eq!(map.change(MapChange::Node(3, member("c:1", 7))), Ok(()));
+        let (told, empty) = (
+            Step::Refuse(NotAdmitted::Address(3, "c:1".into())),
+            ask(Some(3), "c:1", 8),
+        );
+        assert_eq!(step(&map, &ask(None, "c:1", 8), &[1, 2]), told);
+        assert_eq!(step_for_emptied(&map, &empty, &[1, 2, 3]), told);
+        assert_eq!(step_for_emptied(&map, &empty, &[1, 2]), Step::Renew(3, 8));
+        assert_eq!(map.change(MapChange::Emptied(3, 8)), Ok(()));
+        assert_eq!(step_for_emptied(&map, &empty, &[1, 2]), Step::Done(3));
+        assert_eq!(
+            step(&map, &ask(Some(3), "d:1", 7), &[1, 2]),
+            Step::Refuse(NotAdmitted::Taken(3))
+        );
+    }
+
+    #[test]
     fn removed_nodes_and_copied_addresses_are_refused() {
         let mut map = map();
         let copied = step(&map, &ask(None, "B:1", 7), &[1, 2]);
         assert_eq!(copied, Step::Refuse(NotAdmitted::Address(2, "b:1".into())));
+        assert_eq!(map.change(MapChange::Leaves(2, true)), Ok(()));
         let replaced = step(&map, &ask(None, "b:1", 7), &[1]);
         assert_eq!(replaced, Step::Log(3, member("b:1", 7)));
         assert_eq!(map.change(MapChange::Remove(2)), Ok(()));

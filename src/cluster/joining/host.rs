@@ -7,8 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::claims::Claim;
 use super::remembered::{Joined, section_of};
 use super::{Answer, Request, UNKNOWN};
 use crate::rpc::messages::{PeerReply, PeerRequest};
@@ -74,9 +76,21 @@ impl Callers {
     }
 }
 
-/// The function that answers newcomers.
-pub(crate) fn answers(config: Arc<Config>, cluster_id: u128, router: Router) -> Admit {
+/// The function that answers newcomers. It passes on the `claims` that concern this node.
+pub(crate) fn answers(
+    config: Arc<Config>,
+    cluster_id: u128,
+    router: Router,
+    claims: mpsc::Sender<Claim>,
+) -> Admit {
     Arc::new(move |request: Bytes| {
+        if let Some(claim) = Claim::decode(&request) {
+            if claim.concerns(cluster_id, &config.layout(), &router.map().get()) {
+                // One is enough.
+                drop(claims.try_send(claim));
+            }
+            return std::future::ready(Bytes::new()).boxed();
+        }
         let (config, router) = (Arc::clone(&config), router.clone());
         async move {
             let answer = answer(&request, &config, cluster_id, &router).await;
@@ -100,9 +114,22 @@ async fn answer(request: &[u8], config: &Config, cluster_id: u128, router: &Rout
     if let Some(why) = objection(&request, &config.cluster.name, cluster_id) {
         return Answer::Refused(why);
     }
-    if let Some((UNKNOWN, node)) = request.home {
-        return Answer::Refused(standing(&router.map().get(), node));
-    }
+    let admitted = |node, map| {
+        Answer::Admitted(Box::new(Joined {
+            node,
+            cluster_id,
+            settings: config.shared(),
+            map,
+        }))
+    };
+    let kind = match request.home {
+        Some((UNKNOWN, node)) if request.member.nonce == 0 => {
+            let map = ClusterMap::clone(&router.map().get());
+            return obstacle(&map, node).map_or_else(|| admitted(node, map), Answer::Refused);
+        }
+        Some((UNKNOWN, _)) => PeerRequest::Readmit,
+        _ => PeerRequest::Admit,
+    };
     let applicant = Applicant {
         known: request.home.map(|(_, node)| node),
         member: Member {
@@ -110,15 +137,10 @@ async fn answer(request: &[u8], config: &Config, cluster_id: u128, router: &Rout
             ..request.member
         },
     };
-    let ask = PeerRequest::Admit(Box::new(applicant));
+    let ask = kind(Box::new(applicant));
     let limit = Instant::now() + TIMEOUT;
     match router.ask(GroupId::Coordinator(0), &ask, limit).await {
-        Ok(PeerReply::Admission(Admission::Admitted(node, map))) => Answer::Admitted(Box::new(Joined {
-            node,
-            cluster_id,
-            settings: config.shared(),
-            map: *map,
-        })),
+        Ok(PeerReply::Admission(Admission::Admitted(node, map))) => admitted(node, *map),
         Ok(PeerReply::Admission(Admission::Refused(why))) => Answer::Refused(why),
         Ok(other) => Answer::Refused(NotAdmitted::Later(format!("unexpected answer {other:?}"))),
         Err(e) => Answer::Refused(NotAdmitted::Later(e.to_string())),
@@ -142,16 +164,18 @@ fn objection(request: &Request, name: &str, cluster_id: u128) -> Option<NotAdmit
     section_of(1, &request.member).err().map(NotAdmitted::Unusable)
 }
 
-/// Whether a node of the cluster's config file may come back without its data. A map that isn't the newest will do: neither removals nor
-/// the numbers of nodes that have joined ever change.
-fn standing(map: &ClusterMap, node: NodeId) -> NotAdmitted {
-    let member = map.nodes.get(&node);
-    if map.removed.contains(&node) {
-        NotAdmitted::Removed(node, map.removed_at.get(&node).copied())
-    } else if member.is_some_and(|member| member.nonce != 0) {
-        NotAdmitted::Taken(node)
-    } else {
-        NotAdmitted::Later("the other nodes have not connected to it yet".into())
+/// Why a node of the cluster's config file may not come back without its data. A map that isn't the newest will do, since a removal is for
+/// good, and so is the way by which a node got its id.
+fn obstacle(map: &ClusterMap, node: NodeId) -> Option<NotAdmitted> {
+    match map.nodes.get(&node) {
+        _ if map.removed.contains(&node) => {
+            Some(NotAdmitted::Removed(node, map.removed_at.get(&node).copied()))
+        }
+        Some(member) if member.nonce != 0 => Some(NotAdmitted::Taken(node)),
+        Some(_) if map.epoch > 0 => None,
+        _ => Some(NotAdmitted::Later(
+            "the other nodes have not connected to it yet".into(),
+        )),
     }
 }
 
@@ -197,8 +221,18 @@ mod tests {
             removed_at: [(3, 70)].into(),
             ..ClusterMap::default()
         };
-        assert!(matches!(standing(&map, 1), NotAdmitted::Later(_)));
-        assert_eq!(standing(&map, 3), NotAdmitted::Removed(3, Some(70)));
-        assert_eq!(standing(&map, 4), NotAdmitted::Taken(4));
+        assert!(matches!(obstacle(&map, 1), Some(NotAdmitted::Later(_))));
+        assert_eq!(
+            obstacle(
+                &ClusterMap {
+                    epoch: 1,
+                    ..map.clone()
+                },
+                1
+            ),
+            None
+        );
+        assert_eq!(obstacle(&map, 3), Some(NotAdmitted::Removed(3, Some(70))));
+        assert_eq!(obstacle(&map, 4), Some(NotAdmitted::Taken(4)));
     }
 }

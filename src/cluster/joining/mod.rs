@@ -9,10 +9,13 @@
 //! asks once more, to tell its addresses and to learn whether it was removed. But it soon starts without an answer, since all nodes may be
 //! starting.
 //!
-//! A node of the cluster's config file doesn't join. If its data directory is empty, the others refill it. But its id may have been
-//! removed, or belong to a node that has joined; then the others don't link with it. So it asks them why, too.
+//! A node with an empty data directory is the member that its config names, or else the one that has its peer address. Then it is refilled
+//! (`start/join.rs`). Only if there is no such member, it gets a new id. The id in a config may have been removed, or belong to a node that
+//! has joined; then the others don't link with the node, and it asks them why.
 
 pub(crate) mod admission;
+pub(crate) mod claims;
+pub(crate) mod error;
 pub(crate) mod host;
 pub(crate) mod newcomer;
 pub(crate) mod remembered;
@@ -32,8 +35,7 @@ const UNKNOWN: u128 = 0;
 struct Request {
     /// The name that the cluster must have.
     name: Option<String>,
-    /// The cluster and the node that the data directory belongs to. With [`UNKNOWN`], the directory is empty, and a cluster's config file
-    /// gives the id.
+    /// The cluster and the node that the data directory belongs to. With [`UNKNOWN`], the directory is empty, and the node asks for this id.
     home: Option<(u128, NodeId)>,
     member: Member,
 }

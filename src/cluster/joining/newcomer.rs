@@ -1,19 +1,19 @@
 //! Asks the nodes of a cluster to let this one join, or back in.
 
-use std::io;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::remembered::{Joined, known_nonce, member_of, nonce, remembered};
+use super::error::JoinError;
+use super::remembered::{Joined, keep_seeds, known_nonce, last_seeds, member_of, nonce, remembered};
 use super::{Answer, Request, UNKNOWN};
 use crate::rpc::payloads::NotAdmitted;
-use quorate_base::{Millis, NodeId, codec};
-use quorate_config::{Config, NodeFile, NodeSection};
+use quorate_base::{NodeId, codec};
+use quorate_config::{Config, NodeFile, NodeSection, SharedSettings};
 use quorate_host::Network;
 use quorate_machine::map::{ClusterMap, Member};
 use quorate_raft::{Unanswered, ask_as_newcomer};
-use quorate_storage::{Identity, IdentityError, Store};
+use quorate_storage::{Identity, Store};
 
 /// How long a new node looks for one that answers. The cluster may be starting, too.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -24,88 +24,6 @@ pub(crate) const CALL_EVERY: Duration = Duration::from_millis(100);
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node with an empty data directory waits for links before it asks whether there will be any.
 const UNLINKED: Duration = Duration::from_secs(3);
-
-/// Why a node can't join, and what to do about it.
-#[derive(Debug, thiserror::Error)]
-pub enum JoinError {
-    #[error(
-        "this node belongs to no cluster yet. Name the peer address of one that does: --join HOST:PEER_PORT, or `join` in \
-         its config file"
-    )]
-    NoSeed,
-    #[error(
-        "no node of the cluster answers: {}. Start one of them, or name others with --join HOST:PEER_PORT. If the cluster does not \
-         exist yet, start its first nodes with --bootstrap or QUORATE_BOOTSTRAP instead",
-        .0.join("; ")
-    )]
-    Nobody(Vec<String>),
-    #[error(
-        "{address} is a port for {whom}, not a peer port. Use the `peer` address in that node's config file; it is usually the Redis port \
-         + 100"
-    )]
-    WrongPort { address: String, whom: &'static str },
-    #[error(
-        "{address} runs another version of Quorate: {why}. Install the same version here as on the cluster's nodes"
-    )]
-    Version { address: String, why: String },
-    #[error(
-        "{address} belongs to the cluster {name:?}, which doesn't match `name` in this node's config file. Correct `name`, or join a node \
-         of that cluster"
-    )]
-    Name { address: String, name: String },
-    #[error(
-        "the data directory belongs to another cluster than {address}. To join that one, keep the directory elsewhere, and start \
-         with an empty data directory; to go back to the old one, name its nodes with --join or `join`"
-    )]
-    Foreign { address: String },
-    #[error(
-        "node {node} was removed from this cluster{}. To use the machine again, move the data directory away, and add it as a new node: \
-         `quorate init node`",
-        .at.map_or(String::new(), |at| format!(" on {}", date(at)))
-    )]
-    Removed { node: NodeId, at: Option<Millis> },
-    #[error(
-        "this node announces the address {address}, but node {node} runs there. Give it an address of its own: `peer`, or `announce_peer`"
-    )]
-    Address { address: String, node: NodeId },
-    #[error(
-        "node {node} of this cluster has joined with another data directory. Start it with that one, or add this machine as a new \
-         node: `quorate init node`"
-    )]
-    Taken { node: NodeId },
-    #[error("{address} refuses this node: {why}")]
-    Refused { address: String, why: String },
-    #[error("cannot use the data directory: {0}")]
-    Storage(#[from] io::Error),
-    #[error("cannot use the data directory: {0}")]
-    Identity(#[from] IdentityError),
-    #[error(
-        "the data directory has a journal but no identity: store/db is truncated or missing. Keep it: it may have the last copy \
-         of some keys. To join as a new node, move it away, and start with an empty one"
-    )]
-    NoIdentity,
-}
-
-impl JoinError {
-    /// Whether the cluster itself has decided, so that no other node would answer otherwise.
-    fn is_final(&self) -> bool {
-        matches!(self, JoinError::Removed { .. } | JoinError::Taken { .. })
-    }
-
-    /// Whether a node that has joined before must not start. In other cases, its peers are only away.
-    fn keeps_out(&self) -> bool {
-        let is_misled = matches!(
-            self,
-            JoinError::Foreign { .. } | JoinError::Name { .. } | JoinError::Address { .. }
-        );
-        is_misled || self.is_final()
-    }
-}
-
-/// A time as text: `2026-02-28 09:05 UTC`.
-fn date(at: Millis) -> String {
-    format!("{:.16} UTC", quorate_base::date::text(at).replace('T', " "))
-}
 
 /// Makes this node a member of a cluster, or finds that it is one. `own` is its config file, `seeds` are peer addresses of nodes to ask.
 /// Returns what the node needs to start. The store has to be closed before that.
@@ -149,15 +67,38 @@ async fn join_within(
         },
     };
     if let Some(known) = remembered(store) {
-        let mut joined = return_to(network, &known, &request, seeds).await?;
-        // After `quorate recover`, the first coordinator may have lost maps that this node has seen.
-        if joined.map.epoch < known.map.epoch {
-            joined.map.clone_from(&known.map);
+        let earlier_seeds = last_seeds(store)?;
+        let (answer, inherited) = tokio::join!(biased;
+            return_to(network, &known, &request, seeds),
+            inherit(network, &known, &request, own),
+        );
+        let has_new_seeds = answer.is_ok() && seeds != earlier_seeds;
+        let mut joined = known.clone();
+        joined.settings = inherited.unwrap_or(joined.settings);
+        match answer {
+            // After `quorate recover`, the first coordinator may have lost maps that this node has seen.
+            Ok(map) if map.epoch >= known.map.epoch => joined.map = map,
+            Err(JoinError::Foreign { address }) if may_have_begun_anew(&known, &earlier_seeds, &address) => {
+                tracing::warn!(
+                    "{address} is in another cluster now, perhaps because it has lost its data. Starting without it"
+                );
+            }
+            Err(error) if error.keeps_out() => return Err(error),
+            _ => {}
         }
         // A full disk must not keep it from starting.
-        if joined != known
-            && let Err(e) = joined.save(store, own)
-        {
+        let saved = if joined == known {
+            Ok(())
+        } else {
+            joined.save(store)
+        };
+        if let Err(e) = saved.and_then(|()| {
+            if has_new_seeds {
+                keep_seeds(store, seeds)
+            } else {
+                Ok(())
+            }
+        }) {
             tracing::warn!("cannot persist the latest cluster map: {e}");
         }
         return Ok(joined);
@@ -165,65 +106,136 @@ async fn join_within(
     if seeds.is_empty() {
         return Err(JoinError::NoSeed);
     }
-    let joined = ask_until(network, seeds, &request, Instant::now() + timeout).await?;
-    joined.save(store, own)?;
+    let (joined, was_emptied) = ask_until(network, seeds, &request, Instant::now() + timeout).await?;
+    let (name, node) = (joined.settings.name(), joined.node);
+    tracing::info!(
+        refilling = was_emptied,
+        "joined the cluster {name:?} as node {node}"
+    );
+    keep_seeds(store, seeds)?;
+    match home {
+        Some(_) => joined.save(store)?,
+        None => joined.settle_in(store, was_emptied)?,
+    }
     Ok(joined)
 }
 
-/// Asks the seeds until one of them has an answer.
+/// Whether this may be the address of a node that creates a cluster whenever it starts alone with an empty directory.
+fn may_have_begun_anew(known: &Joined, earlier_seeds: &[String], address: &String) -> bool {
+    let founder = known
+        .settings
+        .only_founder()
+        .and_then(|id| known.map.nodes.get(&id));
+    founder.is_some_and(|founder| founder.peer == *address || earlier_seeds.contains(address))
+}
+
+/// Asks `seeds` once whether the cluster in `config` exists already, if this node's data directory is empty. If so, the node will be
+/// refilled when it starts, and creates no cluster. The store has to be closed before that.
+///
+/// # Errors
+/// A seed has refused the node, or the directory is unusable.
+pub async fn look_for_cluster(
+    store: &Store,
+    network: &dyn Network,
+    config: &Config,
+    me: &NodeSection,
+    seeds: &[String],
+) -> Result<(), JoinError> {
+    // A journal without an identity is damage, which the start deals with.
+    if !matches!(Identity::find(store), Ok(None)) || store.has_journal()? {
+        return Ok(());
+    }
+    match ask_all(network, seeds, &as_configured(config, me)).await {
+        Ok(joined) => Ok(joined.settle_in(store, true)?),
+        Err(JoinError::Nobody(why)) => {
+            tracing::info!("no running cluster found: {}", why.join("; "));
+            Ok(())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Asks the seeds until one of them has an answer. Also returns whether the node has got the id of a member that had its address.
 async fn ask_until(
     network: &dyn Network,
     seeds: &[String],
     request: &Request,
     limit: Instant,
-) -> Result<Joined, JoinError> {
+) -> Result<(Joined, bool), JoinError> {
     let mut told = false;
     loop {
-        match ask_all(network, seeds, request).await {
-            Err(error @ JoinError::Nobody(_)) if Instant::now() < limit => {
-                if !std::mem::replace(&mut told, true) {
-                    tracing::warn!("{error}. Trying again");
+        let error = match ask_all(network, seeds, request).await {
+            Ok(joined) => return Ok((joined, false)),
+            Err(error @ JoinError::Nobody(_)) => error,
+            Err(error @ JoinError::Address { node, .. }) if request.home.is_none() => {
+                let home = Some((UNKNOWN, node));
+                let request = Request {
+                    home,
+                    ..request.clone()
+                };
+                // Seeds of 0.2.0 refuse this. All do while the leader still has a link to the earlier process.
+                for seed in seeds {
+                    if let Ok(joined) = ask(network, seed, &request).await {
+                        return Ok((joined, true));
+                    }
                 }
-                tokio::time::sleep(PAUSE).await;
-            }
-            Ok(joined) => {
-                tracing::info!(
-                    "joined the cluster {:?} as node {}",
-                    joined.settings.name(),
-                    joined.node
-                );
-                return Ok(joined);
+                error
             }
             Err(error) => return Err(error),
+        };
+        if Instant::now() >= limit {
+            return Err(error);
         }
+        if !std::mem::replace(&mut told, true) {
+            tracing::warn!("{error}. Trying again");
+        }
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Tells the cluster that the node comes back. Returns the newest map, or `known` if nobody answers soon.
+/// The peer addresses of some of the other nodes.
+fn peers_of(known: &Joined, is_wanted: impl Fn(&Member) -> bool) -> Vec<String> {
+    let others = known
+        .map
+        .nodes
+        .iter()
+        .filter(|(id, member)| **id != known.node && is_wanted(member));
+    others.map(|(_, member)| member.peer.clone()).collect()
+}
+
+/// Tells the cluster that the node comes back, and returns the newest map.
 async fn return_to(
     network: &dyn Network,
     known: &Joined,
     request: &Request,
     seeds: &[String],
-) -> Result<Joined, JoinError> {
+) -> Result<ClusterMap, JoinError> {
     let asking = async {
         let by_seeds = ask_all(network, seeds, request).await;
         if by_seeds.as_ref().err().is_none_or(JoinError::is_final) {
             return by_seeds;
         }
         // Seeds may be gone, and their addresses may belong to others now.
-        let others = known.map.nodes.iter().filter(|(id, _)| **id != known.node);
-        let others: Vec<String> = others.map(|(_, member)| member.peer.clone()).collect();
-        match ask_all(network, &others, request).await {
+        match ask_all(network, &peers_of(known, |_| true), request).await {
             Err(error) if !error.is_final() => by_seeds,
             by_others => by_others,
         }
     };
-    match tokio::time::timeout(RETURN_TIMEOUT, asking).await {
-        Ok(Ok(joined)) => Ok(joined),
-        Ok(Err(error)) if error.keeps_out() => Err(error),
-        _ => Ok(known.clone()),
-    }
+    let answer = tokio::time::timeout(RETURN_TIMEOUT, asking).await;
+    Ok(answer.map_err(|_| JoinError::Nobody(Vec::new()))??.map)
+}
+
+/// The settings of a node of the cluster's config file, if one answers soon. Nodes that inherited from each other would pass a value
+/// around for ever, after it was removed from all configs.
+async fn inherit(
+    network: &dyn Network,
+    known: &Joined,
+    request: &Request,
+    own: &NodeFile,
+) -> Option<SharedSettings> {
+    let founders = peers_of(known, |member| member.nonce == 0 && own.changes.inherits());
+    let answer = tokio::time::timeout(RETURN_TIMEOUT, ask_all(network, &founders, request)).await;
+    Some(answer.ok()?.ok()?.settings)
 }
 
 /// Tells the cluster at which addresses a running node is reached now, as soon as one of `peers` answers. Returns the newest map.
@@ -256,12 +268,16 @@ pub async fn announce(
 pub(crate) async fn barred(network: &dyn Network, config: &Config, me: &NodeSection) -> JoinError {
     let others = config.nodes.iter().filter(|node| node.id != me.id);
     let peers: Vec<String> = others.map(NodeSection::peer_address).collect();
-    let request = Request {
+    until_barred(network, &peers, &as_configured(config, me), UNLINKED).await
+}
+
+/// The request of an empty node whose config gives it an id.
+fn as_configured(config: &Config, me: &NodeSection) -> Request {
+    Request {
         name: Some(config.cluster.name.clone()),
         home: Some((UNKNOWN, me.id)),
         member: member_of(me),
-    };
-    until_barred(network, &peers, &request, UNLINKED).await
+    }
 }
 
 async fn until_barred(
@@ -377,6 +393,7 @@ mod tests {
         // The cluster's other nodes must not be asked at the ports of the shipped config.
         let mut told = joined();
         told.map.nodes.retain(|id, _| *id == 4);
+        told.map.nodes.entry(4).or_default().nonce = nonce(&store).expect("writes");
         let admitted = Answer::Admitted(Box::new(told.clone()));
         let removed = Answer::Refused(NotAdmitted::Removed(4, Some(0)));
         let (seed, asked) = node(vec![later, admitted, removed]).await;
@@ -435,17 +452,12 @@ mod tests {
             (NotAdmitted::Foreign, "empty data directory"),
             (NotAdmitted::Address(2, "db2:7101".into()), "`announce_peer`"),
         ] {
-            let (seed, _) = node(vec![Answer::Refused(why)]).await;
+            let (seed, _) = node(vec![Answer::Refused(why); 2]).await;
             let error = try_to_join(&store, &[seed])
                 .await
                 .expect_err("refused")
                 .to_string();
             assert!(error.contains(advice), "{advice:?} not in {error:?}");
         }
-    }
-
-    #[test]
-    fn a_date_is_readable() {
-        assert_eq!(date(20_512 * 86_400_000 + 60_000), "2026-02-28 00:01 UTC");
     }
 }

@@ -1,10 +1,11 @@
 //! What a node keeps in its data directory about the cluster that it has joined.
 
 use std::io;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_base::{NodeId, codec};
+use quorate_base::{Mutant, NodeId, codec, mutant};
 use quorate_config::{Config, NodeFile, NodeSection, SharedSettings};
 use quorate_host::{blocking, random_u64};
 use quorate_machine::map::{ClusterMap, Member};
@@ -16,6 +17,8 @@ use quorate_storage::{Identity, Store};
 const SETTINGS: &str = "settings";
 const MAP: &str = "map";
 const NONCE: &str = "nonce";
+const SEEDS: &str = "seeds";
+const PHASE: &str = "phase";
 const USERS: &str = "users";
 const STORED_SETTINGS: &str = "stored-settings";
 
@@ -29,7 +32,7 @@ pub struct Joined {
     pub map: ClusterMap,
 }
 
-/// What the node with this data directory knows of its cluster. `None` if it has not joined one by a file of its own.
+/// What the node with this data directory knows of its cluster. `None` if no other node has told it.
 #[must_use]
 pub fn remembered(store: &Store) -> Option<Joined> {
     let look = || {
@@ -123,9 +126,47 @@ pub(crate) fn keep_settings(store: &Store, settings: &StoredSettings) -> io::Res
     write(store, STORED_SETTINGS, settings)
 }
 
+/// What is unfinished about a node's place in its cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    #[default]
+    Settled,
+    /// Since it began with an empty directory, it has not seen all groups with all their replicas.
+    New,
+    /// An earlier cluster has claimed it (`claims.rs`), when it had keys.
+    Claimed,
+    /// The same, when it had none.
+    Abandoned,
+}
+
+pub(crate) fn last_phase(store: &Store) -> io::Result<Phase> {
+    Ok(read(store, PHASE)?.unwrap_or_default())
+}
+
+pub(crate) fn keep_phase(store: &Store, phase: Phase) -> io::Result<()> {
+    write(store, PHASE, &phase)
+}
+
+/// The seeds that the node had when its cluster last admitted it.
+pub(super) fn last_seeds(store: &Store) -> io::Result<Vec<String>> {
+    Ok(read(store, SEEDS)?.unwrap_or_default())
+}
+
+pub(super) fn keep_seeds(store: &Store, seeds: &[String]) -> io::Result<()> {
+    write(store, SEEDS, &seeds)
+}
+
+/// Keeps the settings that the node inherits. Returns whether they have changed.
+pub(crate) fn keep_inherited(store: &Store, settings: &SharedSettings) -> io::Result<bool> {
+    if read::<SharedSettings>(store, SETTINGS).is_ok_and(|kept| kept.as_ref() == Some(settings)) {
+        return Ok(false);
+    }
+    write(store, SETTINGS, settings).map(|()| true)
+}
+
 /// The random number by which the cluster recognises this node if it asks again, because an answer was lost.
 pub(super) fn nonce(store: &Store) -> io::Result<u64> {
-    if let Some(nonce) = read(store, NONCE)? {
+    if let Some(nonce) = read(store, NONCE)?.filter(|nonce| *nonce != 0) {
         return Ok(nonce);
     }
     // 0 stands for no number.
@@ -184,24 +225,42 @@ impl Joined {
             .collect();
         nodes.push(me);
         nodes.sort_by_key(|node| node.id);
-        let settings = own.changes.apply(&self.settings);
-        let mut config = settings.config(nodes, self.map.groups.clone(), own.data_dir.clone());
+        let mut config = own.changes.config(
+            &self.settings,
+            nodes,
+            self.map.groups.clone(),
+            own.data_dir.clone(),
+        );
         config.access.clone_from(&own.access);
         config.tls.clone_from(&own.tls);
         config.peers.clone_from(&own.peers);
         config
     }
 
-    /// Keeps all of this, and makes the node a member of the cluster if it isn't one.
-    pub(super) fn save(&self, store: &Store, own: &NodeFile) -> io::Result<()> {
-        write(store, SETTINGS, &self.settings)?;
-        keep_map(store, &self.map)?;
+    /// Keeps the settings and the map.
+    pub(super) fn save(&self, store: &Store) -> io::Result<()> {
+        keep_inherited(store, &self.settings)?;
+        keep_map(store, &self.map)
+    }
+
+    /// Makes an empty data directory that of this member. `was_emptied`: the member had another one before.
+    pub(super) fn settle_in(&self, store: &Store, was_emptied: bool) -> io::Result<()> {
+        self.save(store)?;
+        write(
+            store,
+            NONCE,
+            &self.map.nodes.get(&self.node).map_or(0, |me| me.nonce),
+        )?;
+        // After a crash at this point, the cluster knows the node by its nonce, and only the replicas tell that it isn't new.
+        let refilling = was_emptied || !self.map.groups_of(self.node).is_empty();
+        let refilling = refilling && !mutant::is(Mutant::TakenPlaceNotRefilled);
+        keep_phase(store, Phase::New)?;
+        let layout = self
+            .settings
+            .config(Vec::new(), self.map.groups.clone(), PathBuf::new())
+            .layout();
         // The identity comes last: without it, the node asks again.
-        if Identity::find(store).map_err(io::Error::other)?.is_none() {
-            let layout = self.config(own).layout();
-            Identity::new(self.cluster_id, self.node, layout, false).save(store)?;
-        }
-        Ok(())
+        Identity::new(self.cluster_id, self.node, layout, refilling).save(store)
     }
 }
 
@@ -241,10 +300,11 @@ pub(super) mod tests {
     fn a_node_that_has_joined_starts_again_without_anybody() {
         let dir = tempfile::tempdir().expect("temp dir");
         let store = open_store(dir.path()).expect("opens");
-        let (joined, own) = (joined(), own());
+        let (mut joined, own) = (joined(), own());
         assert_eq!(remembered(&store), None);
         let number = nonce(&store).expect("writes");
-        joined.save(&store, &own).expect("writes");
+        joined.map.nodes.entry(4).or_default().nonce = number;
+        joined.settle_in(&store, false).expect("writes");
         drop(store);
         let store = open_store(dir.path()).expect("opens again");
         assert_eq!(nonce(&store).expect("reads"), number);

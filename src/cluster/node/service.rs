@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::state::NodeState;
 use crate::commit::drivers::DriverCall;
 use crate::commit::recovery;
-use crate::joining::admission;
+use crate::joining::admission::{admit, readmit};
 use crate::rpc::incoming::{Service, reply_of};
 use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
 use crate::rpc::payloads::{About, Release, ShardLoad, sizes_in};
@@ -105,6 +105,7 @@ impl NodeState {
             PeerRequest::HostMaster(host, offer) => {
                 PeerReply::HostMaster(self.host_masters.vote(host, *offer))
             }
+            PeerRequest::SharedSettings => PeerReply::SharedSettings(self.shared_settings.clone()),
             PeerRequest::About => PeerReply::About(Box::new(self.about(router))),
             PeerRequest::Traffic(steps) => {
                 PeerReply::Traffic(self.traffic.get().map_or_else(Vec::new, |newest| newest(*steps)))
@@ -202,10 +203,8 @@ impl NodeState {
             PeerRequest::Captured { feed, from } => Box::pin(captured(group, feed, from)),
             PeerRequest::Holdings => Box::pin(holdings(group).map(reply_of)),
             PeerRequest::Moving => done(self.moving(&group)),
-            PeerRequest::Admit(applicant) => {
-                let grows = self.grows_replicas;
-                Box::pin(async move { admission::admit(router, &group, &applicant, grows).await })
-            }
+            PeerRequest::Admit(new) => Box::pin(admit(router, group, new, self.grows_replicas)),
+            PeerRequest::Readmit(emptied) => Box::pin(readmit(router, group, emptied)),
             // The router answers proposals and reads, and `answer` what is for the node.
             _ => done(PeerReply::Failed(Failure::Stopped(
                 "this request is not for a group".into(),

@@ -2,6 +2,7 @@
 //! is lost when the process ends, and nothing durable depends on it.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -32,7 +33,7 @@ use crate::upkeep::coverage::Coverage;
 use crate::upkeep::leader_watch::LeaderWatch;
 use crate::upkeep::moving::Progress;
 use quorate_base::{GroupId, Millis, NodeId, Reply};
-use quorate_config::Config;
+use quorate_config::{Config, SharedSettings};
 use quorate_host::tls::Credentials;
 use quorate_host::{BoxFuture, LookAtMemory};
 use quorate_raft::{Clocks, Group};
@@ -50,8 +51,12 @@ pub(crate) type Traffic = Box<dyn Fn(usize) -> Vec<TrafficPoint> + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct NodeState {
     pub started: Instant,
-    /// Whether the cluster's third node gives each group three replicas.
+    /// Whether the cluster's second and third node get a replica of each group.
     pub grows_replicas: bool,
+    /// What other nodes may inherit from this one.
+    pub shared_settings: Option<Arc<SharedSettings>>,
+    /// Whether this node has yet to see all groups with all their replicas, since it began with an empty directory.
+    pub is_new: Arc<AtomicBool>,
     /// Blocked clients that wait for keys of the shards led here.
     pub blocked_clients: BlockedClients,
     /// Keys on which transactions of several gateways have failed.
@@ -125,6 +130,8 @@ impl NodeState {
         NodeState {
             started: Instant::now(),
             grows_replicas: config.cluster.grow_replicas && config.founders().len() < 3,
+            shared_settings: config.own_changes().is_none().then(|| Arc::new(config.shared())),
+            is_new: Arc::default(),
             blocked_clients: BlockedClients::new(clock),
             contention: Arc::default(),
             forwarder: Arc::default(),

@@ -26,6 +26,7 @@ use super::visits::{Visit, Visited};
 use crate::health::Vitals;
 use crate::settings::Setting;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId, Reply, TxnId};
+use quorate_config::SharedSettings;
 use quorate_machine::commands::Need;
 use quorate_machine::settings::StoredSettings;
 use quorate_machine::users::Users;
@@ -179,6 +180,10 @@ pub enum PeerRequest {
     PulseWithVitals(NodeId),
     /// Any node: the master of the Sentinel clients on this host. If one is offered, it takes that.
     HostMaster(String, Option<NodeId>),
+    /// First coordinator: this member has an empty data directory now.
+    Readmit(Box<Applicant>),
+    /// Any node: the settings in its config.
+    SharedSettings,
 }
 
 /// Whether a setting or its value came with wire version 18.
@@ -293,6 +298,8 @@ impl PeerRequest {
             PeerRequest::Absences(..)
             | PeerRequest::Entry(_)
             | PeerRequest::PulseWithVitals(_)
+            | PeerRequest::Readmit(_)
+            | PeerRequest::SharedSettings
             | PeerRequest::HostMaster(..) => 19,
         }
     }
@@ -387,6 +394,8 @@ pub enum PeerReply {
     /// As `Vote`, on a prepare with segments.
     RankedVote(Vote, RankedMessages),
     HostMaster(Option<NodeId>),
+    /// `None`: it inherits them itself.
+    SharedSettings(Option<Arc<SharedSettings>>),
 }
 
 impl PeerReply {
@@ -496,7 +505,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 28] = [
+        let cases: [(PeerRequest, &[u8]); 29] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -523,6 +532,7 @@ mod tests {
             (PeerRequest::Traffic(9), &[1, 3, 46, 9]),
             (PeerRequest::Absences(2, Vec::new()), &[1, 3, 47, 2, 0]),
             (PeerRequest::Entry(EntryRequest::Find(9)), &[1, 3, 48, 0, 9]),
+            (PeerRequest::SharedSettings, &[1, 3, 52]),
             (PeerRequest::PulseWithVitals(2), &[1, 3, 49, 2]),
             (
                 PeerRequest::HostMaster("h".into(), Some(2)),

@@ -228,7 +228,7 @@ pub enum NotAdmitted {
     Foreign,
     /// The node was removed, at this time.
     Removed(NodeId, Option<Millis>),
-    /// A node that is running is reached at the same address.
+    /// This member has the same address.
     Address(NodeId, String),
     /// Something in the request is wrong.
     Unusable(String),

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::late::Started;
 use super::replicas::Replicas;
-use crate::joining::newcomer::JoinError;
+use crate::joining::error::JoinError;
 use crate::joining::remembered::{keep_map, keep_settings, keep_users, with_store};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::upkeep::rules::HOME;

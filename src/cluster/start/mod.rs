@@ -1,10 +1,12 @@
 //! Starts a node: opens its data directory, joins the cluster, and starts its groups and background tasks.
 
 mod announcing;
+mod claimed;
 mod damage;
 pub(crate) mod env;
 mod following;
 mod halting;
+mod inheriting;
 mod join;
 mod late;
 mod opened;
@@ -225,6 +227,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
         snapshots,
         verified,
         pending,
+        phase,
     } = open_or_repair(&env, &config, id, &links, &mut listener, options.reading).await?;
     let refilling = known.as_ref().is_some_and(|identity| identity.refilling);
     let mut last = first_map(&store, &config, id).await?;
@@ -245,7 +248,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     links.introduce(identity.cluster_id, data_of(&identity, &journal, &last));
     callers.add_to(&mut last, identity.cluster_id);
 
-    let announcing = Announcing::new(env.network, &config, &store, &identity).await?;
+    let announcing = Announcing::new(Arc::clone(&env.network), &config, &store, &identity).await?;
     let answer = announcing.begin(&last);
     let map = newest_map(&store, last, identity.refilling, answer.clone()).await?;
     let map = KnownMap::new(map, Arc::new(founding_ring(&config, id)));
@@ -261,7 +264,9 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     tasks::measure_load(&node, env.busy_time);
     tasks::follow_map(&node, &replicas, &store, &fatal_tx, announcing, answer).await;
     tasks::change_map_after(&node, pending, store.clone());
-    tasks::start_tasks(&node, &replicas, late, store, fatal_tx);
+    tasks::follow_founders(&node, phase, &store, env.network);
+    tasks::start_tasks(&node, &replicas, late, store.clone(), fatal_tx.clone());
+    claimed::admit_others(&node, phase, store, fatal_tx).await?;
     Ok(node)
 }
 

@@ -8,11 +8,11 @@ use futures::future::join_all;
 use super::StartError;
 use super::env::{Env, tell_here};
 use super::salvage::Pending;
-use crate::joining::remembered::{last_map, last_users};
+use crate::joining::remembered::{Phase, last_map, last_phase, last_users};
 use quorate_base::NodeId;
 use quorate_config::Config;
 use quorate_host::blocking;
-use quorate_storage::{Claim, Disk, Identity, IdentityError, Journal, Snapshots, Store, Tell};
+use quorate_storage::{ASIDE, COPIES, Claim, Disk, Identity, IdentityError, Journal, Snapshots, Store, Tell};
 
 /// Opens the snapshots, and returns claims on the current ones.
 fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<(Snapshots, Vec<Claim>)> {
@@ -25,6 +25,22 @@ fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<(Snapsho
     let snapshots = Snapshots::open(disk, &current)?;
     let claims = current.iter().map(|name| snapshots.claim(name)).collect();
     Ok((snapshots, claims))
+}
+
+/// Opens the store, or a new one if the node has abandoned its cluster (`claimed.rs`).
+fn open_or_begin_anew(disk: &Arc<dyn Disk>) -> io::Result<Store> {
+    let store = Store::open(Arc::clone(disk))?;
+    if last_phase(&store)? != Phase::Abandoned {
+        return Ok(store);
+    }
+    drop(store);
+    // The store goes last, so that a node which ends in between does this again.
+    disk.set_aside(&["snapshots", "journal", "watermark", COPIES, "store"])?;
+    tracing::warn!(
+        "returning to the earlier cluster. The files of the empty one are in {}/{ASIDE}",
+        disk.place()
+    );
+    Store::open(Arc::clone(disk))
 }
 
 /// Reads the records without which a node doesn't start.
@@ -66,6 +82,7 @@ pub(crate) struct Opened {
     /// Keeps the snapshots open until they are loaded. Opening one takes longer than reading it.
     pub verified: Vec<Claim>,
     pub(super) pending: Option<Pending>,
+    pub phase: Phase,
 }
 
 impl Opened {
@@ -91,7 +108,7 @@ impl Opened {
         let disk = (env.open_disk)().map_err(|e| StartError::Storage(e.to_string()))?;
         let place = disk.place();
         let storage = |e: io::Error| failure(&e, format!("{place}: {e}"));
-        let store = Store::open(Arc::clone(&disk)).map_err(|e| failure(&e, e.to_string()))?;
+        let store = open_or_begin_anew(&disk).map_err(|e| failure(&e, e.to_string()))?;
         // A wrong identity is refused before the node contacts a peer.
         let known = Identity::load(&store, id, layout).map_err(|source| match source {
             IdentityError::Io(e) => storage(e),
@@ -112,6 +129,7 @@ impl Opened {
         }
         let (snapshots, verified) = open_snapshots(disk, &journal).map_err(storage)?;
         let opened = Opened {
+            phase: last_phase(&store).map_err(storage)?,
             pending: Pending::load(&store).map_err(storage)?,
             store,
             known,

@@ -1,6 +1,7 @@
 //! Starts a node's background tasks.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -12,12 +13,13 @@ use super::late::Late;
 use super::repair::Repairing;
 use super::replicas::Replicas;
 use super::salvage::Pending;
-use super::{MAP, halting, join};
+use super::{MAP, claimed, halting, inheriting, join};
 use crate::commit::forgetting;
 use crate::commit::recovery::Recovery;
-use crate::joining::host;
-use crate::joining::remembered::{last_users, with_store};
+use crate::joining::claims::keep_claiming;
+use crate::joining::remembered::{Phase, last_users, with_store};
 use crate::node::Node;
+use crate::status::safety::missing_replica;
 use crate::upkeep::bootstrap;
 use crate::upkeep::digests::Digests;
 use crate::upkeep::housekeeping::Housekeeping;
@@ -25,7 +27,7 @@ use crate::upkeep::moving::Moving;
 use crate::upkeep::planning::Planning;
 use crate::upkeep::relieving::Relieving;
 use crate::upkeep::slots::SlotMoving;
-use quorate_host::BusyTime;
+use quorate_host::{BusyTime, Network};
 use quorate_raft::ClusterData;
 use quorate_storage::Store;
 
@@ -62,6 +64,29 @@ pub(super) async fn follow_map(
             tokio::join!(following.run(), announcing.run(answer, links, router, fatal));
         }
     });
+}
+
+/// Starts what a node does that has joined its cluster later.
+pub(super) fn follow_founders(node: &Node, phase: Phase, store: &Store, network: Arc<dyn Network>) {
+    let (node, store) = (node.clone(), store.clone());
+    let config = Arc::clone(&node.inner.config);
+    quorate_host::spawn(keep_claiming(
+        network,
+        config,
+        node.cluster_id(),
+        node.router().clone(),
+    ));
+    quorate_host::spawn(inheriting::run(node.clone(), store.clone()));
+    if phase == Phase::New {
+        node.node_state().is_new.store(true, Ordering::Relaxed);
+        quorate_host::spawn(async move {
+            while missing_replica(&node).is_some() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            node.node_state().is_new.store(false, Ordering::Relaxed);
+            claimed::note(&store, Phase::Settled).await;
+        });
+    }
 }
 
 /// Takes part in changing the cluster map, once the repair after `quorate recover` is over, if there is one.
@@ -103,6 +128,7 @@ fn start_moving(node: &Node) {
     let planning = Planning {
         router: inner.router.clone(),
         replace_after_ms: inner.config.replace_after_ms(),
+        grows_replicas: inner.node_state.grows_replicas,
         stopping: Arc::clone(&inner.stopping),
     };
     quorate_host::spawn(planning.run());
@@ -133,11 +159,6 @@ pub(super) fn start_tasks(
         answering.answer_encoded(from, &message, responder);
     }));
     let (links, cluster_id) = (inner.links.clone(), inner.identity.cluster_id);
-    links.admit_newcomers(host::answers(
-        Arc::clone(&inner.config),
-        cluster_id,
-        router.clone(),
-    ));
     if inner.identity.refilling {
         let refill = join::refill(Arc::clone(groups), router.clone(), store, inner.identity.clone());
         quorate_host::spawn(async move {

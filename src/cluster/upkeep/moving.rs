@@ -145,6 +145,14 @@ impl Moving {
         if step.is_none() && from.is_none() && is_as_told {
             return self.progress.note(id, None);
         }
+        // A node that is being refilled confirms no leader, and needs a confirmed one to finish. As one of two voters it never would.
+        if let Some(to) =
+            to.filter(|to| group.learners().contains(to) && !self.router.electable().contains(to))
+        {
+            return self
+                .progress
+                .note(id, Some(format!("waits: node {to} is away or being refilled")));
+        }
         match group.change_members(to, from, &self.successors(group)).await {
             Ok(Changing::Done(now)) => {
                 let mut order = step.map_or_else(|| voters.clone(), |step| voters_after(voters, step));

@@ -12,9 +12,9 @@ use tokio::time::{Instant, timeout};
 use super::rules::HOME;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
-use quorate_base::{Millis, NodeId};
+use quorate_base::{Millis, Mutant, NodeId, mutant};
 use quorate_machine::map::{ClusterMap, MapChange};
-use quorate_machine::{Body, Coordinator, Machine, Request};
+use quorate_machine::{Body, Coordinator, Machine, Request, Rules};
 use quorate_raft::Group;
 use quorate_ring::planner::{Seen, Sizes, next_changes};
 use quorate_ring::slots::next_slots;
@@ -32,6 +32,8 @@ pub(crate) struct Planning {
     pub router: Router,
     /// See [`Seen::replace_after_ms`].
     pub replace_after_ms: Option<u64>,
+    /// Whether a second node gets a replica of every group, instead of half of the groups.
+    pub grows_replicas: bool,
     pub stopping: Arc<AtomicBool>,
 }
 
@@ -85,8 +87,7 @@ impl Planning {
                 .collect(),
             sizes: watch.sizes.clone(),
         };
-        let mut changes = next_changes(&map, &seen);
-        changes.extend(next_slots(&map, &seen));
+        let mut changes = self.changes(&map, &seen);
         self.keep_holders(&mut changes).await;
         if changes.is_empty() {
             return;
@@ -96,6 +97,15 @@ impl Planning {
         if let Err(e) = group.propose(Request::anonymous(planned)).await {
             tracing::debug!("the cluster map is not changed yet: {e}");
         }
+    }
+
+    fn changes(&self, map: &ClusterMap, seen: &Seen) -> Vec<MapChange> {
+        if self.grows_replicas && map.has_unused_second() && !mutant::is(Mutant::SecondNodeTakesHalf) {
+            // Until the upgrade is final, it gets nothing.
+            let is_allowed = Rules::from(map.version) >= Rules::PAIRS;
+            return is_allowed.then_some(MapChange::Replicas(2)).into_iter().collect();
+        }
+        [next_changes(map, seen), next_slots(map, seen)].concat()
     }
 
     /// Puts off the removal of nodes that still run replicas. The map may lack these: a move that was called off may have been carried out

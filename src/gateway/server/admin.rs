@@ -310,7 +310,9 @@ async fn next(State(admin): State<Admin>) -> Result<String, Unavailable> {
 /// For rolling updates that must not go on while this node is cut off from the others.
 async fn caught_up(State(admin): State<Admin>) -> Result<String, Unavailable> {
     let said = ready(State(admin.clone())).await?;
-    if admin.starting.has_caught_up() {
+    if let Some(why) = quorate_cluster::status::not_safe(admin.node()?) {
+        Err(unavailable(&why))
+    } else if admin.starting.has_caught_up() {
         Ok(said)
     } else {
         Err(unavailable("the node is catching up with its groups"))

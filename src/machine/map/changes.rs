@@ -5,6 +5,7 @@ use std::collections::btree_map::Entry;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterMap, Member, Move, SlotMove};
+use crate::Rules;
 use crate::slots::SlotSet;
 use quorate_base::limits::SHARDS_MAX;
 use quorate_base::mutant::{self, Mutant};
@@ -50,6 +51,8 @@ pub enum MapChange {
     SlotsSettled,
     /// Each group is to have so many replicas.
     Replicas(u16),
+    /// The node has an empty data directory with this nonce. Its earlier directory no longer counts.
+    Emptied(NodeId, u64),
 }
 
 /// Why a change has no effect.
@@ -143,7 +146,12 @@ impl ClusterMap {
                     .nodes
                     .iter()
                     .filter(|(other, node)| **other != id && !node.leaves);
-                if leaves && others.count() < usize::from(self.replication) {
+                let needed = if self.replication == 2 {
+                    1
+                } else {
+                    self.replication
+                };
+                if leaves && others.count() < usize::from(needed) {
                     return Err(MapRefusal::TooFewNodes(self.replication));
                 }
                 self.nodes.get_mut(&id).ok_or(MapRefusal::UnknownNode(id))?.leaves = leaves;
@@ -180,13 +188,9 @@ impl ClusterMap {
                     self.moves.remove(&group);
                 }
             }
-            MapChange::Remove(id) => {
-                if !self.groups_of(id).is_empty() {
-                    return Err(MapRefusal::HasReplicas(id));
-                }
-                if self.nodes.remove(&id).is_some() {
-                    self.removed.insert(id);
-                }
+            MapChange::Remove(id) => self.remove(id)?,
+            MapChange::Emptied(id, nonce) => {
+                self.nodes.get_mut(&id).ok_or(MapRefusal::UnknownNode(id))?.nonce = nonce;
             }
             MapChange::Planned(epoch, _) if epoch != self.epoch => return Err(MapRefusal::HasChanged),
             MapChange::Planned(_, changes) => {
@@ -204,8 +208,20 @@ impl ClusterMap {
         Ok(())
     }
 
+    fn remove(&mut self, id: NodeId) -> Result<(), MapRefusal> {
+        if !self.groups_of(id).is_empty() {
+            return Err(MapRefusal::HasReplicas(id));
+        }
+        if self.nodes.remove(&id).is_some() {
+            self.removed.insert(id);
+        }
+        self.replication = self.wanted_replicas();
+        Ok(())
+    }
+
     fn set_replication(&mut self, replicas: u16) -> Result<(), MapRefusal> {
-        if replicas.is_multiple_of(2) {
+        let is_pair = replicas == 2 && self.staying() == 2 && Rules::from(self.version) >= Rules::PAIRS;
+        if replicas.is_multiple_of(2) && !is_pair {
             return Err(MapRefusal::EvenReplicas(replicas));
         }
         if usize::from(replicas) > self.staying() {

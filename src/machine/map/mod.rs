@@ -32,7 +32,7 @@ pub struct Member {
     pub zone: Option<String>,
     /// Its replicas are moved to other nodes, and then it is removed.
     pub leaves: bool,
-    /// The random number with which the node has joined: if it asks again, it gets the same id. 0 for nodes of the cluster's config file.
+    /// The random number of the node's data directory: if it asks again, it gets the same id. 0 for nodes of the cluster's config file.
     pub nonce: u64,
     /// `host:port` for Redis's clients in cluster mode.
     pub redis_cluster: Option<String>,
@@ -115,6 +115,25 @@ impl ClusterMap {
     #[must_use]
     pub fn staying(&self) -> usize {
         self.nodes.values().filter(|node| !node.leaves).count()
+    }
+
+    /// How many replicas groups are heading for. Two are only for a pair of nodes, and one of these may leave.
+    #[must_use]
+    pub fn wanted_replicas(&self) -> u16 {
+        if self.replication == 2 && self.staying() < 2 {
+            1
+        } else {
+            self.replication
+        }
+    }
+
+    /// Whether one node has the only replica of everything, and a second one has nothing yet.
+    #[must_use]
+    pub fn has_unused_second(&self) -> bool {
+        self.replication == 1
+            && self.nodes.len() == 2
+            && self.staying() == 2
+            && self.nodes.keys().any(|&node| self.groups_of(node).is_empty())
     }
 
     /// How many more nodes may fail, whichever they are, before some group loses its quorum.

@@ -33,7 +33,7 @@ impl Plan {
     /// detour here: afterwards the way is shorter. So that nothing takes it back, a detour begins only while nothing else moves.
     pub(crate) fn balance_replicas(&mut self) {
         // Spreading single copies that wait for more would only add nodes whose loss loses keys.
-        if self.sketch.replication > 2 && self.sketch.groups.iter().any(|group| group.voters.len() == 1) {
+        if self.sketch.replication > 1 && self.sketch.groups.iter().any(|group| group.voters.len() == 1) {
             return;
         }
         let nodes = 0..self.sketch.nodes.len();

@@ -82,7 +82,7 @@ pub(crate) struct Sketch {
 impl Sketch {
     pub(crate) fn new(map: &ClusterMap, seen: &Seen) -> Sketch {
         let mut sketch = Sketch {
-            replication: usize::from(map.replication).max(1),
+            replication: usize::from(map.wanted_replicas()).max(1),
             nodes: nodes(map, seen),
             groups: Vec::with_capacity(map.groups.len()),
             held: Vec::new(),
