@@ -9,11 +9,12 @@ use super::LogId;
 use super::group::Group;
 use super::links::network::payload_bytes;
 use super::links::wire::Call;
+use super::state::next_size::next_size;
 use super::state::pace::Copying;
 use quorate_base::NodeId;
 use quorate_base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
 use quorate_machine::{Digest, Machine, Request, Rules, Shard};
-use quorate_storage::GroupLog;
+use quorate_storage::{GroupLog, Snapshots};
 
 /// Disk space of a snapshot besides its contents.
 const SNAPSHOT_OVERHEAD_BYTES: u64 = 2 << 20;
@@ -88,19 +89,15 @@ impl Group {
     /// The disk space that the next snapshot may take, in bytes. An estimate.
     #[must_use]
     pub fn snapshot_needs(&self) -> u64 {
-        let bytes = self.inner.shared.with(|state| {
-            let shard = state.machine.as_shard().map(Shard::bytes);
-            shard.unwrap_or(state.snapshot_bytes)
-        });
-        bytes + bytes / 4 + SNAPSHOT_OVERHEAD_BYTES
+        let bytes = self.inner.shared.with(|state| next_size(state));
+        Snapshots::space_for(bytes) + SNAPSHOT_OVERHEAD_BYTES
     }
 
     /// By how many bytes the next snapshot may be larger than the last one. An estimate.
     #[must_use]
     pub fn snapshot_growth(&self) -> u64 {
         let growth = self.inner.shared.with(|state| {
-            let bytes = state.machine.as_shard().map_or(0, Shard::bytes);
-            let more = bytes.saturating_sub(state.snapshot_bytes);
+            let more = next_size(state).saturating_sub(state.snapshot_bytes);
             // Keys take more memory than disk space, so the log is often the closer bound. It counts from the start of a snapshot.
             if state.writes_snapshot {
                 more
@@ -108,7 +105,7 @@ impl Group {
                 more.min(state.bytes_since_snapshot)
             }
         });
-        growth + growth / 4
+        Snapshots::space_for(growth)
     }
 
     /// Whether this replica has applied its whole log. Then it is probably almost up to date, unless its disk is too full for more log.

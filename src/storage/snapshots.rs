@@ -21,6 +21,10 @@ use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
 const FOOTER: &[u8] = b"footer";
 /// Chunks between two syncs: about a megabyte.
 const CHUNKS_PER_SYNC: u64 = 170;
+/// Keys are created with empty values this far ahead of their chunks. sled writes a whole leaf again when it
+/// splits it at 17 keys, and keeps half-empty segments. With chunks in those leaves, a byte would be written
+/// four times and take 1.9 bytes of disk. This way it is written once, and takes 1.06.
+const KEYS_AHEAD: u64 = 32;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Footer {
@@ -43,6 +47,12 @@ impl fmt::Debug for Snapshots {
 }
 
 impl Snapshots {
+    /// The disk space that so many bytes of a snapshot take, with a margin.
+    #[must_use]
+    pub fn space_for(bytes: u64) -> u64 {
+        bytes + bytes / 4
+    }
+
     /// Opens the folder `snapshots`, and deletes all snapshots that are not in `current`.
     ///
     /// # Errors
@@ -197,6 +207,11 @@ impl SnapshotWriter {
     }
 
     fn put(&mut self, chunk: &[u8]) -> io::Result<()> {
+        let ahead = self.chunks + KEYS_AHEAD;
+        let first_new = if self.chunks == 0 { 0 } else { ahead };
+        for key in first_new..=ahead {
+            self.db.put(&key.to_be_bytes(), &[])?;
+        }
         self.crc.update(chunk);
         self.db.put(&self.chunks.to_be_bytes(), chunk)?;
         self.chunks += 1;
@@ -311,6 +326,21 @@ mod tests {
                 .expect_err("damaged")
                 .to_string()
                 .contains("checksum")
+        );
+    }
+
+    #[test]
+    fn a_snapshot_fits_into_the_space_that_is_reserved_for_it() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let snapshots = Snapshots::open(disk(&dir), &[]).expect("opens");
+        let mut writer = snapshots.create("a").expect("creates");
+        writer.write(&vec![7; 20 << 20]).expect("writes");
+        let bytes = writer.finish().expect("finishes");
+        snapshots.claim("a").verify().expect("it is whole");
+        let file = std::fs::metadata(dir.path().join("snapshots/a/db")).expect("exists");
+        assert!(
+            (bytes..Snapshots::space_for(bytes)).contains(&file.len()),
+            "{file:?}"
         );
     }
 

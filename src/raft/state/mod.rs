@@ -9,6 +9,7 @@
 //! `outbox` holds responses back until the messages of their entries are published.
 
 pub(crate) mod figures;
+pub(crate) mod next_size;
 pub(crate) mod outbox;
 pub(crate) mod pace;
 pub(crate) mod saving;

@@ -98,6 +98,8 @@ pub(crate) struct State {
     pub bytes_since_snapshot: u64,
     /// Size of the last snapshot that was written or installed.
     pub snapshot_bytes: u64,
+    /// The memory that the keys of that snapshot took.
+    pub snapshot_memory: u64,
     /// Whether a snapshot is being written.
     pub writes_snapshot: bool,
     /// When this process last wrote a snapshot, and how long that took.
@@ -236,6 +238,7 @@ impl Shared {
             membership: StoredMembership::default(),
             bytes_since_snapshot: 0,
             snapshot_bytes: 0,
+            snapshot_memory: 0,
             writes_snapshot: false,
             snapshot_written: None,
             snapshot_retry: None,

@@ -14,6 +14,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::next_size::memory_of;
 use super::shared::{Retry, Shared};
 use super::snapshot::{self, SnapshotHandle, Written, snapshot_name, thaw};
 use crate::format;
@@ -44,6 +45,8 @@ pub(crate) struct StateMachine {
 
 /// A frozen state that is to be written as a snapshot.
 pub(crate) struct Cut {
+    /// What its keys take, in bytes.
+    memory: u64,
     frozen: Frozen,
     meta: SnapshotMeta,
     begin: Instant,
@@ -121,16 +124,17 @@ impl StateMachine {
     /// Freezes the current state.
     pub(crate) fn cut(&self) -> Cut {
         let begin = Instant::now();
-        let (frozen, meta, since) = self.shared.with(|state| {
+        let (frozen, memory, meta, since) = self.shared.with(|state| {
             state.writes_snapshot = true;
             let meta = SnapshotMeta {
                 last_log_id: state.applied,
                 last_membership: state.membership.clone(),
             };
             let since = std::mem::take(&mut state.bytes_since_snapshot);
-            (state.machine.freeze(), meta, since)
+            (state.machine.freeze(), memory_of(&state.machine), meta, since)
         });
         Cut {
+            memory,
             frozen,
             meta,
             begin,
@@ -162,6 +166,7 @@ impl StateMachine {
 
     async fn try_to_write(&self, cut: Cut) -> io::Result<Written> {
         let Cut {
+            memory,
             frozen,
             meta,
             begin,
@@ -183,7 +188,7 @@ impl StateMachine {
         self.publish(&name, &meta).await?;
         let took = begin.elapsed();
         self.shared.with(|state| {
-            state.snapshot_bytes = bytes;
+            (state.snapshot_bytes, state.snapshot_memory) = (bytes, memory);
             state.snapshot_written = Some((Instant::now(), took));
             state.writes_snapshot = false;
         });
@@ -411,7 +416,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .inspect_err(|e| drop(self.unreadable.set(e.to_string())))?
         };
         self.publish(&name, meta).await?;
-        self.shared.with(|state| state.snapshot_bytes = thawed.bytes);
+        let sizes = (thawed.bytes, memory_of(&thawed.machine));
+        self.shared
+            .with(|state| (state.snapshot_bytes, state.snapshot_memory) = sizes);
         self.shared
             .install(thawed.machine, meta.last_log_id, meta.last_membership.clone());
         Ok(())
