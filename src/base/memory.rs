@@ -130,23 +130,32 @@ impl FromStr for Policy {
     }
 }
 
-/// Parses a size as Redis does: `512mb`, `1k` (1000), `1kb` (1024), or bytes without a unit. `None` for
-/// invalid text and for sizes that don't fit.
+/// Parses a size as Redis does: `512mb`, `1k` (1000), `1kb` (1024), or bytes without a unit. Also takes
+/// `2Gi`, `2GiB` and fractions of a unit, which are rounded up to whole bytes. `None` for invalid text and for
+/// sizes that don't fit.
 #[must_use]
 pub fn parse_bytes(text: &str) -> Option<u64> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let factor: u64 = match unit.to_ascii_lowercase().as_str() {
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.');
+    let (number, unit) = text.split_at(end.unwrap_or(text.len()));
+    let factor: u128 = match unit.to_ascii_lowercase().as_str() {
         "" | "b" => 1,
         "k" => 1000,
-        "kb" => 1 << 10,
+        "kb" | "ki" | "kib" => 1 << 10,
         "m" => 1_000_000,
-        "mb" => 1 << 20,
+        "mb" | "mi" | "mib" => 1 << 20,
         "g" => 1_000_000_000,
-        "gb" => 1 << 30,
+        "gb" | "gi" | "gib" => 1 << 30,
+        "t" => 1_000_000_000_000,
+        "tb" | "ti" | "tib" => 1 << 40,
         _ => return None,
     };
-    number.parse::<u64>().ok()?.checked_mul(factor)
+    let (whole, fraction) = number
+        .split_once('.')
+        .filter(|_| factor > 1)
+        .unwrap_or((number, "0"));
+    let scaled = |digits: &str| digits.parse::<u64>().ok().map(|n| u128::from(n) * factor);
+    let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    u64::try_from(scaled(whole)? + scaled(fraction)?.div_ceil(divisor)).ok()
 }
 
 #[cfg(test)]
@@ -154,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_parsed_as_in_redis() {
+    fn sizes_are_parsed_as_in_redis_and_kubernetes() {
         let cases = [
             ("0", Some(0)),
             ("512mb", Some(512 << 20)),
@@ -168,7 +177,17 @@ mod tests {
             ("mb", None),
             ("-1", None),
             ("5zz", None),
-            ("1.5gb", None),
+            ("2Gi", Some(2 << 30)),
+            ("2GiB", Some(2 << 30)),
+            ("512Mi", Some(512 << 20)),
+            ("1Ti", Some(1 << 40)),
+            ("1.5Gi", Some(3 << 29)),
+            ("1.05k", Some(1050)),
+            ("0.0001k", Some(1)),
+            ("1.5", None),
+            ("1.Gi", None),
+            ("1.2.3Gi", None),
+            ("16777216Ti", None),
         ];
         for (text, bytes) in cases {
             assert_eq!(parse_bytes(text), bytes, "{text}");

@@ -46,8 +46,8 @@ pub struct BenchOptions {
     /// Number of different keys. Each request chooses one at random.
     #[arg(short, long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// Size of each value in bytes.
-    #[arg(short = 'd', long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=8_388_608))]
+    /// Size of each value in bytes, or with a unit, such as 4Ki.
+    #[arg(short = 'd', long, default_value_t = 100, value_parser = parse_value_size)]
     value_size: u32,
     /// Duration of each test in seconds, after one second of warm-up. Ctrl-C ends early, and prints what was measured.
     #[arg(short = 's', long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
@@ -58,6 +58,13 @@ pub struct BenchOptions {
     /// Print one JSON object per test instead of a table.
     #[arg(long)]
     json: bool,
+}
+
+fn parse_value_size(text: &str) -> Result<u32, &'static str> {
+    match super::parse_size(text)? {
+        bytes @ 1..=8_388_608 => Ok(bytes as u32),
+        _ => Err("must be between 1 byte and 8Mi"),
+    }
 }
 
 /// The tests. Their doc comments are shown by `--help`.

@@ -74,8 +74,8 @@ struct Create {
     /// Drop entries at this age in milliseconds.
     #[arg(long, value_name = "MS")]
     max_age_ms: Option<u64>,
-    /// Drop the oldest entries when the feed has more bytes than this.
-    #[arg(long, value_name = "BYTES")]
+    /// Drop the oldest entries when the feed has more bytes than this, such as 512mb or 2Gi.
+    #[arg(long, value_name = "BYTES", value_parser = super::parse_size)]
     max_bytes: Option<u64>,
 }
 

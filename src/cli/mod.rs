@@ -285,6 +285,11 @@ fn runtime() -> Result<tokio::runtime::Runtime, ExitCode> {
     })
 }
 
+/// Parses the value of a flag that takes a size.
+fn parse_size(text: &str) -> Result<u64, &'static str> {
+    quorate::base::memory::parse_bytes(text).ok_or("not a size such as 4096, 512mb or 2Gi")
+}
+
 /// The filter, without the lines of openraft unless the user wants them: it reports each tick of each group, even at level `info`.
 fn without_openraft(filter: &str) -> String {
     if filter.is_empty() || filter.contains("openraft") {

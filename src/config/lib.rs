@@ -183,6 +183,7 @@ pub struct TlsPorts {
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsSection {
     pub connections: usize,
+    #[serde(deserialize_with = "memory::bytes")]
     pub snapshot_log_bytes: u64,
     /// Limit for the keys and values on a node, in bytes; 0: none.
     #[serde(deserialize_with = "memory::bytes")]

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Deserializer;
 use serde::de::{Error, Visitor};
+use toml::de::DeValue;
 
 use quorate_base::Policy;
 use quorate_base::memory::parse_bytes;
@@ -27,8 +28,13 @@ impl Visitor<'_> for Bytes {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<u64, E> {
-        let given = parse_bytes(text);
-        given.ok_or_else(|| E::custom(format!("{text:?} is not a size such as \"512mb\"")))
+        // Variables and flags may have a number as the file would, such as `16_777_216`.
+        let given = parse_bytes(text).or_else(|| {
+            let value = DeValue::parse(text).ok()?;
+            let number = value.get_ref().as_integer()?;
+            u64::from_str_radix(number.as_str(), number.radix()).ok()
+        });
+        given.ok_or_else(|| E::custom(format!("{text:?} is not a size such as \"512mb\" or \"2Gi\"")))
     }
 }
 

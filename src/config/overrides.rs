@@ -227,6 +227,25 @@ mod tests {
     }
 
     #[test]
+    fn all_sizes_take_units() {
+        for size in ["1.5Mi", "1536KiB", "1_572_864"] {
+            let given = format!("maxmemory=2Gi snapshot_log_bytes={size} memcached_item_bytes={size}");
+            let ConfigFile::Cluster(config) = load(CLUSTER, &given).unwrap() else {
+                panic!("not the file of a cluster");
+            };
+            let limits = &config.limits;
+            assert_eq!(
+                [
+                    limits.maxmemory,
+                    limits.snapshot_log_bytes,
+                    limits.memcached_item_bytes
+                ],
+                [2 << 30, 3 << 19, 3 << 19]
+            );
+        }
+    }
+
+    #[test]
     fn values_of_all_types_replace_those_of_the_file() {
         let given = "shards=7 shards=9 reads=lease debug_commands=yes maxmemory=2gb requirepass=007 client=db2:6379 \
                      tls_ports=client,admin tls_key=/k tls_certificate=/c latency_tracking=false timeout=30";
