@@ -161,6 +161,11 @@ pub fn run(options: &ImportOptions) -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    if options.follow
+        && let Err(code) = super::ignore_hangups()
+    {
+        return code;
+    }
     let runtime = match crate::cli::runtime() {
         Ok(runtime) => runtime,
         Err(code) => return code,

@@ -42,6 +42,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 /// Quorate: a Raft-replicated, transactional key-value cache that any Redis client can use.
@@ -85,7 +86,7 @@ enum LogFormat {
 enum Command {
     /// Run a whole cluster in one process, for development.
     ///
-    /// Prints a line once clients can connect. Ctrl-C stops all nodes; their data is kept for the next run.
+    /// Prints a line once clients can connect. Ctrl-C or closing the terminal stops all nodes; their data is kept for the next run.
     Dev(DevOptions),
     /// Write a config file for a cluster, and print the commands that start it.
     ///
@@ -102,8 +103,8 @@ enum Command {
     /// It needs no config file: flags and `QUORATE_…` variables can set everything, and override a file. docs/containers.md has examples.
     ///
     /// Prints a line once clients can connect. SIGINT (Ctrl-C) or SIGTERM shuts down gracefully: the node transfers leadership and finishes
-    /// running commands, which takes up to 25 seconds. A second signal exits immediately. Exit code: 0 if it was stopped, 1 if it failed, 2
-    /// if the arguments or the config file are wrong.
+    /// running commands, which takes up to 25 seconds. A second signal exits immediately. SIGHUP is ignored. Exit code: 0 if it was
+    /// stopped, 1 if it failed, 2 if the arguments or the config file are wrong.
     Server(ServerOptions),
     /// Check the health of the local node, for container probes and scripts.
     ///
@@ -281,6 +282,17 @@ fn runtime() -> Result<tokio::runtime::Runtime, ExitCode> {
     let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
     built.map_err(|e| {
         out::error(e);
+        ExitCode::FAILURE
+    })
+}
+
+/// Keeps SIGHUP from ending the process. Hooks for logs and certificates send it to services, and systemd doesn't restart one that has died
+/// of it. Errors are as for [`runtime`].
+fn ignore_hangups() -> Result<(), ExitCode> {
+    // tokio's handler stays installed when the listener and its runtime are gone.
+    let installed = runtime()?.block_on(async { signal(SignalKind::hangup()).map(drop) });
+    installed.map_err(|e| {
+        out::error(format_args!("cannot ignore SIGHUP: {e}"));
         ExitCode::FAILURE
     })
 }

@@ -74,6 +74,10 @@ pub fn make_parent(dir: &Path) {
 }
 
 pub fn server(options: &super::ServerOptions) -> ExitCode {
+    // Not for `dev`, which would keep its ports after its terminal was closed.
+    if let Err(code) = super::ignore_hangups() {
+        return code;
+    }
     let found = match options.source.find_for_server(!options.check) {
         Ok(found) => found,
         Err(why) => return member::wrong(why),

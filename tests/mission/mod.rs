@@ -3,6 +3,7 @@
 
 mod bad_configs;
 mod dev;
+mod hangup;
 mod tutorial;
 
 use std::time::Duration;
