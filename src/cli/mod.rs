@@ -118,8 +118,8 @@ enum Command {
     Recover(recover::RecoverOptions),
     /// Show problems, nodes with their throughput, Raft groups with their leaders, and keys per shard.
     ///
-    /// Exit code: 0 if all nodes answer, all groups have a leader and all replicas run, else 1; 2 if the arguments or the config file are
-    /// wrong.
+    /// Exit code: 0 if all nodes answer, all groups have a leader and a quorum of working disks, and all replicas run, else 1; 2 if the
+    /// arguments or the config file are wrong.
     Status(status::StatusOptions),
     /// List the cluster's nodes, remove (decommission) one, or cancel a removal.
     ///

@@ -73,6 +73,8 @@ pub struct Nodes {
     pub addresses: Vec<String>,
     /// The nodes' ids, in the same order. Empty: only their addresses are known.
     pub ids: Vec<u64>,
+    /// The name that the config file gives the cluster.
+    pub name: Option<String>,
     tls: Option<Connector>,
     credentials: Option<Credentials>,
     /// Keeps all connections of the command to one cluster.
@@ -154,6 +156,7 @@ impl NodeOptions {
             identity: Arc::new(Identity::new(&way.addresses)),
             addresses: way.addresses,
             ids: way.ids,
+            name: way.name,
             tls: connector.map_err(|e| format!("{e}. Pass the CA certificate with --cacert"))?,
             credentials: self.user.credentials(user)?.or(in_config),
         })
@@ -172,6 +175,7 @@ impl NodeOptions {
             addresses.extend(DEFAULT.map(String::from));
         }
         let way = Way {
+            name: None,
             addresses,
             ids: Vec::new(),
             is_by_tls,
@@ -238,6 +242,8 @@ fn advice_on(why: &str) -> Option<&'static str> {
     let says = |words: &[&str]| words.iter().any(|word| why.contains(word));
     Some(if says(&["NOAUTH", "WRONGPASS", "NOPERM"]) {
         "Log in: pass --user, and the password in QUORATE_PASSWORD or --password-file"
+    } else if says(&["the config file names"]) {
+        "Pass that cluster's config file, or name its nodes with --addr HOST:PORT"
     } else if says(&["loading: ", "may be starting"]) {
         "Wait until the nodes have started. Their logs say what they wait for"
     } else if says(&["TLS", "certificate"]) {

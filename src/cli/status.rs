@@ -106,6 +106,7 @@ pub fn run(options: &StatusOptions) -> ExitCode {
         }
         let healthy = answers.iter().all(|(_, answer)| answer.is_ok())
             && signs.lost.is_empty()
+            && !hangs(&answers)
             && !signs::lacks_replicas(&signs)
             && signs::missing_newcomers(&answers).is_empty();
         match printed {
@@ -179,11 +180,39 @@ fn troubles(answers: &Answers, signs: &Signs) -> String {
 
 async fn status(nodes: &Nodes, address: &str) -> Result<Value, String> {
     match nodes.ask(address, "QUORATE STATUS").await? {
-        BytesFrame::BulkString(json) => serde_json::from_slice(&json).map_err(|e| e.to_string()),
+        BytesFrame::BulkString(json) => {
+            let status = serde_json::from_slice(&json).map_err(|e| e.to_string())?;
+            of_cluster(status, nodes.name.as_deref())
+        }
         BytesFrame::Error(why) if is_about_rights(&why) => Err(format!("{why} (see --user)")),
         BytesFrame::Error(why) => Err(format!("not a Quorate node: {why}")),
         _ => Err("not a Quorate node".into()),
     }
+}
+
+/// Refuses the status of a node whose cluster has another name. Nodes of an older release don't tell it.
+fn of_cluster(status: Value, name: Option<&str>) -> Result<Value, String> {
+    if let Some((found, wanted)) = status["cluster_name"].as_str().zip(name)
+        && found != wanted
+    {
+        return Err(format!(
+            "belongs to the cluster {found:?}, but the config file names {wanted:?}"
+        ));
+    }
+    Ok(status)
+}
+
+/// Whether a group can't commit, because half of its replicas or more are on hung disks. It may still have a leader.
+fn hangs(answers: &Answers) -> bool {
+    let there = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+    let findings = there.flat_map(signs::findings_of);
+    let hung: Vec<u64> = findings
+        .filter(|it| it.cause == "disk_stalled" && !it.recovering)
+        .map(|it| it.node)
+        .collect();
+    groups(answers)
+        .values()
+        .any(|replicas| 2 * replicas.iter().filter(|(node, _)| hung.contains(node)).count() >= replicas.len())
 }
 
 fn is_about_rights(why: &str) -> bool {
@@ -391,6 +420,24 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_cluster_of_another_name_is_refused() {
+        let status = || json!({"cluster_name": "test"});
+        assert!(of_cluster(status(), Some("shop")).is_err());
+        assert!(of_cluster(status(), Some("test")).is_ok() && of_cluster(status(), None).is_ok());
+        assert!(of_cluster(json!({}), Some("shop")).is_ok());
+    }
+
+    #[test]
+    fn a_hung_disk_is_a_failure_unless_the_others_are_a_quorum() {
+        let finding = json!({"node": 1, "cause": "disk_stalled", "recovering": false, "drained": false, "what": "", "look": ""});
+        let answers = [1, 2, 3].map(|node| {
+            let status = json!({"node": node, "groups": [{"group": "shard-0"}], "findings": [finding]});
+            (String::new(), Ok(status))
+        });
+        assert!(hangs(&answers[..1]) && !hangs(&answers));
+    }
 
     #[test]
     fn a_full_disk_and_full_memory_are_shown() {

@@ -41,6 +41,7 @@ pub struct NodeStatus {
     pub node: NodeId,
     pub version: &'static str,
     pub cluster_id: String,
+    pub cluster_name: String,
     /// Number of nodes in the cluster.
     pub nodes: usize,
     /// Nodes that were removed from it.
@@ -135,6 +136,7 @@ pub fn of_node(node: &Node) -> NodeStatus {
         node: node.id(),
         version: env!("CARGO_PKG_VERSION"),
         cluster_id: format!("{:032x}", node.cluster_id()),
+        cluster_name: node.config().cluster.name.clone(),
         nodes: map.nodes.len(),
         removed: map.removed.iter().copied().collect(),
         clients: (map.nodes.iter().map(|(&id, member)| (id, member.client.clone()))).collect(),
