@@ -12,7 +12,7 @@
 //! |---|---|
 //! | `catalogue/` | which commands there are, and how Redis describes them |
 //! | `access/` | users, and what each may do |
-//! | `observe/` | counters, latencies, slow commands, `MONITOR` |
+//! | `observe/` | counters, latencies, slow commands, `MONITOR`, the audit log |
 //! | `connections/` | the list of clients, and the limits for them |
 //! | `shared.rs` | the state that all sessions share |
 //! | `burst/` | data commands, sent to their shards in order |

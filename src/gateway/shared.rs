@@ -17,6 +17,7 @@ use crate::connections::loans::Loans;
 use crate::connections::output::Outputs;
 use crate::connections::pause::Pause;
 use crate::observe::alive::Alive;
+use crate::observe::audit::Audit;
 use crate::observe::history::History;
 use crate::observe::hot_keys::HotKeys;
 use crate::observe::latency::Latency;
@@ -36,6 +37,7 @@ pub(crate) struct Shared {
     started_at: Millis,
     save: Mutex<Save>,
     pub stats: Stats,
+    pub audit: Audit,
     pub slowlog: Slowlog,
     pub latency: Latency,
     pub history: History,
@@ -133,6 +135,7 @@ impl Shared {
             started_at,
             save: Mutex::default(),
             stats: Stats::new(),
+            audit: Audit::default(),
             slowlog: Slowlog::default(),
             latency: Latency::default(),
             history: History::default(),

@@ -9,7 +9,7 @@ use super::convert::arguments;
 use super::{Left, Ran, RunContext};
 use quorate_base::limits::TXN_BYTES_MAX;
 use quorate_base::{ErrorKind, Reply};
-use quorate_machine::commands::{self, Eval, Guard, Spec, Tag, Where, has_block_option, with_keys};
+use quorate_machine::commands::{self, Auditor, Eval, Guard, Spec, Tag, Where, has_block_option, with_keys};
 use quorate_machine::gateway_commands::{InScripts, in_scripts};
 use quorate_machine::overlay::Overlay;
 use quorate_machine::{ChannelMessage, FunctionFlag};
@@ -48,6 +48,7 @@ pub(crate) struct Calls<'a, 'b> {
     /// True after a refused `SELECT`: data commands fail until one succeeds.
     no_database: bool,
     guard: Option<Guard>,
+    auditor: Option<Auditor>,
 }
 
 impl<'a, 'b> Calls<'a, 'b> {
@@ -80,6 +81,7 @@ impl<'a, 'b> Calls<'a, 'b> {
             },
             no_database: false,
             guard: eval.guard.clone(),
+            auditor: eval.auditor.clone(),
             when_full: match has(FunctionFlag::AllowOom) {
                 None => WhenFull::FirstWrite,
                 Some(false) => WhenFull::AllWrites,
@@ -121,6 +123,22 @@ impl<'a, 'b> Calls<'a, 'b> {
         let Some(spec) = spec else {
             return self.own(request);
         };
+        let result = self.run_data(spec, request, args);
+        if spec.is_audited() {
+            let (Ok(reply) | Err(reply)) = &result;
+            self.audit(request, reply);
+        }
+        result
+    }
+
+    /// Reports a command, unless this run doesn't count.
+    fn audit(&self, request: &[Bytes], reply: &Reply) {
+        if let (Some(Auditor(tell)), None) = (&self.auditor, self.left) {
+            tell(self.at.database, request, reply);
+        }
+    }
+
+    fn run_data(&mut self, spec: &'static Spec, request: &[Bytes], args: &[Bytes]) -> Result<Reply, Reply> {
         if self.no_database {
             return Err(Reply::err(
                 "ERR the script has no database, since its last SELECT was refused",
@@ -139,7 +157,7 @@ impl<'a, 'b> Calls<'a, 'b> {
             return Err(read_only());
         }
         if has_block_option(spec, args) {
-            let name = commands::shown(name);
+            let name = commands::shown(&request[0]);
             return Err(Reply::err(format!(
                 "ERR {name} command is not allowed with BLOCK option from scripts"
             )));
@@ -259,8 +277,9 @@ impl<'a, 'b> Calls<'a, 'b> {
             }
             _ if declared == InScripts::BuiltIn => Err(wrong_arity()),
             _ => {
-                let request = [&[name.clone().into()], args].concat();
-                let reply = self.around.outside.ask_server(request);
+                let asked = [&[name.clone().into()], args].concat();
+                let reply = self.around.outside.ask_server(asked);
+                self.audit(request, &reply);
                 match reply.error_kind() {
                     Some(ErrorKind::UnknownSubcommand) => Err(unknown_command()),
                     Some(ErrorKind::WrongArity) => Err(wrong_arity()),

@@ -1,6 +1,7 @@
 //! What Quorate is for, from end to end: three processes start from the shipped config, commit transactions across shards, and lose nothing
 //! when a coordinator, a leader or all nodes die. `tests/cluster` has the variations.
 
+mod audit;
 mod bad_configs;
 mod dev;
 mod hangup;

@@ -28,6 +28,7 @@ pub(crate) use self::joined::first_key;
 pub(crate) use self::order::{Order, Rest, after_failure, is_failure};
 pub(crate) use self::run::run;
 use crate::connections::tracking_options::ToRemember;
+use crate::observe::audit::Pending;
 use crate::observe::stats::StatsSlot;
 use quorate_base::{Reply, RequestId, Result};
 use quorate_cluster::{Node, Outcome};
@@ -85,6 +86,7 @@ pub(crate) struct Burst {
     pub places: SmallVec<[Option<StatsSlot>; 16]>,
     /// For each `EXEC` among `places`, where its commands are counted.
     pub queued: VecDeque<Vec<Option<StatsSlot>>>,
+    pub audited: Pending,
     /// The first request that has to run, for the slow log.
     pub first: Vec<Bytes>,
     /// What the client may cache of the replies.

@@ -60,6 +60,27 @@ pub(crate) fn effect(request: &[Bytes]) -> Effect {
     }
 }
 
+/// Whether the audit log has a request.
+#[must_use]
+pub(crate) fn is_audited(request: &[Bytes]) -> bool {
+    // `acl|setuser` is a name for rules, and no command.
+    let Some(fact) = facts::called(request).filter(|_| !request[0].contains(&b'|')) else {
+        return false;
+    };
+    let Some(own) = fact.own else {
+        return fact.data.is_some_and(Spec::is_audited);
+    };
+    let is_tagged = |tag: &Tag| match *tag {
+        Tag::Audited => true,
+        Tag::AuditedWith(words) => request.get(2).is_some_and(|arg| is_among(arg, words)),
+        _ => false,
+    };
+    match own.effect {
+        Effect::Ordinary | Effect::Publishes => own.tags.iter().any(is_tagged),
+        _ => effect(request) != Effect::Ordinary,
+    }
+}
+
 /// Checks the number of arguments after the name, and the subcommand. Inside `MULTI`, an error here invalidates the transaction, while
 /// wrong values of arguments don't.
 ///

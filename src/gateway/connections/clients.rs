@@ -110,6 +110,11 @@ impl Client {
         &self.address
     }
 
+    #[must_use]
+    pub(crate) fn account(&self) -> Arc<Account> {
+        Arc::clone(&self.seen.lock().account)
+    }
+
     /// Records the common name of the client's certificate.
     pub(crate) fn certify(&self, name: String) {
         // It is set once, before the first request.
@@ -295,8 +300,7 @@ impl Clients {
     #[must_use]
     pub(crate) fn accounts(&self) -> BTreeMap<u64, Arc<Account>> {
         let all = self.all.lock();
-        let account = |client: &Client| Arc::clone(&client.seen.lock().account);
-        all.iter().map(|(id, client)| (*id, account(client))).collect()
+        all.iter().map(|(id, client)| (*id, client.account())).collect()
     }
 
     /// Disconnects these clients.

@@ -13,6 +13,7 @@ use super::session::Session;
 use crate::access::accounts::Login;
 use crate::access::doors::Refused;
 use crate::access::refusals::{Context, Refusal, kept};
+use crate::observe::audit::Entry;
 use quorate_base::Reply;
 use quorate_machine::Command;
 use quorate_machine::commands::Memcached;
@@ -94,6 +95,20 @@ impl Session {
         if is_login {
             Box::pin(self.shared.doors.attempts.pass(self.client.address())).await;
         }
+    }
+
+    /// The audit log's entry for a request, under the name of the Redis command that does the same.
+    pub(super) fn audit_entry(&self, request: &Request) -> Option<Entry> {
+        if !matches!(request.form, Form::Flushed | Form::ResetStats) {
+            return None;
+        }
+        let (words, database) = (
+            as_redis(request).pop()?,
+            self.node.config().cluster.memcached_database,
+        );
+        self.shared
+            .audit
+            .entry(&self.login, self.client.address(), database, &words)
     }
 
     /// The request, or what is answered in its place: the outcome of a login, or a refusal.

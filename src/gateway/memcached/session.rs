@@ -20,6 +20,7 @@ use crate::connections::clients::Client;
 use crate::connections::hang_up::HangUp;
 use crate::connections::large::Ticket;
 use crate::connections::output::{Exchanged, Output};
+use crate::observe::audit::Pending;
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
@@ -62,6 +63,7 @@ struct Burst {
     /// The commands that have not run, and the replies of those before them.
     items: Vec<Item>,
     replies: Vec<Reply>,
+    audited: Pending,
     /// Keys of `mg` commands that run as reads and may turn out to have to write.
     looked: BTreeSet<Bytes>,
 }
@@ -232,10 +234,18 @@ impl Session {
                 return self.waiting.push_front(request);
             }
             self.pass_login(&request).await;
+            let audited = self.audit_entry(&request);
             let mut request = self.admit(request);
             if is_paused && !self.pass(request.commands.iter().any(Command::is_write)).await {
                 self.closing = true;
                 return self.waiting.clear();
+            }
+            if let Some(entry) = audited {
+                match &request.form {
+                    Form::Flushed => self.burst.audited.add(self.burst.items.len(), [entry]),
+                    Form::Text(refusal) => entry.log(&Reply::err(refusal.clone())),
+                    _ => entry.log(&Reply::ok()),
+                }
             }
             let commands = std::mem::take(&mut request.commands);
             self.shared.hot_keys.look_at(&commands);
@@ -280,6 +290,7 @@ impl Session {
         )
         .await;
         self.shared.history.took(begun.elapsed(), replies.len());
+        burst.audited.answer(&replies);
         burst.replies.extend(replies);
         let mut at = 0;
         while burst

@@ -1,7 +1,8 @@
-//! What a node measures, for its operators: counters, latencies, slow commands, the memory of the process; `MONITOR`; and which other nodes
-//! are there. May import `catalogue`.
+//! What a node measures, for its operators: counters, latencies, slow commands, the memory of the process; `MONITOR`; the audit log; and
+//! which other nodes are there. May import `catalogue` and `access`.
 
 pub(crate) mod alive;
+pub(crate) mod audit;
 pub(crate) mod breakdown;
 pub(crate) mod families;
 pub(crate) mod history;

@@ -63,7 +63,7 @@ impl Monitors {
 }
 
 /// Quotes bytes as Redis does.
-fn quote(line: &mut String, bytes: &[u8]) {
+pub(super) fn quote(line: &mut String, bytes: &[u8]) {
     line.push('"');
     for &byte in bytes {
         match byte {

@@ -22,6 +22,8 @@ use quorate_machine::commands::parse_i64;
 use quorate_machine::gateway_commands::Tag;
 use quorate_raft::SlowStep;
 
+pub(super) const REDACTED: &[u8] = b"(redacted)";
+
 #[derive(Debug)]
 struct Entry {
     id: u64,
@@ -61,7 +63,7 @@ struct Inner {
 }
 
 /// Hides the arguments that are secrets: passwords, users and their rules.
-fn redacted(request: &[Bytes]) -> Cow<'_, [Bytes]> {
+pub(super) fn redacted(request: &[Bytes]) -> Cow<'_, [Bytes]> {
     let first_secret = |tag: &Tag| match *tag {
         Tag::SecretFrom(at) => Some(at),
         Tag::SecretAfter(words) => Some(request.iter().position(|arg| table::is_among(arg, words))? + 1),
@@ -72,15 +74,14 @@ fn redacted(request: &[Bytes]) -> Cow<'_, [Bytes]> {
         return Cow::Borrowed(request);
     };
     let secret = |(at, arg): (usize, &Bytes)| match at {
-        at if at >= from => Bytes::from_static(b"(redacted)"),
+        at if at >= from => Bytes::from_static(REDACTED),
         _ => arg.clone(),
     };
     request.iter().enumerate().map(secret).collect()
 }
 
-/// Shortens a request that ran with `others` more.
-fn kept(request: &[Bytes], others: usize) -> Vec<Bytes> {
-    let request = redacted(request);
+/// Limits the number and the length of the arguments.
+pub(super) fn shortened(request: &[Bytes]) -> Vec<Bytes> {
     let shown = if request.len() > SLOWLOG_ARGS_MAX {
         SLOWLOG_ARGS_MAX - 1
     } else {
@@ -98,6 +99,12 @@ fn kept(request: &[Bytes], others: usize) -> Vec<Bytes> {
     if shown < request.len() {
         args.push(format!("... ({} more arguments)", request.len() - shown).into());
     }
+    args
+}
+
+/// What an entry shows of a request that ran with `others` more.
+fn kept(request: &[Bytes], others: usize) -> Vec<Bytes> {
+    let mut args = shortened(&redacted(request));
     if others > 0 {
         args.push(format!("... ({others} more commands that ran with it)").into());
     }

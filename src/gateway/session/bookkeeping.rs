@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::auditing::auditor;
 use crate::burst::Item;
 use crate::connections::clients::Client;
 use crate::observe::latency;
@@ -14,6 +15,7 @@ use crate::observe::stats::StatsSlot;
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_cluster::{Node, sent, traces};
+use quorate_machine::commands::Auditor;
 
 /// After a command that took longer, the client's idle time starts when the command ends instead of when it was sent.
 const LONG: Duration = Duration::from_millis(100);
@@ -22,11 +24,18 @@ pub(super) struct Bookkeeper {
     node: Node,
     shared: Arc<Shared>,
     client: Arc<Client>,
+    pub auditor: Auditor,
 }
 
 impl Bookkeeper {
     pub(super) fn new(node: Node, shared: Arc<Shared>, client: Arc<Client>) -> Bookkeeper {
-        Bookkeeper { node, shared, client }
+        let auditor = auditor(Arc::clone(&shared), Arc::clone(&client));
+        Bookkeeper {
+            node,
+            shared,
+            client,
+            auditor,
+        }
     }
 
     /// Shows a request to monitoring clients.

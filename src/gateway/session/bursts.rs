@@ -225,6 +225,7 @@ impl Session {
             return None;
         };
         let (place, args) = (StatsSlot::of(spec), &request[1..]);
+        self.audit_next(spec, &request, burst);
         let name = table::data_name(spec, args);
         let allowed = number.and_then(|number| {
             commands::check_arity(spec, args)?;
@@ -260,6 +261,7 @@ impl Session {
         burst: &mut Burst,
     ) -> Option<Stop> {
         let (place, args) = (StatsSlot::of(spec), &request[1..]);
+        self.audit_next(spec, &request, burst);
         if !self.admits(commands::check_arity(spec, args), place, &request, burst) {
             return None;
         }
@@ -310,6 +312,7 @@ impl Session {
         self.books.count(&burst.places[..replies.len()], &replies, took);
         self.books
             .note_if_slow(&self.state.name, &burst.first, replies.len() - 1, took);
+        burst.audited.answer(&replies);
         self.count_joined(burst, &replies, took);
         burst.places.drain(..replies.len());
         if burst.items.is_empty() {

@@ -1,5 +1,5 @@
-//! Commands that manage the node and need the session: `CLIENT`, `SAVE`, `SHUTDOWN`, `WAIT` and `WAITAOF`. `commands/server.rs` has those
-//! that don't.
+//! Commands that manage the node and need the session: `CLIENT`, `MONITOR`, `SAVE`, `SHUTDOWN`, `WAIT` and `WAITAOF`. `commands/server.rs`
+//! has those that don't.
 
 use std::time::Duration;
 
@@ -123,6 +123,23 @@ impl Session {
                 server::run(node, &self.shared, name, args).await
             }
         }
+    }
+
+    /// `MONITOR`.
+    pub(super) fn monitor(&mut self) -> Reply {
+        if self.subscriptions.monitors() {
+            return Reply::ok();
+        }
+        if self.subscriptions.has_any() {
+            return Reply::err("ERR MONITOR is not allowed on a subscribed connection: UNSUBSCRIBE first");
+        }
+        self.subscriptions.start_monitoring();
+        // The right may have been withdrawn after it was checked, and before the connection was there to be found.
+        if let Err(reply) = self.permit(&[Bytes::from_static(b"monitor")]) {
+            self.subscriptions.stop_monitoring();
+            return reply;
+        }
+        Reply::ok()
     }
 
     /// `SAVE`: returns when the snapshots are on disk.

@@ -47,10 +47,14 @@ impl Session {
             return reply;
         }
         let (selected, is_strict) = (multi.database(), multi.strict);
+        let audited = std::mem::take(&mut multi.audited);
         let reply = match self.permit_queue(&mut multi) {
             Ok(()) => self.run_queue(multi, conditions, id).await,
             Err(reply) => reply,
         };
+        for entry in audited {
+            entry.log(&reply);
+        }
         // Redis would have run a queued `SELECT`, unless a watched key has changed.
         let is_undone = reply == Reply::NilArray || is_strict && !self.order.has_failed();
         self.state.no_database |= selected != self.state.database && !is_undone;

@@ -88,13 +88,16 @@ impl Session {
     async fn take_exec(&mut self, request: Vec<Bytes>, burst: &mut Burst) {
         let place = StatsSlot::of_own("exec", &[]);
         let allowed = self.check_rights(&request);
-        let (multi, ..) = self.transaction.end().unwrap_or_default();
+        let (mut multi, ..) = self.transaction.end().unwrap_or_default();
         if let Err(refused) = allowed {
             self.shared.stats.rejected(place);
             let reply = burst::discarded(&refused.reply());
             burst.push(Item::known(reply, refused.is_temporary()), None, request);
             return;
         }
+        burst
+            .audited
+            .add(burst.items.len(), std::mem::take(&mut multi.audited));
         burst.queued.push_back(multi.places());
         let exec = self.prepare_plain(multi, &mut burst.remember).await;
         let item = exec.map_or_else(Item::Ready, |exec| Item::Exec(Box::new(exec)));

@@ -12,6 +12,7 @@
 //!
 //! [`Session`] dispatches. Its parts own their state: `transaction`, `subscriptions`, `tracking`, `replies`, `refused_state` and `leases`.
 
+mod auditing;
 mod backlog;
 mod blocking;
 mod bookkeeping;

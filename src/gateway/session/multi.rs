@@ -6,6 +6,7 @@ use super::client_state::ClientState;
 use crate::catalogue::table;
 use crate::commands::scripts::QueuedScripts;
 use crate::connections::large::{Large, Room};
+use crate::observe::audit::Entry;
 use crate::observe::stats::StatsSlot;
 use quorate_base::Reply;
 use quorate_base::limits::{TXN_BYTES_MAX, TXN_COMMAND_BYTES, TXN_MEMORY_BYTES_MAX};
@@ -54,6 +55,8 @@ pub(crate) struct Multi {
     /// Whether a change of the function libraries is queued.
     changes_functions: bool,
     pub scripts: QueuedScripts,
+    /// Its administrative commands, for the audit log.
+    pub audited: Vec<Entry>,
     /// The queued requests, for a check at `EXEC`. `None`: everybody may do everything.
     pub requests: Option<Vec<Vec<Bytes>>>,
 }
@@ -201,6 +204,7 @@ impl Multi {
     pub(crate) fn spoil(&mut self) {
         self.spoilt = true;
         self.queue.clear();
+        self.audited.clear();
         self.room = None;
     }
 

@@ -164,6 +164,9 @@ impl Session {
         let took = begun.elapsed();
         let args = &request[1..];
         let data = commands::find(&request[0]);
+        if data.is_none_or(commands::Spec::is_audited) {
+            self.audit(request, &reply);
+        }
         if data.is_some() && !self.transaction.is_open() {
             // The number belonged to this command, even if the command was refused.
             self.transaction.set_number(None);
@@ -238,6 +241,7 @@ impl Session {
             scripts::resolve(&self.node, eval)?;
             // `SORT` may run as a script, too. It was checked as a whole.
             eval.guard = self.guard().filter(|_| spec.group == "scripting");
+            eval.auditor = Some(self.books.auditor.clone());
         }
         self.leases.note(spec, &command);
         Ok(command)
@@ -428,23 +432,6 @@ impl Session {
             .listen(&self.node, name, args, replies, protocol);
         self.check_subscriptions();
         reply
-    }
-
-    /// `MONITOR`.
-    fn monitor(&mut self) -> Reply {
-        if self.subscriptions.monitors() {
-            return Reply::ok();
-        }
-        if self.subscriptions.has_any() {
-            return Reply::err("ERR MONITOR is not allowed on a subscribed connection: UNSUBSCRIBE first");
-        }
-        self.subscriptions.start_monitoring();
-        // The right may have been withdrawn after it was checked, and before the connection was there to be found.
-        if let Err(reply) = self.permit(&[Bytes::from_static(b"monitor")]) {
-            self.subscriptions.stop_monitoring();
-            return reply;
-        }
-        Reply::ok()
     }
 
     /// Runs the gateway's commands that `MULTI` can queue. `EXEC` calls this, too.

@@ -68,7 +68,7 @@ pub use memcached::Memcached;
 pub use object::asks_for_access;
 pub use redo::Redo;
 pub use scan::{ScanCommand, cursor_at, slot_at};
-pub use script::{Eval, Guard};
+pub use script::{Auditor, Eval, Guard};
 pub use split::SplitCommand;
 pub(crate) use streams::CALLED_MAX;
 pub use streams::Delivery;

@@ -103,6 +103,25 @@ impl PartialEq for Guard {
     }
 }
 
+type Tell = dyn Fn(u16, &[Bytes], &Reply) + Send + Sync;
+
+/// Gets the database, the request and the reply of each command of a script that may belong in the audit log. Forwarded scripts have none,
+/// but those that need all keys return to their gateway.
+#[derive(Clone)]
+pub struct Auditor(pub Arc<Tell>);
+
+impl fmt::Debug for Auditor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Auditor")
+    }
+}
+
+impl PartialEq for Auditor {
+    fn eq(&self, _: &Auditor) -> bool {
+        true
+    }
+}
+
 /// A call of a script or of a function.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Eval {
@@ -124,6 +143,8 @@ pub struct Eval {
     /// `None`: the script may call every command that scripts can.
     #[serde(skip)]
     pub guard: Option<Guard>,
+    #[serde(skip)]
+    pub auditor: Option<Auditor>,
 }
 
 impl Command {
@@ -181,6 +202,7 @@ pub(crate) fn parse_eval(a: &mut Args<'_>) -> Result<Command, Reply> {
         refuse: None,
         database: 0,
         guard: None,
+        auditor: None,
     })))
 }
 
@@ -209,5 +231,6 @@ pub(crate) fn parse_fcall(a: &mut Args<'_>) -> Result<Command, Reply> {
         refuse: counted.err(),
         database: 0,
         guard: None,
+        auditor: None,
     })))
 }

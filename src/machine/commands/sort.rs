@@ -361,6 +361,7 @@ pub(crate) fn as_script(name: &'static str, args: &[Bytes]) -> Option<Command> {
         refuse: None,
         database: 0,
         guard: None,
+        auditor: None,
     })))
 }
 

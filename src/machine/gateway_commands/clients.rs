@@ -36,7 +36,7 @@ subcommands! {
     }
     "acl|log" {
         arity: -2, flags: [Admin, NoScript, Loading, Stale], acl: [Admin, Slow, Dangerous], keys: &[],
-        effect: Ordinary, cut_off: Refuses, listed: Since("6.0.0"), tags: &[], docs: AS_REDIS,
+        effect: Ordinary, cut_off: Refuses, listed: Since("6.0.0"), tags: &[AuditedWith(&["reset"])], docs: AS_REDIS,
     }
     "acl|save" {
         arity: 2, flags: [Admin, NoScript, Loading, Stale], acl: [Admin, Slow, Dangerous], keys: &[],

@@ -194,23 +194,23 @@ gateway_commands! {
     "debug" "For tests of clients, with debug_commands = true in the config file." {
         group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
         arity: -2, flags: [Admin, NoScript, Loading, Stale], acl: [Admin, Slow, Dangerous], keys: &[],
-        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[UsesDatabaseWith(&["object", "digest", "digest-value"])],
-        docs: AS_REDIS,
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"),
+        tags: &[Audited, UsesDatabaseWith(&["object", "digest", "digest-value"])], docs: AS_REDIS,
     }
     "monitor" "Shows every request that comes to this node." {
         group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
         arity: 1, flags: [Admin, NoScript, Loading, Stale], acl: [Admin, Slow, Dangerous], keys: &[],
-        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[Audited], docs: AS_REDIS,
     }
     "sync" "Sends all data as an RDB file, for redis-cli --rdb." {
         group: "server", in_multi: Aborts, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
         arity: 1, flags: [Admin, NoScript, NoAsyncLoading, NoMulti], acl: [Admin, Slow, Dangerous], keys: &[],
-        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[Audited], docs: AS_REDIS,
     }
     "psync" "As SYNC, for replicas of Redis. All later changes follow the data." {
         group: "server", in_multi: Aborts, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
         arity: -3, flags: [Admin, NoScript, NoAsyncLoading, NoMulti], acl: [Admin, Slow, Dangerous], keys: &[],
-        effect: Ordinary, cut_off: Refuses, listed: Since("2.8.0"), tags: &[], docs: AS_REDIS,
+        effect: Ordinary, cut_off: Refuses, listed: Since("2.8.0"), tags: &[Audited], docs: AS_REDIS,
     }
     "replconf" "Tells what the client wants from SYNC." {
         group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
@@ -225,12 +225,12 @@ gateway_commands! {
     "save" "Writes snapshots of this node's replicas, and waits for them." {
         group: "server", in_multi: Aborts, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
         arity: 1, flags: [Admin, NoScript, NoAsyncLoading, NoMulti], acl: [Admin, Slow, Dangerous], keys: &[],
-        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[Audited], docs: AS_REDIS,
     }
     "bgsave" "Begins to write snapshots of this node's replicas." {
         group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: false, subcommands: NoSubcommands,
         arity: -1, flags: [Admin, NoScript, NoAsyncLoading], acl: [Admin, Slow, Dangerous], keys: &[],
-        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[], docs: AS_REDIS,
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.0.0"), tags: &[Audited], docs: AS_REDIS,
     }
     "lastsave" "Returns when this node has last written a snapshot." {
         group: "server", in_multi: Queued, in_scripts: PassedOn, monitored: false, subcommands: NoSubcommands,

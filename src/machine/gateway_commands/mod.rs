@@ -83,7 +83,7 @@ pub enum Subcommands {
     Unchecked(&'static [Usage]),
 }
 
-/// The effects that transactions and pauses have to know of, since they can't be undone.
+/// The effects that transactions and pauses have to know of, since they can't be undone. The audit log has all the changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// None of the following.
@@ -160,9 +160,13 @@ pub enum Tag {
     CreatesFeed,
     /// Sets no state, so its connection stays open if a starting node has refused it.
     Probe,
-    /// The slow log hides the arguments from this position on.
+    /// The audit log has it, although its [`Effect`] is ordinary.
+    Audited,
+    /// The same for a subcommand whose first argument is one of these words.
+    AuditedWith(&'static [&'static str]),
+    /// Logs hide the arguments from this position on.
     SecretFrom(usize),
-    /// The slow log hides all arguments after one of these words.
+    /// Logs hide all arguments after one of these words.
     SecretAfter(&'static [&'static str]),
 }
 

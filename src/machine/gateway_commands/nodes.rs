@@ -177,7 +177,7 @@ subcommands! {
     }
     "quorate|settings" {
         arity: -2, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
-        effect: ChangesServer, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
+        effect: ArgumentsChangeServer { except: &[] }, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
     "quorate|shards" {
         arity: -2, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],

@@ -97,7 +97,7 @@ subcommands! {
     "latency|reset" {
         arity: -2, flags: [Admin, NoScript, Loading, Stale], acl: [Admin, Slow, Dangerous], keys: &[],
         effect: Ordinary, cut_off: Refuses, listed: Since("2.8.13"),
-        tags: &[Tip("request_policy:all_nodes"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
+        tags: &[Audited, Tip("request_policy:all_nodes"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
     }
 }
 
@@ -172,6 +172,6 @@ subcommands! {
     "slowlog|reset" {
         arity: 2, flags: [Admin, Loading, Stale], acl: [Admin, Slow, Dangerous], keys: &[],
         effect: Ordinary, cut_off: Refuses, listed: Since("2.2.12"),
-        tags: &[Tip("request_policy:all_nodes"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
+        tags: &[Audited, Tip("request_policy:all_nodes"), Tip("response_policy:all_succeeded")], docs: AS_REDIS,
     }
 }

@@ -82,6 +82,7 @@ impl Op {
                 refuse: None,
                 database: 0,
                 guard: None,
+                auditor: None,
             })),
         }
     }

@@ -283,6 +283,13 @@ impl Spec {
         self.write().is_some()
     }
 
+    /// Whether the audit log has it, since it changes whole databases.
+    #[must_use]
+    #[inline]
+    pub fn is_audited(&self) -> bool {
+        matches!(self.across, Across::AllKeys) && self.may_write()
+    }
+
     /// `None` if it never writes.
     #[must_use]
     pub fn memory(&self) -> Option<Memory> {
