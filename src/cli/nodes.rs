@@ -156,9 +156,18 @@ impl NodeOptions {
             identity: Arc::new(Identity::new(&way.addresses)),
             addresses: way.addresses,
             ids: way.ids,
-            name: way.name,
+            name: self.cluster_name()?,
             tls: connector.map_err(|e| format!("{e}. Pass the CA certificate with --cacert"))?,
             credentials: self.user.credentials(user)?.or(in_config),
+        })
+    }
+
+    fn cluster_name(&self) -> Result<Option<String>, String> {
+        let file = self.config.as_deref().map(ConfigFile::load_for_client);
+        Ok(match file.transpose().map_err(|e| e.to_string())? {
+            Some(ConfigFile::Cluster(config)) => Some(config.cluster.name),
+            Some(ConfigFile::Node(node)) => node.name,
+            None => None,
         })
     }
 
@@ -175,7 +184,6 @@ impl NodeOptions {
             addresses.extend(DEFAULT.map(String::from));
         }
         let way = Way {
-            name: None,
             addresses,
             ids: Vec::new(),
             is_by_tls,

@@ -44,8 +44,6 @@ pub struct NodeFile {
 /// How the Redis clients of the nodes in a file connect.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Way {
-    /// The cluster's name, if the file tells it.
-    pub name: Option<String>,
     /// `host:port`, for each node.
     pub addresses: Vec<String>,
     /// The nodes' ids, in the same order. Empty: the file of a single node, which doesn't tell.
@@ -60,7 +58,6 @@ pub struct Way {
 impl Way {
     fn new(addresses: Vec<String>, tls: &TlsSection, access: &AccessSection) -> Way {
         Way {
-            name: None,
             addresses,
             ids: Vec::new(),
             is_by_tls: tls.covers(Port::Client),
@@ -199,15 +196,11 @@ impl ConfigFile {
             ConfigFile::Cluster(config) => {
                 let nodes = config.nodes.iter().map(NodeSection::client_address);
                 Way {
-                    name: Some(config.cluster.name.clone()),
                     ids: config.nodes.iter().map(|node| node.id).collect(),
                     ..Way::new(nodes.collect(), &config.tls, &config.access)
                 }
             }
-            ConfigFile::Node(node) => Way {
-                name: node.name.clone(),
-                ..Way::new(vec![node.section.client_address()], &node.tls, &node.access)
-            },
+            ConfigFile::Node(node) => Way::new(vec![node.section.client_address()], &node.tls, &node.access),
         })
     }
 

@@ -1,4 +1,4 @@
-//! The audit log: a line for each administrative command, with its user, client and outcome. The commands' declarations say which these are.
+//! The audit log: a line for each administrative command, with its user, client and outcome. Their declarations say which these are.
 
 mod secrets;
 #[cfg(test)]
