@@ -13,7 +13,7 @@ use super::state::next_size::next_size;
 use super::state::pace::Copying;
 use quorate_base::NodeId;
 use quorate_base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
-use quorate_machine::{Digest, Machine, Request, Rules, Shard};
+use quorate_machine::{Digest, Machine, Request, Rules};
 use quorate_storage::{GroupLog, Snapshots};
 
 /// Disk space of a snapshot besides its contents.

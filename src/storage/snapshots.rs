@@ -21,10 +21,12 @@ use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
 const FOOTER: &[u8] = b"footer";
 /// Chunks between two syncs: about a megabyte.
 const CHUNKS_PER_SYNC: u64 = 170;
+/// The most keys in a leaf of sled's tree.
+const LEAF_KEYS: u64 = 16;
 /// Keys are created with empty values this far ahead of their chunks. sled writes a whole leaf again when it
-/// splits it at 17 keys, and keeps half-empty segments. With chunks in those leaves, a byte would be written
+/// splits it, and keeps half-empty segments. With chunks in those leaves, a byte would be written
 /// four times and take 1.9 bytes of disk. This way it is written once, and takes 1.06.
-const KEYS_AHEAD: u64 = 32;
+const KEYS_AHEAD: u64 = 2 * LEAF_KEYS;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Footer {
@@ -207,10 +209,16 @@ impl SnapshotWriter {
     }
 
     fn put(&mut self, chunk: &[u8]) -> io::Result<()> {
-        let ahead = self.chunks + KEYS_AHEAD;
-        let first_new = if self.chunks == 0 { 0 } else { ahead };
-        for key in first_new..=ahead {
-            self.db.put(&key.to_be_bytes(), &[])?;
+        if self.chunks >= LEAF_KEYS {
+            let ahead = self.chunks + KEYS_AHEAD;
+            let first_new = if self.chunks == LEAF_KEYS {
+                LEAF_KEYS
+            } else {
+                ahead
+            };
+            for key in first_new..=ahead {
+                self.db.put(&key.to_be_bytes(), &[])?;
+            }
         }
         self.crc.update(chunk);
         self.db.put(&self.chunks.to_be_bytes(), chunk)?;
