@@ -163,7 +163,9 @@ impl NodeOptions {
     }
 
     fn cluster_name(&self) -> Result<Option<String>, String> {
-        let file = self.config.as_deref().map(ConfigFile::load_for_client);
+        // A pipe can be read only once.
+        let path = self.config.as_deref().filter(|path| path.is_file());
+        let file = path.map(ConfigFile::load_for_client);
         Ok(match file.transpose().map_err(|e| e.to_string())? {
             Some(ConfigFile::Cluster(config)) => Some(config.cluster.name),
             Some(ConfigFile::Node(node)) => node.name,
