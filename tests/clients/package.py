@@ -4,16 +4,21 @@
     QUORATE_BIN=target/debug/quorate python tests/clients/package.py
 
 `cargo deb` makes the package if it is there. Otherwise this script does, from the same metadata in Cargo.toml. dpkg installs it below a temporary
-directory, with an own database and own users, so this machine stays as it is. The program itself runs from there.
+directory, with an own database and own users, so this machine stays as it is. The program itself runs from there, and takes a backup
+as its service would. Needs the package `redis`.
 """
 
 import os
 import pathlib
+import re
 import shutil
+import string
 import subprocess
 import sys
 import tempfile
 import tomllib
+
+from support.nodes import Nodes
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 CARGO = tomllib.loads((ROOT / "Cargo.toml").read_text())
@@ -92,6 +97,29 @@ class System:
         return self.path(name).exists()
 
 
+def take_backup(system: System, folder: pathlib.Path) -> pathlib.Path:
+    """Runs the command of the backup service with the installed settings, and returns the backup's manifest."""
+    assert system.is_there("usr/lib/systemd/system/quorate-backup.timer")
+    assert system.path("etc/quorate/backup.env").stat().st_mode & 0o777 == 0o600, "it may hold keys"
+    unit = system.path("usr/lib/systemd/system/quorate-backup.service").read_text()
+    variables = {}
+    for file in re.findall(r"(?m)^EnvironmentFile=-?/(.*)", unit):
+        variables.update(re.findall(r"(?m)^(\w+)=(.*)", system.path(file).read_text()))
+    assert f"\nReadWritePaths=-{variables['BACKUP_TO']}\n" in unit
+    backups = system.path(variables["BACKUP_TO"][1:])
+    assert backups.stat().st_uid == system.path("etc/quorate").stat().st_uid != 0 and backups.stat().st_mode & 0o777 == 0o700
+    [line] = re.findall(r"(?m)^ExecStart=(.*)", unit)
+    words = string.Template(line).substitute(variables).split()
+    nodes = Nodes(folder)
+    try:
+        shutil.copy(nodes.config, system.path("etc/quorate/quorate.toml"))
+        run(*(system.path(word[1:]) if word.startswith("/") else word for word in words), env=variables)
+    finally:
+        nodes.stop()
+    [manifest] = backups.glob("*/manifest.json")
+    return manifest
+
+
 def check(package, folder):
     system = System(folder)
     system.dpkg("--install", package)
@@ -106,6 +134,8 @@ def check(package, folder):
     assert system.path("etc/quorate").stat().st_mode & 0o777 == 0o750
     # Nothing enables or configures the service.
     assert not system.is_there("etc/systemd") and not list(system.path("etc/quorate").glob("*.toml"))
+
+    manifest = take_backup(system, folder)
 
     # What an operator and the node have written.
     settings = system.path("etc/quorate/quorate.env")
@@ -125,6 +155,7 @@ def check(package, folder):
     assert "the data is kept in /var/lib/quorate" in said, said
     assert not settings.exists()
     assert [file.read_text() for file in kept] == ["mine"] * 2
+    assert manifest.exists(), "backups stay"
 
 
 def main():
@@ -132,7 +163,7 @@ def main():
         assert "QUORATE_TEST_NO_SKIPS" not in os.environ, "this needs dpkg, and root to install packages"
         print("skipped: this needs dpkg, and root to install packages")
         return
-    binary = os.environ.get("QUORATE_BIN", ROOT / "target/debug/quorate")
+    binary = os.environ.setdefault("QUORATE_BIN", str(ROOT / "target/debug/quorate"))
     by_cargo = subprocess.run(["cargo", "deb", "--version"], check=False, capture_output=True).returncode == 0
     with tempfile.TemporaryDirectory() as folder:
         folder = pathlib.Path(folder)
