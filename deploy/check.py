@@ -6,7 +6,6 @@
 """
 
 import pathlib
-import re
 import subprocess
 import sys
 import tempfile
@@ -14,19 +13,24 @@ import tempfile
 import kubernetes_validate
 import yaml
 
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests/clients"))
+from support.helm import variables_of_pod
+
 HERE = pathlib.Path(__file__).resolve().parent
 # The oldest release that has all fields, and the newest one with a schema.
 RELEASES = ("1.30", kubernetes_validate.latest_version())
 SETTINGS = '{"maxmemory": "1gb", "snapshot_log_bytes": 33554432, "debug_commands": true, "sentinel_names": ["a", "b"]}'
 VARIANTS = (
     [],
+    ["--set", "backup.url=s3://bucket/cache,backup.secret=keys,backup.env.AWS_REGION=here"],
+    ["--set", "backup.claim=backups,backup.keep=3"],
     ["--set", "nodes=1,bootstrapNodes=1"],
     ["--set", "nodes=5,storage.className=fast,secret=other", "--set-json", f"settings={SETTINGS}"],
 )
 
 
 def helm(*arguments):
-    command = ["helm", *arguments, str(HERE / "helm"), "--kube-version", RELEASES[0], "--set", "image=example.com/quorate:1"]
+    command = ["helm", *arguments, str(HERE / "helm"), "--namespace", "shop", "--kube-version", RELEASES[0], "--set", "image=example.com/quorate:1"]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
@@ -37,18 +41,6 @@ def check_settings(binary, variables):
         variables = {name: value.replace("/run/secrets/quorate", folder) for name, value in variables.items()}
         ran = subprocess.run([binary, "server", "--check"], env=variables, capture_output=True, text=True, check=False)
     assert ran.returncode == 0 and "is unknown" not in ran.stderr, (variables, ran.stderr)
-
-
-def variables_of_pod(container, name, index):
-    """The variables as the kubelet would set them."""
-    fields = {"metadata.name": f"{name}-{index}", "metadata.labels['apps.kubernetes.io/pod-index']": str(index)}
-    found = {}
-    for variable in container["env"]:
-        if "value" in variable:
-            found[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda match: found[match[1]], variable["value"])
-        else:
-            found[variable["name"]] = fields.get(variable["valueFrom"]["fieldRef"]["fieldPath"], "")
-    return found
 
 
 def check_chart(binary, values):
@@ -64,9 +56,9 @@ def check_chart(binary, values):
     assert container["readinessProbe"]["exec"]["command"][-1] == "caught-up", "nothing else holds up a rolling update"
     for at in range(pods["replicas"]):
         index = pods["ordinals"]["start"] + at
-        variables = variables_of_pod(container, "cache", index)
+        variables = variables_of_pod(container, index)
         own, first = variables["QUORATE_ANNOUNCE_PEER"], variables["QUORATE_BOOTSTRAP"].split(",")
-        assert own == f"cache-{index}.{pods['serviceName']}:7101" and first[at : at + 1] in ([own], []), variables
+        assert own == f"cache-{index}.{pods['serviceName']}.shop.svc.cluster.local:7101" and first[at : at + 1] in ([own], []), variables
         check_settings(binary, variables)
 
 

@@ -4,9 +4,13 @@ imagePullSecrets: []
 
 # Number of nodes. Before you lower it, remove the last nodes from the cluster: deploy/README.md.
 nodes: 3
-# How many of them form the cluster. The others join it. Can't be changed later. Prefer 3: if a single one loses its volume, it begins a
-# new, empty cluster.
+# How many of them form the cluster. The others join it. Can't be changed later. Prefer 3: a single one that loses its volume
+# while the others are down begins a new, empty cluster.
 bootstrapNodes: 3
+
+# Nodes announce themselves as POD.RELEASE-nodes.NAMESPACE.svc.DOMAIN, or with "none" as POD.RELEASE-nodes. Default: cluster.local for a
+# new release, while an upgrade keeps the names that the nodes have.
+clusterDomain: ""
 
 # An existing secret with the keys `password` and `cluster.secret`. Default: the name of the release. All of its keys are files in
 # /run/secrets/quorate, so it can also hold certificates or an ACL file.
@@ -36,3 +40,27 @@ tolerations: []
 
 # Lets an upgrade begin although a node is not ready. The cluster may then lose its quorum for a while.
 upgradeUnready: false
+# Lets one upgrade delete pods that haven't reported their removal. It is that upgrade's revision, which the refusal names.
+forceScaleIn: 0
+
+# A CronJob takes backups if `url` or `claim` is set.
+backup:
+  # s3://BUCKET/PREFIX
+  url: ""
+  # Or an existing volume claim. The backups are in its folder `quorate`.
+  claim: ""
+  # An existing secret whose keys become variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  secret: ""
+  # Further variables, such as AWS_REGION, or QUORATE_USER and QUORATE_PASSWORD_FILE for another user than `default`.
+  env: {}
+  resources: {}
+  podAnnotations: {}
+  # schedule: "0 3 * * *"
+  # timeZone: Etc/UTC
+  # keep: 7
+  # deadlineSeconds: 21600
+  # With TLS, the nodes' certificate must cover this name.
+  # address: RELEASE:6379
+  # Paths of a client certificate and its key in /run/secrets/quorate. Default, if the nodes require one: their own.
+  # certificate: ""
+  # key: ""

@@ -3,33 +3,108 @@ app.kubernetes.io/name: quorate
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
-{{/* The peer address of a pod. Takes the root, and the pod's name. */}}
-{{- define "quorate.peer" -}}
-{{ index . 1 }}.{{ (index . 0).Release.Name }}-nodes:7101
+{{/* Another name keeps these pods out of the services, the disruption budget and the spread of the nodes. */}}
+{{- define "quorate.backupLabels" -}}
+app.kubernetes.io/name: quorate-backup
+app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
-{{/* The variables that come from the chart and from `settings`. */}}
+{{/* QUORATE_BOOTSTRAP of the installed release, if there is one. */}}
+{{- define "quorate.installedBootstrap" -}}
+{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "template" "spec" "containers" list }}
+{{- range .env }}
+{{- if eq .name "QUORATE_BOOTSTRAP" }}{{ .value }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* What follows POD.SERVICE in the names of pods. An upgrade keeps it unless asked, since certificates depend on it. */}}
+{{- define "quorate.domain" -}}
+{{- $installed := include "quorate.installedBootstrap" . | splitList ":" | first }}
+{{- $short := printf "%s-1.%s-nodes" .Release.Name .Release.Name }}
+{{- if and (not .Values.clusterDomain) (hasPrefix $short $installed) }}
+{{- trimPrefix $short $installed }}
+{{- else if ne (toString .Values.clusterDomain) "none" }}
+{{- printf ".%s.svc.%s" .Release.Namespace (.Values.clusterDomain | default "cluster.local") }}
+{{- end }}
+{{- end }}
+
+{{/* `settings` as JSON, with one spelling of each key, and values as variables have them. */}}
+{{- define "quorate.settings" -}}
+{{- $all := dict }}
+{{- range $key, $value := .Values.settings }}
+{{- if kindIs "slice" $value }}
+{{- $value = join "," $value }}
+{{- else if not (kindIs "string" $value) }}
+{{- $value = toJson $value }}
+{{- end }}
+{{- $_ := set $all ($key | lower | replace "-" "_") $value }}
+{{- end }}
+{{- toJson $all }}
+{{- end }}
+
+{{/* The variables that come from the chart and from `settings`. None depends on `nodes`, so scaling restarts no pod. */}}
 {{- define "quorate.variables" -}}
+{{- $domain := include "quorate.domain" . }}
+{{- $rest := printf "%s-nodes%s:7101" .Release.Name $domain }}
+{{- $peer := printf "%s-%%d.%s" .Release.Name $rest }}
 {{- $peers := list }}
 {{- range untilStep 1 (add1 .Values.bootstrapNodes | int) 1 }}
-{{- $peers = append $peers (include "quorate.peer" (list $ (printf "%s-%d" $.Release.Name .))) }}
+{{- $peers = append $peers (printf $peer .) }}
 {{- end }}
 {{- $all := dict
-  "bootstrap" $peers
-  "announce_peer" (include "quorate.peer" (list . "$(POD)"))
+  "bootstrap" (join "," $peers)
+  "announce_peer" (printf "$(POD).%s" $rest)
   "data_dir" "/var/lib/quorate/node-$(QUORATE_NODE)"
   "requirepass_file" "/run/secrets/quorate/password"
   "password_file" "/run/secrets/quorate/password"
   "peers_secret_file" "/run/secrets/quorate/cluster.secret"
 }}
-{{- range $key, $value := mergeOverwrite $all .Values.settings }}
-- name: QUORATE_{{ $key | upper | replace "-" "_" }}
-  {{- if kindIs "slice" $value }}
-  value: {{ join "," $value | quote }}
-  {{- else if kindIs "string" $value }}
-  value: {{ quote $value }}
-  {{- else }}
-  value: {{ toJson $value | quote }}
-  {{- end }}
+{{- /* Unsets the image's 0.0.0.0, so that the node takes the IP family of its name. Only the full name is in the pod's /etc/hosts. */}}
+{{- if $domain }}
+{{- $_ := set $all "bind" "" }}
 {{- end }}
+{{- /* If the first pod loses its volume, it asks these for its cluster before it would create one. They needn't exist. */}}
+{{- if eq (int .Values.bootstrapNodes) 1 }}
+{{- $_ := set $all "join" (list (printf $peer 2) (printf $peer 3) | join ",") }}
+{{- end }}
+{{- range $key, $value := mergeOverwrite $all (include "quorate.settings" . | fromJson) }}
+- name: QUORATE_{{ upper $key }}
+  value: {{ quote $value }}
+{{- end }}
+{{- end }}
+
+{{/* What the pods of nodes and of backups have in common. */}}
+{{- define "quorate.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+imagePullSecrets: {{- toYaml .Values.imagePullSecrets | nindent 2 }}
+nodeSelector: {{- toYaml .Values.nodeSelector | nindent 2 }}
+tolerations: {{- toYaml .Values.tolerations | nindent 2 }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+{{- end }}
+
+{{- define "quorate.container" -}}
+image: {{ required "set `image` to the image that you have pushed: deploy/README.md" .Values.image | quote }}
+# Puts the last error into the pod's status, where the check of a scale-in reads it.
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: ["ALL"]
+{{- end }}
+
+{{- define "quorate.secrets" -}}
+- name: secrets
+  secret:
+    secretName: {{ .Values.secret | default .Release.Name }}
+    defaultMode: 288 # 0440
 {{- end }}

@@ -1,13 +1,7 @@
 {{- if lt (int .Values.nodes) (int .Values.bootstrapNodes) }}
 {{- fail "nodes must be at least bootstrapNodes. For a new cluster of one node, set both to 1" }}
 {{- end }}
-{{- /* Kubernetes begins a rolling update with the last pod, even if another one is down. */}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
-{{- $staying := min .spec.replicas $.Values.nodes }}
-{{- if and (lt (int64 (.status.readyReplicas | default 0)) $staying) (not $.Values.upgradeUnready) }}
-{{- fail "a node is not ready, so restarting another could cost the quorum. Wait for it, or add --set upgradeUnready=true" }}
-{{- end }}
-{{- end }}
+{{- include "quorate.checkUpgrade" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -28,35 +22,26 @@ spec:
       labels: {{- include "quorate.labels" . | nindent 8 }}
       annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
+      {{- include "quorate.pod" . | nindent 6 }}
       # 5 s until clients go elsewhere, and up to 25 s for running commands.
       terminationGracePeriodSeconds: 40
-      imagePullSecrets: {{- toYaml .Values.imagePullSecrets | nindent 8 }}
-      nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
-      tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
+          # Otherwise a tainted machine counts as one with no pod, and no other machine may take a second.
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {{- include "quorate.labels" . | nindent 14 }}
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {{- include "quorate.labels" . | nindent 14 }}
       containers:
         - name: quorate
-          image: {{ required "set `image` to the image that you have pushed: deploy/README.md" .Values.image | quote }}
+          {{- include "quorate.container" . | nindent 10 }}
           args: ["server"]
           env:
             - name: POD
@@ -80,6 +65,14 @@ spec:
               containerPort: 7101
             - name: admin
               containerPort: 7201
+          # Holds back the liveness probe, and never gives up: loading data and waiting for peers take any time, a joining node opens no
+          # port until it is admitted, and a restart would only begin again.
+          startupProbe:
+            exec:
+              command: ["quorate", "health", "started"]
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 2147483647
           # Only a process that hangs is restarted: a new one wouldn't find missing nodes either. Unlike httpGet, `quorate health` follows
           # the settings for TLS.
           livenessProbe:
@@ -100,21 +93,12 @@ spec:
               sleep:
                 seconds: 5
           resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: ["ALL"]
           volumeMounts:
             - name: data
               mountPath: /var/lib/quorate
             - name: secrets
               mountPath: /run/secrets/quorate
-      volumes:
-        - name: secrets
-          secret:
-            secretName: {{ .Values.secret | default .Release.Name }}
-            defaultMode: 288 # 0440
+      volumes: {{- include "quorate.secrets" . | nindent 8 }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,0 +1,99 @@
+"""Renders the Helm chart against a mock API server on loopback, so that its `lookup` calls find what a test has put there."""
+
+import http.server
+import json
+import os
+import pathlib
+import re
+import subprocess
+import threading
+from typing import Any
+
+import yaml
+
+CHART = pathlib.Path(__file__).resolve().parents[3] / "deploy/helm"
+RELEASE, NAMESPACE = "cache", "shop"
+KINDS = {"v1": ["Pod", "Service"], "apps/v1": ["StatefulSet"], "batch/v1": ["CronJob"], "policy/v1": ["PodDisruptionBudget"]}
+
+Object = dict[str, Any]
+
+
+class Refused(Exception):
+    """Helm has failed with this text."""
+
+
+def container_of(workload: Object) -> Object:
+    [container] = workload["spec"]["template"]["spec"]["containers"]
+    return container
+
+
+def variables_of_pod(container: Object, index: int) -> dict[str, str]:
+    """The variables as the kubelet would set them."""
+    fields = {"metadata.name": f"{RELEASE}-{index}", "metadata.labels['apps.kubernetes.io/pod-index']": str(index)}
+    found: dict[str, str] = {}
+    for variable in container["env"]:
+        if "value" in variable:
+            found[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda match: found[match[1]], variable["value"])
+        else:
+            found[variable["name"]] = fields.get(variable["valueFrom"]["fieldRef"]["fieldPath"], "")
+    return found
+
+
+def discovery() -> dict[str, Object]:
+    """The pages that tell a client which kinds there are."""
+    pages: dict[str, Object] = {"/version": {"major": "1", "minor": "30", "gitVersion": "v1.30.0"}, "/api": {"versions": ["v1"]}, "/apis": {"groups": []}}
+    for version, kinds in KINDS.items():
+        resources = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True, "verbs": ["get"]} for kind in kinds]
+        pages["/api/v1" if version == "v1" else f"/apis/{version}"] = {"groupVersion": version, "resources": resources}
+        if version != "v1":
+            pages["/apis"]["groups"].append({"name": version.split("/")[0], "versions": [{"groupVersion": version, "version": "v1"}]})
+    return pages
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    server: "Helm"
+
+    def do_GET(self) -> None:
+        page = self.server.pages.get(self.path.partition("?")[0])
+        self.send_response(200 if page else 404)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(json.dumps(page or {}).encode())
+
+    def log_message(self, *_: object) -> None:
+        """Requests aren't logged."""
+
+
+class Helm(http.server.ThreadingHTTPServer):
+    """Helm and its API server, which runs until the script ends."""
+
+    def __init__(self, folder: pathlib.Path) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.folder, self.chart, self.pages = folder, CHART, discovery()
+        config = {
+            "clusters": [{"name": "mock", "cluster": {"server": f"http://127.0.0.1:{self.server_port}"}}],
+            "contexts": [{"name": "mock", "context": {"cluster": "mock"}}],
+            "current-context": "mock",
+        }
+        (folder / "kubeconfig").write_text(json.dumps(config))
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def install(self, workload: Object, containers: dict[int, Object]) -> None:
+        """Shows a StatefulSet to later calls, and the status of the container in each of its pods."""
+        self.pages = discovery()
+        ready = sum(status["ready"] for status in containers.values())
+        self.pages[f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{RELEASE}"] = workload | {"status": {"readyReplicas": ready} if ready else {}}
+        for index, status in containers.items():
+            pod = {"apiVersion": "v1", "kind": "Pod", "status": {"containerStatuses": [{"name": "quorate", **status}]}}
+            self.pages[f"/api/v1/namespaces/{NAMESPACE}/pods/{RELEASE}-{index}"] = pod
+
+    def render(self, **values: object) -> dict[str, Object]:
+        """The last resource of each kind. Raises Refused."""
+        command = ["helm", "template", RELEASE, str(self.chart), "--namespace", NAMESPACE, "--values", "-", "--kube-version", "1.30"]
+        command += ["--dry-run=server", "--is-upgrade", "--disable-openapi-validation"]
+        variables = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "KUBECONFIG": str(self.folder / "kubeconfig")}
+        given = json.dumps({"image": "example.com/quorate:1", **values})
+        ran = subprocess.run(command, input=given, env=variables, capture_output=True, text=True, check=False, timeout=60)
+        if ran.returncode != 0:
+            raise Refused(ran.stderr)
+        return {one["kind"]: one for one in yaml.safe_load_all(ran.stdout) if one}
