@@ -245,6 +245,19 @@ groups:
           description: "The job that takes backups fails, or doesn't run."
           runbook: docs/backup.md#a-nightly-job
 
+      # Gaps of up to an hour are bridged, so that restarts neither begin the wait nor reset it.
+      - alert: QuorateBackupMissing
+        expr: >-
+          group by (job) (last_over_time(quorate_ready[1h]))
+          unless group by (job) (last_over_time(quorate_backup_age_seconds[1h]))
+        for: 26h
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The cluster has never been backed up"
+          description: "No job takes backups, or it has never succeeded. Delete this rule if the data needs none."
+          runbook: deploy/README.md#scheduled-backups
+
       - alert: QuorateMoveStuck
         expr: max by (job) (quorate_move_age_seconds) > 3600
         labels:

@@ -146,8 +146,36 @@ def bad_figures_raise_alerts(_monitored):
         "input_series": [{"series": name, "values": f"{value}+0x10"} for name, value in series.items()],
         "promql_expr_test": [{"expr": firing, "eval_time": "10m", "exp_samples": expected}],
     }
+    check_rules(test)
+
+
+def only_a_cluster_without_any_backup_misses_one(_monitored: Monitored) -> None:
+    restarted = "1x120 stale _x2 1x60"
+    series = {
+        'quorate_ready{job="never"}': "1x180",
+        'quorate_ready{job="never, restarted"}': restarted,
+        'quorate_ready{job="new"}': "_x100 1x80",
+        'quorate_ready{job="gone"}': "1x100 stale",
+        'quorate_ready{job="first backup"}': "1x180",
+        'quorate_backup_age_seconds{job="first backup"}': "_x179 1 600",
+        # Nodes that have just started may not know of the backup yet.
+        'quorate_ready{job="starting"}': "1x170 0x10",
+        'quorate_backup_age_seconds{job="starting"}': "1x170 stale",
+        'quorate_ready{job="one knows",instance="1"}': "1x180",
+        'quorate_backup_age_seconds{job="one knows",instance="2"}': "1x180",
+    }
+    firing = 'count by (job) (ALERTS{alertname="QuorateBackupMissing", alertstate="firing"})'
+    expected = [{"labels": f'{{job="{job}"}}', "value": 1} for job in ("never", "never, restarted")]
+    check_rules({
+        "interval": "10m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [{"expr": firing, "eval_time": at, "exp_samples": samples} for at, samples in (("25h", []), ("30h", expected))],
+    })
+
+
+def check_rules(test: dict[str, object]) -> None:
     with tempfile.NamedTemporaryFile("w", suffix=".yml") as file:
-        json.dump({"rule_files": [str(DEPLOY / "prometheus/alerts.yml")], "tests": [test]}, file)
+        json.dump({"rule_files": [str(DEPLOY / "prometheus/alerts.yml")], "evaluation_interval": test["interval"], "tests": [test]}, file)
         file.flush()
         checked = promtool("test", "rules", file.name)
     assert checked.returncode == 0, checked.stdout + checked.stderr
@@ -222,6 +250,7 @@ def a_dead_node_raises_alerts(monitored):
 TESTS = (
     promtool_accepts_config_and_rules,
     bad_figures_raise_alerts,
+    only_a_cluster_without_any_backup_misses_one,
     all_nodes_are_scraped,
     promtool_accepts_the_metrics,
     released_names_are_there,
