@@ -90,12 +90,13 @@ impl Copies {
                     Err(error) => PeerReply::Failed(error.into()),
                 }
             }
-            CopyRequest::Part { id, from } | CopyRequest::ValkeyPart { id, from } => {
-                let is_for_valkey = matches!(request, CopyRequest::ValkeyPart { .. });
-                let dialect = if is_for_valkey {
-                    Dialect::Valkey
-                } else {
-                    Dialect::Redis
+            CopyRequest::Part { id, from }
+            | CopyRequest::ValkeyPart { id, from }
+            | CopyRequest::NativePart { id, from } => {
+                let dialect = match request {
+                    CopyRequest::ValkeyPart { .. } => Dialect::Valkey,
+                    CopyRequest::NativePart { .. } => Dialect::Quorate,
+                    _ => Dialect::Redis,
                 };
                 let part = self.part((id, shard), from, dialect);
                 PeerReply::Copy(match router.group(shard) {

@@ -61,6 +61,7 @@ pub use functions::dump::{dumped_codes, too_much};
 pub use functions::{Function, FunctionChange, FunctionFlag, Libraries, Library, RestorePolicy};
 pub use items::are_long;
 pub use keyspace::access::{Access, Counted, Use};
+pub use keyspace::grants::version_within;
 pub use keyspace::interest::WriteWatch;
 pub use keyspace::sampling::{Candidate, Walk};
 pub use keyspace::tally::Tally;

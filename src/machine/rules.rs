@@ -125,6 +125,8 @@ impl Rules {
     pub const EXACT_WATCHES: Rules = Rules::RELEASE_0_3;
     /// [`Command::Lend`] and [`Command::Loan`]. Of the same release as [`Rules::RELEASE_0_3`].
     pub const LOANS: Rules = Rules::RELEASE_0_3;
+    /// The native form of values, the feed of standbys, and their commands. Of the same release as [`Rules::RELEASE_0_3`].
+    pub const STANDBYS: Rules = Rules::RELEASE_0_3;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_3;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

@@ -3,7 +3,7 @@
 use quorate::client::COMMANDS as METHODS;
 use quorate::machine::commands::{COMMANDS, Tag, find};
 
-/// Commands without a method of their own: `Client::lock` sends those of locks, and only servers send the last one.
+/// Commands without a method of their own: `Client::lock` sends those of locks, and only servers and imports send the others.
 const OTHERS: &[&str] = &[
     "LOCK",
     "LOCKRENEW",
@@ -11,6 +11,8 @@ const OTHERS: &[&str] = &[
     "LOCKINFO",
     "LOCKCHECK",
     "RESTORE-ASKING",
+    "STANDBYDUMP",
+    "STANDBYEDIT",
 ];
 
 /// A command is missing: add a line to its family in `src/client/commands/`.

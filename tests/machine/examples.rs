@@ -1,6 +1,7 @@
 //! Checks the declaration of each command against what its examples do (promise P20). `test_support::examples` explains their words.
 
 mod growth;
+mod standby;
 mod world;
 
 use quorate_base::Reply;

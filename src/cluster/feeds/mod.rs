@@ -75,6 +75,12 @@ impl Feeds {
         self.planner.agreed_rules() >= Rules::FEEDS
     }
 
+    /// Whether standbys can get the native form. They can once an upgrade is final.
+    #[must_use]
+    pub fn knows_standbys(&self) -> bool {
+        self.planner.agreed_rules() >= Rules::STANDBYS
+    }
+
     pub(crate) async fn on_feed(&self, key: &Bytes, command: FeedCommand, id: Number) -> Result<Reply> {
         let (key, command) = (key.clone(), Box::new(command));
         let request = Execution {

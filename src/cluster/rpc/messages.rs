@@ -238,6 +238,13 @@ impl PeerRequest {
     pub fn since(&self) -> u32 {
         match self {
             PeerRequest::Read(read) if read.is_watch() => 19,
+            PeerRequest::Copy(CopyRequest::NativePart { .. })
+            | PeerRequest::Absences(..)
+            | PeerRequest::Entry(_)
+            | PeerRequest::PulseWithVitals(_)
+            | PeerRequest::Readmit(_)
+            | PeerRequest::SharedSettings
+            | PeerRequest::HostMaster(..) => 19,
             PeerRequest::Read(Read::Pipeline { .. } | Read::Settings | Read::Captured { .. })
             | PeerRequest::Captured { .. }
             | PeerRequest::Copy(CopyRequest::ValkeyPart { .. })
@@ -295,12 +302,6 @@ impl PeerRequest {
             | PeerRequest::SlowSteps { .. }
             | PeerRequest::SlotLoads => 16,
             PeerRequest::Time | PeerRequest::Home => 17,
-            PeerRequest::Absences(..)
-            | PeerRequest::Entry(_)
-            | PeerRequest::PulseWithVitals(_)
-            | PeerRequest::Readmit(_)
-            | PeerRequest::SharedSettings
-            | PeerRequest::HostMaster(..) => 19,
         }
     }
 
@@ -500,6 +501,7 @@ mod tests {
             skip: 0,
         };
         let part = CopyRequest::Part { id: 9, from };
+        let native = CopyRequest::NativePart { id: 9, from };
         let slow = PeerRequest::SlowSteps {
             txns: BTreeSet::from([id]),
             reads: BTreeSet::from([GroupId::Shard(4)]),
@@ -519,6 +521,7 @@ mod tests {
             (PeerRequest::Slots, &[1, 3, 29]),
             (PeerRequest::Load, &[1, 3, 30]),
             (PeerRequest::Copy(part), &[1, 3, 31, 1, 9, 3, 5, 7, 0]),
+            (PeerRequest::Copy(native), &[1, 3, 31, 5, 9, 3, 5, 7, 0]),
             (slow, &[1, 3, 32, 1, 7, 2, 1, 1, 4, 9]),
             (PeerRequest::SlotLoads, &[1, 3, 33]),
             (PeerRequest::Time, &[1, 3, 34]),

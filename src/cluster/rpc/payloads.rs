@@ -170,6 +170,8 @@ pub enum CopyRequest {
     Drop(u64),
     /// As `Part`, in Valkey's dialect.
     ValkeyPart { id: u64, from: PartStart },
+    /// As `Part`, in the native form.
+    NativePart { id: u64, from: PartStart },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

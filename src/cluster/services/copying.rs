@@ -380,6 +380,7 @@ impl Copier {
         let ask = PeerRequest::Copy(match dialect {
             Dialect::Redis => CopyRequest::Part { id, from },
             Dialect::Valkey => CopyRequest::ValkeyPart { id, from },
+            Dialect::Quorate => CopyRequest::NativePart { id, from },
         });
         let until = Instant::now() + SILENT;
         loop {

@@ -9,7 +9,7 @@ use super::limits::ConnectionPermit;
 use super::selector::Selector;
 use super::user::User;
 use quorate_cluster::KnownUsers;
-use quorate_machine::feed::replication_key;
+use quorate_machine::feed::{replication_key, standby_key};
 use quorate_machine::users::Users;
 
 /// The user of connections that haven't named another.
@@ -62,11 +62,11 @@ impl Accounts {
         let name = Bytes::from_static(DEFAULT.as_bytes());
         let default = Account::new(name.clone(), User::unrestricted(), 0);
         let mut by_name = BTreeMap::from([(name, default)]);
-        let replication = (replication_key(), vec![Bytes::new()]);
+        let backlogs = [replication_key(), standby_key()].map(|key| (key, vec![Bytes::new()]));
         let feeds: Vec<_> = users
             .feeds()
             .map(|feed| (feed.key, feed.prefixes))
-            .chain([replication])
+            .chain(backlogs)
             .collect();
         for (name, stored) in users.iter() {
             let mut user = User::of(&stored.rules);

@@ -1,5 +1,6 @@
 //! The replication stream that Redis replicas follow. It is a change feed in Redis's format (`machine/feed/`), which all replicas share, so
 //! one of them can go on at any node. It is created for the first replica, and expires some minutes after the last one has left.
+//! Standbys share a second one, so these functions take the stream's key.
 
 use std::convert::Infallible;
 use std::io;
@@ -15,7 +16,7 @@ use quorate_base::{Error, Millis, Reply, Result};
 use quorate_cluster::{Execution, Node, Outcome, new_feed};
 use quorate_machine::Command;
 use quorate_machine::commands::{self, FeedCommand, Need, Waits, Where};
-use quorate_machine::feed::{Description, Filter, Format, Options, replication_key};
+use quorate_machine::feed::{Description, Filter, Format, Options};
 use quorate_machine::values::stream::Id;
 
 /// How long the stream outlives its last replica, and how often a replica renews it.
@@ -38,14 +39,13 @@ pub(super) struct Backlog {
 }
 
 /// A command on the stream's key, which takes the place of the empty word.
-fn command(name: &str, words: &[&str]) -> Result<Command> {
-    let key = replication_key();
+fn command(key: &Bytes, name: &str, words: &[&str]) -> Result<Command> {
     let word = |word: &&str| match *word {
-        "" => name_of(&key),
+        "" => name_of(key),
         word => Bytes::copy_from_slice(word.as_bytes()),
     };
     let at = Where {
-        database: split(&key).0,
+        database: split(key).0,
         databases: DATABASES_MAX,
     };
     let args: Vec<Bytes> = words.iter().map(word).collect();
@@ -66,45 +66,43 @@ async fn run(node: &Node, commands: Vec<Command>) -> Result<Vec<Reply>> {
     }
 }
 
-async fn renew(node: &Node) -> Result<()> {
-    run(node, vec![command("pexpire", &["", &LIFE_MS.to_string()])?])
+async fn renew(node: &Node, key: &Bytes) -> Result<()> {
+    run(node, vec![command(key, "pexpire", &["", &LIFE_MS.to_string()])?])
         .await
         .map(drop)
 }
 
 impl Backlog {
     /// Creates the stream if there is none, and waits until it gets all changes. The caller sets the offset.
-    pub(super) async fn open(node: &Node) -> Result<Backlog> {
-        let key = replication_key();
-        let found = node.feeds().describe_feed(&key).await?;
+    pub(super) async fn open(node: &Node, key: &Bytes) -> Result<Backlog> {
+        let found = node.feeds().describe_feed(key).await?;
         if found.is_some_and(|found| found.feed.progress.ended.is_some()) {
-            node.feeds().drop_feed(&key, None).await?;
+            node.feeds().drop_feed(key, None).await?;
         }
         let options = Options {
             max_age_ms: Millis::MAX,
             max_bytes: BACKLOG_BYTES,
             ..Options::default()
         };
-        let feed = new_feed(&key, options, Format::Replication);
+        let feed = new_feed(key, options, Format::Replication);
         // The reply is an error if the stream exists already.
         node.feeds()
             .create_feed(feed, Some(node.now() + LIFE_MS), None)
             .await?;
-        renew(node).await?;
-        let filter = node.feeds().feed_begun(&key).await?;
+        renew(node, key).await?;
+        let filter = node.feeds().feed_begun(key).await?;
         Ok(Backlog { filter, offset: 0 })
     }
 
     /// The place that `PSYNC id offset` asks for. `None` if the replica has to load everything.
-    pub(super) async fn resume(node: &Node, id: &[u8], next: &[u8]) -> Result<Option<Backlog>> {
+    pub(super) async fn resume(node: &Node, key: &Bytes, id: &[u8], next: &[u8]) -> Result<Option<Backlog>> {
         let next = std::str::from_utf8(next)
             .ok()
             .and_then(|next| next.parse::<u64>().ok());
         let Some(offset) = next.and_then(|next| next.checked_sub(1)) else {
             return Ok(None);
         };
-        let Some(Description { feed, last, .. }) = node.feeds().describe_feed(&replication_key()).await?
-        else {
+        let Some(Description { feed, last, .. }) = node.feeds().describe_feed(key).await? else {
             return Ok(None);
         };
         let is_kept = (feed.trimmed.seq..=last.seq).contains(&offset) && feed.progress.ended.is_none();
@@ -117,12 +115,20 @@ impl Backlog {
         replication_id(node, &self.filter)
     }
 
+    /// The end of the stream, which may lack the last writes. `None` if there is no stream.
+    pub(super) async fn merged(node: &Node, key: &Bytes) -> Result<Option<Backlog>> {
+        let found = node.feeds().describe_feed(key).await?;
+        let runs = |it: &Description| it.feed.has_begun() && it.feed.progress.ended.is_none();
+        Ok(found.filter(runs).map(|it| Backlog {
+            filter: it.feed.filter,
+            offset: it.last.seq,
+        }))
+    }
+
     /// A place behind all writes that were committed before the call. The stream gets writes a little after their commit, so only a cut
     /// can tell, which stops all writes for some milliseconds. `None` if there is no stream.
-    pub(super) async fn committed(node: &Node) -> Result<Option<Backlog>> {
-        let found = node.feeds().describe_feed(&replication_key()).await?;
-        let runs = |it: &Description| it.feed.has_begun() && it.feed.progress.ended.is_none();
-        let Some(filter) = found.filter(runs).map(|it| it.feed.filter) else {
+    pub(super) async fn committed(node: &Node, key: &Bytes) -> Result<Option<Backlog>> {
+        let Some(Backlog { filter, .. }) = Backlog::merged(node, key).await? else {
             return Ok(None);
         };
         let copy = node.copier().copy_all().await?;
@@ -134,9 +140,9 @@ impl Backlog {
     }
 
     /// Keeps the stream from expiring.
-    pub(super) async fn keep(node: &Node) -> Infallible {
+    pub(super) async fn keep(node: &Node, key: &Bytes) -> Infallible {
         loop {
-            if let Err(error) = renew(node).await {
+            if let Err(error) = renew(node, key).await {
                 tracing::debug!("cannot renew the replication stream: {error}");
             }
             sleep(RENEW).await;
@@ -177,7 +183,7 @@ impl Backlog {
             command: Box::new(FeedCommand::Describe),
         };
         let [from, to] = [1, READ_BYTES].map(|ahead| format!("0-{}", self.offset + ahead));
-        let read = command("xrange", &["", &from, &to])?;
+        let read = command(&self.filter.key, "xrange", &["", &from, &to])?;
         run(node, vec![describe, read]).await
     }
 

@@ -7,6 +7,9 @@
 //!                                              └─▶ else: REPLCONF ACK ─▶ the changes after the file (`backlog.rs`)
 //!  PSYNC id offset   ─▶ CONTINUE ─▶ the changes from the offset on
 //!  REPLCONF quorate-offset ─▶ id, and an offset that includes all committed writes
+//!
+//!  REPLCONF capa quorate ─▶ OK; the file and the changes will have the native form, for a standby
+//!  REPLCONF quorate-standby-offset, quorate-standby-merged ─▶ id and offset of that stream: with all committed writes, or as it is
 //! ```
 //!
 //! Until an upgrade is final there are no changes. A Redis then gets only `PING`, because it would load everything again after each new
@@ -33,6 +36,8 @@ use quorate_base::resp::RequestReader;
 use quorate_base::{Error, Reply};
 use quorate_cluster::Node;
 use quorate_host::{Stream, random_u64};
+use quorate_machine::NOT_FINAL;
+use quorate_machine::feed::{replication_key, standby_key};
 use quorate_machine::rdb::file::Dialect;
 
 /// Parts of the file that wait for the client.
@@ -73,8 +78,8 @@ impl Replica {
         replies: &mut Replies,
     ) -> Reply {
         if name == "replconf" {
-            if matches!(args, [option] if option.eq_ignore_ascii_case(b"quorate-offset")) {
-                return committed_offset(node).await;
+            if let [option] = args {
+                return offset_reply(node, option).await;
             }
             let configured = self.configure(args);
             return configured.map_or_else(|refused| refused, |()| Reply::ok());
@@ -103,22 +108,38 @@ impl Replica {
         }
     }
 
+    /// The key of the stream that the client follows.
+    fn stream_key(&self) -> Bytes {
+        match self.dialect {
+            Dialect::Quorate => standby_key(),
+            Dialect::Redis | Dialect::Valkey => replication_key(),
+        }
+    }
+
     /// Finds out what the client gets, and returns the reply to `PSYNC`.
     async fn prepare(&mut self, node: &Node, args: &[Bytes]) -> quorate_base::Result<String> {
+        let (is_native, key) = (self.dialect == Dialect::Quorate, self.stream_key());
+        if is_native && !node.feeds().knows_standbys() {
+            return Err(Error::Invalid(NOT_FINAL.into()));
+        }
         let follows = !self.wants_only_file && self.content == Content::All && node.feeds().knows_feeds();
         if !follows {
-            self.due = Some(Box::new(Export::prepare(node, self.content).await?));
+            let mut export = Export::prepare(node, self.content).await?;
+            if is_native {
+                export.dialect = Dialect::Quorate;
+            }
+            self.due = Some(Box::new(export));
             return Ok(format!("FULLRESYNC {} 0", random_mark()));
         }
         if let [id, next, ..] = args
-            && let Some(backlog) = Backlog::resume(node, id, next).await?
+            && let Some(backlog) = Backlog::resume(node, &key, id, next).await?
         {
             return Ok(format!(
                 "CONTINUE {}",
                 self.backlog.insert(Box::new(backlog)).id(node)
             ));
         }
-        let mut backlog = Backlog::open(node).await?;
+        let mut backlog = Backlog::open(node, &key).await?;
         let libraries = node.functions().libraries().await?.version();
         let mut export = Export::prepare(node, Content::All).await?;
         export.dialect = self.dialect;
@@ -165,6 +186,7 @@ impl Replica {
             };
             link.client.note(|seen| seen.replica = Some(replica));
         }
+        let key = self.stream_key();
         let sending = Box::pin(async move {
             if let Some(export) = &export
                 && (!link.send(export, stream).await? || only_file)
@@ -181,7 +203,7 @@ impl Replica {
         });
         tokio::select! {
             ended = sending => ended,
-            never = Box::pin(Backlog::keep(node)), if follows => match never {},
+            never = Box::pin(Backlog::keep(node, &key)), if follows => match never {},
         }
     }
 
@@ -192,6 +214,7 @@ impl Replica {
                 return Err(Reply::syntax());
             };
             match option.to_ascii_lowercase().as_slice() {
+                b"capa" if value.eq_ignore_ascii_case(b"quorate") => self.dialect = Dialect::Quorate,
                 b"capa" => self.finds_mark |= value.eq_ignore_ascii_case(b"eof"),
                 b"rdb-only" => self.wants_only_file = value == "1",
                 b"rdb-filter-only" => {
@@ -249,9 +272,19 @@ fn random_mark() -> String {
     format!("{first:016x}{second:016x}{third:08x}")
 }
 
-/// `REPLCONF quorate-offset`.
-async fn committed_offset(node: &Node) -> Reply {
-    match Backlog::committed(node).await {
+/// `REPLCONF quorate-offset` and its relatives.
+async fn offset_reply(node: &Node, option: &[u8]) -> Reply {
+    let found = match option.to_ascii_lowercase().as_slice() {
+        // Of the stream that `INFO` shows.
+        b"quorate-offset" => match Backlog::committed(node, &replication_key()).await {
+            Ok(None) => Backlog::committed(node, &standby_key()).await,
+            found => found,
+        },
+        b"quorate-standby-offset" => Backlog::committed(node, &standby_key()).await,
+        b"quorate-standby-merged" => Backlog::merged(node, &standby_key()).await,
+        _ => return Reply::syntax(),
+    };
+    match found {
         Ok(Some(end)) => {
             let offset = i64::try_from(end.offset).unwrap_or(i64::MAX);
             Reply::Array(vec![Reply::bulk(end.id(node)), Reply::Int(offset)])

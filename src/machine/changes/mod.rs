@@ -10,6 +10,7 @@ mod groups;
 mod json;
 mod lists;
 mod members;
+mod native;
 mod streams;
 mod strings;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod tests;
 use bytes::Bytes;
 
 pub(crate) use self::lists::removal_near_end;
+pub(crate) use self::native::beyond_redis;
 use crate::Rules;
 use crate::values::{Item, Kind, Value, ValueRef};
 use quorate_base::Millis;

@@ -1,4 +1,4 @@
-//! DUMP, RESTORE and MRESTORE: values as bytes, in Redis's own form.
+//! DUMP, RESTORE and MRESTORE: values as bytes, in Redis's own form. STANDBYDUMP gives the native one.
 
 use bytes::Bytes;
 
@@ -52,6 +52,14 @@ commands! {
         since: Rules::FIRST, version: "3.0.0", group: "server", acl: &[Keyspace, Slow, Dangerous], tags: &[Asking, Restores],
         docs: AS_REDIS,
     }
+    "standbydump" "As DUMP, with what only Quorate has. For `quorate import`." {
+        run: Called(standbydump), arity: 2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| it.values(all).map(packing).sum()),
+        examples: "linear: string; linear: stream",
+        since: Rules::STANDBYS, version: "quorate-0.3.0", group: "generic", acl: &[Keyspace, Slow], tags: &[Tip("nondeterministic_output")],
+        docs: "complexity As DUMP.\n\
+            arguments key,key,#0",
+    }
 }
 
 /// `FREQ` is of one byte in Redis.
@@ -70,6 +78,13 @@ fn dump(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         return Ok(Reply::Nil);
     };
     rdb::dump(value).map(Reply::bulk).map_err(refusal)
+}
+
+fn standbydump(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
+    let Some((value, _)) = view.get(a.next()?) else {
+        return Ok(Reply::Nil);
+    };
+    rdb::dump_native(value).map(Reply::bulk).map_err(refusal)
 }
 
 fn restore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {

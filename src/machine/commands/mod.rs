@@ -43,6 +43,7 @@ mod sets;
 mod size;
 mod sort;
 mod split;
+mod standby;
 mod streams;
 mod strings;
 mod table;

@@ -99,12 +99,12 @@ impl Keyspace {
         self.queues.commit(time, None, changes.collect(), self.rules);
     }
 
-    /// The part of [`Keyspace::bytes`] that is kept for Redis replicas, and that `maxmemory` leaves out.
+    /// The part of [`Keyspace::bytes`] that is kept for replicas and standbys, and that `maxmemory` leaves out.
     pub(crate) fn backlog_bytes(&self) -> u64 {
-        let (database, name) = super::REPLICATION;
-        let stored = self.database(database).and_then(|database| database.get(name));
-        let backlog = stored.filter(|it| self.rules >= Rules::LEAN_FEEDS && Feed::of(it.value()).is_some());
-        backlog.map_or(0, |it| it.cost(self.rules))
+        let keys = [super::REPLICATION, super::STANDBY].into_iter();
+        let stored = keys.filter_map(|(database, name)| self.database(database)?.get(name));
+        let backlogs = stored.filter(|it| self.rules >= Rules::LEAN_FEEDS && Feed::of(it.value()).is_some());
+        backlogs.map(|it| it.cost(self.rules)).sum()
     }
 
     /// Whether the key is a feed. Feeds are not evicted, flushed or swapped, since they have to tell of that.

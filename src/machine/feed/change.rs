@@ -34,6 +34,7 @@ pub(super) enum Audience {
     All,
     Consumers,
     Replicas,
+    Standbys,
 }
 
 /// Why a key was removed without a command.
@@ -72,6 +73,7 @@ impl Change {
     pub(super) fn concerns(&self, filter: &Filter) -> bool {
         let is_named = |arg: &Bytes| filter.database.is_none_or(|only| *arg == only.to_string());
         match (&self.name, &*self.command) {
+            _ if self.audience == Audience::Standbys => filter.is_for_standbys(),
             _ if self.audience == Audience::Replicas => filter.is_for_replicas(),
             _ if self.audience == Audience::Consumers && filter.is_for_replicas() => false,
             (Some(name), _) => filter.matches(self.database, name),

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::change::Audience;
 use super::{Cause, Change};
-use crate::changes::{State, between, removal_near_end};
+use crate::changes::{State, between, beyond_redis, removal_near_end};
 use crate::keyspace::Keyspace;
 use crate::values::ValueRef;
 use crate::{Held, Rules};
@@ -77,6 +77,21 @@ impl<'a> Compared<'a> {
             add(command, args, cause);
         });
     }
+
+    /// Adds what only standbys get. The key's other changes begin at `from`.
+    fn describe_native(&self, rules: Rules, from: usize, changes: &mut Vec<Change>) {
+        let Some((after, _)) = self.after.filter(|_| self.is_written) else {
+            return;
+        };
+        let is_kept = changes[from..].iter().all(|change| change.command != "DEL");
+        let before = self.before.filter(|_| is_kept).map(|(value, _)| value);
+        beyond_redis(split(self.key).1, before, after, rules, &mut |command, args| {
+            changes.push(Change {
+                audience: Audience::Standbys,
+                ..Change::of_key(self.key, command, args)
+            });
+        });
+    }
 }
 
 impl Keyspace {
@@ -104,8 +119,14 @@ impl Keyspace {
                 audience = Audience::Replicas;
             }
         }
+        let has_standbys =
+            self.rules >= Rules::STANDBYS && self.queues.feeds().any(|(filter, _)| filter.is_for_standbys());
         for one in keys {
+            let from = changes.len();
             one.describe(self.rules, time, cause, audience, changes);
+            if has_standbys {
+                one.describe_native(self.rules, from, changes);
+            }
         }
     }
 }

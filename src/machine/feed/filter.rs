@@ -22,9 +22,14 @@ pub struct Filter {
 }
 
 impl Filter {
+    /// Standbys count as replicas, too.
     #[must_use]
     pub fn is_for_replicas(&self) -> bool {
-        split(&self.key) == super::REPLICATION
+        super::is_backlog(&self.key)
+    }
+
+    pub(super) fn is_for_standbys(&self) -> bool {
+        split(&self.key) == super::STANDBY
     }
 
     #[must_use]

@@ -30,7 +30,7 @@ pub use self::segments::RankedChanges;
 use crate::values::ValueRef;
 use crate::values::stream::{self, Id};
 use quorate_base::Millis;
-use quorate_base::database::{DATABASES_MAX, key_in};
+use quorate_base::database::{DATABASES_MAX, key_in, split};
 
 pub(crate) use self::capture::Open;
 pub(crate) use self::queue::Section;
@@ -43,6 +43,20 @@ pub(crate) const REPLICATION: (u16, &[u8]) = (DATABASES_MAX - 1, b"quorate:repli
 #[must_use]
 pub fn replication_key() -> Bytes {
     key_in(REPLICATION.0, &Bytes::from_static(REPLICATION.1))
+}
+
+/// The database and the name of [`standby_key`].
+pub(crate) const STANDBY: (u16, &[u8]) = (DATABASES_MAX - 1, b"quorate:standby");
+
+/// The key of the feed that standbys follow. It has all that replicas get, and what only Quorate understands.
+#[must_use]
+pub fn standby_key() -> Bytes {
+    key_in(STANDBY.0, &Bytes::from_static(STANDBY.1))
+}
+
+/// Whether this is [`replication_key`] or [`standby_key`].
+pub(crate) fn is_backlog(key: &[u8]) -> bool {
+    split(key) == REPLICATION || split(key) == STANDBY
 }
 
 /// What makes a stream a feed.

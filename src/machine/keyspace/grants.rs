@@ -9,10 +9,20 @@
 //! happened to the key since: it needn't be remembered. An entry has commands of many clients, and may grant the same lock to several of
 //! them one after another, hence the counter. Tokens have 53 bits, because some clients read integers as doubles.
 
-use quorate_base::{Mutant, Reply, mutant};
+use quorate_base::{Millis, Mutant, Reply, mutant};
 
 const COUNTER_BITS: u32 = 13;
 const COUNTER_MAX: u64 = (1 << COUNTER_BITS) - 1;
+
+/// A version that no key can exceed within `ms` after the highest one was `version`.
+#[must_use]
+pub fn version_within(version: u64, ms: Millis) -> u64 {
+    /// A shard's versions rise by 1 with each log entry.
+    const VERSIONS_PER_MS: u64 = 10;
+    /// Longer times count as 100 days, since versions are limited, too.
+    const MS_MAX: Millis = 100 * 86_400_000;
+    version.saturating_add(VERSIONS_PER_MS * ms.min(MS_MAX))
+}
 
 /// The tokens of the current log entry. All replicas apply it from its beginning, so they get the same ones, and snapshots needn't contain
 /// the last one.

@@ -55,7 +55,7 @@ impl Tracker {
                 .prefixes
                 .iter()
                 .any(|prefix| split(key).1.starts_with(prefix));
-        if !wanted || self.changes.all || split(key) == crate::feed::REPLICATION || split(key).0 >= LEDGERS {
+        if !wanted || self.changes.all || crate::feed::is_backlog(key) || split(key).0 >= LEDGERS {
             return;
         }
         if let Some(other) = self.changes.keys.get_mut(key) {

@@ -26,6 +26,8 @@ pub enum Dialect {
     Redis,
     /// Valkey 9 and later.
     Valkey,
+    /// Another Quorate cluster, which gets the native form of values.
+    Quorate,
 }
 
 /// Codes that stand where a key's type could be, and tell what follows.
@@ -159,6 +161,7 @@ impl FileWriter {
     /// The value can't be encoded. Nothing was added.
     pub fn key(&mut self, name: &[u8], value: ValueRef<'_>, expires: Option<Millis>) -> Result<(), Refused> {
         self.value.clear();
+        self.value.is_native = self.dialect == Dialect::Quorate;
         match (self.dialect, value.kind(), streams::of(value)) {
             (Dialect::Valkey, Some(Kind::Hash), _) if value.next_expiry().is_some() => {
                 hashes::save_for_valkey(&mut self.value, value)?;

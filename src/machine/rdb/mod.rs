@@ -12,6 +12,8 @@
 //! entries. Payloads are untrusted: a length allocates nothing before its bytes are there, no more than [`DUMPED_BYTES_MAX`] is unpacked,
 //! and bytes after the value are an error.
 //!
+//! The *native* form is for another Quorate cluster: strings have their [`Marks`], and queues are [held](streams::HELD).
+//!
 //! `file.rs` writes whole RDB files with the same values.
 //!
 //! Not supported: zipmaps (Redis before 2.6) and module types other than JSON.
@@ -35,7 +37,7 @@ mod zsets;
 use std::borrow::Cow;
 
 use super::Rules;
-use super::values::{Kind, Value, stream as streams};
+use super::values::{Kind, Marks, Value, stream as streams};
 use crate::values::ValueRef;
 pub use json::is_json;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
@@ -80,6 +82,8 @@ pub mod form {
     pub const HASH_LISTPACK_EX: u8 = 25;
     pub const STREAM_LISTPACKS_4: u8 = 26;
     pub const STREAM_LISTPACKS_5: u8 = 27;
+    /// Quorate's own, far from Redis's types and other codes: the two numbers of a string's marks, and the string.
+    pub const MARKED_STRING: u8 = 160;
 }
 
 /// Redis packs only those hashes and sorted sets whose items are no longer than this.
@@ -130,11 +134,35 @@ pub fn dump(value: ValueRef<'_>) -> Result<Vec<u8>, Refused> {
     w.finish()
 }
 
+/// As [`dump`], in the native form.
+///
+/// # Errors
+/// The value is too large for one payload.
+pub fn dump_native(value: ValueRef<'_>) -> Result<Vec<u8>, Refused> {
+    let mut w = Writer::new();
+    w.is_native = true;
+    save(&mut w, value)?;
+    w.finish()
+}
+
+/// Whether a payload may have something that only the native form has.
+#[must_use]
+pub fn may_be_native(payload: &[u8]) -> bool {
+    payload.first() == Some(&form::MARKED_STRING) || stream::may_have_group(payload, streams::HELD)
+}
+
 /// Writes the type code and the value.
 fn save(w: &mut Writer, value: ValueRef<'_>) -> Result<(), Refused> {
     match (value.as_str(), value.kind()) {
         (Some(string), _) => {
-            w.form(form::STRING);
+            let marks = Marks::of(value);
+            if w.is_native && marks != Marks::default() {
+                w.form(form::MARKED_STRING);
+                w.number(marks.token);
+                w.number(marks.memcached);
+            } else {
+                w.form(form::STRING);
+            }
             w.string(&string.whole())
         }
         (_, Some(Kind::List)) => lists::save(w, value),
@@ -206,6 +234,12 @@ fn load_from(payload: &[u8], budget: &mut Budget, rules: Rules) -> Result<Value,
             let string = r.blob()?;
             r.budget.take(string.len())?;
             Value::Str(string)
+        }
+        form::MARKED_STRING if rules >= Rules::STANDBYS => {
+            let (token, memcached, string) = (r.number()?, r.number()?, r.blob()?);
+            r.budget.take(string.len())?;
+            let marks = Marks { token, memcached };
+            marks.on(string).ok_or(Refused::Format)?
         }
         form @ (form::LIST | form::LIST_ZIPLIST | form::LIST_QUICKLIST | form::LIST_QUICKLIST_2) => {
             lists::load(&mut r, form)?

@@ -22,6 +22,8 @@ pub(crate) struct Writer {
     /// Strings up to this long are not compressed.
     plain: usize,
     pub budget: Budget,
+    /// Whether values get their native form.
+    pub is_native: bool,
 }
 
 impl Writer {
@@ -31,6 +33,7 @@ impl Writer {
             most: BULK_BYTES_MAX,
             plain: PLAIN_BYTES_MAX,
             budget: Budget::new(),
+            is_native: false,
         }
     }
 
@@ -41,6 +44,7 @@ impl Writer {
             most: usize::MAX,
             plain: PLAIN_ELEMENT_BYTES_MAX,
             budget: Budget::of(usize::MAX),
+            is_native: false,
         }
     }
 

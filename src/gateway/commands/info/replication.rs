@@ -12,7 +12,7 @@ use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_base::limits::BACKLOG_BYTES;
 use quorate_cluster::{Node, Topology, status};
-use quorate_machine::feed::{Description, Filter, replication_key};
+use quorate_machine::feed::{Description, Filter, replication_key, standby_key};
 
 /// Health checks use these commands, so they don't wait for an election.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -22,13 +22,21 @@ pub(crate) fn replication_id(node: &Node, stream: &Filter) -> String {
     format!("{:024x}{:016x}", node.cluster_id() >> 32, stream.id)
 }
 
-/// `None` if there is no stream, or its shard doesn't answer.
+/// The stream of Redis replicas, or else that of standbys. `None` if there is no stream, or its shard doesn't answer.
 pub(super) async fn stream(node: &Node) -> Option<Description> {
     if status::lacks_nodes(node) && !status::readiness(node).can_serve {
         return None;
     }
-    let found = timeout(TIMEOUT, node.feeds().describe_feed(&replication_key())).await;
-    found.ok()?.ok()?.filter(|it| it.feed.progress.ended.is_none())
+    let finding = async {
+        for key in [replication_key(), standby_key()] {
+            let found = node.feeds().describe_feed(&key).await.ok()?;
+            if found.as_ref().is_some_and(|it| it.feed.progress.ended.is_none()) {
+                return found;
+            }
+        }
+        None
+    };
+    timeout(TIMEOUT, finding).await.ok()?
 }
 
 /// `ROLE`. Clients of Sentinel send it on each new connection, so only a node with replicas asks for the offset.

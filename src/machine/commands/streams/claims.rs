@@ -178,12 +178,14 @@ fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let taken = edit_group(view, &key, &group, |stream, group| {
         claim.begin(group);
         group.delivered = group.delivered.max(options.last);
+        // A standby repeats what its source has done, even with an entry that is still a dead letter here.
+        let is_copy = options.force && claim.rules >= Rules::STANDBYS && stream.is_held();
         let mut taken = Vec::new();
         for id in claimed {
             let there = stream.get(id).is_some();
             match group.pending_of(id).cloned() {
                 Some(_) if !there => drop(group.acknowledge(id)),
-                Some(pending) if claim.is_due(group, id, &pending) => {
+                Some(pending) if is_copy || claim.is_due(group, id, &pending) => {
                     taken.extend(claim.take(stream, group, id, &pending));
                 }
                 None if options.force && there => {

@@ -2,7 +2,8 @@
 
 use super::Spec;
 use crate::commands::{
-    blocking, dump, geo, hashes, json, keys, lists, object, scan, script, sets, sort, streams, strings, zsets,
+    blocking, dump, geo, hashes, json, keys, lists, object, scan, script, sets, sort, standby, streams,
+    strings, zsets,
 };
 
 const FAMILIES: &[&[Spec]] = &[
@@ -17,6 +18,7 @@ const FAMILIES: &[&[Spec]] = &[
     strings::msetex::COMMANDS,
     strings::lock::COMMANDS,
     dump::COMMANDS,
+    standby::COMMANDS,
     object::COMMANDS,
     sort::COMMANDS,
     json::writing::COMMANDS,

@@ -7,13 +7,13 @@ mod queues;
 
 use std::sync::Arc;
 
-pub(crate) use self::queues::{DELAYED, is_reserved_group};
+pub(crate) use self::queues::{DELAYED, is_reserved_group, may_have_group};
 pub use self::queues::{may_be_queue, may_have_dead_letters, without_queue};
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{Refused, form};
 use crate::Rules;
-use crate::values::stream::{Id, Stream};
+use crate::values::stream::{Group, HELD, Id, Stream};
 use crate::values::{Large, Value};
 
 const COUNTED_MAX: u64 = i64::MAX.cast_unsigned();
@@ -114,8 +114,13 @@ pub(crate) fn save_as(w: &mut Writer, form: u8, stream: &Stream) -> Result<(), R
     save_id(w, stream.first().map_or(Id::ZERO, |(id, _)| id));
     save_id(w, stream.max_deleted);
     w.number(stream.added);
-    w.count(stream.groups().len() + queues::count(stream));
-    for (name, group) in stream.groups() {
+    let reserved = queues::count(stream);
+    let holds = w.is_native && reserved > 0;
+    w.count(stream.groups().len() - usize::from(stream.is_held()) + usize::from(holds) + reserved);
+    if holds {
+        groups::save(w, form, HELD, &Group::new(Id::MAX, None))?;
+    }
+    for (name, group) in stream.groups().filter(|(name, _)| name[..] != *HELD) {
         groups::save(w, form, name, group)?;
     }
     queues::save(w, form, stream)?;

@@ -50,7 +50,7 @@ pub fn without_queue(payload: &[u8]) -> Result<Vec<u8>, Refused> {
     super::super::dump(value.view())
 }
 
-fn may_have_group(payload: &[u8], group: &[u8]) -> bool {
+pub(crate) fn may_have_group(payload: &[u8], group: &[u8]) -> bool {
     let is_stream = matches!(
         payload.first(),
         Some(
@@ -153,16 +153,20 @@ fn load_delayed(r: &mut Reader<'_>, stream: &mut Stream) -> Result<bool, Refused
     Ok(!items.is_empty() && items.len().is_multiple_of(2) && stream.delay_at(place, Packed::of(&items)))
 }
 
-/// Dead letters that wait are set aside, so that a restore can't overwrite their destination after they have been moved.
+/// Dead letters that wait are set aside, so that a restore can't overwrite their destination after they have been moved. Those of a
+/// held stream stay, since nothing moves them.
 fn load_dead(r: &mut Reader<'_>, stream: &mut Stream) -> Result<bool, Refused> {
     let (name, to, deliveries_max) = (r.element()?, r.element()?, counted(r.number()?)?);
+    let is_held = stream.is_held();
     let set = stream.edit_group(&name, |_, group| {
         let stream = Key::from(&to[..]);
         let before = group.dead_letters.replace(DeadLetters {
             stream,
             deliveries_max,
         });
-        group.set_dead_aside();
+        if !is_held {
+            group.set_dead_aside();
+        }
         before.is_none()
     });
     Ok(deliveries_max > 0 && set == Some(true))

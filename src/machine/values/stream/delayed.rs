@@ -3,6 +3,7 @@
 use imbl::OrdMap;
 
 use super::{Id, OVERHEAD_BYTES, Packed, Stream, share};
+use crate::values::diff::{Difference, of_maps};
 use quorate_base::Millis;
 
 /// By their places: the time at which they are due, and a number among those with this time.
@@ -74,13 +75,27 @@ impl Stream {
 
     /// Makes the first delayed entry a real one, whose id must be greater than the last. Returns its size; `None` if there is none.
     pub fn promote(&mut self, id: Id) -> Option<usize> {
+        let place = self.delayed.entries.get_min()?.0;
+        let fields = self.undelay(place)?;
+        self.add(id, &fields);
+        Some(fields.bytes())
+    }
+
+    /// Removes the delayed entry at a place.
+    pub(crate) fn undelay(&mut self, place: Id) -> Option<Packed> {
         let delayed = &mut self.delayed;
-        let place = delayed.entries.get_min()?.0;
         let fields = delayed.entries.remove(&place)?;
         delayed.bytes -= weight(&fields);
         delayed.digest = delayed.digest.wrapping_sub(delayed_share(place, fields.hash()));
-        self.add(id, &fields);
-        Some(fields.bytes())
+        Some(fields)
+    }
+
+    /// The delayed entries that differ in `after`, by place.
+    pub(crate) fn delayed_differences<'a>(
+        &'a self,
+        after: &'a Stream,
+    ) -> impl Iterator<Item = Difference<'a, Id, Packed>> {
+        of_maps(&self.delayed.entries, &after.delayed.entries)
     }
 
     /// Splits the delayed entries into streams of about `bytes` bytes.

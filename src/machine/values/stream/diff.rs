@@ -1,7 +1,7 @@
 //! What differs between two streams or groups. Shared parts are skipped, and the results don't depend on how entries are divided into
 //! blocks.
 
-use super::{Consumer, Fields, Group, Id, Key, Pending, Stream};
+use super::{Consumer, Fields, Group, HELD, Id, Key, Pending, Stream};
 use crate::values::diff::{Difference, of_maps};
 
 impl Stream {
@@ -27,12 +27,12 @@ impl Stream {
         (removed, added)
     }
 
-    /// The groups that differ in `after`, by name.
+    /// The groups that differ in `after`, by name, without [`HELD`].
     pub(crate) fn group_differences<'a>(
         &'a self,
         after: &'a Stream,
     ) -> impl Iterator<Item = Difference<'a, Key, Group>> {
-        let all = of_maps(&self.groups, &after.groups);
+        let all = of_maps(&self.groups, &after.groups).filter(|(name, ..)| name[..] != *HELD);
         all.map(|(name, old, new)| (name, old.map(|group| &**group), new.map(|group| &**group)))
     }
 }

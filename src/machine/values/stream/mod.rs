@@ -31,7 +31,7 @@ pub use block::Fields;
 pub use group::{Consumer, DEAD_LETTERS, DeadLetters, Group, Pending, ReleasedEntry};
 pub use more::More;
 pub use producers::{Memory, Messages, Producers};
-pub use queueing::Queueing;
+pub use queueing::{HELD, Queueing};
 pub use references::References;
 
 /// The id of an entry: a time in milliseconds, and a number within that millisecond.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Id, Key, OVERHEAD_BYTES};
+use crate::values::diff::of_maps;
 use quorate_base::Millis;
 
 /// The most bytes that the messages of all producers of a stream may take, with their overhead. Beyond it, the producer that has been
@@ -243,6 +244,22 @@ impl Producers {
         producers
             .map(|(name, producer)| (name.clone(), messages(producer)))
             .collect()
+    }
+
+    /// The messages that differ in `after`: producer, message, and its entry there. Forgotten ones come first, so that a copy stays within
+    /// its limits.
+    pub(crate) fn differences(&self, after: &Producers) -> Vec<(Key, Key, Option<Id>)> {
+        let (none, mut all) = (Producer::default(), Vec::new());
+        for (name, old, new) in of_maps(&self.by_name, &after.by_name) {
+            let messages = of_maps(&old.unwrap_or(&none).entries, &new.unwrap_or(&none).entries);
+            all.extend(messages.map(|(message, _, entry)| (name.clone(), message.clone(), entry.copied())));
+        }
+        all.sort_by_key(|(_, _, entry): &(Key, Key, Option<Id>)| entry.is_some());
+        all
+    }
+
+    pub(crate) fn forget(&mut self, producer: &[u8], message: &Key) {
+        self.edit(producer, |producer| producer.remove(message));
     }
 
     /// Adds the messages of a producer from elsewhere, without counting them.

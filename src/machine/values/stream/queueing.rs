@@ -3,8 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::delayed::Delayed;
-use super::{DeadLetters, Id, Key, Packed, Stream};
+use super::{DeadLetters, Group, Id, Key, Packed, Stream};
 use quorate_base::Millis;
+
+/// While a stream has a group of this name, leaders do no chores for it, because an import copies their effects from another cluster. As a
+/// group, the hold stays with the value wherever that goes. Dumps for Redis, backups and feeds leave it out.
+pub const HELD: &[u8] = b"\0quorate:held";
 
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,11 +63,24 @@ impl Stream {
         }
     }
 
+    /// See [`HELD`].
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.group(HELD).is_some()
+    }
+
+    /// Returns false if it was held already.
+    pub(crate) fn hold(&mut self) -> bool {
+        self.add_group(HELD, Group::new(Id::MAX, None))
+    }
+
     /// From when on the leader has something to do for this stream: see `shard/chores.rs`.
     pub(crate) fn next_chore(&self) -> Option<Millis> {
-        if self.groups_with_dead > 0 {
-            return Some(0);
-        }
-        self.next_due()
+        let next = if self.groups_with_dead > 0 {
+            Some(0)
+        } else {
+            self.next_due()
+        };
+        next.filter(|_| !self.is_held())
     }
 }
