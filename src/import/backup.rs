@@ -124,6 +124,7 @@ pub async fn from_backup(
             releasing: false,
             lacks: false,
             lacks_queues: false,
+            origin: None,
             place: Progress::Files(vec![(0, 0); files.len()]),
         };
         let begun = begin::at(job, &databases, new).await?;

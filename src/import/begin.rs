@@ -2,6 +2,7 @@
 
 use super::job::{Existing, Failed, Job};
 use super::mark::{self, Mark, Progress};
+use super::origin;
 use super::target::no_such_database;
 
 /// Returns how far the import is. `new` is the mark of one that hasn't begun.
@@ -82,6 +83,9 @@ pub(crate) async fn discard(job: &Job<'_>) -> Result<(), Failed> {
 
 /// Marks the import as complete.
 pub(crate) async fn end(job: &Job<'_>) -> Result<(), Failed> {
+    if let Some(found) = Mark::read(&job.target).await? {
+        Box::pin(origin::take_over(&found, job)).await?;
+    }
     job.target.client(0).await?.del(&[mark::NAME]).await?;
     Ok(())
 }

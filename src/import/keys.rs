@@ -170,7 +170,7 @@ pub(crate) async fn write_large(
     Ok(())
 }
 
-fn error_in(reply: Frame) -> Option<Error> {
+pub(crate) fn error_in(reply: Frame) -> Option<Error> {
     match reply {
         Frame::SimpleError { data, .. } => Some(Error::Invalid(data.to_string())),
         _ => None,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::origin::Origin;
 use super::target::Target;
 use crate::base::Millis;
 use crate::client::error::{Error, Result};
@@ -24,9 +25,12 @@ pub(crate) struct Mark {
     #[serde(default)]
     pub lacks: bool,
     /// Whether streams lack their delayed entries and settings for dead letters until the switch. Otherwise this cluster would act on them
-    /// as well as the one that it follows.
+    /// as well as the one that it follows. Only without the native form.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_queues: bool,
+    /// Only if the source is a Quorate cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
     pub place: Progress,
 }
 
@@ -80,8 +84,13 @@ impl Mark {
             releasing: false,
             lacks: false,
             lacks_queues: false,
+            origin: None,
             place,
         }
+    }
+
+    pub(crate) fn is_native(&self) -> bool {
+        self.origin.is_some_and(|origin| origin.is_native)
     }
 
     /// What the key holds.

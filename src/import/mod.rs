@@ -22,6 +22,7 @@ mod job;
 mod keys;
 mod live;
 mod mark;
+mod origin;
 pub mod pieces;
 pub mod rdb;
 mod replica;
@@ -99,6 +100,9 @@ pub async fn promote(job: &Job<'_>) -> Result<(), Failed> {
         mark.write(&job.target).await?;
         follow::Release::new(mark.held).unshift(job).await?;
         begin::end(job).await?;
+        if mark.lacks_queues {
+            job.show.say("warning: this standby lacks the entries that were still delayed, and the settings for dead letters");
+        }
         job.show
             .say("the standby is promoted: its keys have their true expiry");
         Ok(())

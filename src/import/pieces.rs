@@ -58,7 +58,11 @@ impl Pieces {
         let value = &self.value;
         if let Some(stream) = stream::of(value.view()) {
             let groups = command(&[b"RESTORE", key, b"0", &self.groups]);
-            return Box::new(once(groups).chain(entries(key, stream)));
+            return Box::new(
+                once(groups)
+                    .chain(entries(key, stream))
+                    .chain(delayed(key, stream)),
+            );
         }
         match value.kind() {
             Some(Kind::List) => adding(
@@ -119,7 +123,11 @@ fn groups_of(whole: &Stream) -> Result<Vec<u8>, Refused> {
     if let Some(producers) = whole.producers() {
         *empty.producers_mut() = producers.clone();
     }
-    let payload = rdb::dump(value.view())?;
+    let payload = if whole.is_held() {
+        rdb::dump_native(value.view())?
+    } else {
+        rdb::dump(value.view())?
+    };
     if are_needed(&payload) {
         return Err(Refused::TooLarge(BULK_BYTES_MAX));
     }
@@ -142,6 +150,26 @@ fn entries<'a>(key: &'a [u8], stream: &'a Stream) -> impl Iterator<Item = Words>
         b"MAXDELETEDID",
         stream.max_deleted.to_string().as_bytes(),
     ])])
+}
+
+/// The commands that add a stream's delayed entries. In a held stream they keep their places, by which later changes name them.
+fn delayed<'a>(key: &'a [u8], stream: &'a Stream) -> impl Iterator<Item = Words> {
+    stream.delayed().map(move |(place, fields)| {
+        let (due, number) = (place.ms.to_string(), place.seq.to_string());
+        let mut add = if stream.is_held() {
+            command(&[
+                &b"STANDBYEDIT"[..],
+                key,
+                b"DELAYED",
+                due.as_bytes(),
+                number.as_bytes(),
+            ])
+        } else {
+            command(&[&b"XDELAY"[..], key, b"AT", due.as_bytes()])
+        };
+        add.extend(fields.items().map(Bytes::copy_from_slice));
+        add
+    })
 }
 
 /// Commands of this name that add the elements to a key, many at a time.

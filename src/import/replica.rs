@@ -14,6 +14,7 @@ use super::rdb::END_MARK_BYTES;
 use super::source::{Link, SILENCE, Server};
 use super::spool::Spool;
 use super::target::command;
+use crate::machine::rdb::file::Dialect;
 
 /// A server ends the connection to a replica that is silent for long.
 const ACKNOWLEDGED: Duration = Duration::from_secs(1);
@@ -41,13 +42,15 @@ enum Answer {
     Dump(String, u64),
 }
 
-async fn ask(link: &mut Link, received: Option<(String, u64)>) -> Result<Answer, Failed> {
+async fn ask(server: &Server, link: &mut Link, received: Option<(String, u64)>) -> Result<Answer, Failed> {
     // Servers that don't know these say so, and go on. Without `eof`, a server leaves the dump on its disk, and loads it at its next start.
     // Without a version, Valkey writes a format that can't hold fields that expire.
-    let abilities = [
-        command(&["REPLCONF", "capa", "eof", "capa", "psync2"]),
-        command(&["REPLCONF", "version", "9.0.0"]),
-    ];
+    let mut abilities = vec![command(&["REPLCONF", "capa", "eof", "capa", "psync2"])];
+    match server.dialect {
+        Dialect::Quorate => abilities.push(command(&["REPLCONF", "capa", "quorate"])),
+        Dialect::Valkey => abilities.push(command(&["REPLCONF", "version", "9.0.0"])),
+        Dialect::Redis => {}
+    }
     link.ask(&abilities).await?;
     let (id, next) = match received {
         Some((id, offset)) => (id, (offset + 1).to_string()),
@@ -84,7 +87,7 @@ pub(crate) async fn start(
     if only_dump {
         link.ask(&[command(&["REPLCONF", "rdb-only", "1"])]).await?;
     }
-    match ask(&mut link, None).await? {
+    match ask(server, &mut link, None).await? {
         Answer::Dump(id, offset) => {
             let taken = take_dump(&mut link, spool, received).await;
             taken
@@ -102,7 +105,7 @@ pub(crate) async fn start(
 /// [`Failed::Again`] if the server doesn't know them any more.
 pub(crate) async fn go_on(server: &Server, spool: &Spool) -> Result<Link, Failed> {
     let mut link = server.connect().await?;
-    match ask(&mut link, spool.received()).await? {
+    match ask(server, &mut link, spool.received()).await? {
         Answer::Changes(id) => {
             if let Some(id) = id {
                 spool.rename(&id)?;

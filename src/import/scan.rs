@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame as Reply;
 
-use super::begin;
 use super::compare::{self, Counts};
 use super::job::{Failed, Job, Unit, shown};
 use super::mark::{self, Mark, Progress};
 use super::source::{Old, Source, Walk};
 use super::store::{self, Writes};
 use super::target::command;
+use super::{begin, origin};
 
 /// The cursors of the old process would skip keys.
 const RESTARTED: &str = "the old server has restarted";
@@ -18,6 +18,7 @@ pub(crate) async fn run(source: &mut Source, job: &Job<'_>) -> Result<(), Failed
     job.show.say(
         "reading key by key. Changes that clients make at the old server meanwhile may be missing here: let them stop writing there first",
     );
+    Box::pin(origin::meet(source, None, job)).await?;
     let from = processes(source).await?;
     // Not later, since a key that expires may be gone there a moment before it is here.
     let sizes = source.sizes().await?;
@@ -29,6 +30,10 @@ pub(crate) async fn run(source: &mut Source, job: &Job<'_>) -> Result<(), Failed
         cursor: "0".into(),
     };
     let mut mark = begin::at(job, &databases, Mark::new(from, first)).await?;
+    if source.origin.is_some() && !mark.is_native() {
+        mark.origin = source.origin;
+        mark.write(&job.target).await?;
+    }
     walk.go_to(&mark.place);
     for master in &mut source.masters {
         libraries(job, &mut master.old).await?;

@@ -46,6 +46,16 @@ fn pieces_make_the_same_value_of_each_type() {
 }
 
 #[test]
+fn a_stream_keeps_its_delayed_entries() {
+    let mut from = Machine::default();
+    for value in ["first", "second"] {
+        from.run(&words(&["XDELAY", "k", "AT", "7000", "f", value]));
+    }
+    let (mut to, _) = copy(&mut from);
+    assert_eq!(to.dump("k"), from.dump("k"));
+}
+
+#[test]
 fn fields_of_a_hash_keep_their_expiry() {
     let mut from = Machine::default();
     let mut set = words(&["HSET", "k"]);

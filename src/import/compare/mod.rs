@@ -18,7 +18,7 @@ use super::rdb::{Dump, Entry, Item};
 use super::source::{Source, Walk};
 use super::target::{bytes, command, number};
 use crate::client::Frame;
-use crate::machine::rdb::may_be_queue;
+use crate::machine::rdb::{may_be_native, may_be_queue};
 pub(crate) use counts::Counts;
 use values::{Answer, Held, ROUNDED_MS, are_same, may_drift};
 
@@ -214,9 +214,13 @@ async fn here(job: &Job<'_>, entries: &[Entry]) -> Result<Vec<Answer>, Failed> {
     let Some(&Entry { database, .. }) = entries.first() else {
         return Ok(Vec::new());
     };
-    let asked = entries.iter().flat_map(|Entry { key, .. }| {
+    let asked = entries.iter().flat_map(|Entry { key, payload, .. }| {
+        let is_native = payload.as_deref().is_ok_and(may_be_native);
         let ask = |name: &'static str| command(&[name.as_bytes(), &key[..]]);
-        [ask("DUMP"), ask("PEXPIRETIME")]
+        [
+            ask(if is_native { "STANDBYDUMP" } else { "DUMP" }),
+            ask("PEXPIRETIME"),
+        ]
     });
     let asked: Vec<Vec<Bytes>> = asked.collect();
     let replies = job.target.execute(database, &asked).await?;

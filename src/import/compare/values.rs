@@ -5,8 +5,8 @@ use bytes::Bytes;
 use crate::base::Millis;
 use crate::machine::commands::hll_registers;
 use crate::machine::values::list::{self, End};
-use crate::machine::values::stream::{self, Id, Stream};
-use crate::machine::values::{Kind, hash, set, zset};
+use crate::machine::values::stream::{self, HELD, Id, Stream};
+use crate::machine::values::{Kind, Marks, hash, set, zset};
 use crate::machine::{json, rdb};
 
 /// By how much expiries may differ if the old server tells how much time is left, and not until when.
@@ -89,9 +89,11 @@ fn items(payload: &[u8], now: Millis) -> Vec<Vec<u8>> {
     value.drop_expired(now);
     if let Some(string) = value.as_str() {
         let string = string.whole().into_owned();
+        let marks = Marks::of(value.view());
         return match hll_registers(&string) {
             Some(registers) => vec![b"HyperLogLog".to_vec(), registers],
-            None => vec![string],
+            None if marks == Marks::default() => vec![string],
+            None => vec![string, format!("{marks:?}").into_bytes()],
         };
     }
     let mut items: Vec<Vec<u8>> = match value.kind() {
@@ -134,7 +136,7 @@ fn of_stream(stream: &Stream) -> Vec<Vec<u8>> {
         let parts: Vec<&[u8]> = [place.as_bytes()].into_iter().chain(fields.items()).collect();
         all.push(joined(&parts));
     }
-    for (name, group) in stream.groups() {
+    for (name, group) in stream.groups().filter(|(name, _)| name[..] != *HELD) {
         if let Some(dead) = &group.dead_letters {
             all.push(joined(&[
                 b"dead letters",

@@ -107,14 +107,14 @@ fn hold_option(options: &mut [Bytes], held: Millis, is_early: impl Fn(&Bytes, Mi
 }
 
 /// The cursor and the keys in a reply to `SCAN`.
-fn scanned(page: &Frame) -> Option<(&Bytes, Vec<&Bytes>)> {
-    let Frame::Array { data, .. } = page else {
-        return None;
-    };
-    let [cursor, Frame::Array { data: keys, .. }] = &data[..] else {
-        return None;
-    };
-    Some((bytes(cursor)?, keys.iter().filter_map(bytes).collect()))
+pub(crate) fn scanned(page: &Frame) -> Result<(&Bytes, Vec<&Bytes>), Failed> {
+    if let Frame::Array { data, .. } = page
+        && let [cursor, Frame::Array { data: keys, .. }] = &data[..]
+        && let Some(cursor) = bytes(cursor)
+    {
+        return Ok((cursor, keys.iter().filter_map(bytes).collect()));
+    }
+    Err(Failed::told("the cluster's reply to SCAN isn't a page of keys"))
 }
 
 /// Gives keys their true expiry, page by page.
@@ -186,8 +186,7 @@ impl Release {
         };
         let scan = [&b"SCAN"[..], &self.cursor[..], b"COUNT", PAGE.as_bytes()];
         let page = client.command(&scan, false).await?;
-        let (cursor, keys) =
-            scanned(&page).ok_or_else(|| Failed::told("the cluster's reply to SCAN isn't a page of keys"))?;
+        let (cursor, keys) = scanned(&page)?;
         let held = self.held_among(&keys, job).await?;
         self.cursor = cursor.clone();
         if self.cursor == "0" {

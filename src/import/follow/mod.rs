@@ -19,12 +19,13 @@ use tokio::time::{Instant, timeout};
 
 use super::job::{Failed, Follow, Job};
 use super::mark::{Mark, Masters, Progress};
+use super::origin::{self, VERSION_ASKED};
 use super::replica::{LOST, News};
 use super::source::Source;
 use super::spool::Spool;
 use crate::client::Client;
 use feed::Feed;
-pub(crate) use hold::{HELD_MS, Release, SHIFT, held_until};
+pub(crate) use hold::{HELD_MS, Release, SHIFT, held_until, scanned};
 use lapses::Lapses;
 use switch::Changed;
 
@@ -78,6 +79,7 @@ impl<'a> Follower<'a> {
     /// Catches up, follows further if the user wants so, and completes the import.
     pub(crate) async fn run(&mut self) -> Result<(), Failed> {
         let job = self.job;
+        Box::pin(self.store_version()).await?;
         job.unless_stopped(Box::pin(self.catch_up())).await?;
         if job.how.follow == Follow::UntilStopped {
             job.show
@@ -196,7 +198,7 @@ impl<'a> Follower<'a> {
     /// Applies changes as they come, until the user has asked for an end so often.
     async fn stay(&mut self, times: u32) -> Result<(), Failed> {
         let job = self.job;
-        let mut looked = Instant::now();
+        let (mut looked, mut asked) = (Instant::now(), Instant::now());
         while !job.is_asked(times) {
             if !self.advance().await? {
                 tokio::select! {
@@ -206,10 +208,18 @@ impl<'a> Follower<'a> {
             }
             if looked.elapsed() >= TICK {
                 // A master that is away only shows in the state, since it may come back.
-                self.look_again().await?.unwrap_or_default();
+                if self.look_again().await?.is_ok() && asked.elapsed() >= VERSION_ASKED {
+                    Box::pin(self.renew_version()).await?;
+                    asked = Instant::now();
+                }
                 let mut behind = 0;
-                for (master, feed) in self.source.masters.iter_mut().zip(&self.feeds) {
-                    let end = master.old.position().await.ok().and_then(|end| end.offset);
+                for (master, feed) in self.feeds.iter().enumerate() {
+                    let end = self
+                        .source
+                        .near_end_of(master)
+                        .await
+                        .ok()
+                        .and_then(|end| end.offset);
                     behind += end.unwrap_or(0).saturating_sub(feed.applied.0);
                 }
                 self.tell(behind);
@@ -217,6 +227,28 @@ impl<'a> Follower<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Asks a Quorate for its version, and stores that in the mark.
+    async fn renew_version(&mut self) -> Result<(), Failed> {
+        if let Some(known) = &mut self.source.origin {
+            known.version = origin::version(&mut self.source.masters[0].old, self.job).await;
+        }
+        self.store_version().await
+    }
+
+    /// Without a new version, the mark keeps the earlier one.
+    async fn store_version(&mut self) -> Result<(), Failed> {
+        let origin = self.source.origin.filter(|origin| origin.version.is_some());
+        if origin.is_none() || origin == self.mark.origin {
+            return Ok(());
+        }
+        let mark = Mark {
+            origin,
+            ..self.mark.clone()
+        };
+        let refused = self.transact(&[], mark).await?;
+        refused.map_or(Ok(()), |why| Err(Failed::Told(why)))
     }
 
     fn tell(&self, behind: u64) {

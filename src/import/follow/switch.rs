@@ -89,6 +89,7 @@ impl Follower<'_> {
         // An import that fails before this can go on.
         self.catch_up().await?;
         self.confirm().await?;
+        Box::pin(self.renew_version()).await?;
         let mark = Mark {
             releasing: true,
             ..self.mark.clone()
@@ -181,8 +182,13 @@ impl Follower<'_> {
         sample
             .compare_keys(keys.iter().cloned(), self.source, job)
             .await?;
-        self.queues.extend(self.source.queues().await?);
         let (suspects, late) = (self.suspects(), &mut self.lapses.late);
+        // In the native form, a queue is copied only if it may be wrong for the same reasons as any other key.
+        if suspects.queues || suspects.all || !late.is_empty() {
+            let queues = self.source.queues().await?.into_iter();
+            self.queues
+                .extend(queues.filter(|name| suspects.queues || suspects.all || late.contains(name)));
+        }
         late.extend(self.queues.iter().cloned());
         sample.excuse(|difference| {
             if suspects.include(difference) {

@@ -61,6 +61,10 @@ pub(crate) fn skip<R: Read>(input: &mut Input<R>, code: u8, is_valkey: bool) -> 
         | form::ZSET_LISTPACK
         | form::SET_LISTPACK
         | HASH_ZIPMAP => input.skip_string(),
+        form::MARKED_STRING => {
+            numbers(input, 2)?;
+            input.skip_string()
+        }
         form::LIST | form::SET | form::LIST_QUICKLIST => repeat(input, Input::skip_string),
         form::HASH => repeat(input, |input| strings(input, 2)),
         form::ZSET => repeat(input, |input| {

@@ -103,9 +103,9 @@ impl Cluster {
     }
 }
 
-/// A place in the stream that is behind all committed writes. That in `INFO` may lack the last ones.
-pub(super) async fn committed(old: &mut Old) -> std::io::Result<Position> {
-    let reply = old.reply(&["REPLCONF", "quorate-offset"]).await?;
+/// The place in a stream that this option of `REPLCONF` tells.
+pub(super) async fn position(old: &mut Old, option: &str) -> std::io::Result<Position> {
+    let reply = old.reply(&["REPLCONF", option]).await?;
     Ok(match items(Some(&reply)) {
         [Reply::BulkString(id), Reply::Integer(offset)] => Position {
             id: Some(String::from_utf8_lossy(id).into_owned()),

@@ -13,8 +13,10 @@ use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame as Reply;
 
 use super::job::Failed;
+use super::origin::Origin;
 use super::target::command;
 use crate::client::Identity;
+use crate::machine::rdb::file::Dialect;
 use nodes::Node;
 pub(crate) use nodes::Slots;
 use old::Info;
@@ -50,6 +52,7 @@ pub(crate) struct Source {
     kind: Kind,
     /// In the order of their first slots.
     pub masters: Vec<Master>,
+    pub origin: Option<Origin>,
 }
 
 /// Keys that are read from one master together.
@@ -97,7 +100,11 @@ impl Source {
             }
             _ => (Kind::Single, vec![Master::new(named.clone(), Slots::all())]),
         };
-        let mut source = Source { kind, masters };
+        let mut source = Source {
+            kind,
+            masters,
+            origin: None,
+        };
         source.look_again().await.map_err(|failed| match failed {
             Failed::Again(why) => Failed::told(format!(
                 "{why}. Try again when `redis-cli --cluster check` finds no open slots"
@@ -129,6 +136,22 @@ impl Source {
         matches!(self.kind, Kind::Quorate(_))
     }
 
+    pub(crate) fn is_native(&self) -> bool {
+        self.origin.is_some_and(|origin| origin.is_native)
+    }
+
+    /// To be called before anything is copied from a Quorate. Valkey's dialect would lack idempotent producers and released entries.
+    pub(crate) fn set_origin(&mut self, origin: Origin) {
+        let mut server = self.masters[0].server.clone();
+        server.dialect = if origin.is_native {
+            Dialect::Quorate
+        } else {
+            Dialect::Redis
+        };
+        self.masters[0] = Master::new(server, Slots::all());
+        self.origin = Some(origin);
+    }
+
     /// To be called before the changes are followed.
     ///
     /// # Errors
@@ -142,14 +165,24 @@ impl Source {
 
     /// The end of a master's history, with all writes that it has acknowledged.
     pub(crate) async fn end_of(&mut self, master: usize) -> io::Result<Position> {
+        let is_native = self.is_native();
         let old = &mut self.masters[master].old;
         match self.kind {
-            Kind::Quorate(Some(_)) => cluster::committed(old).await,
+            Kind::Quorate(Some(_)) if is_native => cluster::position(old, "quorate-standby-offset").await,
+            Kind::Quorate(Some(_)) => cluster::position(old, "quorate-offset").await,
             _ => old.position().await,
         }
     }
 
-    /// The streams of a followed Quorate that have what its changes don't tell of: delayed entries, or settings for dead letters.
+    /// As [`Source::end_of`], but it stops no writes, and may lack the last ones.
+    pub(crate) async fn near_end_of(&mut self, master: usize) -> io::Result<Position> {
+        if self.is_native() {
+            return cluster::position(&mut self.masters[master].old, "quorate-standby-merged").await;
+        }
+        self.masters[master].old.position().await
+    }
+
+    /// The streams of a followed Quorate that have delayed entries, or settings for dead letters.
     pub(crate) async fn queues(&mut self) -> Result<Vec<(u16, Bytes)>, Failed> {
         let mut all = Vec::new();
         if let Kind::Quorate(Some(_)) = self.kind {

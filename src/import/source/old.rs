@@ -18,6 +18,7 @@ use crate::host::{Network, Stream, Tcp};
 use crate::import::job::Failed;
 use crate::import::rdb::{Entry, for_restore};
 use crate::import::target::command;
+use crate::machine::rdb::file::Dialect;
 
 /// Redis's port, if an address has none.
 const PORT: u16 = 6379;
@@ -36,6 +37,8 @@ pub struct Server {
     credentials: Option<Credentials>,
     /// Its cluster, once it is known to be a node of Quorate. Clones share it.
     pub(super) identity: Arc<OnceLock<Identity>>,
+    /// The form that it is asked for. A Redis ignores that.
+    pub(in crate::import) dialect: Dialect,
 }
 
 fn with_port(host: &str) -> String {
@@ -75,6 +78,7 @@ impl Server {
             network,
             credentials,
             identity: Arc::default(),
+            dialect: Dialect::Valkey,
         })
     }
 
@@ -280,7 +284,12 @@ impl Old {
         // The times come first and alone, because large values take seconds, by which the keys would live longer.
         let times = self.times_to_live(database, keys).await?;
         let now = now();
-        let dump = |key: &Bytes| command(&[&b"DUMP"[..], &key[..]]);
+        let name = if self.server.dialect == Dialect::Quorate {
+            "STANDBYDUMP"
+        } else {
+            "DUMP"
+        };
+        let dump = |key: &Bytes| command(&[name.as_bytes(), &key[..]]);
         let asked: Vec<_> = keys.iter().map(dump).collect();
         let replies = self.ask_in(database, &asked).await?;
         let entry = |((key, reply), left): ((&Bytes, Reply), i64)| {
@@ -322,7 +331,7 @@ impl Old {
     }
 
     /// Asks a question that the server must not refuse.
-    pub(super) async fn reply(&mut self, words: &[&str]) -> io::Result<Reply> {
+    pub(crate) async fn reply(&mut self, words: &[&str]) -> io::Result<Reply> {
         let (kind, why) = match self.ask(&[command(words)]).await?.remove(0) {
             Reply::Error(why) if why.starts_with("NOPERM") || why.starts_with("NOAUTH") => {
                 (io::ErrorKind::PermissionDenied, why.to_string())
@@ -335,7 +344,7 @@ impl Old {
     }
 
     /// Asks a question whose reply is a text.
-    pub(super) async fn text(&mut self, words: &[&str]) -> io::Result<String> {
+    pub(crate) async fn text(&mut self, words: &[&str]) -> io::Result<String> {
         let why = match self.reply(words).await? {
             Reply::BulkString(text) => return Ok(String::from_utf8_lossy(&text).into_owned()),
             other => format!("it refuses {}: {other:?}", words.join(" ")),

@@ -58,9 +58,10 @@ fn a_standby_follows_through_broken_connections_and_the_death_of_its_node() {
 }
 
 #[test]
-fn delayed_entries_are_delivered_once_and_move_at_the_switch() {
+fn without_the_native_form_delayed_entries_move_at_the_switch() {
     let (cluster, mut source, mut standby) = start(1, 2);
     for line in [
+        "ACL SETUSER default -standbydump",
         "XADD plain 1-1 n 1",
         "XDELAY before AFTER 9000000 n 2",
         "XGROUP CREATE before g 0",
@@ -69,6 +70,7 @@ fn delayed_entries_are_delivered_once_and_move_at_the_switch() {
         call(&mut source, line);
     }
     let mut import = standby.follow(&url(&cluster, 0), &[]);
+    import.wait_for("only at a planned switch");
     // Otherwise both clusters would deliver them.
     assert_eq!(
         standby.ask("XQUEUEINFO before"),
@@ -151,4 +153,84 @@ fn a_promoted_standby_has_the_true_expiries_without_its_source() {
     }
     assert_eq!(standby.ask("PEXPIRETIME kept"), "(integer) -1");
     assert_eq!(standby.ask("DBSIZE"), "(integer) 4");
+}
+
+fn token(connection: &mut Connection, key: &str) -> u64 {
+    let reply = ask(connection, &format!("LOCK {key} ann 9000000"));
+    reply.trim_start_matches("(integer) ").parse().expect("a token")
+}
+
+/// Writes what Redis has no place for. Returns the token of a lock that stays held.
+fn write_native(source: &mut Connection, name: &str) -> u64 {
+    for line in [
+        "XGROUP CREATE @ g 0 MKSTREAM",
+        "XDEADLETTER @ g TO dead MAXDELIVERIES 1",
+        "XCFGSET @ IDMP-DURATION 9000",
+        "XADD @ IDMP p m * n 1",
+        "XDELAY @ AFTER 9000000 n 2",
+    ] {
+        let reply = ask(source, &line.replace('@', name));
+        assert!(!reply.starts_with("(error)"), "{line}: {reply}");
+    }
+    token(source, &format!("lock:{name}"))
+}
+
+#[test]
+fn locks_and_queues_go_on_after_a_copy_a_switch_and_a_promotion() {
+    for way in ["copy", "switch", "promotion"] {
+        let (cluster, mut source, mut standby) = start(1, 2);
+        call(&mut source, "QUORATE BACKUP RAISE 5000000000");
+        let dumped = write_native(&mut source, "dumped");
+        let import = (way != "copy").then(|| standby.follow(&url(&cluster, 0), &[]));
+        let followed = write_native(&mut source, "followed");
+        match import {
+            None => standby.import(&url(&cluster, 0), &[]).ends(0, "all are equal"),
+            Some(mut import) => {
+                call(&mut source, "XDELAY dumped AFTER 1 n 3");
+                standby.wait_for("XLEN dumped", "(integer) 2");
+                standby.wait_for("EXISTS followed lock:followed", "(integer) 2");
+                standby.wait_for("XQUEUEINFO followed", &ask(&mut source, "XQUEUEINFO followed"));
+                if way == "switch" {
+                    import.prepare();
+                    import.switch().ends(0, "all are equal");
+                } else {
+                    drop(import);
+                    standby.import("--promote", &[]).ends(0, "promoted");
+                }
+            }
+        }
+        // The standby has never heard of this grant.
+        assert!(
+            token(&mut source, "new") < token(&mut standby.connection, "new"),
+            "{way}"
+        );
+        for (name, held) in [("dumped", dumped), ("followed", followed)] {
+            assert_eq!(
+                token(&mut standby.connection, &format!("lock:{name}")),
+                held,
+                "{way}"
+            );
+            for line in [
+                "XQUEUEINFO @",
+                "XADD @ IDMP p m * n 1",
+                "XRANGE @ - +",
+                "XINFO GROUPS @",
+            ] {
+                let line = line.replace('@', name);
+                assert_eq!(standby.ask(&line), ask(&mut source, &line), "{way}: {line}");
+            }
+        }
+        standby.ask("XDELAY followed AFTER 1 n 4");
+        standby.wait_for("XLEN followed", "(integer) 2");
+    }
+}
+
+#[test]
+fn the_comparison_notices_a_missing_delayed_entry() {
+    let (cluster, mut source, mut standby) = start(1, 2);
+    call(&mut source, "XDELAY jobs AT 4000000000000 n 1");
+    let import = standby.follow(&url(&cluster, 0), &[]);
+    standby.ask("STANDBYEDIT jobs DELAYED 4000000000000 0");
+    import.signal("-INT");
+    import.ends(1, "compared keys differ");
 }
