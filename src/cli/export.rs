@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate::config::url_scheme;
 use quorate::machine::rdb::file::{FEED_FACT, facts};
 use quorate::machine::rdb::trailer;
 use tempfile::NamedTempFile;
@@ -44,6 +45,12 @@ const SILENCE: Duration = Duration::from_secs(60);
 
 /// Exit code 1 if the export failed, 2 if the file can't be written. Then an older file of this name is still there.
 pub fn run(options: &ExportOptions) -> ExitCode {
+    if let Some(scheme) = url_scheme(&options.file) {
+        out::error(format_args!(
+            "{scheme}: URLs are not supported here. Name a file, or pipe `quorate export -` to another program"
+        ));
+        return ExitCode::from(2);
+    }
     let runtime = match crate::cli::runtime() {
         Ok(runtime) => runtime,
         Err(code) => return code,
@@ -97,12 +104,12 @@ async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> R
         .await
         .map_err(|e| failed(e.to_string()))?;
     let bar = progress();
-    let mut head = Vec::new();
-    let mut write = |bytes: &[u8]| {
+    let mut head: Vec<u8> = Vec::new();
+    let write = async |bytes: Bytes| {
         head.extend(bytes.iter().take(FACTS_BYTES - head.len()));
-        target.write(bytes)
+        target.write(&bytes)
     };
-    let received = receive(&mut stream, &mut write, &bar).await;
+    let received = receive(&mut stream, write, &bar).await;
     let feeds: Vec<_> = facts(&head, FEED_FACT)
         .into_iter()
         .filter_map(FeedPosition::of_fact)
@@ -140,7 +147,7 @@ fn progress() -> ProgressBar {
 /// Text for the user.
 pub async fn receive(
     from: &mut (impl AsyncRead + Unpin),
-    to: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    mut to: impl AsyncFnMut(Bytes) -> io::Result<()>,
     bar: &ProgressBar,
 ) -> Result<(), String> {
     let mut input = BytesMut::new();
@@ -149,27 +156,25 @@ pub async fn receive(
     let mark = begin.strip_prefix(MARKED).filter(|mark| mark.len() == MARK_BYTES);
     let mark = mark.ok_or("unexpected reply to SYNC; is this a Quorate node?")?;
     let mut sum = 0;
-    let mut write = |bytes: &[u8]| {
-        sum = trailer::checksum(sum, bytes);
-        bar.inc(bytes.len() as u64);
-        to(bytes).map(|()| sum).map_err(|e| format!("cannot write: {e}"))
-    };
+    let unwritten = |e: io::Error| format!("cannot write: {e}");
     while !input.ends_with(mark.as_bytes()) {
         // The last bytes received may belong to the checksum and the mark.
         let ready = input.len().saturating_sub(CHECKSUM_BYTES + MARK_BYTES);
-        write(&input.split_to(ready))?;
+        let piece = input.split_to(ready).freeze();
+        sum = trailer::checksum(sum, &piece);
+        bar.inc(piece.len() as u64);
+        to(piece).await.map_err(unwritten)?;
         more(from, &mut input).await?;
     }
     input.truncate(input.len() - MARK_BYTES);
     let (rest, checksum) = input
         .split_last_chunk::<CHECKSUM_BYTES>()
         .ok_or("the RDB data is truncated")?;
-    let sum = write(rest)?;
-    if sum != u64::from_le_bytes(*checksum) {
+    if trailer::checksum(sum, rest) != u64::from_le_bytes(*checksum) {
         return Err("the RDB data has a bad checksum".into());
     }
-    write(checksum)?;
-    Ok(())
+    bar.inc(input.len() as u64);
+    to(input.freeze()).await.map_err(unwritten)
 }
 
 /// Reads a line that isn't empty.
@@ -293,8 +298,8 @@ mod tests {
         fs::write(&path, "older").expect("a file");
         let mut target = Target::open(&path).expect("a target");
         let mut from = answer;
-        let mut write = |bytes: &[u8]| target.write(bytes);
-        let mut received = receive(&mut from, &mut write, &ProgressBar::hidden()).await;
+        let write = async |bytes: Bytes| target.write(&bytes);
+        let mut received = receive(&mut from, write, &ProgressBar::hidden()).await;
         if received.is_ok() {
             received = target.finish().map_err(|e| e.to_string());
         } else {

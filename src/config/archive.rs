@@ -1,6 +1,6 @@
 //! The section `[archive]`, and which archive a node has.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +67,15 @@ impl Config {
             _ => self.archive.clone(),
         }
     }
+}
+
+/// The scheme, if a URL was given for a path. As a path, it would name a local folder such as `s3:`. One slash is enough, since programs
+/// that tidy paths drop the other.
+#[must_use]
+pub fn url_scheme(path: &Path) -> Option<&str> {
+    let (scheme, _) = path.to_str()?.split_once(":/")?;
+    let fits = |c: char| c.is_ascii_alphanumeric() || "+-.:".contains(c);
+    (scheme.starts_with(|c: char| c.is_ascii_alphabetic()) && scheme.chars().all(fits)).then_some(scheme)
 }
 
 #[cfg(test)]

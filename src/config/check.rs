@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::threads::THREADS_MAX;
-use super::{Config, ConfigError, NodeSection, check_address};
+use super::{Config, ConfigError, NodeSection, check_address, url_scheme};
 use quorate_base::database::DATABASES_MAX;
 use quorate_base::limits::COORDINATORS_MAX;
 use quorate_base::limits::{BULK_BYTES_MAX, SHARDS_MAX};
@@ -50,6 +50,16 @@ pub(super) fn check_directory(key: &str, dir: &Path) -> Result<(), Wrong> {
     }
 }
 
+fn check_archive(key: String, dir: &Path) -> Result<(), Wrong> {
+    match url_scheme(dir) {
+        Some(scheme) => bad(
+            key,
+            format!("{scheme}: URLs are not supported. Name a directory, such as a network drive"),
+        ),
+        None => Ok(()),
+    }
+}
+
 fn check_days(key: String, days: u32) -> Result<(), Wrong> {
     if (1..=ARCHIVE_DAYS_MAX).contains(&days) {
         return Ok(());
@@ -69,6 +79,9 @@ pub(super) fn check_node(
         return bad(format!("{prefix}threads"), reason);
     }
     check_days(format!("{prefix}archive_days"), node.archive_days)?;
+    if let Some(dir) = &node.archive {
+        check_archive(format!("{prefix}archive"), dir)?;
+    }
     if let Some(key) = node.announces_in_vain() {
         let reason = format!("`{key}` is not set, so the node doesn't serve these clients");
         return bad(format!("{prefix}announce_{key}"), reason);
@@ -147,6 +160,7 @@ impl Config {
         self.check_sentinel_names()?;
         self.settings.check()?;
         check_days("archive.days".into(), self.archive.days)?;
+        check_archive("archive.dir".into(), &self.archive.dir)?;
         self.check_nodes()?;
         self.tls.check(&self.nodes)?;
         self.peers.check(&self.tls)?;
@@ -162,6 +176,7 @@ impl Config {
         let checked = databases.and_then(|()| self.check_sentinel_names());
         let checked = checked.and_then(|()| self.check_times());
         let checked = checked.and_then(|()| check_days("archive.days".into(), self.archive.days));
+        let checked = checked.and_then(|()| check_archive("archive.dir".into(), &self.archive.dir));
         checked.map_err(|wrong| ConfigError {
             file: file.display().to_string(),
             key: wrong.key,

@@ -35,7 +35,7 @@ mod timeouts;
 pub use access::{AccessSection, Secret};
 #[doc(hidden)]
 pub use addresses::check_address;
-pub use archive::ArchiveSection;
+pub use archive::{ArchiveSection, url_scheme};
 #[doc(hidden)]
 pub use changes::Changes;
 #[doc(hidden)]

@@ -104,6 +104,11 @@ const MISTAKES: &[(&str, &str, &str)] = &[
         "[archive]\ndays = 0",
         "line 5: archive.days: 0: must be",
     ),
+    (
+        "[limits]",
+        "[archive]\ndir = \"s3://b/x\"",
+        "archive.dir: s3: URLs are not supported",
+    ),
     ("[limits]", "[limits]\nconnections = 0", "limits.connections"),
     (
         "[limits]",

@@ -4,15 +4,14 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::fs::File;
-use std::io::{self, Seek, SeekFrom};
-use std::path::PathBuf;
+use std::io::{self, Read};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 
 use super::job::{Existing, Failed, Job, Unit, shown};
 use super::mark::{self, Mark, Progress};
+use super::origin::Origin;
 use super::pieces::{Pieces, SMALL_BYTES};
 use super::rdb::{Dump, Item, Key};
 use super::store::{At, Writes, write_file};
@@ -20,9 +19,6 @@ use super::{begin, compare};
 use crate::machine::rdb::{Refused, form};
 
 const FILES_AT_ONCE: usize = 4;
-
-/// How often [`look_through`] tells how far it is.
-const TOLD_BYTES: u64 = 1 << 20;
 
 /// What a file has.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,32 +35,26 @@ pub struct Contents {
 
 /// A file of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BackupFile {
-    pub path: PathBuf,
+pub struct BackupFile<O> {
+    pub origin: O,
     pub bytes: u64,
     pub contents: Contents,
 }
 
 /// Reads a file from its begin to its end, and checks that it is whole. With `decodes`, also that small values can be read; large ones are
-/// decoded in any case. `told` hears how many bytes were read.
+/// decoded in any case.
 ///
 /// # Errors
 /// The file is damaged, or can't be read.
-pub fn look_through(mut file: &File, decodes: bool, told: &dyn Fn(u64)) -> io::Result<Contents> {
-    file.seek(SeekFrom::Start(0))?;
+pub fn look_through(file: impl Read, decodes: bool) -> io::Result<Contents> {
     let mut dump = Dump::open(file)?;
-    let (mut found, mut next) = (Contents::default(), TOLD_BYTES);
+    let mut found = Contents::default();
     loop {
         match dump.item(|_| true)? {
             Item::Key(key) if mark::is_it(key.database, key.name) => {}
             Item::Key(key) => found.add(key, decodes)?,
             Item::Library(_) => found.libraries += 1,
             Item::End => break,
-        }
-        let (position, _) = dump.place();
-        if position >= next {
-            next = position + TOLD_BYTES;
-            told(position);
         }
     }
     Ok(found)
@@ -101,7 +91,7 @@ impl Contents {
 /// The restore is not complete. What it has written stays, and the next one goes on from there.
 pub async fn from_backup(
     name: &str,
-    files: &[BackupFile],
+    files: &[BackupFile<impl Origin>],
     job: &Job<'_>,
     prepare: impl AsyncFnOnce() -> Result<(), String>,
 ) -> Result<(), Failed> {
@@ -124,16 +114,13 @@ pub async fn from_backup(
             releasing: false,
             lacks: false,
             lacks_queues: false,
-            origin: None,
+            lineage: None,
             place: Progress::Files(vec![(0, 0); files.len()]),
         };
         let begun = begin::at(job, &databases, new).await?;
         prepare().await.map_err(Failed::told)?;
         write(files, job, begun).await?;
-        let sized: Vec<_> = files
-            .iter()
-            .map(|file| (file.path.as_path(), file.bytes))
-            .collect();
+        let sized: Vec<_> = files.iter().map(|file| (&file.origin, file.bytes)).collect();
         compare::with_files(&sized, keys.values().sum(), job).await?;
         begin::end(job).await?;
         count(files, &keys, job).await
@@ -161,7 +148,7 @@ fn sum<'a>(all: impl Iterator<Item = &'a BTreeMap<u16, u64>>) -> BTreeMap<u16, u
     sums
 }
 
-async fn write(files: &[BackupFile], job: &Job<'_>, mark: Mark) -> Result<(), Failed> {
+async fn write(files: &[BackupFile<impl Origin>], job: &Job<'_>, mark: Mark) -> Result<(), Failed> {
     let Progress::Files(begun) = &mark.place else {
         return Err(Failed::told("this restore was begun in another way"));
     };
@@ -187,7 +174,7 @@ async fn write(files: &[BackupFile], job: &Job<'_>, mark: Mark) -> Result<(), Fa
         .enumerate()
         .filter(|(_, (file, from))| from.0 < file.bytes);
     let writes = left.map(|(number, (file, &from))| async move {
-        write_file(&file.path, from, Writes::new(job, 0), async |at| {
+        write_file(&file.origin, from, Writes::new(job, 0), async |at| {
             reached(number, at).await
         })
         .await?;
@@ -200,7 +187,11 @@ async fn write(files: &[BackupFile], job: &Job<'_>, mark: Mark) -> Result<(), Fa
 }
 
 /// Compares the number of keys in the cluster with that in the backup. Some may have expired since.
-async fn count(files: &[BackupFile], keys: &BTreeMap<u16, u64>, job: &Job<'_>) -> Result<(), Failed> {
+async fn count(
+    files: &[BackupFile<impl Origin>],
+    keys: &BTreeMap<u16, u64>,
+    job: &Job<'_>,
+) -> Result<(), Failed> {
     let fewer = compare::sizes(job, keys.clone().into_iter().collect(), "in the backup").await?;
     let refused = files
         .iter()
@@ -224,17 +215,13 @@ async fn count(files: &[BackupFile], keys: &BTreeMap<u16, u64>, job: &Job<'_>) -
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use super::*;
     use crate::base::limits::BULK_BYTES_MAX;
     use crate::machine::rdb::file::FileWriter;
     use crate::machine::values::{Blob, Kind, Value, hash};
 
     fn looked_through(bytes: &[u8], decodes: bool) -> io::Result<Contents> {
-        let mut file = tempfile::tempfile()?;
-        file.write_all(bytes)?;
-        look_through(&file, decodes, &|_| {})
+        look_through(bytes, decodes)
     }
 
     #[test]

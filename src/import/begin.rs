@@ -1,8 +1,8 @@
 //! Makes room in the cluster for an import, or finds out where an interrupted one goes on; and ends it.
 
 use super::job::{Existing, Failed, Job};
+use super::lineage;
 use super::mark::{self, Mark, Progress};
-use super::origin;
 use super::target::no_such_database;
 
 /// Returns how far the import is. `new` is the mark of one that hasn't begun.
@@ -84,7 +84,7 @@ pub(crate) async fn discard(job: &Job<'_>) -> Result<(), Failed> {
 /// Marks the import as complete.
 pub(crate) async fn end(job: &Job<'_>) -> Result<(), Failed> {
     if let Some(found) = Mark::read(&job.target).await? {
-        Box::pin(origin::take_over(&found, job)).await?;
+        Box::pin(lineage::take_over(&found, job)).await?;
     }
     job.target.client(0).await?.del(&[mark::NAME]).await?;
     Ok(())

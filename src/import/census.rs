@@ -1,10 +1,10 @@
 //! Looks through a dump before anything is written: whether it is whole, what it has, and what the cluster can't take.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::Path;
 
 use super::job::{Failed, Job, Unit, shown};
+use super::origin::Origin;
 use super::rdb::{Dump, Facts, Item};
 use super::source::Slots;
 
@@ -21,13 +21,13 @@ pub(crate) struct Census {
 }
 
 /// Opens a dump, with the file's name in errors.
-fn open(file: &Path) -> Result<Dump<File>, Failed> {
-    let dump = File::open(file).and_then(Dump::open);
-    dump.map_err(|e| Failed::told(format!("{}: {e}", file.display())))
+fn open<O: Origin + ?Sized>(file: &O) -> Result<Dump<O::Reader>, Failed> {
+    let dump = file.reader().and_then(Dump::open);
+    dump.map_err(|e| Failed::told(format!("{}: {e}", file.name())))
 }
 
 /// Opens a dump that was found to be whole, to read its values.
-pub(crate) fn open_again(file: &Path) -> Result<Dump<File>, Failed> {
+pub(crate) fn open_again<O: Origin + ?Sized>(file: &O) -> Result<Dump<O::Reader>, Failed> {
     let mut dump = open(file)?;
     dump.trust();
     Ok(dump)

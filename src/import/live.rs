@@ -18,7 +18,7 @@ use super::mark::{Mark, Masters, Progress};
 use super::replica::{self, News};
 use super::source::{Master, Server, Source};
 use super::spool::Spool;
-use super::{begin, origin, scan, store};
+use super::{begin, lineage, scan, store};
 
 const OTHER_SERVER: &str = "the interrupted import was of another server, or this one has restarted since";
 const OTHER_DATA: &str = "the interrupted import in the cluster was begun by an earlier release, with other slots, or with another --dir";
@@ -68,7 +68,7 @@ async fn as_replica(source: &mut Source, job: &Job<'_>) -> Result<(), Failed> {
     let (is_new, before) = (spools[0].received().is_none(), Mark::read(&job.target).await?);
     let outcome = async {
         let copy = async {
-            Box::pin(origin::meet(source, before.as_ref().filter(|_| !is_new), job)).await?;
+            Box::pin(lineage::meet(source, before.as_ref().filter(|_| !is_new), job)).await?;
             let further = goes_on(source, &spools, job).await?;
             let news = receive(source, &spools, further, &mut receivers, job).await?;
             Ok((write(source, &spools, further, job).await?, news))
@@ -222,7 +222,7 @@ async fn begin(source: &Source, censuses: &[Census], further: bool, job: &Job<'_
             (true, true) => SHIFT,
         },
         lacks_queues: follows && source.is_quorate() && !source.is_native(),
-        origin: source.origin,
+        lineage: source.lineage,
         ..Mark::new(from, Progress::Masters(masters))
     };
     let mark = begin::at(job, &databases, new).await?;

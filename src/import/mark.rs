@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::origin::Origin;
+use super::lineage::Lineage;
 use super::target::Target;
 use crate::base::Millis;
 use crate::client::error::{Error, Result};
@@ -30,7 +30,7 @@ pub(crate) struct Mark {
     pub lacks_queues: bool,
     /// Only if the source is a Quorate cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub origin: Option<Origin>,
+    pub lineage: Option<Lineage>,
     pub place: Progress,
 }
 
@@ -84,13 +84,13 @@ impl Mark {
             releasing: false,
             lacks: false,
             lacks_queues: false,
-            origin: None,
+            lineage: None,
             place,
         }
     }
 
     pub(crate) fn is_native(&self) -> bool {
-        self.origin.is_some_and(|origin| origin.is_native)
+        self.lineage.is_some_and(|lineage| lineage.is_native)
     }
 
     /// What the key holds.

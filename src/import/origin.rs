@@ -1,166 +1,27 @@
-//! What an import does only if its source is a Quorate cluster.
-//!
-//! - **Native form.** If both clusters know it, values and changes come with what Redis has no place for (`machine/changes/native.rs`).
-//!   Queues arrive *held*, so that only the source adds due entries and moves dead letters. The end of the import releases them.
-//! - **Fencing tokens** are made of versions. The mark has the source's version at a recent time, so that the end of the import can raise
-//!   the cluster's own above all that the source can have reached since, even if it is lost.
+//! Where an RDB file is read from. That of a backup may be in an archive or a bucket.
 
-use std::time::Duration;
+use std::fs::File;
+use std::io::{self, Read, Seek};
+use std::path::Path;
 
-use bytes::Bytes;
-use redis_protocol::resp2::types::BytesFrame as Reply;
-use serde::{Deserialize, Serialize};
+pub trait Origin {
+    type Reader: Read + Seek;
 
-use super::follow::scanned;
-use super::job::{Failed, Job};
-use super::keys::error_in;
-use super::mark::{self, Mark};
-use super::source::{Old, Source};
-use super::target::{command, no_such_database};
-use crate::base::Millis;
-use crate::client::error::Error;
-use crate::machine::version_within;
+    /// For errors.
+    fn name(&self) -> String;
 
-/// How often a standby asks for its source's version. That stops the source's writes for some milliseconds.
-pub(crate) const VERSION_ASKED: Duration = Duration::from_secs(600);
-/// Added to the age of a version, since another machine with another clock may end the import.
-const MARGIN_MS: Millis = 3_600_000;
-
-const REDUCED: &str = "warning: the tokens of held locks and the flags of memcached clients are not copied, nor later changes of \
-                       idempotent producers. A standby gets delayed entries and settings for dead letters only at a planned switch";
-const LOWER: &str = "warning: fencing tokens may be lower here than those that the old cluster has given";
-
-/// What is known of a source that is a Quorate cluster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Origin {
-    pub is_native: bool,
-    /// Its highest version, and when that was asked for.
-    pub version: Option<(u64, Millis)>,
+    /// Each reader begins at the first byte.
+    fn reader(&self) -> io::Result<Self::Reader>;
 }
 
-/// Chooses the form of a source's data, and warns of what will be missing. An import that is `resumed` keeps its form, since each has its
-/// own stream of changes.
-pub(crate) async fn meet(source: &mut Source, resumed: Option<&Mark>, job: &Job<'_>) -> Result<(), Failed> {
-    if !source.is_quorate() {
-        return Ok(());
-    }
-    let old = &mut source.masters[0].old;
-    let obstacle = match resumed {
-        Some(mark) if mark.is_native() => None,
-        Some(_) => {
-            Some("The import began that way. To start over, delete its --dir and add --replace".to_owned())
-        }
-        None => obstacle(old, job).await?,
-    };
-    if let Some(why) = &obstacle {
-        job.show.say(&format!("{REDUCED}. {why}"));
-    }
-    let version = version(old, job).await;
-    // Already now, so that the user hears of a missing permission long before a switch.
-    if let Some(version) = version {
-        raise(version, job).await?;
-    }
-    source.set_origin(Origin {
-        is_native: obstacle.is_none(),
-        version,
-    });
-    Ok(())
-}
+impl Origin for Path {
+    type Reader = File;
 
-/// Why the native form can't be used.
-async fn obstacle(old: &mut Old, job: &Job<'_>) -> Result<Option<String>, Failed> {
-    let probe = ["STANDBYDUMP", mark::NAME];
-    let refused = |side: &str, why: &str| {
-        format!(
-            "Both clusters need a finalized upgrade to 0.3.0 or later, and must allow STANDBYDUMP. The {side} one says: {why}"
-        )
-    };
-    match old.ask(&[command(&probe)]).await?.first() {
-        Some(Reply::Error(why)) if why.starts_with("ERR") || why.starts_with("NOPERM") => {
-            return Ok(Some(refused("old", why)));
-        }
-        Some(Reply::Error(why)) => return Err(Failed::told(format!("the old server: {why}"))),
-        _ => {}
+    fn name(&self) -> String {
+        self.display().to_string()
     }
-    match job.target.client(0).await?.command(&probe, false).await {
-        Ok(_) => Ok(None),
-        Err(Error::Invalid(why)) => Ok(Some(refused("new", &why))),
-        Err(error) => Err(error.into()),
-    }
-}
 
-/// Asks for [`Origin::version`]. Warns if there is no answer.
-pub(crate) async fn version(old: &mut Old, job: &Job<'_>) -> Option<(u64, Millis)> {
-    let asked = job.now();
-    match version_of_backup(old).await {
-        Ok(version) => Some((version, asked)),
-        Err(why) => {
-            job.show.say(&format!(
-                "warning: cannot ask how high the old cluster's fencing tokens are: {why}"
-            ));
-            None
-        }
-    }
-}
-
-/// Begins a backup and ends it unread, which every release can do.
-async fn version_of_backup(old: &mut Old) -> Result<u64, Failed> {
-    let text = old.text(&["QUORATE", "BACKUP", "BEGIN"]).await?;
-    let unexpected = || Failed::told("its reply to QUORATE BACKUP BEGIN has no version");
-    let facts: serde_json::Value = serde_json::from_str(&text).map_err(|_| unexpected())?;
-    let shards = facts["shards"].as_array().into_iter().flatten();
-    let mut end = vec!["QUORATE", "BACKUP", "END"];
-    end.extend(shards.filter_map(|shard| shard["copy"].as_str()));
-    old.reply(&end).await?;
-    facts["version"].as_u64().ok_or_else(unexpected)
-}
-
-async fn raise((version, asked): (u64, Millis), job: &Job<'_>) -> Result<(), Failed> {
-    let above = version_within(version, job.now().saturating_sub(asked) + MARGIN_MS).to_string();
-    let words = ["QUORATE", "BACKUP", "RAISE", &above];
-    match job.target.client(0).await?.command(&words, false).await {
-        Ok(_) => {}
-        Err(Error::Invalid(why)) => job.show.say(&format!(
-            "{LOWER}: the cluster refuses {}: {why}",
-            words.join(" ")
-        )),
-        Err(error) => return Err(error.into()),
-    }
-    Ok(())
-}
-
-/// Lets the cluster go on where its source has stopped. This may be repeated.
-pub(crate) async fn take_over(mark: &Mark, job: &Job<'_>) -> Result<(), Failed> {
-    match mark.origin.and_then(|origin| origin.version) {
-        Some(version) => raise(version, job).await?,
-        None if mark.origin.is_some() || mark.lacks_queues => job.show.say(LOWER),
-        None => {}
-    }
-    if mark.is_native() {
-        release_queues(job).await?;
-    }
-    Ok(())
-}
-
-async fn release_queues(job: &Job<'_>) -> Result<(), Failed> {
-    let (mut database, mut cursor) = (0, Bytes::from_static(b"0"));
-    loop {
-        let client = match job.target.client(database).await {
-            Err(error) if no_such_database(&error) => return Ok(()),
-            client => client?,
-        };
-        let scan = [&b"SCAN"[..], &cursor[..], b"TYPE", b"stream", b"COUNT", b"10000"];
-        let page = client.command(&scan, false).await?;
-        let (next, keys) = scanned(&page)?;
-        for keys in keys.chunks(500) {
-            let release = |key: &&Bytes| command(&[&b"STANDBYEDIT"[..], &key[..], b"RELEASE"]);
-            let commands: Vec<_> = keys.iter().map(release).collect();
-            let replies = job.target.execute(database, &commands).await?;
-            if let Some(error) = replies.into_iter().find_map(error_in) {
-                return Err(error.into());
-            }
-        }
-        cursor.clone_from(next);
-        database += u16::from(cursor == "0");
+    fn reader(&self) -> io::Result<File> {
+        File::open(self)
     }
 }

@@ -9,7 +9,7 @@ use super::mark::{self, Mark, Progress};
 use super::source::{Old, Source, Walk};
 use super::store::{self, Writes};
 use super::target::command;
-use super::{begin, origin};
+use super::{begin, lineage};
 
 /// The cursors of the old process would skip keys.
 const RESTARTED: &str = "the old server has restarted";
@@ -18,7 +18,7 @@ pub(crate) async fn run(source: &mut Source, job: &Job<'_>) -> Result<(), Failed
     job.show.say(
         "reading key by key. Changes that clients make at the old server meanwhile may be missing here: let them stop writing there first",
     );
-    Box::pin(origin::meet(source, None, job)).await?;
+    Box::pin(lineage::meet(source, None, job)).await?;
     let from = processes(source).await?;
     // Not later, since a key that expires may be gone there a moment before it is here.
     let sizes = source.sizes().await?;
@@ -30,8 +30,8 @@ pub(crate) async fn run(source: &mut Source, job: &Job<'_>) -> Result<(), Failed
         cursor: "0".into(),
     };
     let mut mark = begin::at(job, &databases, Mark::new(from, first)).await?;
-    if source.origin.is_some() && !mark.is_native() {
-        mark.origin = source.origin;
+    if source.lineage.is_some() && !mark.is_native() {
+        mark.lineage = source.lineage;
         mark.write(&job.target).await?;
     }
     walk.go_to(&mark.place);

@@ -7,16 +7,28 @@
 //!                          manifest.json what the files have, with their checksums; the users and settings
 //!                          shard-0.rdb … the keys of each shard, as Redis saves them; the first file has the functions, too
 //! ```
+//!
+//! A prefix in a bucket has the same backups, and claims in place of the first two. `shelf` writes to either, and `stored` reads from either
+//! or from an archive.
 
 mod archive;
+mod blob;
+mod bucket;
+mod directory;
 pub mod manifest;
+mod place;
 mod replay;
 pub mod restore;
+mod s3;
 mod server_state;
 mod shelf;
+mod stored;
 mod syncer;
 mod take;
+#[cfg(test)]
+mod tests;
 mod verify;
+mod writer;
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -25,24 +37,29 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate::host::{Urgency, background};
-use tempfile::TempDir;
+use quorate::host::{Urgency, background, random_u64};
 
+use self::directory::Directory;
 use self::manifest::FeedPosition;
 use self::manifest::Manifest;
-use self::shelf::Shelf;
+use self::shelf::{Shelf, Unfinished};
 use super::export::interrupted;
 use super::nodes::{NodeOptions, Nodes};
 use super::out;
+
+/// How many moments are tried, if other backups have their names.
+const MOMENTS_MAX: usize = 5;
 
 /// Options of `quorate backup`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct BackupOptions {
-    /// Directory in which to create the backup, or - for a tar archive on standard output.
-    #[arg(value_name = "DIR", required = true)]
+    /// Directory or s3://BUCKET/PREFIX in which to create the backup, or - for a tar archive on standard output.
+    ///
+    /// A bucket needs the variables `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, and `AWS_REGION` or `AWS_ENDPOINT_URL`.
+    #[arg(value_name = "DEST", required = true)]
     to: Option<PathBuf>,
-    /// After a successful backup, delete older ones of this cluster in the directory, except for the newest N.
+    /// After a successful backup, delete older ones of this cluster in DEST, except for the newest N.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Leave out the users, and the hashes of their passwords.
@@ -60,8 +77,9 @@ enum What {
     ///
     /// Exit code: 1 if something is wrong, 2 if there is no backup.
     Verify {
-        /// A backup, or a directory of backups, in which case the newest is verified.
-        #[arg(value_name = "DIR")]
+        /// A backup, a directory of backups (the newest is verified), or an archive of `quorate backup -`: a path, s3://BUCKET/PREFIX, or - for
+        /// standard input.
+        #[arg(value_name = "SOURCE")]
         from: PathBuf,
     },
     /// Build a backup of an earlier point in time from the nodes' log archives (point-in-time recovery).
@@ -86,16 +104,16 @@ pub fn run(options: &BackupOptions) -> ExitCode {
     let shelf = if to != Path::new("-") {
         Shelf::open(to)
     } else if io::stdout().is_terminal() {
-        Err(io::Error::other(
-            "refusing to write binary data to a terminal; redirect standard output",
-        ))
+        Err("refusing to write binary data to a terminal; redirect standard output".into())
     } else {
-        Shelf::temporary()
+        Directory::temporary()
+            .map(Shelf::Directory)
+            .map_err(|e| format!("the temporary directory (TMPDIR): {e}"))
     };
     let shelf = match shelf {
         Ok(shelf) => shelf,
         Err(why) => {
-            out::error(format_args!("{}: {why}", to.display()));
+            out::error(why);
             return ExitCode::from(2);
         }
     };
@@ -119,26 +137,32 @@ pub fn run(options: &BackupOptions) -> ExitCode {
 }
 
 /// Writes the files of a backup into a new folder.
-async fn fetch(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Result<(TempDir, Manifest), String> {
-    let unfinished = shelf.begin().map_err(|e| e.to_string())?;
-    let bar = bar("{spinner} {bytes} in {elapsed} ({bytes_per_sec}), {msg}");
-    let taken = take::take(&options.nodes, nodes, !options.no_users, unfinished.path(), &bar).await;
-    bar.finish_and_clear();
-    Ok((unfinished, taken?))
+async fn fetch<'a>(
+    options: &BackupOptions,
+    nodes: &Nodes,
+    shelf: &'a Shelf,
+) -> Result<(Unfinished<'a>, Manifest), String> {
+    for _ in 0..MOMENTS_MAX {
+        let bar = bar("{spinner} {bytes} in {elapsed} ({bytes_per_sec}), {msg}");
+        let taken = Box::pin(take::take(&options.nodes, nodes, !options.no_users, shelf, &bar)).await;
+        bar.finish_and_clear();
+        if let Some(taken) = taken? {
+            return Ok(taken);
+        }
+        // Names tell only the second. Jobs that have collided in a bucket must not do so again.
+        tokio::time::sleep(Duration::from_millis(1000 + random_u64() % 1000)).await;
+    }
+    Err(format!(
+        "{}: other backups are being written there",
+        shelf.place()
+    ))
 }
 
 async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Result<(), String> {
-    let (mut unfinished, mut manifest) = fetch(options, nodes, shelf).await?;
-    if shelf.has(&manifest.name()) {
-        // Names tell only the second, and the backup before is of the same one.
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        (unfinished, manifest) = fetch(options, nodes, shelf).await?;
-    }
-    let unkept = |e: io::Error| format!("cannot save the backup: {e}");
-    manifest.save(unfinished.path()).map_err(unkept)?;
-    for refused in manifest.files.iter().flat_map(|file| &file.contents.refused) {
-        out::error(format_args!("it can't be restored: {refused}"));
-    }
+    let (unfinished, manifest) = fetch(options, nodes, shelf).await?;
+    let kept = unfinished
+        .finish(&manifest)
+        .map_err(|e| format!("cannot save the backup: {e}"))?;
     let record = async || {
         if let Err(why) = take::record(&options.nodes, nodes, &manifest).await {
             out::error(format_args!(
@@ -146,30 +170,25 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
             ));
         }
     };
-    if shelf.is_spool() {
-        let (folder, manifest) = (unfinished.path().to_owned(), manifest.clone());
+    if matches!(shelf, Shelf::Directory(directory) if directory.is_spool()) {
+        let manifest = manifest.clone();
         // Writing may block for long. In a thread of its own, it doesn't delay an end by Ctrl-C.
         let sent = background("archive", Urgency::Lower, move || {
-            archive::send(&folder, &manifest)
+            archive::write(&kept, &manifest, io::stdout().lock())
         });
         sent.await.map_err(|e| format!("cannot write the archive: {e}"))?;
         record().await;
         return Ok(());
     }
-    let kept = shelf.finish(unfinished, &manifest.name()).map_err(unkept)?;
     // The backup is complete, even if this line can't be printed.
     let _ = out::print(&format!(
-        "{}: {}\n{}",
-        kept.display(),
+        "{kept}: {}\n{}",
         manifest.summary(),
         FeedPosition::lines(&manifest.feeds)
     ));
     record().await;
     if let Some(count) = options.keep {
-        // Otherwise a job that goes on with a new, empty cluster would soon have deleted all that is left of the old one.
-        let is_of_this_cluster =
-            |folder: &Path| Manifest::find(folder).is_ok_and(|(_, other)| other.cluster == manifest.cluster);
-        let deleted = shelf.keep(count as usize, is_of_this_cluster);
+        let deleted = shelf.keep(count as usize, &manifest);
         deleted.map_err(|e| format!("the backup is complete, but older ones can't be deleted: {e}"))?;
     }
     Ok(())

@@ -1,25 +1,23 @@
 //! `quorate backup replay`: makes a backup of an earlier moment from the archives of the nodes.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
 use indicatif::ProgressBar;
 use quorate::base::{Millis, date};
-use quorate::import::look_through;
+use quorate::config::url_scheme;
 use quorate::machine::rdb::file::FileWriter;
 use quorate::machine::users::Users;
 use quorate::machine::{PartStart, ShardCopy};
 use quorate::replay::{Goal, Past, archives, cluster_of, from_archives};
-use sha2::{Digest, Sha256};
 
 use super::bar;
-use super::manifest::{FORMAT, FileFacts, Manifest};
+use super::manifest::{FORMAT, FileFacts, Manifest, name_at, shard_name};
+use super::place::Place;
 use super::shelf::Shelf;
+use super::writer::ShardWriter;
 use crate::cli::out;
 
 /// The user `default` of a cluster that has changed nothing about it.
@@ -30,8 +28,8 @@ const PARTIAL: u8 = 3;
 
 #[derive(Debug, Args)]
 pub struct ReplayOptions {
-    /// Directory in which to create the backup.
-    #[arg(value_name = "DIR")]
+    /// Directory or s3://BUCKET/PREFIX in which to create the backup.
+    #[arg(value_name = "DEST")]
     to: PathBuf,
     /// An archive directory ([archive] in the config file), or a cluster's or node's folder in it. Can be repeated.
     #[arg(long, value_name = "DIR", required = true)]
@@ -56,6 +54,12 @@ fn moment(text: &str) -> Result<Millis, String> {
 pub fn run(options: &ReplayOptions) -> ExitCode {
     let mut folders = Vec::new();
     for dir in &options.archive {
+        if let Some(scheme) = url_scheme(dir) {
+            out::error(format_args!(
+                "--archive: {scheme}: URLs are not supported. Copy or mount the archive, and name its directory"
+            ));
+            return ExitCode::from(2);
+        }
         match archives(dir) {
             Ok(found) => folders.extend(found),
             Err(why) => {
@@ -67,7 +71,7 @@ pub fn run(options: &ReplayOptions) -> ExitCode {
     let shelf = match Shelf::open(&options.to) {
         Ok(shelf) => shelf,
         Err(why) => {
-            out::error(format_args!("{}: {why}", options.to.display()));
+            out::error(why);
             return ExitCode::from(2);
         }
     };
@@ -101,11 +105,14 @@ fn make(
     let past = from_archives(folders, goal, &|read| bar.inc(read))?;
     bar.set_message("writing");
     let failed = |e: std::io::Error| format!("cannot save the backup: {e}");
-    let unfinished = shelf.begin().map_err(failed)?;
     let time = options.until.unwrap_or(past.time.max(past.last));
+    let unfinished = shelf.begin(&cluster, time).map_err(failed)?.ok_or_else(|| {
+        let other = shelf.place().join(&name_at(time));
+        format!("{other} is a backup of the same second. Rename it, or name another directory")
+    })?;
     let mut files = Vec::new();
     for (shard, copy) in &past.shards {
-        files.push(write(*shard, copy, unfinished.path())?);
+        files.push(write(*shard, copy, &unfinished.place())?);
     }
     let manifest = Manifest {
         feeds: Vec::new(),
@@ -119,11 +126,7 @@ fn make(
         users: (!options.no_users).then(|| lines(&past.users)),
         settings: Some(past.settings.values().clone()),
     };
-    manifest.save(unfinished.path()).map_err(failed)?;
-    for refused in manifest.files.iter().flat_map(|file| &file.contents.refused) {
-        out::error(format_args!("it can't be restored: {refused}"));
-    }
-    let kept = shelf.finish(unfinished, &manifest.name()).map_err(failed)?;
+    let kept = unfinished.finish(&manifest).map_err(failed)?;
     for why in &past.lacking {
         out::error(format_args!("not complete: {why}"));
     }
@@ -139,10 +142,7 @@ fn make(
             ExitCode::from(PARTIAL),
         ),
     };
-    Ok((
-        format!("{}: {}, {moment}\n", kept.display(), manifest.summary()),
-        code,
-    ))
+    Ok((format!("{kept}: {}, {moment}\n", manifest.summary()), code))
 }
 
 /// How many databases the keys need.
@@ -167,34 +167,20 @@ fn lines(users: &Users) -> Vec<String> {
     lines
 }
 
-/// Writes the keys of a shard. They are on disk when this returns.
-fn write(shard: u16, copy: &ShardCopy, folder: &Path) -> Result<FileFacts, String> {
-    let name = format!("shard-{shard}.rdb");
+/// Writes the keys of a shard. They are durable when this returns.
+fn write(shard: u16, copy: &ShardCopy, folder: &Place) -> Result<FileFacts, String> {
+    let name = shard_name(shard);
     let failed = |why: &dyn std::fmt::Display| format!("{name}: {why}");
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create_new(true).mode(0o600);
-    let mut file = options.open(folder.join(&name)).map_err(|e| failed(&e))?;
-    let (mut sum, mut bytes) = (Sha256::new(), 0);
-    let mut put = |file: &mut File, part: &[u8]| {
-        sum.update(part);
-        bytes += part.len() as u64;
-        file.write_all(part)
-    };
+    let mut file = ShardWriter::create(folder, shard).map_err(|e| failed(&e))?;
     let mut rdb = FileWriter::begin(copy.time());
     let mut next = Some(PartStart::default());
     while let Some(from) = next {
         let part = copy.part(from).map_err(|e| failed(&e))?;
         rdb.add(&part.bytes);
-        put(&mut file, &rdb.take()).map_err(|e| failed(&e))?;
+        file.write(&rdb.take()).map_err(|e| failed(&e))?;
         next = part.next;
     }
-    put(&mut file, &rdb.end()).map_err(|e| failed(&e))?;
-    file.sync_all().map_err(|e| failed(&e))?;
-    let contents = look_through(&file, false, &|_| {}).map_err(|e| failed(&e))?;
-    Ok(FileFacts {
-        bytes,
-        sha256: format!("{:x}", sum.finalize()),
-        contents,
-        name,
-    })
+    file.write(&rdb.end()).map_err(|e| failed(&e))?;
+    let written = file.close().map_err(|e| failed(&e))?;
+    written.check().map_err(|e| failed(&e))
 }

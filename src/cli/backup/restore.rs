@@ -3,20 +3,21 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::panic::resume_unwind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use clap::Args;
 use futures::future::OptionFuture;
 use quorate::client::Options;
 use quorate::host::system_clock;
-use quorate::import::{self, Check, Existing, Follow, How};
+use quorate::import::{self, BackupFile, Check, Existing, Follow, How};
 
 use super::bar;
+use super::blob::Blob;
 use super::manifest::{FileFacts, Manifest};
 use super::server_state::{Memory, Settings, memories, restore_users};
+use super::stored::{Stored, Summing};
 use crate::cli::import::{LEFT_OUT, carry_out};
 use crate::cli::nodes::{NodeOptions, Nodes};
 use crate::cli::out;
@@ -30,8 +31,9 @@ const CHECKS_AT_ONCE: usize = 4;
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 pub struct RestoreOptions {
-    /// A backup, or a directory of backups, in which case the newest is restored.
-    #[arg(value_name = "DIR")]
+    /// A backup, a directory of backups (the newest is restored), or an archive of `quorate backup -`: a path, s3://BUCKET/PREFIX, or - for
+    /// standard input.
+    #[arg(value_name = "SOURCE")]
     from: PathBuf,
     /// Delete the cluster's existing data: first the keys of all databases and the functions, then the settings and users that are not in
     /// the backup.
@@ -55,7 +57,7 @@ pub struct RestoreOptions {
 
 /// Exit code 1 if the restore is not complete, 2 if there is no backup, 3 if --skip has left something out.
 pub fn run(options: &RestoreOptions) -> ExitCode {
-    let (folder, manifest) = match Manifest::find(&options.from) {
+    let stored = match Stored::find(&options.from) {
         Ok(found) => found,
         Err(why) => {
             out::error(why);
@@ -70,7 +72,7 @@ pub fn run(options: &RestoreOptions) -> ExitCode {
         Ok(runtime) => runtime,
         Err(code) => return code,
     };
-    match runtime.block_on(Box::pin(restore(options, &nodes, &folder, &manifest))) {
+    match runtime.block_on(Box::pin(restore(options, &nodes, &stored))) {
         Ok(code) => code,
         Err(why) => {
             out::error(why);
@@ -79,19 +81,14 @@ pub fn run(options: &RestoreOptions) -> ExitCode {
     }
 }
 
-async fn restore(
-    options: &RestoreOptions,
-    nodes: &Nodes,
-    folder: &Path,
-    manifest: &Manifest,
-) -> Result<ExitCode, String> {
+async fn restore(options: &RestoreOptions, nodes: &Nodes, stored: &Stored) -> Result<ExitCode, String> {
     let client_options = Options {
         timeout: TIMEOUT,
         ..Options::default()
     };
     let addresses = options.nodes.reach(nodes).await?;
     let client = nodes.client(&addresses, client_options).await?;
-    check(folder, manifest)?;
+    let (manifest, files) = (&stored.manifest, check(stored)?);
     // Tokens of locks must be higher than any that clients have seen.
     let version = manifest.version_at(system_clock()()).to_string();
     let raise = ["QUORATE", "BACKUP", "RAISE", &version];
@@ -109,7 +106,7 @@ async fn restore(
         scans: false,
         folder: PathBuf::new(),
     };
-    let (name, files) = (name(manifest), manifest.files_in(folder));
+    let name = name(manifest);
     let values = manifest.settings.as_ref().filter(|_| !options.no_settings);
     let settings = values.map(|values| Settings {
         client: &client,
@@ -175,24 +172,36 @@ fn name(manifest: &Manifest) -> String {
 }
 
 /// Checks the files before anything is written.
-fn check(folder: &Path, manifest: &Manifest) -> Result<(), String> {
+fn check(stored: &Stored) -> Result<Vec<BackupFile<Blob>>, String> {
+    let manifest = &stored.manifest;
     let bar = bar("checking [{bar:40}] {bytes}/{total_bytes}, {eta} left");
     bar.set_length(manifest.bytes());
-    let check = |files: &[FileFacts]| {
-        let check = |file: &FileFacts| file.check(folder, &|read| bar.inc(read)).map(drop);
-        files.iter().try_for_each(check)
+    let check_one = |facts: &FileFacts| -> io::Result<BackupFile<Blob>> {
+        let origin = stored.file(facts)?;
+        Summing::new(&origin, &|read| bar.inc(read))?.check(facts)?;
+        Ok(BackupFile {
+            origin,
+            bytes: facts.bytes,
+            contents: facts.contents.clone(),
+        })
+    };
+    let check = |files: &[FileFacts]| -> Result<Vec<BackupFile<Blob>>, String> {
+        let named = |file: &FileFacts| check_one(file).map_err(|e| format!("{}: {e}", file.name));
+        files.iter().map(named).collect()
     };
     let shares = manifest
         .files
         .chunks(manifest.files.len().div_ceil(CHECKS_AT_ONCE).max(1));
-    std::thread::scope(|scope| {
+    let checked = std::thread::scope(|scope| {
         let spawn = |files| std::thread::Builder::new().spawn_scoped(scope, move || check(files));
         let checks: io::Result<Vec<_>> = shares.map(spawn).collect();
         let checks = checks.map_err(|e| format!("cannot check the files: {e}"))?;
-        let ended =
-            |check: ScopedJoinHandle<'_, _>| check.join().unwrap_or_else(|panic| resume_unwind(panic));
-        checks.into_iter().try_for_each(ended)
-    })?;
+        let mut all: Vec<BackupFile<Blob>> = Vec::new();
+        for check in checks {
+            all.extend(check.join().unwrap_or_else(|panic| resume_unwind(panic))?);
+        }
+        Ok::<_, String>(all)
+    });
     bar.finish_and_clear();
-    Ok(())
+    checked
 }

@@ -1,205 +1,126 @@
-//! The directory with the backups. A new one gets its name only when it is whole and on disk, and older ones go only after that.
+//! Where backups are written: a directory, or a prefix in a bucket. Older ones go only after a new one is whole and durable.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::io::{self, ErrorKind};
+use std::path::Path;
 
 use tempfile::TempDir;
 
-use super::manifest;
+use super::bucket::{self, Claim};
+use super::directory::Directory;
+use super::manifest::{self, Manifest};
+use super::place::Place;
+use super::s3::Object;
+use crate::cli::out;
 
-const LOCK: &str = ".lock";
-const UNFINISHED: &str = ".unfinished-";
+/// An unfinished backup in a bucket counts as abandoned after a day.
+const ABANDONED_MS: u64 = 86_400_000;
 
-/// The directory for backups, locked while one is written.
-#[derive(Debug)]
-pub struct Shelf {
-    folder: PathBuf,
-    /// The temporary directory of a backup that goes to standard output. It is deleted at the end.
-    spool: Option<TempDir>,
-    _lock: File,
+pub enum Shelf {
+    Directory(Directory),
+    Bucket(Object),
 }
 
-/// The folders of all backups in a directory, the oldest first. Without those that a user has renamed: their names don't tell their age.
-pub fn backups(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut all = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        let path = entry?.path();
-        let name = path.file_name().map(|name| name.to_string_lossy());
-        if name.is_some_and(|name| manifest::is_name(&name)) && path.join(manifest::NAME).exists() {
-            all.push(path);
-        }
-    }
-    all.sort_unstable();
-    Ok(all)
+/// A new backup. It is deleted unless it is finished.
+pub enum Unfinished<'a> {
+    Directory(&'a Directory, TempDir),
+    Bucket(Claim),
 }
 
 impl Shelf {
-    /// Creates or opens the directory, and deletes what an interrupted backup has left there.
-    pub fn open(folder: &Path) -> io::Result<Shelf> {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(false).mode(0o600);
-        let lock = options.open(folder.join(LOCK))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                let why = "another backup is being written there";
-                return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
-            }
-            Err(TryLockError::Error(e)) => return Err(e),
+    /// # Errors
+    /// Text for the user.
+    pub fn open(given: &Path) -> Result<Shelf, String> {
+        let place = Place::parse(given)?;
+        let shelf = match &place {
+            Place::Disk(path) => Directory::open(path).map(Shelf::Directory),
+            // Wrong keys or names show before the cluster copies anything.
+            Place::Bucket(prefix) => prefix.list().map(|_| Shelf::Bucket(prefix.clone())),
+        };
+        shelf.map_err(|e| format!("{place}: {e}"))
+    }
+
+    pub fn place(&self) -> Place {
+        match self {
+            Shelf::Directory(directory) => Place::Disk(directory.folder.clone()),
+            Shelf::Bucket(prefix) => Place::Bucket(prefix.clone()),
         }
-        for entry in fs::read_dir(folder)? {
-            let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
-                fs::remove_dir_all(entry.path())?;
-            }
-        }
-        Ok(Shelf {
-            folder: folder.to_owned(),
-            spool: None,
-            _lock: lock,
+    }
+
+    /// `None`: there is another backup of the same second.
+    pub fn begin(&self, cluster: &str, time: u64) -> io::Result<Option<Unfinished<'_>>> {
+        let name = manifest::name_at(time);
+        Ok(match self {
+            Shelf::Directory(directory) if directory.has(&name) => None,
+            Shelf::Directory(directory) => Some(Unfinished::Directory(directory, directory.begin()?)),
+            Shelf::Bucket(prefix) => Claim::new(prefix.join(&name), cluster)?.map(Unfinished::Bucket),
         })
     }
 
-    /// A temporary directory for one backup.
-    pub fn temporary() -> io::Result<Shelf> {
-        let spool = tempfile::Builder::new().prefix("quorate-backup-").tempdir()?;
-        let mut shelf = Shelf::open(spool.path())?;
-        shelf.spool = Some(spool);
-        Ok(shelf)
-    }
-
-    #[must_use]
-    pub fn is_spool(&self) -> bool {
-        self.spool.is_some()
-    }
-
-    /// A folder for a new backup. It is deleted unless it is finished.
-    pub fn begin(&self) -> io::Result<TempDir> {
-        let mut builder = tempfile::Builder::new();
-        // Only the owner may read the keys and the hashes of passwords.
-        builder
-            .prefix(UNFINISHED)
-            .permissions(Permissions::from_mode(0o700));
-        builder.tempdir_in(&self.folder)
-    }
-
-    /// Whether a backup has this name already.
-    #[must_use]
-    pub fn has(&self, name: &str) -> bool {
-        self.folder.join(name).join(manifest::NAME).exists()
-    }
-
-    /// Gives a backup, whose files are on disk, its name. It never replaces another one.
-    pub fn finish(&self, unfinished: TempDir, name: &str) -> io::Result<PathBuf> {
-        let path = self.folder.join(name);
-        if self.has(name) {
-            let why = format!(
-                "{} is a backup of the same second. Rename it, or name another directory",
-                path.display()
-            );
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
-        }
-        File::open(unfinished.path())?.sync_all()?;
-        fs::rename(unfinished.path(), &path)?;
-        // The folder has moved, so the temporary path needn't be deleted.
-        drop(unfinished.keep());
-        File::open(&self.folder)?.sync_all()?;
-        Ok(path)
-    }
-
-    /// Deletes all but the newest of those backups that `may_go` accepts.
-    pub fn keep(&self, count: usize, may_go: impl Fn(&Path) -> bool) -> io::Result<()> {
-        let mut all = backups(&self.folder)?;
-        all.retain(|folder| may_go(folder));
-        for old in &all[..all.len().saturating_sub(count)] {
-            // One that is deleted only in part must not look like a backup.
-            let gone = self.begin()?;
-            fs::rename(old, gone.path().join("old"))?;
-            gone.close()?;
+    /// Deletes complete backups of the new one's cluster, until `count` are left. If those of other clusters counted, a job that goes on
+    /// with a new, empty cluster would soon have deleted all that is left of the old one.
+    pub fn keep(&self, count: usize, new: &Manifest) -> io::Result<()> {
+        let (place, own) = (self.place(), new.name());
+        let abandoned = manifest::name_at(new.time.saturating_sub(ABANDONED_MS));
+        let mut names = place.list()?;
+        names.retain(|name| manifest::is_name(name) && *name != own);
+        let mut kept = 1;
+        for name in names.iter().rev() {
+            match (is_complete(&place.join(name), &new.cluster)?, self) {
+                (true, _) if kept < count => kept += 1,
+                // Of two jobs that overlap, the earlier must not delete the later one's backup.
+                (true, Shelf::Directory(directory)) if *name < own => directory.delete(name)?,
+                (true, Shelf::Bucket(prefix)) if *name < own => {
+                    bucket::delete(&prefix.join(name), &new.cluster)?
+                }
+                (false, Shelf::Bucket(prefix)) if *name < abandoned => {
+                    bucket::sweep(&prefix.join(name), &new.cluster)?
+                }
+                _ => {}
+            }
         }
         Ok(())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Adds a backup of this day.
-    fn add(shelf: &Shelf, day: u32) {
-        let unfinished = shelf.begin().expect("a folder");
-        fs::write(unfinished.path().join(manifest::NAME), "{}").expect("a file");
-        let name = format!("2026-03-{day:02}T03-00-01Z");
-        shelf.finish(unfinished, &name).expect("it is kept");
-    }
-
-    /// The days of all backups.
-    fn days(shelf: &Shelf) -> Vec<u32> {
-        let all = backups(&shelf.folder).expect("a directory");
-        all.iter().filter_map(|path| day(path)).collect()
-    }
-
-    fn day(path: &Path) -> Option<u32> {
-        path.file_name()?.to_str()?.get(8..10)?.parse().ok()
-    }
-
-    #[test]
-    fn a_backup_that_is_not_finished_costs_no_other() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let shelf = Shelf::open(dir.path()).expect("it is new");
-        add(&shelf, 1);
-        drop(shelf.begin().expect("a folder"));
-        let left = shelf.begin().expect("a folder").keep();
-        assert!(Shelf::open(dir.path()).is_err(), "it is in use");
-        drop(shelf);
-
-        let shelf = Shelf::open(dir.path()).expect("nobody uses it");
-        assert!(!left.exists());
-        assert_eq!(days(&shelf), [1]);
-    }
-
-    #[test]
-    fn a_backup_of_the_same_second_is_refused_by_name() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let shelf = Shelf::open(dir.path()).expect("it is new");
-        add(&shelf, 1);
-        let name = "2026-03-01T03-00-01Z";
-        let refused = shelf.finish(shelf.begin().expect("a folder"), name);
-        assert!(refused.is_err_and(|why| why.to_string().contains(name)));
-        assert_eq!(days(&shelf), [1]);
-    }
-
-    #[test]
-    fn only_the_newest_backups_are_kept() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let shelf = Shelf::open(dir.path()).expect("it is new");
-        fs::create_dir(dir.path().join("0-of-the-user")).expect("a folder");
-        for day in [2, 1, 3, 4] {
-            add(&shelf, day);
+/// Whether a folder has a backup of this cluster with all its files.
+fn is_complete(folder: &Place, cluster: &str) -> io::Result<bool> {
+    match Manifest::of_folder(folder) {
+        Ok(Some(found)) => Ok(found.cluster == cluster && found.has_files_among(&folder.list()?)),
+        Ok(None) => Ok(false),
+        Err(e) if matches!(e.kind(), ErrorKind::InvalidData | ErrorKind::PermissionDenied) => {
+            out::error(format_args!("warning: --keep leaves {folder} alone: {e}"));
+            Ok(false)
         }
-        shelf.keep(5, |_| true).expect("there is nothing to do");
-        assert_eq!(days(&shelf), [1, 2, 3, 4]);
-        shelf
-            .keep(2, |folder| day(folder) != Some(1))
-            .expect("one is deleted");
-        assert_eq!(days(&shelf), [1, 3, 4], "the first one is of another cluster");
-        assert!(dir.path().join("0-of-the-user").exists());
+        Err(e) => Err(e),
+    }
+}
+
+impl Unfinished<'_> {
+    /// The folder for its files.
+    pub fn place(&self) -> Place {
+        match self {
+            Unfinished::Directory(_, folder) => Place::Disk(folder.path().to_owned()),
+            Unfinished::Bucket(claim) => Place::Bucket(claim.folder.clone()),
+        }
     }
 
-    #[test]
-    fn a_renamed_backup_is_neither_deleted_nor_taken_for_the_newest() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let shelf = Shelf::open(dir.path()).expect("it is new");
-        add(&shelf, 1);
-        let all = backups(dir.path()).expect("a directory");
-        let renamed = dir.path().join("before-the-upgrade");
-        fs::rename(&all[0], &renamed).expect("it is there");
-        add(&shelf, 2);
-        shelf.keep(1, |_| true).expect("there is nothing to do");
-        assert_eq!(days(&shelf), [2]);
-        assert!(renamed.exists());
+    /// Makes a backup of files that are durable, and returns its folder.
+    pub fn finish(self, manifest: &Manifest) -> io::Result<Place> {
+        for refused in manifest.files.iter().flat_map(|file| &file.contents.refused) {
+            out::error(format_args!("it can't be restored: {refused}"));
+        }
+        let folder = match self {
+            Unfinished::Directory(directory, folder) => {
+                manifest.save(folder.path())?;
+                Place::Disk(directory.finish(folder, &manifest.name())?)
+            }
+            Unfinished::Bucket(claim) => Place::Bucket(claim.finish(manifest)?),
+        };
+        if Manifest::of_folder(&folder)?.as_ref() != Some(manifest) {
+            return Err(io::Error::other(format!(
+                "the manifest in {folder} is not as it was written"
+            )));
+        }
+        Ok(folder)
     }
 }

@@ -2,30 +2,30 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use bytes::Bytes;
+use futures::future::{join, join_all, try_join_all};
 use indicatif::ProgressBar;
 use quorate::client::{Client, Error, Frame, Options};
 use quorate::host::{Urgency, background};
-use quorate::import::look_through;
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, mpsc};
 
-use super::manifest::{FORMAT, FeedPosition, FileFacts, Manifest};
-use super::syncer::Syncer;
+use super::manifest::{FORMAT, FeedPosition, FileFacts, Manifest, shard_name};
+use super::place::Place;
+use super::shelf::{Shelf, Unfinished};
+use super::writer::{ShardWriter, Written};
 use crate::cli::export::receive;
 use crate::cli::nodes::{NodeOptions, Nodes};
 
 /// Time for the cluster to find a moment at which no transaction is open.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Pieces of a shard, of about 256 KiB, that may wait for its writer.
+const WAITING_PIECES: usize = 8;
 
 /// What `QUORATE BACKUP BEGIN` replies.
 #[derive(Debug, Deserialize)]
@@ -52,17 +52,17 @@ struct Copied {
     copy: String,
 }
 
-/// Writes the files of a backup into a folder. They are on disk when this returns.
+/// Writes the files of a backup. They are durable when this returns. `None`: the shelf has another backup of the same second.
 ///
 /// # Errors
 /// Text for the user.
-pub async fn take(
+pub async fn take<'a>(
     options: &NodeOptions,
     nodes: &Nodes,
     with_users: bool,
-    folder: &Path,
+    shelf: &'a Shelf,
     bar: &ProgressBar,
-) -> Result<Manifest, String> {
+) -> Result<Option<(Unfinished<'a>, Manifest)>, String> {
     let addresses = options.reach(nodes).await?;
     let client_options = Options {
         timeout: TIMEOUT,
@@ -77,12 +77,23 @@ pub async fn take(
     let text = text(client.command(&["QUORATE", "BACKUP", "BEGIN"], false).await)?;
     let begun: Begun = serde_json::from_str(&text).map_err(|e| format!("unexpected answer: {e}"))?;
     let places = places(nodes, &addresses).await;
-    let fetched = fetch(&begun.shards, nodes, addresses.as_slice(), &places, folder, bar).await;
+    let fetched = match shelf.begin(&begun.cluster, begun.time) {
+        Ok(Some(unfinished)) => {
+            let folder = unfinished.place();
+            let files = fetch(&begun.shards, nodes, addresses.as_slice(), &places, &folder, bar).await;
+            files.map(|files| Some((unfinished, files)))
+        }
+        Ok(None) => Ok(None),
+        Err(e) => Err(format!("{}: {e}", shelf.place())),
+    };
     let names = begun.shards.iter().map(|copied| copied.copy.as_str());
     let end: Vec<&str> = ["QUORATE", "BACKUP", "END"].into_iter().chain(names).collect();
     // Without it, the nodes free the copies after some minutes.
     drop(client.command(&end, false).await);
-    Ok(Manifest {
+    let Some((unfinished, files)) = fetched? else {
+        return Ok(None);
+    };
+    let manifest = Manifest {
         format: FORMAT,
         cluster: begun.cluster,
         time: begun.time,
@@ -93,11 +104,12 @@ pub async fn take(
             .collect(),
         databases: begun.databases,
         version: begun.version,
-        files: fetched?,
+        files,
         users,
         settings: begun.settings,
         feeds: begun.feeds,
-    })
+    };
+    Ok(Some((unfinished, manifest)))
 }
 
 /// Tells the cluster that a backup is complete, so that it can report the backup's age.
@@ -167,7 +179,7 @@ async fn fetch(
     nodes: &Nodes,
     addresses: &[String],
     places: &BTreeMap<u64, String>,
-    folder: &Path,
+    folder: &Place,
     bar: &ProgressBar,
 ) -> Result<Vec<FileFacts>, String> {
     let mut by_node: BTreeMap<u64, Vec<&Copied>> = BTreeMap::new();
@@ -182,16 +194,16 @@ async fn fetch(
         // One check at a time, since it may need much memory.
         let (turn, mut checks) = (Arc::new(Mutex::new(())), Vec::new());
         for copied in shards {
-            let fetched = fetch_one(copied, nodes, address, folder, bar).await;
-            let fetched = fetched.map_err(|why| format!("{address}: {why}"))?;
+            let fetched = fetch_one(copied, nodes, address, folder, bar).await?;
             let turn = Arc::clone(&turn);
             let checking = quorate_host::spawn(async move {
                 let _turn = turn.lock().await;
-                fetched.check().await
+                background("check", Urgency::Lower, move || fetched.check()).await
             });
             checks.push(async move {
                 let checked = checking.await.map_err(|e| e.to_string())?;
-                Ok::<_, String>((copied.shard, checked?))
+                let facts = checked.map_err(|e| format!("{}: {e}", shard_name(copied.shard)))?;
+                Ok::<_, String>((copied.shard, facts))
             });
             done.set(done.get() + 1);
             bar.set_message(format!("{} of {whole} shards", done.get()));
@@ -203,77 +215,36 @@ async fn fetch(
     Ok(files.into_iter().map(|(_, file)| file).collect())
 }
 
-/// A file that a node has sent.
-struct Fetched {
-    name: String,
-    file: File,
-    syncer: Syncer,
-    bytes: u64,
-    sha256: String,
-}
-
-impl Fetched {
-    /// Reads the file again, since what can't be read is no backup. It is on disk when this returns.
-    async fn check(self) -> Result<FileFacts, String> {
-        let Fetched {
-            name,
-            file,
-            syncer,
-            bytes,
-            sha256,
-        } = self;
-        let check = move || {
-            syncer.finish()?;
-            look_through(&file, false, &|_| {})
-        };
-        match background("check", Urgency::Lower, check).await {
-            Ok(contents) => Ok(FileFacts {
-                name,
-                bytes,
-                sha256,
-                contents,
-            }),
-            Err(e) => Err(format!("{name}: {e}")),
-        }
-    }
-}
-
+/// Another thread writes the file, so that a slow disk or bucket holds up neither the other nodes nor Ctrl-C.
 async fn fetch_one(
     copied: &Copied,
     nodes: &Nodes,
     address: &str,
-    folder: &Path,
+    folder: &Place,
     bar: &ProgressBar,
-) -> Result<Fetched, String> {
-    let name = format!("shard-{}.rdb", copied.shard);
-    let failed = |e: io::Error| format!("{name}: {e}");
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create_new(true).mode(0o600);
-    let mut file = options.open(folder.join(&name)).map_err(failed)?;
-    let mut stream = nodes.open(address).await.map_err(|e| e.to_string())?;
+) -> Result<Written, String> {
+    let unwritten = |e: io::Error| format!("cannot write {}: {e}", shard_name(copied.shard));
+    let unreached = |e: io::Error| format!("{address}: {e}");
+    let mut file = ShardWriter::create(folder, copied.shard).map_err(unwritten)?;
+    let mut stream = nodes.open(address).await.map_err(unreached)?;
     let request = format!(
         "REPLCONF capa eof rdb-only 1 quorate-copy {}\r\nSYNC\r\n",
         copied.copy
     );
-    stream
-        .write_all(request.as_bytes())
+    stream.write_all(request.as_bytes()).await.map_err(unreached)?;
+    let (pieces, mut waiting) = mpsc::channel::<Bytes>(WAITING_PIECES);
+    let writing = background("write", Urgency::Lower, move || {
+        while let Some(piece) = waiting.blocking_recv() {
+            file.write(&piece)?;
+        }
+        Ok(file)
+    });
+    // The writer ends when this is dropped, with the end of `receive`.
+    let pass_on = async move |piece: Bytes| pieces.send(piece).await.map_err(io::Error::other);
+    let (file, received) = join(writing, receive(&mut stream, pass_on, bar)).await;
+    let file = file.map_err(unwritten)?;
+    received.map_err(|why| format!("{address}: {why}"))?;
+    background("write", Urgency::Lower, move || file.close())
         .await
-        .map_err(|e| e.to_string())?;
-    let (mut sum, mut bytes) = (Sha256::new(), 0);
-    let mut syncer = Syncer::of(&file).map_err(failed)?;
-    let mut write = |part: &[u8]| {
-        sum.update(part);
-        bytes += part.len() as u64;
-        file.write_all(part)?;
-        syncer.written(part.len());
-        Ok(())
-    };
-    receive(&mut stream, &mut write, bar).await?;
-    Ok(Fetched {
-        name,
-        file,
-        syncer,
-        bytes,
-        sha256: format!("{:x}", sum.finalize()),
-    })
+        .map_err(unwritten)
 }

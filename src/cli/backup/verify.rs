@@ -1,34 +1,36 @@
 //! `quorate backup verify`: reads a whole backup, and compares it with its manifest.
 
+use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
 use quorate::import::look_through;
 
 use super::bar;
-use super::manifest::{FileFacts, Manifest};
+use super::manifest::FileFacts;
+use super::stored::{Stored, Summing};
 use crate::cli::out;
 
 pub fn run(from: &Path) -> ExitCode {
-    let (folder, manifest) = match Manifest::find(from) {
+    let stored = match Stored::find(from) {
         Ok(found) => found,
         Err(why) => {
             out::error(why);
             return ExitCode::from(2);
         }
     };
-    // Each file is read twice.
+    let manifest = &stored.manifest;
     let bar = bar("checking [{bar:40}] {bytes}/{total_bytes}, {eta} left");
-    bar.set_length(2 * manifest.bytes());
+    bar.set_length(manifest.bytes());
     let (mut wrong, mut refused) = (Vec::new(), Vec::new());
     let mut before = 0;
     for file in &manifest.files {
         bar.set_position(before);
-        match check(file, &folder, &|read| bar.inc(read)) {
+        match check(file, &stored, &|read| bar.inc(read)) {
             Ok(values) => refused.extend(values),
-            Err(why) => wrong.push(why),
+            Err(why) => wrong.push(format!("{}: {why}", file.name)),
         }
-        before += 2 * file.bytes;
+        before += file.bytes;
     }
     bar.finish_and_clear();
     for why in &wrong {
@@ -40,7 +42,7 @@ pub fn run(from: &Path) -> ExitCode {
     if !wrong.is_empty() {
         return ExitCode::FAILURE;
     }
-    let text = format!("{}: {}, all intact\n", folder.display(), manifest.summary());
+    let text = format!("{}: {}, all intact\n", stored.name, manifest.summary());
     if out::print(&text) {
         ExitCode::SUCCESS
     } else {
@@ -49,13 +51,14 @@ pub fn run(from: &Path) -> ExitCode {
 }
 
 /// Returns the values that a cluster can't take back.
-fn check(facts: &FileFacts, folder: &Path, told: &dyn Fn(u64)) -> Result<Vec<String>, String> {
-    let file = facts.check(folder, told)?;
-    let last = std::cell::Cell::new(0);
-    let so_far = |position: u64| told(position - last.replace(position));
-    let found = look_through(&file, true, &so_far).map_err(|e| format!("{}: {e}", facts.name))?;
+fn check(facts: &FileFacts, stored: &Stored, told: &dyn Fn(u64)) -> io::Result<Vec<String>> {
+    let mut file = Summing::new(&stored.file(facts)?, told)?;
+    let found = look_through(&mut file, true);
+    // A wrong checksum explains any other error.
+    file.check(facts)?;
+    let found = found?;
     if (&found.keys, found.libraries) != (&facts.contents.keys, facts.contents.libraries) {
-        return Err(format!("{}: its keys don't match the manifest", facts.name));
+        return Err(io::Error::other("its keys don't match the manifest"));
     }
     Ok(found.refused)
 }

@@ -3,9 +3,7 @@
 mod counts;
 mod values;
 
-use std::fs::File;
 use std::io;
-use std::path::Path;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -13,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::census;
 use super::job::{Check, Failed, Job, Unit, shown};
 use super::mark;
+use super::origin::Origin;
 use super::pieces;
 use super::rdb::{Dump, Entry, Item};
 use super::source::{Source, Walk};
@@ -88,7 +87,7 @@ impl Sample {
     }
 
     /// Reads a dump up to the next key that is to be compared. `None` at its end.
-    fn next_of(&mut self, dump: &mut Dump<File>) -> io::Result<Option<Entry>> {
+    fn next_of(&mut self, dump: &mut Dump<impl io::Read>) -> io::Result<Option<Entry>> {
         loop {
             let entry = match dump.item(|name| self.choice.has(name))? {
                 Item::Key(key) if key.value.as_ref().is_ok_and(|value| !value.is_empty()) => key.into_entry(),
@@ -255,7 +254,11 @@ impl Page {
 }
 
 /// Compares the cluster with the dumps that were imported, which have these sizes, and `whole` keys together.
-pub(crate) async fn with_files(files: &[(&Path, u64)], whole: u64, job: &Job<'_>) -> Result<(), Failed> {
+pub(crate) async fn with_files<O: Origin + ?Sized>(
+    files: &[(&O, u64)],
+    whole: u64,
+    job: &Job<'_>,
+) -> Result<(), Failed> {
     let Some(mut sample) = Sample::of(whole, job) else {
         return Ok(());
     };
@@ -263,7 +266,7 @@ pub(crate) async fn with_files(files: &[(&Path, u64)], whole: u64, job: &Job<'_>
     job.show.step("comparing", bytes, Unit::Bytes);
     let (mut page, mut before) = (Page::default(), 0);
     for (file, bytes) in files {
-        let mut dump = census::open_again(file)?;
+        let mut dump = census::open_again(*file)?;
         while let Some(entry) = sample.next_of(&mut dump)? {
             if !mark::is_it(entry.database, &entry.key)
                 && let Some(full) = page.add(entry)

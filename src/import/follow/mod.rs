@@ -18,8 +18,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::job::{Failed, Follow, Job};
+use super::lineage::{self, VERSION_ASKED};
 use super::mark::{Mark, Masters, Progress};
-use super::origin::{self, VERSION_ASKED};
 use super::replica::{LOST, News};
 use super::source::Source;
 use super::spool::Spool;
@@ -231,20 +231,20 @@ impl<'a> Follower<'a> {
 
     /// Asks a Quorate for its version, and stores that in the mark.
     async fn renew_version(&mut self) -> Result<(), Failed> {
-        if let Some(known) = &mut self.source.origin {
-            known.version = origin::version(&mut self.source.masters[0].old, self.job).await;
+        if let Some(known) = &mut self.source.lineage {
+            known.version = lineage::version(&mut self.source.masters[0].old, self.job).await;
         }
         self.store_version().await
     }
 
     /// Without a new version, the mark keeps the earlier one.
     async fn store_version(&mut self) -> Result<(), Failed> {
-        let origin = self.source.origin.filter(|origin| origin.version.is_some());
-        if origin.is_none() || origin == self.mark.origin {
+        let lineage = self.source.lineage.filter(|lineage| lineage.version.is_some());
+        if lineage.is_none() || lineage == self.mark.lineage {
             return Ok(());
         }
         let mark = Mark {
-            origin,
+            lineage,
             ..self.mark.clone()
         };
         let refused = self.transact(&[], mark).await?;

@@ -150,7 +150,7 @@ pub struct Dump<R> {
     facts: Facts,
 }
 
-impl<R: Read + Seek> Dump<R> {
+impl<R: Read> Dump<R> {
     /// Reads the header.
     ///
     /// # Errors
@@ -176,7 +176,10 @@ impl<R: Read + Seek> Dump<R> {
     ///
     /// # Errors
     /// The file can't be read.
-    pub fn go_to(&mut self, position: u64, database: u16) -> io::Result<()> {
+    pub fn go_to(&mut self, position: u64, database: u16) -> io::Result<()>
+    where
+        R: Seek,
+    {
         self.database = database;
         self.input.seek(position)
     }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame as Reply;
 
 use super::job::Failed;
-use super::origin::Origin;
+use super::lineage::Lineage;
 use super::target::command;
 use crate::client::Identity;
 use crate::machine::rdb::file::Dialect;
@@ -52,7 +52,7 @@ pub(crate) struct Source {
     kind: Kind,
     /// In the order of their first slots.
     pub masters: Vec<Master>,
-    pub origin: Option<Origin>,
+    pub lineage: Option<Lineage>,
 }
 
 /// Keys that are read from one master together.
@@ -103,7 +103,7 @@ impl Source {
         let mut source = Source {
             kind,
             masters,
-            origin: None,
+            lineage: None,
         };
         source.look_again().await.map_err(|failed| match failed {
             Failed::Again(why) => Failed::told(format!(
@@ -137,19 +137,19 @@ impl Source {
     }
 
     pub(crate) fn is_native(&self) -> bool {
-        self.origin.is_some_and(|origin| origin.is_native)
+        self.lineage.is_some_and(|lineage| lineage.is_native)
     }
 
     /// To be called before anything is copied from a Quorate. Valkey's dialect would lack idempotent producers and released entries.
-    pub(crate) fn set_origin(&mut self, origin: Origin) {
+    pub(crate) fn set_lineage(&mut self, lineage: Lineage) {
         let mut server = self.masters[0].server.clone();
-        server.dialect = if origin.is_native {
+        server.dialect = if lineage.is_native {
             Dialect::Quorate
         } else {
             Dialect::Redis
         };
         self.masters[0] = Master::new(server, Slots::all());
-        self.origin = Some(origin);
+        self.lineage = Some(lineage);
     }
 
     /// To be called before the changes are followed.

@@ -1,0 +1,98 @@
+//! The directory with the backups. A new one gets its name only when it is whole and on disk.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use super::manifest;
+
+const LOCK: &str = ".lock";
+const UNFINISHED: &str = ".unfinished-";
+
+/// The directory for backups, locked while one is written.
+#[derive(Debug)]
+pub struct Directory {
+    pub folder: PathBuf,
+    /// The temporary directory of a backup that goes to standard output. It is deleted at the end.
+    spool: Option<TempDir>,
+    _lock: File,
+}
+
+impl Directory {
+    /// Creates or opens the directory, and deletes what an interrupted backup has left there.
+    pub fn open(folder: &Path) -> io::Result<Directory> {
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(false).mode(0o600);
+        let lock = options.open(folder.join(LOCK))?;
+        match lock.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => {
+                let why = "another backup is being written there";
+                return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
+            }
+            Err(TryLockError::Error(e)) => return Err(e),
+        }
+        for entry in fs::read_dir(folder)? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
+                fs::remove_dir_all(entry.path())?;
+            }
+        }
+        Ok(Directory {
+            folder: folder.to_owned(),
+            spool: None,
+            _lock: lock,
+        })
+    }
+
+    /// A temporary directory for one backup.
+    pub fn temporary() -> io::Result<Directory> {
+        let spool = tempfile::Builder::new().prefix("quorate-backup-").tempdir()?;
+        let mut directory = Directory::open(spool.path())?;
+        directory.spool = Some(spool);
+        Ok(directory)
+    }
+
+    #[must_use]
+    pub fn is_spool(&self) -> bool {
+        self.spool.is_some()
+    }
+
+    /// A folder for a new backup. It is deleted unless it is finished.
+    pub fn begin(&self) -> io::Result<TempDir> {
+        let mut builder = tempfile::Builder::new();
+        // Only the owner may read the keys and the hashes of passwords.
+        builder
+            .prefix(UNFINISHED)
+            .permissions(Permissions::from_mode(0o700));
+        builder.tempdir_in(&self.folder)
+    }
+
+    /// Whether a backup has this name already.
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        self.folder.join(name).join(manifest::NAME).exists()
+    }
+
+    /// Gives a backup, whose files are on disk, its name. It never replaces another one, since that folder is not empty.
+    pub fn finish(&self, unfinished: TempDir, name: &str) -> io::Result<PathBuf> {
+        let path = self.folder.join(name);
+        File::open(unfinished.path())?.sync_all()?;
+        fs::rename(unfinished.path(), &path)?;
+        // The folder has moved, so the temporary path needn't be deleted.
+        drop(unfinished.keep());
+        File::open(&self.folder)?.sync_all()?;
+        Ok(path)
+    }
+
+    pub fn delete(&self, name: &str) -> io::Result<()> {
+        // One that is deleted only in part must not look like a backup.
+        let gone = self.begin()?;
+        fs::rename(self.folder.join(name), gone.path().join("old"))?;
+        gone.close()
+    }
+}

@@ -1,0 +1,142 @@
+//! Finds the backup that an argument names: in a folder, in a folder of backups, or in an archive.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::os::fd::AsFd;
+use std::path::Path;
+
+use quorate::import::Origin;
+use sha2::{Digest, Sha256};
+
+use super::archive::{self, Members};
+use super::blob::{Blob, Reader};
+use super::manifest::{self, FileFacts, Manifest};
+use super::place::Place;
+
+const READ_BYTES: usize = 256 << 10;
+
+/// A backup to read.
+pub struct Stored {
+    /// Where it is, for a user.
+    pub name: String,
+    pub manifest: Manifest,
+    files: Files,
+}
+
+enum Files {
+    Folder(Place),
+    Archive(Members),
+}
+
+impl Stored {
+    /// # Errors
+    /// Text for the user: there is none, or it is of a later release.
+    pub fn find(given: &Path) -> Result<Stored, String> {
+        if given == Path::new("-") {
+            let name = "standard input";
+            let input = io::stdin().as_fd().try_clone_to_owned();
+            let found = input
+                .and_then(|input| Stored::in_archive(&archive::seekable(name.into(), File::from(input))?));
+            return found.map_err(|e| format!("{name}: {e}"));
+        }
+        let place = Place::parse(given)?;
+        Stored::at(&place).map_err(|e| format!("{place}: {e}"))
+    }
+
+    fn at(place: &Place) -> io::Result<Stored> {
+        let none = || io::Error::other("there is no backup");
+        match place {
+            Place::Disk(path) if path.is_dir() => Stored::in_folder(place)?.ok_or_else(none),
+            Place::Disk(path) => {
+                Stored::in_archive(&archive::seekable(place.to_string(), File::open(path)?)?)
+            }
+            Place::Bucket(_) => match place.blob() {
+                // Some tools mark a folder with an empty object.
+                Ok(blob) if blob.bytes > 0 => Stored::in_archive(&blob),
+                // Permissions may cover only what is below the prefix.
+                Err(e) if e.kind() != ErrorKind::NotFound => Stored::in_folder(place)?.ok_or(e),
+                _ => Stored::in_folder(place)?.ok_or_else(none),
+            },
+        }
+    }
+
+    /// The backup in this folder, or else the newest below it. Those that a user has renamed don't count: their names don't tell their age.
+    fn in_folder(place: &Place) -> io::Result<Option<Stored>> {
+        let names = place.list()?;
+        let own = names.contains(manifest::NAME).then(|| place.clone());
+        let below = names.iter().rev().filter(|name| manifest::is_name(name));
+        for folder in own.into_iter().chain(below.map(|name| place.join(name))) {
+            if let Some(manifest) = Manifest::of_folder(&folder)? {
+                return Ok(Some(Stored {
+                    name: folder.to_string(),
+                    manifest,
+                    files: Files::Folder(folder),
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    fn in_archive(blob: &Blob) -> io::Result<Stored> {
+        let (manifest, members) = archive::read(blob)?;
+        Ok(Stored {
+            name: blob.name(),
+            manifest,
+            files: Files::Archive(members),
+        })
+    }
+
+    /// Finds a file, and checks its size.
+    pub fn file(&self, facts: &FileFacts) -> io::Result<Blob> {
+        // The name must not lead out of the folder, wherever the manifest comes from.
+        if Path::new(&facts.name).file_name() != Some(facts.name.as_ref()) {
+            return Err(io::Error::other("it is not the name of a file"));
+        }
+        let blob = match &self.files {
+            Files::Folder(folder) => folder.join(&facts.name).blob()?,
+            Files::Archive(members) => {
+                let member = members.get(&facts.name).cloned();
+                member.ok_or_else(|| io::Error::other("it is not in the archive"))?
+            }
+        };
+        facts.check_size(&blob)?;
+        Ok(blob)
+    }
+}
+
+/// Computes the checksum of a file while it is read.
+pub struct Summing<'a> {
+    from: Reader,
+    sum: Sha256,
+    /// Hears how many more bytes were read.
+    told: &'a dyn Fn(u64),
+}
+
+impl<'a> Summing<'a> {
+    pub fn new(blob: &Blob, told: &'a dyn Fn(u64)) -> io::Result<Summing<'a>> {
+        Ok(Summing {
+            from: blob.reader()?,
+            sum: Sha256::new(),
+            told,
+        })
+    }
+
+    /// Reads the rest, and compares the checksum.
+    pub fn check(mut self, facts: &FileFacts) -> io::Result<()> {
+        let mut buffer = vec![0; READ_BYTES];
+        while self.read(&mut buffer)? > 0 {}
+        if format!("{:x}", self.sum.finalize()) != facts.sha256 {
+            return Err(io::Error::other("checksum mismatch: the file is corrupt"));
+        }
+        Ok(())
+    }
+}
+
+impl Read for Summing<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.from.read(buffer)?;
+        self.sum.update(&buffer[..count]);
+        (self.told)(count as u64);
+        Ok(count)
+    }
+}
