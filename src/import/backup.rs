@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::job::{Existing, Failed, Job, Unit, shown};
 use super::mark::{self, Mark, Progress};
-use super::origin::Origin;
 use super::pieces::{Pieces, SMALL_BYTES};
 use super::rdb::{Dump, Item, Key};
+use super::readable::Readable;
 use super::store::{At, Writes, write_file};
 use super::{begin, compare};
 use crate::machine::rdb::{Refused, form};
@@ -91,7 +91,7 @@ impl Contents {
 /// The restore is not complete. What it has written stays, and the next one goes on from there.
 pub async fn from_backup(
     name: &str,
-    files: &[BackupFile<impl Origin>],
+    files: &[BackupFile<impl Readable>],
     job: &Job<'_>,
     prepare: impl AsyncFnOnce() -> Result<(), String>,
 ) -> Result<(), Failed> {
@@ -148,7 +148,7 @@ fn sum<'a>(all: impl Iterator<Item = &'a BTreeMap<u16, u64>>) -> BTreeMap<u16, u
     sums
 }
 
-async fn write(files: &[BackupFile<impl Origin>], job: &Job<'_>, mark: Mark) -> Result<(), Failed> {
+async fn write(files: &[BackupFile<impl Readable>], job: &Job<'_>, mark: Mark) -> Result<(), Failed> {
     let Progress::Files(begun) = &mark.place else {
         return Err(Failed::told("this restore was begun in another way"));
     };
@@ -188,7 +188,7 @@ async fn write(files: &[BackupFile<impl Origin>], job: &Job<'_>, mark: Mark) -> 
 
 /// Compares the number of keys in the cluster with that in the backup. Some may have expired since.
 async fn count(
-    files: &[BackupFile<impl Origin>],
+    files: &[BackupFile<impl Readable>],
     keys: &BTreeMap<u16, u64>,
     job: &Job<'_>,
 ) -> Result<(), Failed> {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::job::{Failed, Job, Unit, shown};
-use super::origin::Origin;
 use super::rdb::{Dump, Facts, Item};
+use super::readable::Readable;
 use super::source::Slots;
 
 /// Bytes after which other tasks get their turn. A replica must answer its server meanwhile.
@@ -21,13 +21,13 @@ pub(crate) struct Census {
 }
 
 /// Opens a dump, with the file's name in errors.
-fn open<O: Origin + ?Sized>(file: &O) -> Result<Dump<O::Reader>, Failed> {
+fn open<O: Readable + ?Sized>(file: &O) -> Result<Dump<O::Reader>, Failed> {
     let dump = file.reader().and_then(Dump::open);
     dump.map_err(|e| Failed::told(format!("{}: {e}", file.name())))
 }
 
 /// Opens a dump that was found to be whole, to read its values.
-pub(crate) fn open_again<O: Origin + ?Sized>(file: &O) -> Result<Dump<O::Reader>, Failed> {
+pub(crate) fn open_again<O: Readable + ?Sized>(file: &O) -> Result<Dump<O::Reader>, Failed> {
     let mut dump = open(file)?;
     dump.trust();
     Ok(dump)

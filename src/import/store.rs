@@ -13,9 +13,9 @@ use super::census::{self, Census};
 use super::job::{Failed, Job, Unit, shown};
 use super::keys::{Run, write_all, write_large};
 use super::mark::{self, Mark, Progress};
-use super::origin::Origin;
 use super::pieces::{self, SMALL_BYTES};
 use super::rdb::{Entry, Item, Key};
+use super::readable::Readable;
 use super::target::{command, refusal};
 use crate::base::Millis;
 use crate::base::slot::slot_of_name;
@@ -261,7 +261,7 @@ pub(crate) async fn dump(
 
 /// Writes a file's keys and libraries from a place on. Tells `reached` now and then up to where all are in the cluster.
 pub(crate) async fn write_file(
-    file: &(impl Origin + ?Sized),
+    file: &(impl Readable + ?Sized),
     from: At,
     mut writes: Writes<'_>,
     mut reached: impl AsyncFnMut(At) -> Result<(), Failed>,

@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal, Read, Write};
 use std::sync::Arc;
 
 use quorate::base::limits::SHARDS_MAX;
-use quorate::import::Origin;
+use quorate::import::Readable;
 use tar::{Archive, Builder, Header};
 
 use super::blob::{Blob, Medium};

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate::import::Origin;
+use quorate::import::Readable;
 
 use super::s3::{Download, Version};
 
@@ -48,7 +48,7 @@ impl Blob {
     }
 }
 
-impl Origin for Blob {
+impl Readable for Blob {
     type Reader = Reader;
 
     fn name(&self) -> String {

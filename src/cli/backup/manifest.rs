@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use quorate::base::date;
-use quorate::import::{Contents, Origin};
+use quorate::import::{Contents, Readable};
 use serde::{Deserialize, Serialize};
 
 use super::blob::Blob;

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use quorate::import::Origin;
+use quorate::import::Readable;
 use sha2::{Digest, Sha256};
 
 use super::archive::{self, Members};

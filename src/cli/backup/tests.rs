@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use quorate::import::{Contents, Origin};
+use quorate::import::{Contents, Readable};
 use sha2::{Digest, Sha256};
 
 use super::archive;

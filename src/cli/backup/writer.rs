@@ -4,7 +4,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 
-use quorate::import::{Contents, Origin, look_through};
+use quorate::import::{Contents, Readable, look_through};
 use sha2::{Digest, Sha256};
 
 use super::manifest::{FileFacts, shard_name};

@@ -11,9 +11,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::census;
 use super::job::{Check, Failed, Job, Unit, shown};
 use super::mark;
-use super::origin::Origin;
 use super::pieces;
 use super::rdb::{Dump, Entry, Item};
+use super::readable::Readable;
 use super::source::{Source, Walk};
 use super::target::{bytes, command, number};
 use crate::client::Frame;
@@ -254,7 +254,7 @@ impl Page {
 }
 
 /// Compares the cluster with the dumps that were imported, which have these sizes, and `whole` keys together.
-pub(crate) async fn with_files<O: Origin + ?Sized>(
+pub(crate) async fn with_files<O: Readable + ?Sized>(
     files: &[(&O, u64)],
     whole: u64,
     job: &Job<'_>,

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 
-pub trait Origin {
+pub trait Readable {
     type Reader: Read + Seek;
 
     /// For errors.
@@ -14,7 +14,7 @@ pub trait Origin {
     fn reader(&self) -> io::Result<Self::Reader>;
 }
 
-impl Origin for Path {
+impl Readable for Path {
     type Reader = File;
 
     fn name(&self) -> String {
