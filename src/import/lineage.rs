@@ -16,8 +16,9 @@ use super::job::{Failed, Job};
 use super::keys::error_in;
 use super::mark::{self, Mark};
 use super::source::{Old, Source};
-use super::target::{command, no_such_database};
+use super::target::{bytes, command, no_such_database};
 use crate::base::Millis;
+use crate::client::Frame;
 use crate::client::error::Error;
 use crate::machine::version_within;
 
@@ -55,6 +56,7 @@ pub(crate) async fn meet(source: &mut Source, resumed: Option<&Mark>, job: &Job<
     if let Some(why) = &obstacle {
         job.show.say(&format!("{REDUCED}. {why}"));
     }
+    warn_of_own_state(old, job).await;
     let version = version(old, job).await;
     // Already now, so that the user hears of a missing permission long before a switch.
     if let Some(version) = version {
@@ -65,6 +67,42 @@ pub(crate) async fn meet(source: &mut Source, resumed: Option<&Mark>, job: &Job<
         version,
     });
     Ok(())
+}
+
+/// Names the users and stored settings that only the source has. Copying them would also copy the change that stops the source's writes.
+pub(crate) async fn warn_of_own_state(old: &mut Old, job: &Job<'_>) {
+    for (what, request) in [
+        ("users", ["ACL", "USERS"]),
+        ("stored settings", ["QUORATE", "SETTINGS"]),
+    ] {
+        match only_at_source(&request, old, job).await {
+            Ok(names) if names.is_empty() => {}
+            Ok(names) => job.show.say(&format!(
+                "warning: these {what} are not copied, so set them here, too: {}",
+                names.join(", ")
+            )),
+            Err(why) => job.show.say(&format!(
+                "warning: {what} are not copied, and can't be compared: {why}"
+            )),
+        }
+    }
+}
+
+/// Compares the replies to a request for names, or for names with values.
+async fn only_at_source(request: &[&str], old: &mut Old, job: &Job<'_>) -> Result<Vec<String>, Failed> {
+    let here = job.target.client(0).await?.command(request, false).await?;
+    let (here, there, step): (Vec<&Bytes>, _, _) = match (&here, old.reply(request).await?) {
+        (Frame::Array { data, .. }, Reply::Array(there)) => {
+            (data.iter().filter_map(bytes).collect(), there, 1)
+        }
+        (Frame::Map { data, .. }, Reply::Array(there)) => (data.keys().filter_map(bytes).collect(), there, 2),
+        _ => return Err(Failed::told("a reply is no list")),
+    };
+    let missing = there.iter().step_by(step).filter_map(|name| match name {
+        Reply::BulkString(name) if !here.contains(&name) => Some(name.escape_ascii().to_string()),
+        _ => None,
+    });
+    Ok(missing.collect())
 }
 
 /// Why the native form can't be used.

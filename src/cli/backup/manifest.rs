@@ -18,10 +18,6 @@ pub const NAME: &str = "manifest.json";
 pub const FORMAT: u32 = 1;
 /// A larger file is no manifest.
 const BYTES_MAX: u64 = 256 << 20;
-/// By how much the versions of a shard's keys rise in a millisecond, at most: by 1 with each log entry.
-const VERSIONS_PER_MS: u64 = 10;
-/// Backups that are older count as this old, since versions are limited, too: 100 days.
-const AGE_MS_MAX: u64 = 100 * 86_400_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
@@ -138,8 +134,7 @@ impl Manifest {
     /// versions of that time as tokens of locks.
     #[must_use]
     pub fn version_at(&self, now: u64) -> u64 {
-        let age = now.saturating_sub(self.time).min(AGE_MS_MAX);
-        self.version.saturating_add(VERSIONS_PER_MS * age)
+        quorate::machine::version_within(self.version, now.saturating_sub(self.time))
     }
 
     /// What the backup has, for a user.

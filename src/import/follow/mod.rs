@@ -232,6 +232,7 @@ impl<'a> Follower<'a> {
     /// Asks a Quorate for its version, and stores that in the mark.
     async fn renew_version(&mut self) -> Result<(), Failed> {
         if let Some(known) = &mut self.source.lineage {
+            lineage::warn_of_own_state(&mut self.source.masters[0].old, self.job).await;
             known.version = lineage::version(&mut self.source.masters[0].old, self.job).await;
         }
         self.store_version().await

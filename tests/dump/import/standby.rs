@@ -62,6 +62,8 @@ fn without_the_native_form_delayed_entries_move_at_the_switch() {
     let (cluster, mut source, mut standby) = start(1, 2);
     for line in [
         "ACL SETUSER default -standbydump",
+        "ACL SETUSER shop on",
+        "CONFIG SET redeliver-pops jobs",
         "XADD plain 1-1 n 1",
         "XDELAY before AFTER 9000000 n 2",
         "XGROUP CREATE before g 0",
@@ -71,6 +73,8 @@ fn without_the_native_form_delayed_entries_move_at_the_switch() {
     }
     let mut import = standby.follow(&url(&cluster, 0), &[]);
     import.wait_for("only at a planned switch");
+    import.wait_for("here, too: shop");
+    import.wait_for("here, too: redeliver-pops");
     // Otherwise both clusters would deliver them.
     assert_eq!(
         standby.ask("XQUEUEINFO before"),
