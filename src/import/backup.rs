@@ -9,6 +9,7 @@ use std::io::{self, Read};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 
+use super::follow::{Release, SHIFT};
 use super::job::{Existing, Failed, Job, Unit, shown};
 use super::mark::{self, Mark, Progress};
 use super::pieces::{Pieces, SMALL_BYTES};
@@ -117,15 +118,31 @@ pub async fn from_backup(
             lineage: None,
             place: Progress::Files(vec![(0, 0); files.len()]),
         };
-        let begun = begin::at(job, &databases, new).await?;
+        let mut begun = begin::at(job, &databases, new).await?;
         prepare().await.map_err(Failed::told)?;
-        write(files, job, begun).await?;
-        let sized: Vec<_> = files.iter().map(|file| (&file.origin, file.bytes)).collect();
-        compare::with_files(&sized, keys.values().sum(), job).await?;
+        if !begun.releasing {
+            write(files, job, begun.clone()).await?;
+            let sized: Vec<_> = files.iter().map(|file| (&file.origin, file.bytes)).collect();
+            if let Some(found) = compare::with_files(&sized, keys.values().sum(), job).await? {
+                take_on(&found, &mut begun, job).await?;
+            }
+        }
+        if begun.releasing {
+            Release::new(SHIFT).unshift(job).await?;
+        }
         begin::end(job).await?;
         count(files, &keys, job).await
     };
     job.unless_stopped(Box::pin(restore)).await
+}
+
+/// Deals with the import that was under way when the backup was taken. A standby's backup is promoted, or its keys would never expire.
+async fn take_on(found: &Mark, own: &mut Mark, job: &Job<'_>) -> Result<(), Failed> {
+    if found.held != SHIFT || !found.has_loaded() {
+        job.show.say("warning: the backup was taken during an import or restore, so it may lack keys or their true expiry");
+    }
+    (own.releasing, own.lineage, own.lacks) = (found.held == SHIFT, found.lineage, job.lacks());
+    Ok(own.write(&job.target).await?)
 }
 
 /// Deletes all keys and functions, and with them the mark of an interrupted restore: clients may have written since.

@@ -98,11 +98,20 @@ impl Mark {
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// Whether a value, as `DUMP` gives it, is a mark.
+    /// The mark in a value as `DUMP` gives it, if it is one.
+    pub(crate) fn of(payload: &[u8]) -> Option<Mark> {
+        let value = crate::machine::rdb::load(payload).ok()?;
+        serde_json::from_slice(&value.as_str()?.whole()).ok()
+    }
+
     pub(crate) fn is_in(payload: &[u8]) -> bool {
-        let value = crate::machine::rdb::load(payload).ok();
-        let text = value.as_ref().and_then(crate::machine::values::Value::as_str);
-        text.is_some_and(|text| serde_json::from_slice::<Mark>(&text.whole()).is_ok())
+        Mark::of(payload).is_some()
+    }
+
+    /// Whether all keys of a running source were copied.
+    pub(crate) fn has_loaded(&self) -> bool {
+        let follows = |place: &Progress| matches!(place, Progress::Changes { .. });
+        matches!(&self.place, Progress::Masters(masters) if masters.each.iter().all(follows))
     }
 
     /// The mark in the cluster, if an import isn't complete.

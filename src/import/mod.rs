@@ -91,8 +91,7 @@ pub async fn promote(job: &Job<'_>) -> Result<(), Failed> {
                 "this cluster is no standby: no `quorate import --follow` from a Quorate cluster is unfinished in it",
             ));
         };
-        let follows = |place: &Progress| matches!(place, Progress::Changes { .. });
-        if !matches!(&mark.place, Progress::Masters(masters) if masters.each.iter().all(follows)) {
+        if !mark.has_loaded() {
             return Err(Failed::told(
                 "this standby has not loaded all keys of its source: restore a backup instead",
             ));

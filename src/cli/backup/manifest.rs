@@ -140,12 +140,15 @@ impl Manifest {
     /// What the backup has, for a user.
     #[must_use]
     pub fn summary(&self) -> String {
-        let keys: u64 = self
-            .files
+        format!("{} keys, {} bytes", self.keys(), self.bytes())
+    }
+
+    #[must_use]
+    pub fn keys(&self) -> u64 {
+        self.files
             .iter()
             .flat_map(|file| file.contents.keys.values())
-            .sum();
-        format!("{keys} keys, {} bytes", self.bytes())
+            .sum()
     }
 
     #[must_use]

@@ -57,7 +57,7 @@ pub struct RestoreOptions {
 
 /// Exit code 1 if the restore is not complete, 2 if there is no backup, 3 if --skip has left something out.
 pub fn run(options: &RestoreOptions) -> ExitCode {
-    let stored = match Stored::find(&options.from) {
+    let stored = match Stored::find(&options.from).and_then(announce) {
         Ok(found) => found,
         Err(why) => {
             out::error(why);
@@ -79,6 +79,23 @@ pub fn run(options: &RestoreOptions) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Says which backup is restored, and refuses one that the user can hardly mean.
+fn announce(stored: Stored) -> Result<Stored, String> {
+    let name = &stored.name;
+    match stored.larger_predecessor() {
+        Some(other) if stored.manifest.keys() == 0 => {
+            return Err(format!(
+                "the newest backup, {name}, has no keys, but {other}. Name the one to restore"
+            ));
+        }
+        Some(other) => out::error(format_args!("warning: {other}. If you mean that one, name it")),
+        None => {}
+    }
+    // The restore goes on, even if this line can't be printed.
+    let _ = out::print(&format!("restoring {name}: {}\n", stored.manifest.summary()));
+    Ok(stored)
 }
 
 async fn restore(options: &RestoreOptions, nodes: &Nodes, stored: &Stored) -> Result<ExitCode, String> {

@@ -70,10 +70,10 @@ impl Shelf {
                 // Of two jobs that overlap, the earlier must not delete the later one's backup.
                 (true, Shelf::Directory(directory)) if *name < own => directory.delete(name)?,
                 (true, Shelf::Bucket(prefix)) if *name < own => {
-                    bucket::delete(&prefix.join(name), &new.cluster)?
+                    bucket::delete(&prefix.join(name), &new.cluster)?;
                 }
                 (false, Shelf::Bucket(prefix)) if *name < abandoned => {
-                    bucket::sweep(&prefix.join(name), &new.cluster)?
+                    bucket::sweep(&prefix.join(name), &new.cluster)?;
                 }
                 _ => {}
             }

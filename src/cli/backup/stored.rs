@@ -21,6 +21,8 @@ pub struct Stored {
     pub name: String,
     pub manifest: Manifest,
     files: Files,
+    /// The folders of older backups, newest first, unless the user has named this one.
+    older: Vec<Place>,
 }
 
 enum Files {
@@ -65,12 +67,14 @@ impl Stored {
         let names = place.list()?;
         let own = names.contains(manifest::NAME).then(|| place.clone());
         let below = names.iter().rev().filter(|name| manifest::is_name(name));
-        for folder in own.into_iter().chain(below.map(|name| place.join(name))) {
+        let mut folders = own.into_iter().chain(below.map(|name| place.join(name)));
+        while let Some(folder) = folders.next() {
             if let Some(manifest) = Manifest::of_folder(&folder)? {
                 return Ok(Some(Stored {
                     name: folder.to_string(),
                     manifest,
                     files: Files::Folder(folder),
+                    older: folders.collect(),
                 }));
             }
         }
@@ -83,7 +87,20 @@ impl Stored {
             name: blob.name(),
             manifest,
             files: Files::Archive(members),
+            older: Vec::new(),
         })
+    }
+
+    /// Describes the last readable backup of another cluster beside this one, if it has more keys. After a disaster, the nightly job may
+    /// have backed up the new cluster before anybody has restored the old one.
+    pub fn larger_predecessor(&self) -> Option<String> {
+        let mut older = self
+            .older
+            .iter()
+            .filter_map(|folder| Some((folder, Manifest::of_folder(folder).ok()??)));
+        let (folder, other) = older.find(|(_, other)| other.cluster != self.manifest.cluster)?;
+        (other.keys() > self.manifest.keys())
+            .then(|| format!("{folder} is of an earlier cluster, and has {}", other.summary()))
     }
 
     /// Finds a file, and checks its size.

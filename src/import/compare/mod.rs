@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::census;
 use super::job::{Check, Failed, Job, Unit, shown};
-use super::mark;
+use super::mark::{self, Mark};
 use super::pieces;
 use super::rdb::{Dump, Entry, Item};
 use super::readable::Readable;
@@ -19,7 +19,7 @@ use super::target::{bytes, command, number};
 use crate::client::Frame;
 use crate::machine::rdb::{may_be_native, may_be_queue};
 pub(crate) use counts::Counts;
-use values::{Answer, Held, ROUNDED_MS, are_same, may_drift};
+use values::{Answer, Held, ROUNDED_MS, are_same, becomes, may_drift};
 
 /// Keys in a sample, more or less.
 pub(crate) const SAMPLE: u64 = 10_000;
@@ -89,7 +89,7 @@ impl Sample {
     /// Reads a dump up to the next key that is to be compared. `None` at its end.
     fn next_of(&mut self, dump: &mut Dump<impl io::Read>) -> io::Result<Option<Entry>> {
         loop {
-            let entry = match dump.item(|name| self.choice.has(name))? {
+            let entry = match dump.item(|name| self.choice.has(name) || mark::is_it(0, name))? {
                 Item::Key(key) if key.value.as_ref().is_ok_and(|value| !value.is_empty()) => key.into_entry(),
                 Item::Key(_) | Item::Library(_) => continue,
                 Item::End => return Ok(None),
@@ -253,24 +253,25 @@ impl Page {
     }
 }
 
-/// Compares the cluster with the dumps that were imported, which have these sizes, and `whole` keys together.
+/// Compares the cluster with the dumps that were imported, which have these sizes, and `whole` keys together. Returns the mark
+/// that they have if they were written during an import.
 pub(crate) async fn with_files<O: Readable + ?Sized>(
     files: &[(&O, u64)],
     whole: u64,
     job: &Job<'_>,
-) -> Result<(), Failed> {
+) -> Result<Option<Mark>, Failed> {
     let Some(mut sample) = Sample::of(whole, job) else {
-        return Ok(());
+        return Ok(None);
     };
     let bytes = files.iter().map(|(_, bytes)| bytes).sum();
     job.show.step("comparing", bytes, Unit::Bytes);
-    let (mut page, mut before) = (Page::default(), 0);
+    let (mut page, mut before, mut found) = (Page::default(), 0, None);
     for (file, bytes) in files {
         let mut dump = census::open_again(*file)?;
         while let Some(entry) = sample.next_of(&mut dump)? {
-            if !mark::is_it(entry.database, &entry.key)
-                && let Some(full) = page.add(entry)
-            {
+            if mark::is_it(entry.database, &entry.key) {
+                found = entry.payload.ok().and_then(|payload| Mark::of(&payload));
+            } else if let Some(full) = page.add(entry) {
                 compare(&full, &mut sample, job).await?;
                 job.show.done(before + dump.place().0);
             }
@@ -279,7 +280,7 @@ pub(crate) async fn with_files<O: Readable + ?Sized>(
     }
     compare(&page.entries, &mut sample, job).await?;
     job.show.done(bytes);
-    sample.tell(whole, job)
+    sample.tell(whole, job).map(|()| found)
 }
 
 /// Compares keys with their entries in a dump.
@@ -293,7 +294,8 @@ async fn compare(entries: &[Entry], sample: &mut Sample, job: &Job<'_>) -> Resul
         }
         let imported = (entry.payload.clone().unwrap_or_default(), entry.expires);
         sample.compared += 1;
-        if Held::new(&here, now) != Held::new(&imported, now) {
+        let has_gone_on = || here.1 == imported.1 && becomes(&imported.0, &here.0);
+        if Held::new(&here, now) != Held::new(&imported, now) && !has_gone_on() {
             sample.differ.push(Difference {
                 name: (entry.database, entry.key.clone()),
                 may_drift: false,

@@ -54,7 +54,7 @@ pub(crate) fn are_same(one: &Answer, other: &Answer, now: Millis) -> bool {
 }
 
 /// Whether one stream becomes the other when some of its delayed entries are added.
-fn becomes(earlier: &[u8], later: &[u8]) -> bool {
+pub(super) fn becomes(earlier: &[u8], later: &[u8]) -> bool {
     let (Ok(earlier), Ok(later)) = (rdb::load(earlier), rdb::load(later)) else {
         return false;
     };

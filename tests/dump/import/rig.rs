@@ -168,6 +168,19 @@ impl Target {
         Import { process, output }
     }
 
+    /// Runs `quorate backup` or `restore`, which must end with this code.
+    pub fn with_backups(&self, tool: &str, folder: &TempDir, code: i32) {
+        let (folder, address) = (
+            folder.path().to_string_lossy(),
+            self.cluster.addrs()[0].to_string(),
+        );
+        let ran = Command::new(env!("CARGO_BIN_EXE_quorate"))
+            .args([tool, &folder, "--addr", &address])
+            .output();
+        let ran = ran.expect("quorate can be run");
+        assert_eq!(ran.status.code(), Some(code), "{ran:?}");
+    }
+
     /// Starts an import that follows, and waits until it has caught up.
     pub fn follow(&self, from: &str, flags: &[&str]) -> Import {
         let mut import = self.import(from, &[&["--follow"], flags].concat());

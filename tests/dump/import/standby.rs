@@ -238,3 +238,46 @@ fn the_comparison_notices_a_missing_delayed_entry() {
     import.signal("-INT");
     import.ends(1, "compared keys differ");
 }
+
+/// Backs up a standby that has got this write and no later one, and restores it elsewhere.
+fn restored_from_standby(write: &str, before_restore: impl FnOnce(&mut Connection)) -> Target {
+    let (cluster, mut source, mut standby) = start(1, 2);
+    // The restore is busy with this while the cluster looks for due entries.
+    call(&mut source, "SETRANGE large 20000000 x");
+    let import = standby.follow(&url(&cluster, 0), &[]);
+    call(&mut source, write);
+    standby.wait_for("EXISTS k", "(integer) 1");
+    drop(import);
+    let (backups, restored) = (tempfile::tempdir().expect("a folder"), Target::start(1, 1));
+    standby.with_backups("backup", &backups, 0);
+    before_restore(&mut source);
+    restored.with_backups("restore", &backups, 0);
+    restored
+}
+
+#[test]
+fn the_backup_of_a_standby_is_restored_with_true_expiries() {
+    let mut restored = restored_from_standby("SET k v PXAT 9000000000000", |_| {});
+    assert_eq!(restored.ask("PEXPIRETIME k"), "(integer) 9000000000000");
+}
+
+#[test]
+fn a_backup_is_restored_after_its_delayed_entries_have_become_due() {
+    let mut restored = restored_from_standby("XDELAY k AFTER 2000 n 1", |source| {
+        until("the entry is due", || ask(source, "XLEN k") == "(integer) 1");
+    });
+    restored.wait_for("XLEN k", "(integer) 1");
+}
+
+#[test]
+fn the_empty_backup_of_a_new_cluster_is_not_restored_unasked() {
+    let (mut old, new, backups) = (
+        Target::start(1, 1),
+        Target::start(1, 1),
+        tempfile::tempdir().expect("a folder"),
+    );
+    old.ask("SET k v");
+    old.with_backups("backup", &backups, 0);
+    new.with_backups("backup", &backups, 0);
+    new.with_backups("restore", &backups, 2);
+}

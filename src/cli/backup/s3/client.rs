@@ -8,6 +8,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+use md5::{Digest, Md5};
 use parking_lot::{Mutex, RwLock};
 use rusty_s3::{Bucket, Credentials, S3Action};
 use ureq::http::request::Builder;
@@ -48,6 +50,11 @@ pub fn request<'a, A: S3Action<'a>>(action: &A) -> Builder {
     Request::builder()
         .method(A::METHOD.to_str())
         .uri(action.sign(SIGNATURE_LIFE).as_str())
+}
+
+/// Signs a request that stores these bytes. Buckets with Object Lock demand their checksum.
+pub fn storing<'a, A: S3Action<'a>>(action: &A, bytes: &[u8]) -> Builder {
+    request(action).header("content-md5", BASE64_STANDARD.encode(Md5::digest(bytes)))
 }
 
 /// The body of a reply, of which ureq takes at most 10 MB.

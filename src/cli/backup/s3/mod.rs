@@ -94,7 +94,7 @@ impl Object {
     pub fn put(&self, bytes: &[u8]) -> io::Result<()> {
         let client = &self.client;
         let action = client.bucket().put_object(Some(client.keys()), &self.key);
-        client.retry(|| client.send(client::request(&action), bytes).map(drop))
+        client.retry(|| client.send(client::storing(&action, bytes), bytes).map(drop))
     }
 
     /// Deletes the object, if it exists.

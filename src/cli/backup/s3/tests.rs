@@ -99,7 +99,11 @@ fn a_refusal_is_explained_at_once_and_without_secrets() {
             why.contains(code) && why.contains(advice) && !why.contains("hush"),
             "{why}"
         );
-        assert!(requests.recv().unwrap().contains("X-Amz-Security-Token=hush"));
+        let head = requests.recv().unwrap();
+        assert!(
+            head.contains("X-Amz-Security-Token=hush")
+                && head.contains("content-md5: ndTkYSaMgDT1yFZOFVxnpg==")
+        );
     }
 }
 

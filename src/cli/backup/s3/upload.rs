@@ -100,7 +100,7 @@ impl Upload {
         let (id, number) = (self.id()?, self.etags.len() as u16 + 1);
         let action = client.bucket().upload_part(Some(client.keys()), key, number, &id);
         let etag = client.retry(|| {
-            let reply = client.send(request(&action), &self.part[..])?;
+            let reply = client.send(super::client::storing(&action, &self.part), &self.part[..])?;
             header(&reply, "etag")
                 .map(String::from)
                 .ok_or_else(Failure::unexpected)
