@@ -1,7 +1,6 @@
 //! Finds out which node `quorate server` runs: one of a cluster's config file, or one with a file of its own. The latter joins its cluster
 //! first.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -34,11 +33,11 @@ pub fn enroll(found: Found, zone: Option<String>) -> Result<Member, ExitCode> {
     };
     let mut sections = config.nodes.iter_mut();
     if let Some(section) = sections.find(|section| section.id == node)
-        && let Some(zone) = zone
+        && let Some(zone) = zone.clone()
     {
         section.announce_zone(zone);
     }
-    if let Some(dir) = found.data_dir.as_deref().filter(|_| !found.seeds.is_empty()) {
+    if let Some((dir, as_new)) = found.data_dir.as_deref().zip(found.if_removed) {
         let security = Security::load(&config.tls, &config.peers, node).map_err(wrong)?;
         let (network, me) = (
             security.between_nodes(Arc::new(Tcp), 0),
@@ -49,7 +48,8 @@ pub fn enroll(found: Found, zone: Option<String>) -> Result<Member, ExitCode> {
             look_for_cluster(store, network.as_ref(), &config, me, &found.seeds).await
         }) {
             // The start repairs the directory, or says what is wrong with it.
-            Err(JoinError::Storage(e)) if e.kind() == ErrorKind::InvalidData => {}
+            Err(JoinError::Storage(_)) => {}
+            Err(JoinError::Removed { .. }) => return by_itself(*as_new, &found.file, found.data_dir, zone),
             result => result.map_err(failed)?,
         }
     }

@@ -89,6 +89,8 @@ pub struct Found {
     pub data_dir: Option<PathBuf>,
     /// Where a node of --bootstrap looks for its cluster.
     pub seeds: Vec<String>,
+    /// How a node of --bootstrap joins if the id of its position was removed. `None` if it knows no other node.
+    pub if_removed: Option<Box<NodeFile>>,
     /// What was given, and has no effect.
     pub warnings: Vec<String>,
 }
@@ -166,7 +168,7 @@ impl Source {
             ConfigFile::load_with(Base::File(path), node, &overrides)
         } else {
             let text;
-            (text, node) = self.in_place_of_file(&bootstrap, &seeds, &overrides)?;
+            (text, node) = self.in_place_of_file(&bootstrap, &seeds, &overrides, false)?;
             data_dir.get_or_insert(DEFAULT_DIR.into());
             ConfigFile::load_with(Base::Text(&text), node, &overrides)
         };
@@ -179,6 +181,13 @@ impl Source {
         if let (Role::Joins(own), [_, ..]) = (&mut role, &bootstrap[..]) {
             own.changes.complete();
         }
+        let mut if_removed = None;
+        if !bootstrap.is_empty() {
+            let (text, _) = self.in_place_of_file(&bootstrap, &seeds, &overrides, true)?;
+            if let Ok(ConfigFile::Node(own)) = ConfigFile::load_with(Base::Text(&text), None, &overrides) {
+                if_removed.insert(own).changes.complete();
+            }
+        }
         warnings.extend(variables.empty_secrets());
         warnings.extend(role.in_vain(&overrides, variables));
         Ok(Found {
@@ -186,6 +195,7 @@ impl Source {
             file,
             data_dir,
             seeds,
+            if_removed,
             warnings,
         })
     }
@@ -196,6 +206,7 @@ impl Source {
         bootstrap: &[String],
         seeds: &[String],
         overrides: &[Override],
+        is_removed: bool,
     ) -> Result<(String, Option<u64>), String> {
         let (count, only_joins) = (bootstrap.len().max(1), bootstrap.is_empty() && !seeds.is_empty());
         let position = match self.node {
@@ -224,7 +235,7 @@ impl Source {
         } else {
             "[cluster]\nreads = \"local\"\n"
         };
-        if only_joins || position > count as u64 {
+        if only_joins || is_removed || position > count as u64 {
             return Ok((
                 format!("{cluster}[node]\njoin = {peers:?}\ndata_dir = {DEFAULT_DIR:?}\n{section}"),
                 None,

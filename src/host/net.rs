@@ -35,6 +35,11 @@ pub trait Network: Send + Sync {
     /// Connects to an address, without Nagle's algorithm.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
 
+    /// As [`Network::connect`], but also to a node of another cluster that has the same secret.
+    fn connect_to_any_cluster<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        self.connect(address)
+    }
+
     /// Tells the network to which cluster this node belongs, as soon as that is known. See `NodeNetwork`.
     fn belong_to(&self, _cluster: u128) {}
 

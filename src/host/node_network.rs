@@ -96,7 +96,7 @@ impl NodeNetwork {
     }
 
     /// Connects, and shows what the other side wants. If proofs are optional, leaves out what it doesn't understand.
-    async fn prove(&self, address: &str) -> io::Result<Stream> {
+    async fn prove(&self, address: &str, me: Me) -> io::Result<Stream> {
         let optional = self.proofs.optional;
         let mut credentials = self.proofs.credentials.as_ref();
         let mut secrets = self.proofs.secrets.as_ref();
@@ -115,7 +115,7 @@ impl NodeNetwork {
             let Some(known) = secrets else {
                 return Ok(stream);
             };
-            match known.connect(&mut stream, self.me()).await {
+            match known.connect(&mut stream, me).await {
                 Ok(()) => return Ok(stream),
                 Err(_) if optional => secrets = None,
                 Err(e) => return Err(e),
@@ -138,7 +138,17 @@ impl Network for NodeNetwork {
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-        Box::pin(self.prove(address))
+        Box::pin(self.prove(address, self.me()))
+    }
+
+    fn connect_to_any_cluster<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(self.prove(
+            address,
+            Me {
+                cluster: 0,
+                ..self.me()
+            },
+        ))
     }
 
     fn belong_to(&self, cluster: u128) {

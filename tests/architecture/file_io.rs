@@ -40,7 +40,10 @@ const MAY_WAIT: &[(&str, &str)] = &[
     ("host/memory.rs", "*"),
     ("host/net.rs", "backlog"),
     // They run before the node serves anybody.
-    ("cluster/joining/newcomer.rs", "join_within look_for_cluster"),
+    (
+        "cluster/joining/newcomer.rs",
+        "join_within come_back look_for_cluster",
+    ),
     ("cluster/start/salvage.rs", "*"),
     ("gateway/server/node.rs", "listen run"),
     // It writes only when the node ends.

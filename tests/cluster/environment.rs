@@ -44,6 +44,11 @@ impl Node {
         self.variables.push((format!("QUORATE_{name}"), value.into()));
     }
 
+    fn set_secret(&mut self) {
+        fs::write(self.dir.path().join("secret"), [b's'; 32]).expect("it can be written");
+        self.set("PEERS_SECRET_FILE", "secret");
+    }
+
     fn peer(&self) -> String {
         format!("127.0.0.1:{}", self.base + 100)
     }
@@ -335,6 +340,7 @@ fn the_nodes_of_a_cluster_that_has_grown_survive_damage_to_their_stores() {
 /// A node with keys on all shards, and others that have joined it.
 fn grown<const N: usize>() -> [Node; N] {
     let mut nodes = [(); N].map(|()| Node::new());
+    nodes.iter_mut().for_each(Node::set_secret);
     nodes[0].set("MAXMEMORY", "64mb");
     nodes[0].start();
     ok(&mut nodes[0].client(), "MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1");
@@ -375,6 +381,7 @@ fn a_first_node_that_has_taken_writes_in_a_new_cluster_keeps_them_and_gives_way(
     let mut moved = Node::new();
     moved.set("BOOTSTRAP", &moved.peer());
     moved.set("JOIN", &third.peer());
+    moved.set_secret();
     moved.start();
     assert_eq!(moved.get("a").as_deref(), Some("1"));
 }
@@ -383,18 +390,26 @@ fn a_first_node_that_has_taken_writes_in_a_new_cluster_keeps_them_and_gives_way(
 fn each_of_two_nodes_has_all_keys() {
     let [mut first, mut second] = grown();
     let has_all = |node: &Node| assert_eq!(call(&mut node.client(), "EXISTS a b c d e f g h"), Reply::Int(8));
-    second.empty();
-    first.kill();
-    assert!(
-        first
-            .quorate(&["recover", "--lost", "2"])
-            .status()
-            .expect("quorate can be run")
-            .success()
-    );
-    first.start();
-    has_all(&first);
-    second.start();
+    let lose = |lost: &mut Node, id: &str, left: &mut Node| {
+        lost.empty();
+        left.kill();
+        let recovered = left
+            .quorate(&["recover", "--lost", id])
+            .stdout(Stdio::piped())
+            .output();
+        let recovered = recovered.expect("quorate can be run");
+        let said = String::from_utf8_lossy(&recovered.stdout);
+        assert!(
+            recovered.status.success() && !said.contains("may be lost"),
+            "{said}"
+        );
+        left.start();
+        has_all(left);
+        lost.start();
+        has_all(lost);
+    };
+    lose(&mut second, "2", &mut first);
+    lose(&mut first, "1", &mut second);
     ok(&mut second.client(), "QUORATE REMOVE 1");
     first.ends_with("was removed");
     has_all(&second);
@@ -413,4 +428,25 @@ fn a_joined_node_drops_a_setting_that_is_removed_after_its_start() {
     first.set("MAXMEMORY", "");
     first.start();
     eventually("the limit is gone", READY, || has("maxmemory:0").then_some(()));
+}
+
+#[test]
+fn an_emptied_node_whose_position_was_removed_joins_as_a_new_one() {
+    let mut nodes = [(); 2].map(|()| Node::new());
+    let list = nodes.each_ref().map(Node::peer).join(",");
+    for (id, node) in ["1", "2"].into_iter().zip(&mut nodes) {
+        node.set("BOOTSTRAP", &list);
+        node.set("NODE", id);
+        node.start();
+    }
+    let [first, second] = &mut nodes;
+    ok(&mut second.client(), "SET k v");
+    ok(&mut first.client(), "QUORATE REMOVE 2");
+    second.ends_with("was removed");
+    second.empty();
+    for _ in 0..2 {
+        second.start();
+        assert_eq!(second.get("k").as_deref(), Some("v"));
+        second.kill();
+    }
 }

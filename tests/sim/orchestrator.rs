@@ -18,8 +18,8 @@ use crate::profile::{Profile, Scenario};
 use crate::world::{ADMIN_PORT, World, address};
 
 const NODES_MAX: usize = 7;
-/// How long anything may take that the orchestrator waits for.
-const STEP: Duration = Duration::from_secs(40);
+/// How long anything may take that the orchestrator waits for. After several restarts, a node is on probation for up to two minutes.
+const STEP: Duration = Duration::from_secs(140);
 const PROBE_EVERY: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Copy)]

@@ -39,8 +39,8 @@ pub enum JoinError {
     )]
     Foreign { address: String },
     #[error(
-        "node {node} was removed from this cluster{}. To use the machine again, move the data directory away, and add it as a new node: \
-         `quorate init node`",
+        "node {node} was removed from this cluster{}. To use the machine again, move the data directory away (in Kubernetes, \
+         delete its volume claim). A node of the cluster's config file also needs a file of its own: `quorate init node`",
         .at.map_or(String::new(), |at| format!(" on {}", date(at)))
     )]
     Removed { node: NodeId, at: Option<Millis> },

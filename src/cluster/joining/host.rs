@@ -68,6 +68,10 @@ impl Callers {
         callers
     }
 
+    pub(crate) fn has_any(&self) -> bool {
+        !self.0.lock().is_empty()
+    }
+
     /// Adds those of this cluster to a map, so that they are asked for the newest one.
     pub(crate) fn add_to(&self, map: &mut ClusterMap, cluster_id: u128) {
         let all = self.0.lock().clone().into_iter();

@@ -67,41 +67,7 @@ async fn join_within(
         },
     };
     if let Some(known) = remembered(store) {
-        let earlier_seeds = last_seeds(store)?;
-        let (answer, inherited) = tokio::join!(biased;
-            return_to(network, &known, &request, seeds),
-            inherit(network, &known, &request, own),
-        );
-        let has_new_seeds = answer.is_ok() && seeds != earlier_seeds;
-        let mut joined = known.clone();
-        joined.settings = inherited.unwrap_or(joined.settings);
-        match answer {
-            // After `quorate recover`, the first coordinator may have lost maps that this node has seen.
-            Ok(map) if map.epoch >= known.map.epoch => joined.map = map,
-            Err(JoinError::Foreign { address }) if may_have_begun_anew(&known, &earlier_seeds, &address) => {
-                tracing::warn!(
-                    "{address} is in another cluster now, perhaps because it has lost its data. Starting without it"
-                );
-            }
-            Err(error) if error.keeps_out() => return Err(error),
-            _ => {}
-        }
-        // A full disk must not keep it from starting.
-        let saved = if joined == known {
-            Ok(())
-        } else {
-            joined.save(store)
-        };
-        if let Err(e) = saved.and_then(|()| {
-            if has_new_seeds {
-                keep_seeds(store, seeds)
-            } else {
-                Ok(())
-            }
-        }) {
-            tracing::warn!("cannot persist the latest cluster map: {e}");
-        }
-        return Ok(joined);
+        return come_back(store, network, known, &request, own, seeds).await;
     }
     if seeds.is_empty() {
         return Err(JoinError::NoSeed);
@@ -120,6 +86,46 @@ async fn join_within(
     Ok(joined)
 }
 
+/// Brings what a member knows up to date, as far as others answer soon.
+async fn come_back(
+    store: &Store,
+    network: &dyn Network,
+    known: Joined,
+    request: &Request,
+    own: &NodeFile,
+    seeds: &[String],
+) -> Result<Joined, JoinError> {
+    let earlier_seeds = last_seeds(store)?;
+    let (answer, inherited) = tokio::join!(biased;
+        return_to(network, &known, request, seeds),
+        inherit(network, &known, request, own),
+    );
+    let has_new_seeds = answer.is_ok() && seeds != earlier_seeds;
+    let mut joined = known.clone();
+    joined.settings = inherited.unwrap_or(joined.settings);
+    match answer {
+        // After `quorate recover`, the first coordinator may have lost maps that this node has seen.
+        Ok(map) if map.epoch >= known.map.epoch => joined.map = map,
+        Err(JoinError::Foreign { address }) if may_have_begun_anew(&known, &earlier_seeds, &address) => {
+            tracing::warn!(
+                "{address} is in another cluster now, perhaps because it has lost its data. Starting without it"
+            );
+        }
+        Err(error) if error.keeps_out() => return Err(error),
+        _ => {}
+    }
+    // A full disk must not keep it from starting.
+    if joined != known
+        && let Err(e) = joined.save(store)
+    {
+        tracing::warn!("cannot persist the latest cluster map: {e}");
+    }
+    if has_new_seeds && let Err(e) = keep_seeds(store, seeds) {
+        tracing::warn!("cannot persist the seeds: {e}");
+    }
+    Ok(joined)
+}
+
 /// Whether this may be the address of a node that creates a cluster whenever it starts alone with an empty directory.
 fn may_have_begun_anew(known: &Joined, earlier_seeds: &[String], address: &String) -> bool {
     let founder = known
@@ -133,7 +139,7 @@ fn may_have_begun_anew(known: &Joined, earlier_seeds: &[String], address: &Strin
 /// refilled when it starts, and creates no cluster. The store has to be closed before that.
 ///
 /// # Errors
-/// A seed has refused the node, or the directory is unusable.
+/// A seed has refused the node, or the directory is unusable. After [`JoinError::Removed`], the directory is fit for [`join`].
 pub async fn look_for_cluster(
     store: &Store,
     network: &dyn Network,
@@ -141,14 +147,26 @@ pub async fn look_for_cluster(
     me: &NodeSection,
     seeds: &[String],
 ) -> Result<(), JoinError> {
+    if remembered(store).is_some_and(|known| known.node != me.id && known.map.removed.contains(&me.id)) {
+        return Err(JoinError::Removed {
+            node: me.id,
+            at: None,
+        });
+    }
     // A journal without an identity is damage, which the start deals with.
     if !matches!(Identity::find(store), Ok(None)) || store.has_journal()? {
         return Ok(());
     }
-    match ask_all(network, seeds, &as_configured(config, me)).await {
+    let (request, others) = (as_configured(config, me), configured_peers(config, me));
+    if let Ok(Err(error @ JoinError::Removed { .. })) =
+        tokio::time::timeout(RETURN_TIMEOUT, ask_all(network, &others, &request)).await
+    {
+        return Err(error);
+    }
+    match ask_all(network, seeds, &request).await {
         Ok(joined) => Ok(joined.settle_in(store, true)?),
         Err(JoinError::Nobody(why)) => {
-            tracing::info!("no running cluster found: {}", why.join("; "));
+            tracing::debug!("no running cluster found: {}", why.join("; "));
             Ok(())
         }
         Err(error) => Err(error),
@@ -266,9 +284,18 @@ pub async fn announce(
 /// Finds out why a node of the cluster's config file, whose data directory is empty, gets no links: the cluster has removed it, or its id
 /// belongs to a node that has joined. In other cases this never ends.
 pub(crate) async fn barred(network: &dyn Network, config: &Config, me: &NodeSection) -> JoinError {
+    until_barred(
+        network,
+        &configured_peers(config, me),
+        &as_configured(config, me),
+        UNLINKED,
+    )
+    .await
+}
+
+fn configured_peers(config: &Config, me: &NodeSection) -> Vec<String> {
     let others = config.nodes.iter().filter(|node| node.id != me.id);
-    let peers: Vec<String> = others.map(NodeSection::peer_address).collect();
-    until_barred(network, &peers, &as_configured(config, me), UNLINKED).await
+    others.map(NodeSection::peer_address).collect()
 }
 
 /// The request of an empty node whose config gives it an id.

@@ -81,7 +81,12 @@ impl Announcing {
             let announced = announce(me.network.as_ref(), me.home, &me.member, &peers).await;
             announced.map_err(|refused| refused.to_string())
         };
-        asking.boxed().shared()
+        let answer = asking.boxed().shared();
+        // An emptied first node listens only briefly for callers, so a node that it can't know of calls without a pause.
+        if self.member.nonce != 0 {
+            quorate_host::spawn(answer.clone().map(drop));
+        }
+        answer
     }
 
     /// Tells the first coordinator's leader without the help of another node: there may be none, or none that runs. Never ends, since the

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use super::StartError;
 use crate::joining::admission::ANY_EPOCH;
+use crate::joining::host::Callers;
 use crate::joining::newcomer::{CALL_EVERY, barred};
 use crate::joining::remembered::{keep_identity, with_store};
 use crate::rpc::messages::{PeerReply, PeerRequest};
@@ -69,6 +70,7 @@ pub(crate) async fn identify(
     config: &Config,
     me: NodeId,
     network: &dyn Network,
+    callers: &Callers,
 ) -> Result<Identity, StartError> {
     let layout = config.layout();
     let expected = layout.clone();
@@ -94,7 +96,7 @@ pub(crate) async fn identify(
             if let Some(refilling) = has_data(&peers, config.nodes.len()) {
                 break Identity::new(cluster_id, me, layout, refilling);
             }
-        } else if first && !listens && can_begin(config, me, &peers, late) {
+        } else if first && !listens && (late || !callers.has_any()) && can_begin(config, me, &peers, late) {
             let cluster_id = u128::from(random_u64()) << 64 | u128::from(random_u64());
             break Identity::new(cluster_id, me, layout, false);
         }
@@ -129,7 +131,10 @@ pub(crate) async fn watch_for_foreign(links: Links, nodes: usize, fatal: watch::
         let foreign = peers.iter().filter(|(_, peer)| peer.foreign);
         let foreign: Vec<NodeId> = foreign.map(|(node, _)| *node).collect();
         if foreign.len() * 2 >= nodes {
-            let why = format!("the data directory belongs to another cluster than the nodes {foreign:?}");
+            let why = format!(
+                "the data directory belongs to another cluster than the nodes {foreign:?}. Keep it: if those have lost their disks and \
+                 created a new cluster, it has the last copy. Then stop them, and see `quorate recover --help`"
+            );
             fatal.send_replace(Some(why));
             return;
         }

@@ -240,7 +240,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     start_links(&links, &mut listener);
     // Can't fail: nothing else sets it.
     let _ = options.joining.set(links.clone());
-    let identity = join::identify(&store, &links, &config, id, env.network.as_ref()).await?;
+    let identity = join::identify(&store, &links, &config, id, env.network.as_ref(), &callers).await?;
     if identity.refilling {
         groups.refill();
         keep_to_lease(&groups, &config);

@@ -252,6 +252,8 @@ pub fn survival(replicas: u64, survives: u64) -> String {
         1 => format!(
             "With one replica of each key, the cluster can survive {failures}. With three nodes or more, run `quorate replicas set 3`."
         ),
+        2 => "With 2 replicas of each key, the cluster serves only while both nodes run. Add a third node."
+            .into(),
         _ if survives < replicas / 2 => format!(
             "Each key should have {replicas} replicas, but some are missing, so the cluster can survive {failures} right now."
         ),

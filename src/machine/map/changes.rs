@@ -141,21 +141,7 @@ impl ClusterMap {
             MapChange::Bootstrap(_) => {}
             MapChange::Node(id, _) if self.removed.contains(&id) => return Err(MapRefusal::WasRemoved(id)),
             MapChange::Node(id, member) => self.set_node(id, member)?,
-            MapChange::Leaves(id, leaves) => {
-                let others = self
-                    .nodes
-                    .iter()
-                    .filter(|(other, node)| **other != id && !node.leaves);
-                let needed = if self.replication == 2 {
-                    1
-                } else {
-                    self.replication
-                };
-                if leaves && others.count() < usize::from(needed) {
-                    return Err(MapRefusal::TooFewNodes(self.replication));
-                }
-                self.nodes.get_mut(&id).ok_or(MapRefusal::UnknownNode(id))?.leaves = leaves;
-            }
+            MapChange::Leaves(id, leaves) => self.set_leaves(id, leaves)?,
             MapChange::Begin(group, step) => {
                 if !self.groups.contains_key(&group) {
                     return Err(MapRefusal::UnknownGroup(group));
@@ -205,6 +191,23 @@ impl ClusterMap {
             MapChange::Formed(group) => drop(self.fresh.remove(&group)),
             other => self.change_slots(other)?,
         }
+        Ok(())
+    }
+
+    fn set_leaves(&mut self, id: NodeId, leaves: bool) -> Result<(), MapRefusal> {
+        let others = self
+            .nodes
+            .iter()
+            .filter(|(other, node)| **other != id && !node.leaves);
+        let needed = if self.replication == 2 {
+            1
+        } else {
+            self.replication
+        };
+        if leaves && others.count() < usize::from(needed) {
+            return Err(MapRefusal::TooFewNodes(self.replication));
+        }
+        self.nodes.get_mut(&id).ok_or(MapRefusal::UnknownNode(id))?.leaves = leaves;
         Ok(())
     }
 

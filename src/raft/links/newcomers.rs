@@ -157,7 +157,7 @@ async fn connect(network: &dyn Network, address: &str) -> Result<Stream, Unanswe
     let mut failed = None;
     for ip in place.find().await? {
         let ip = ip.to_string();
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, network.connect(&ip)).await;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, network.connect_to_any_cluster(&ip)).await;
         let why = match connected {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(e)) => Unanswered::from(e),

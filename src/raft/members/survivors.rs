@@ -118,7 +118,7 @@ async fn read_remainder(
     let remainder = Remainder {
         group,
         voters,
-        is_whole: members.is_quorum(|node| !lost.contains(&node)),
+        is_whole: members.is_quorum(|node| !lost.contains(&node)) || before.len() == 2 && !members.is_joint(),
     };
     Ok(Some((remainder, records)))
 }
