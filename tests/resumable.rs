@@ -297,8 +297,10 @@ fn slots_move_between_copies(nodes: &Nodes) {
     let mut strict = Connection::open(nodes);
     check(&strict.run(&format!("RPUSH {{{stays}}} z")), "1");
     check(
-        &strict.run(&format!("MULTI STRICT; RPOPLPUSH {{{stays}}} {{{moves}}}")),
-        "OK; QUEUED",
+        &strict.run(&format!(
+            "MULTI STRICT; RPOPLPUSH {{{stays}}} {{{moves}}}; LLEN {{{moves}}}"
+        )),
+        "OK; QUEUED; QUEUED",
     );
     strict.lose("EXEC");
     let slot = slot_of(moves.as_bytes());
@@ -315,7 +317,7 @@ fn slots_move_between_copies(nodes: &Nodes) {
             .then_some(())
     });
     check(&client.fail_over(), &format!("[{stays}, x]"));
-    check(&strict.fail_over(), "[z]");
+    check(&strict.fail_over(), "[z, 1]");
 }
 
 fn no_write_follows_a_failure(nodes: &Nodes) {

@@ -199,6 +199,11 @@ fn assert_relayed(mtu: usize) {
     // It needn't arrive.
     let message = encode(&["PUBLISH", "large", &"x".repeat(2 * mtu)]);
     eventually("the link is found to be cut", READY, || {
+        // A lost message disconnects the subscriber, and without one nothing large crosses the link.
+        if subscriber.call(&["PING"]).is_err() {
+            subscriber = nodes.client(2);
+            subscriber.call(&["SUBSCRIBE", "large"]).ok()?;
+        }
         publisher.send(&message).expect("it is open");
         knows(&nodes, 3, LINK).then_some(())
     });

@@ -98,7 +98,7 @@ struct Runs {
 /// Includes seed 8, which found reads that were confirmed by late answers (`late.rs`).
 const USUAL: Runs = Runs {
     test: "clusters_stay_consistent_under_random_faults",
-    seeds: 16,
+    seeds: 32,
     draw: |_, rng| Profile::draw(rng),
 };
 /// Runs whose seeds draw their whole shape.
