@@ -41,19 +41,21 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
 /// Where the search begins. For faults that few seeds find, this is the seed that found them last; any other only takes longer.
 fn first_seed_for(mutant: Mutant) -> u64 {
     match mutant.name() {
-        "lease-forgotten-at-restart" | "reads-pass-later-locks" => 83,
-        "vote-not-waited-for" | "id-used-again" => 62,
-        "lease-without-margin" => 56,
+        "reads-pass-later-locks" => 86,
+        "lease-forgotten-at-restart" => 83,
         "found-vote-leads" | "acknowledged-before-write" => 76,
-        "lease-counted-from-answer" => 71,
-        "lease-kept-over-restart" => 49,
+        "lease-kept-over-restart" => 73,
+        "lease-counted-from-answer" | "id-used-again" => 71,
+        "lease-without-margin" => 64,
+        "vote-not-waited-for" => 62,
         "lease-outlives-leader" => 42,
-        "lease-kept-after-slots-left" | "records-follow-keys" => 10,
-        "script-time-unseen" | "silent-home-taken-for-abort" => 7,
+        "lease-kept-after-slots-left" => 12,
+        "records-follow-keys" => 10,
+        "script-time-unseen" | "silent-home-taken-for-abort" | "new-replica-takes-any-term" => 8,
         "one-replica-differs" => 6,
-        "stamped-value-lost" | "new-replica-takes-any-term" => 5,
+        "stamped-value-lost" | "abandoned-transactions-go-on" => 5,
         "term-without-entry" => 4,
-        "versions-dont-rise" => 3,
+        "versions-dont-rise" | "slot-served-by-two" | "follower-reads-unasked" => 3,
         "vote-forgotten-on-removal" | "stale-ring" | "sick-without-comparison" => 2,
         "feed-splits-transaction"
         | "repair-without-peers"
@@ -118,7 +120,7 @@ fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
     for (mutant, seed) in [
         (Mutant::EmptiedNodeTakesAnyTerm, 0),
         (Mutant::TermWithoutEntry, 4),
-        (Mutant::NewReplicaTakesAnyTerm, 5),
+        (Mutant::NewReplicaTakesAnyTerm, 8),
     ] {
         let found = hunt(mutant, OF_EMPTIED.seeds);
         println!("{}: {found:?}", mutant.name());

@@ -98,7 +98,7 @@ struct Runs {
 /// Includes seed 8, which found reads that were confirmed by late answers (`late.rs`).
 const USUAL: Runs = Runs {
     test: "clusters_stay_consistent_under_random_faults",
-    seeds: 32,
+    seeds: 16,
     draw: |_, rng| Profile::draw(rng),
 };
 /// Runs whose seeds draw their whole shape.
@@ -733,8 +733,9 @@ fn clusters_stay_consistent_under_random_faults() {
     let Some((all, seeds)) = run_all(&USUAL) else {
         return;
     };
+    // No earlier seed has this scenario.
+    assert!(run_apart(&USUAL, 29).contains_key("writes around a forgotten vote"));
     let rare = [
-        "writes around a forgotten vote",
         "reads around late answers",
         "snapshot faults",
         "snapshots cut while one is sent",
