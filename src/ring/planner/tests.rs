@@ -90,7 +90,7 @@ impl World {
                 );
                 assert!(step.from.is_none_or(|from| voters.contains(&from)), "{change:?}");
                 assert!(
-                    step.to.is_some() || voters.len() > usize::from(map.replication),
+                    step.to.is_some() || voters.len() > usize::from(map.wanted_replicas()),
                     "{change:?}"
                 );
                 if let Some(to) = step.to {
@@ -113,7 +113,7 @@ impl World {
             MapChange::Remove(node) => assert!(map.nodes[node].leaves),
             MapChange::Create(group, members) => {
                 let nodes: BTreeSet<&NodeId> = members.iter().collect();
-                assert_eq!(nodes.len(), usize::from(map.replication), "{change:?}");
+                assert_eq!(nodes.len(), usize::from(map.wanted_replicas()), "{change:?}");
                 assert!(members.iter().all(|id| !map.nodes[id].leaves), "{change:?}");
                 let away = members.iter().filter(|node| is_away(node)).count();
                 assert!(away * 2 < members.len() && !map.groups.contains_key(group));
@@ -213,7 +213,7 @@ impl World {
         let (replicas, leads) = (self.replicas(), self.leads());
         let all: Vec<NodeId> = map.nodes.keys().copied().collect();
         for voters in map.groups.values() {
-            assert_eq!(voters.len(), usize::from(map.replication), "{map:?}");
+            assert_eq!(voters.len(), usize::from(map.wanted_replicas()), "{map:?}");
             if self.zones > 0 {
                 assert_eq!(
                     self.zones_of(voters),
