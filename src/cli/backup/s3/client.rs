@@ -19,9 +19,9 @@ use ureq::{AsSendBody, Body};
 use super::settings::{Settings, is_plain};
 
 /// For how long a request is repeated. Nodes wait 60 s for a backup that doesn't read.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIME: Duration = Duration::from_secs(30);
 /// The same for a server that has never answered, whose address is probably wrong.
-const FIRST_PATIENCE: Duration = Duration::from_secs(3);
+const FIRST_RETRY_TIME: Duration = Duration::from_secs(3);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Time for attempts that are under way when the client is cancelled.
@@ -139,9 +139,13 @@ impl Client {
             drop(under_way);
             made += 1;
             let has_answered = self.has_answered.load(Ordering::Relaxed);
-            let patience = if has_answered { PATIENCE } else { FIRST_PATIENCE };
+            let retry_time = if has_answered {
+                RETRY_TIME
+            } else {
+                FIRST_RETRY_TIME
+            };
             // A large part may use up all the time in its first attempt.
-            let is_late = begun.elapsed() >= patience && (made > 1 || !has_answered);
+            let is_late = begun.elapsed() >= retry_time && (made > 1 || !has_answered);
             if is_late || made >= self.settings.attempts.get() {
                 let advice = "Check the server and AWS_ENDPOINT_URL, and run the command again";
                 self.ended
