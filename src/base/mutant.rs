@@ -291,6 +291,8 @@ mutants! {
     NewNodeReadyAtOnce "new-node-ready-at-once" "P23" Orchestrated;
     /// An emptied first node keeps its new cluster when the nodes with the data return.
     ClaimIgnored "claim-ignored" "P23" Orchestrated;
+    /// A node is linked although its data directory is from before its last refill.
+    OldVolumeAccepted "old-volume-accepted" "P23" Orchestrated;
     /// A node that has lost its disk follows a leader of any term.
     EmptiedNodeTakesAnyTerm "emptied-node-takes-any-term" "P2" Emptied;
     /// A node that has lost its disk takes the highest term of a majority, although a candidate may still count on its vote.

@@ -64,7 +64,7 @@ pub use links::framing::time_for;
 pub use links::link::{ClusterData, LinkOptions, Links, PeerHello, Responder, ServiceHandler};
 pub use links::newcomers::{Admit, Unanswered, ask_as_newcomer};
 pub use links::wire::{LinkError, newest_wire_version};
-pub use links::{Detour, Missing};
+pub use links::{Detour, Missing, Refills};
 pub use members::{Changing, Members, Remainder, Term, delete_replica, remainder};
 pub use options::GroupOptions;
 pub use state::figures::Figures;

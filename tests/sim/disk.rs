@@ -128,6 +128,13 @@ impl SimDisk {
         state.boots += 1;
     }
 
+    /// Swaps the contents of two disks. Nothing may run on either.
+    pub fn swap(&self, other: &SimDisk) {
+        let (mine, theirs) = (&mut *self.state.lock(), &mut *other.state.lock());
+        std::mem::swap(&mut mine.files, &mut theirs.files);
+        std::mem::swap(&mut mine.databases, &mut theirs.databases);
+    }
+
     /// Flips a bit in a byte other than 0, in a file or database of a folder. The disk must have crashed.
     pub fn flip_a_bit(&self, folder: &str) {
         let State {

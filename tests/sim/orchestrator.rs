@@ -13,6 +13,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::TcpStream;
 
+use crate::disk::SimDisk;
 use crate::members::REPLICAS;
 use crate::profile::{Profile, Scenario};
 use crate::world::{ADMIN_PORT, World, address};
@@ -224,6 +225,9 @@ impl World<'_> {
         self.wait_for_probes();
         self.check_whole(REPLICAS);
         // An emptied node that joins takes its place again, and votes only after its refill.
+        let old = SimDisk::new(2, 0);
+        self.crash(1);
+        self.hosts[1].disk.swap(&old);
         self.empty_disk(1);
         let end = self.sim.elapsed() + STEP;
         while self.kept(1).is_none() && self.sim.elapsed() < end {
@@ -234,5 +238,26 @@ impl World<'_> {
             "a node without its votes counts as a voter"
         );
         self.history.count("first nodes claimed");
+        self.bring_back(&old);
+    }
+
+    /// The second node returns with its earlier volume, and meets only a node that has missed a write.
+    fn bring_back(&mut self, old: &SimDisk) {
+        self.wait_for_probes();
+        self.run_for(Duration::from_secs(1));
+        self.crash(2);
+        self.check_quorums(2);
+        (0..2).for_each(|host| self.crash(host));
+        self.hosts[1].disk.swap(old);
+        self.hosts[1].may_end.store(true, Ordering::Relaxed);
+        (1..REPLICAS).for_each(|host| self.start_node(host));
+        self.run_for(Duration::from_secs(6));
+        assert!(
+            !self.succeeds(2, &[&["DBSIZE"]]),
+            "a quorum lacks an acknowledged write"
+        );
+        self.crash(1);
+        self.hosts[1].disk.swap(old);
+        self.heal();
     }
 }

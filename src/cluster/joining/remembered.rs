@@ -11,6 +11,7 @@ use quorate_host::{blocking, random_u64};
 use quorate_machine::map::{ClusterMap, Member};
 use quorate_machine::settings::StoredSettings;
 use quorate_machine::users::Users;
+use quorate_raft::Refills;
 use quorate_storage::{Identity, Store};
 
 /// Names of the records.
@@ -19,6 +20,7 @@ const MAP: &str = "map";
 const NONCE: &str = "nonce";
 const SEEDS: &str = "seeds";
 const PHASE: &str = "phase";
+const REFILLS: &str = "refills";
 const USERS: &str = "users";
 const STORED_SETTINGS: &str = "stored-settings";
 
@@ -145,6 +147,16 @@ pub(crate) fn last_phase(store: &Store) -> io::Result<Phase> {
 
 pub(crate) fn keep_phase(store: &Store, phase: Phase) -> io::Result<()> {
     write(store, PHASE, &phase)
+}
+
+/// The refills that the node has seen in this cluster. `quorate recover` changes the cluster's id, so it can use an outdated directory.
+pub(crate) fn last_refills(store: &Store, cluster_id: u128) -> io::Result<Refills> {
+    let kept = read::<(u128, Refills)>(store, REFILLS)?.filter(|(id, _)| *id == cluster_id);
+    Ok(kept.unwrap_or_default().1)
+}
+
+pub(crate) fn keep_refills(store: &Store, cluster_id: u128, refills: &Refills) -> io::Result<()> {
+    write(store, REFILLS, &(cluster_id, refills))
 }
 
 /// The seeds that the node had when its cluster last admitted it.

@@ -10,6 +10,7 @@ mod inheriting;
 mod join;
 mod late;
 mod opened;
+mod refills;
 mod repair;
 mod replicas;
 pub(crate) mod salvage;
@@ -233,6 +234,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     let mut last = first_map(&store, &config, id).await?;
     let groups = Groups::new(&links, snapshots.clone(), refilling);
     if let Some(identity) = &known {
+        refills::recall(&store, &links, identity).await?;
         keep_to_lease(&groups, &config);
         links.introduce(identity.cluster_id, data_of(identity, &journal, &last));
     }
@@ -241,6 +243,9 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     // Can't fail: nothing else sets it.
     let _ = options.joining.set(links.clone());
     let identity = join::identify(&store, &links, &config, id, env.network.as_ref(), &callers).await?;
+    if known.is_none() {
+        refills::recall(&store, &links, &identity).await?;
+    }
     if identity.refilling {
         groups.refill();
         keep_to_lease(&groups, &config);

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use super::StartError;
 use super::env::{Env, tell_here};
 use super::salvage::Pending;
-use crate::joining::remembered::{Phase, last_map, last_phase, last_users};
+use crate::joining::remembered::{Phase, last_map, last_phase, last_refills, last_users};
 use quorate_base::NodeId;
 use quorate_config::Config;
 use quorate_host::blocking;
@@ -46,7 +46,7 @@ fn open_or_begin_anew(disk: &Arc<dyn Disk>) -> io::Result<Store> {
 /// Reads the records without which a node doesn't start.
 pub(super) fn check_records(store: &Store) -> io::Result<()> {
     let read = last_map(store).and_then(|_| last_users(store));
-    read.map(drop)
+    read.and_then(|_| last_refills(store, 0)).map(drop)
 }
 
 /// Fails if a voter lacks its watermark. Without it, a journal that has lost its end, or is gone altogether, would count as complete.

@@ -13,7 +13,7 @@ use super::late::Late;
 use super::repair::Repairing;
 use super::replicas::Replicas;
 use super::salvage::Pending;
-use super::{MAP, claimed, halting, inheriting, join};
+use super::{MAP, claimed, halting, inheriting, join, refills};
 use crate::commit::forgetting;
 use crate::commit::recovery::Recovery;
 use crate::joining::claims::keep_claiming;
@@ -54,6 +54,7 @@ pub(super) async fn follow_map(
     };
     let (links, nodes) = (inner.links.clone(), inner.config.nodes.len());
     let (router, fatal) = (inner.router.clone(), fatal.clone());
+    quorate_host::spawn(refills::end_if_outdated(links.clone(), fatal.clone()));
     quorate_host::spawn(async move {
         // The map in another cluster's data directory leads to that cluster. So first try the addresses in the config file.
         if nodes > 1 {

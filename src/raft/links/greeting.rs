@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::newcomers;
@@ -61,6 +62,15 @@ async fn exchange(stream: &mut Stream, mine: &Greeting, pool: Pool) -> io::Resul
         rest => codec::decode_first(rest).map_err(io::Error::other)?,
     };
     Ok((Greeting { hello, offer }, pool))
+}
+
+/// Sends a further message of the handshake, and returns the peer's.
+pub(super) async fn swap<T: Serialize + DeserializeOwned>(stream: &mut Stream, mine: &T) -> io::Result<T> {
+    let swapped = async {
+        send(stream, mine).await?;
+        codec::decode_first(&receive(stream).await?).map_err(io::Error::other)
+    };
+    tokio::time::timeout(TIMEOUT, swapped).await?
 }
 
 async fn send<T: Serialize>(stream: &mut Stream, message: &T) -> io::Result<()> {

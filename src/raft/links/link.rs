@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use self::connection::Conn;
 pub use self::connection::Responder;
@@ -30,6 +30,7 @@ use super::dial::Trouble;
 use super::greeting::{self, Greeting, greet};
 use super::newcomers::{self, Admit};
 use super::peers::Peers;
+use super::refills::{self, Refills};
 use super::wire::{Call, Hello, Offer, Pool, Return, newest_wire_version, versions};
 use quorate_base::NodeId;
 use quorate_host::files::{self, Caller};
@@ -98,6 +99,8 @@ pub(crate) struct Inner {
     pub(crate) troubles: Mutex<BTreeMap<NodeId, Trouble>>,
     pub(super) detours: Detours,
     greeting: Mutex<Greeting>,
+    pub(super) refills: watch::Sender<Refills>,
+    pub(super) outdated: Notify,
     pub(super) conns: RwLock<BTreeMap<NodeId, Link>>,
     next_call: AtomicU64,
     next_conn: AtomicU64,
@@ -159,6 +162,8 @@ impl Links {
                 troubles: Mutex::default(),
                 detours: Detours::default(),
                 greeting: Mutex::new(Greeting { hello, offer }),
+                refills: watch::Sender::default(),
+                outdated: Notify::new(),
                 conns: RwLock::default(),
                 next_call: AtomicU64::new(1),
                 next_conn: AtomicU64::new(1),
@@ -286,9 +291,13 @@ impl Links {
             Pool::Probe => return self.echo(stream, &theirs).await,
         };
         let peer = theirs.hello.node;
-        let version = greeting::agree(peer, &theirs.speaks())
-            .and_then(|version| self.check(&mine.hello, &theirs, expected).map(|()| version))
-            .inspect_err(|e| self.note_refusal(peer, e))?;
+        let refused = |e: &io::Error| self.note_refusal(peer, e);
+        let version = greeting::agree(peer, &theirs.speaks()).inspect_err(refused)?;
+        if version >= refills::SINCE {
+            self.compare_refills(&mut stream, &mine.hello, &theirs.hello)
+                .await?;
+        }
+        self.check(&mine.hello, &theirs, expected).inspect_err(refused)?;
         let (first, served) = self.new_connection();
         let number = first.number;
         let link = Link {
