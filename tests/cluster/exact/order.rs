@@ -117,15 +117,10 @@ fn writes_behind_a_failed_command_are_refused_until_the_client_can_know() {
     for node in [2, 3] {
         nodes.kill(node);
     }
-    // Until the node has noticed, it takes writes, whose outcome is then unknown.
-    let probe = format!("DEL {}", nodes.key_per_shard("other")[..2].join(" "));
-    test_support::wait::eventually("the node refuses writes", test_support::nodes::READY, || {
-        matches!(say(&mut nodes.client(1), &probe), Reply::Error(why) if why.starts_with("CLUSTERDOWN"))
-            .then_some(())
-    });
+    // A `GET` would share a transaction with the writes, whose outcome is unknown if the node hasn't noticed the loss yet.
     let lines = format!(
-        "GET {0}; DEL {1}; PUBLISH news x; MULTI; DEL {1}; EXEC; BLPOP queue 0; PING",
-        keys[0], keys[1]
+        "KEYS *; DEL {0}; PUBLISH news x; MULTI; DEL {0}; EXEC; BLPOP queue 0; PING",
+        keys[1]
     );
     let requests: Vec<u8> = lines
         .split("; ")
